@@ -149,7 +149,7 @@ pub trait Service: Send + Sync + 'static {
     /// Answers a call with many messages.
     fn many(&self, call: Call, messages: Messages) -> Answers;
 
-    /// Answers a request that is no call, of any version of HTTP.
+    /// Answers a request that is no call, of any version of HTTP. An `Arc<Peer>` among its extensions says who asks.
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static;
 
     /// Whether there are calls at all. While there are none, connections for them are closed, as if nobody listened: so

@@ -496,3 +496,15 @@ async fn who_asks_too_often_is_told_in_words_that_grpcs_libraries_know() {
     client.say(&framed(kind::PING, 0, 0, b"are you ").repeat(5)).await;
     assert_eq!(client.goodbye().await, "too_many_pings");
 }
+
+/// As TLS does when the socket is full.
+#[tokio::test]
+async fn what_a_stream_keeps_until_it_is_flushed_arrives() {
+    let server = Server::new(Echo::default(), MESSAGE_BYTES_MAX, Manners::default(), Memory::new(MEMORY_BYTES_MAX));
+    let (mut near, far) = tokio::io::duplex(1 << 16);
+    near.write_all(&[&PREFACE[..], &framed(kind::SETTINGS, 0, 0, &[])].concat()).await.expect("there is room");
+    tokio::select! {
+        served = server.serve(tokio::io::BufWriter::new(far), Peer::default(), std::future::pending()) => panic!("{served:?}"),
+        heard = tokio::time::timeout(std::time::Duration::from_secs(20), near.read_u8()) => assert!(heard.is_ok()),
+    }
+}

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use http_body_util::BodyExt;
@@ -15,7 +16,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::Server;
 use crate::limits::WORDS_TIME_MAX;
-use crate::service::{Body, Service};
+use crate::service::{Body, Peer, Service};
 
 /// A stream of which something was read already.
 struct Begun<IO> {
@@ -62,12 +63,14 @@ pub async fn serve<S: Service, IO>(
     server: &Server<S>,
     words: Vec<u8>,
     io: IO,
+    peer: Arc<Peer>,
     stopping: impl Future<Output = ()>,
 ) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let answer = service_fn(|request: http::Request<Incoming>| {
+    let answer = service_fn(|mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&peer));
         let answer = server.service.plain(request.map(|body| Body::new(body.map_err(Into::into))));
         async move { Ok::<_, Infallible>(answer.await) }
     });

@@ -228,7 +228,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let (intake, work) = match &method {
             Some(Ok(method)) => self.begin_call(*method, request, timeout),
             Some(Err(status)) => refused(status.clone()),
-            None => (Intake::Plain(request, Vec::new()), Work::Waiting),
+            None => (Intake::Plain(request, Arc::clone(&self.peer), Vec::new()), Work::Waiting),
         };
         // Not from the beginning of this turn on: who is told too early that the time is over may ask again.
         let deadline = timeout.map(|timeout| self.begun.elapsed() + timeout);
@@ -473,10 +473,14 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
             }
         });
+        // TLS takes more than the socket does, and keeps it until it is asked again.
+        let flushed = Pin::new(&mut *io).poll_flush(cx);
         let is_all = out.is_empty();
-        let written = match written {
-            Ok(written) => written,
-            Err(error) => return Poll::Ready(self.end.take().unwrap_or(Err(error))),
+        let written = match (written, flushed) {
+            (Ok(written), Poll::Pending | Poll::Ready(Ok(()))) => written,
+            (Err(error), _) | (_, Poll::Ready(Err(error))) => {
+                return Poll::Ready(self.end.take().unwrap_or(Err(error)));
+            }
         };
         // Who takes nothing does not get the last words, either.
         let is_given_up = self.takes_nothing_since.is_some_and(|since| since + LINGER <= self.now);

@@ -67,7 +67,7 @@ impl<S: Service> Server<S> {
         let Ok(words) = words else { return Ok(()) };
         let words = words?;
         if METHODS.iter().any(|method| words.starts_with(method)) {
-            return http1::serve(self, words, io, stopping).await;
+            return http1::serve(self, words, io, Arc::new(peer), stopping).await;
         }
         if words == PREFACE && !self.service.takes_calls() {
             return Ok(());

@@ -1,5 +1,6 @@
 //! Requests over HTTP/2 that are no calls, as the types of the crate `http`: browsers, curl and probes.
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -7,11 +8,12 @@ use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
 
 use crate::request::Request;
-use crate::service::Body;
+use crate::service::{Body, Peer};
 
 /// The request, if there is one in these words; its host is what the client calls the server, if that is a host.
-pub fn request(request: &Request, body: Bytes) -> Option<http::Request<Body>> {
+pub fn request(request: &Request, peer: Arc<Peer>, body: Bytes) -> Option<http::Request<Body>> {
     let mut plain = http::Request::new(whole(body));
+    plain.extensions_mut().insert(peer);
     *plain.method_mut() = Method::from_bytes(&request.method).ok()?;
     *plain.uri_mut() = Uri::try_from(&request.path[..]).ok()?;
     *plain.version_mut() = http::Version::HTTP_2;

@@ -19,7 +19,7 @@ use crate::grpc::{Assembly, Code, PREFIX_BYTES, Status};
 use crate::messages::Inlet;
 use crate::ready::Place;
 use crate::request::Request;
-use crate::service::{Answer, Answers, Beginning, Body, Call, Many, Reply, Report, Service};
+use crate::service::{Answer, Answers, Beginning, Body, Call, Many, Peer, Reply, Report, Service};
 
 /// The longest message that any client can take.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -34,7 +34,7 @@ pub enum Intake {
     /// Messages for a call that has begun.
     Many(Inlet, Assembly),
     /// A request that is no call, which begins when it is whole.
-    Plain(Request, Vec<u8>),
+    Plain(Request, Arc<Peer>, Vec<u8>),
     /// Not at all.
     Nothing,
 }
@@ -112,7 +112,7 @@ impl Intake {
     pub fn held_bytes(&self) -> usize {
         match self {
             Intake::One(_, assembly) | Intake::Many(_, assembly) => assembly.held_bytes(),
-            Intake::Plain(_, body) => body.len(),
+            Intake::Plain(_, _, body) => body.len(),
             Intake::Nothing => 0,
         }
     }
@@ -185,13 +185,13 @@ impl Running {
                 Ok(None) => Ok(()),
                 Err(status) => Err(status),
             },
-            Intake::Plain(request, body) => {
+            Intake::Plain(request, peer, body) => {
                 let is_too_long = body.len() + length > server.message_bytes_max;
                 if !is_too_long {
                     body.extend_from_slice(bytes);
                 }
                 if is_last || is_too_long {
-                    let request = plain::request(request, std::mem::take(body).into());
+                    let request = plain::request(request, Arc::clone(peer), std::mem::take(body).into());
                     self.intake = Intake::Nothing;
                     self.work = match request {
                         _ if is_too_long => refused(StatusCode::PAYLOAD_TOO_LARGE, "the request is too long\n"),
