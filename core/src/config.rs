@@ -53,10 +53,13 @@ pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
 /// The newest version of a cluster that this core takes part in. A cluster has the one that all its members know; what
 /// a later one has is neither proposed, sent nor written before.
-pub const CLUSTER_VERSION: u64 = 3;
+pub const CLUSTER_VERSION: u64 = 4;
 
 /// The version of the cluster from which on its members can change.
 pub(crate) const MEMBERS_CHANGE_SINCE: u64 = 3;
+
+/// The version of the cluster from which on it can have users and roles.
+pub(crate) const USERS_SINCE: u64 = 4;
 
 /// The version of the cluster from which on its members tell each other hashes of their histories.
 pub(crate) const HASHES_ARE_TOLD_SINCE: u64 = 3;
@@ -132,6 +135,8 @@ pub struct NodeConfig {
     /// A lease that is not renewed for so long, and has longer than that left, gets a checkpoint of its remaining time,
     /// from which the next leader goes on (contract, section 1.3).
     pub lease_checkpoint_interval: Duration,
+    /// A simple token that is not used for so long ends (contract, section 1.6).
+    pub token_ttl: Duration,
     /// How many records the leader proposes to sweep at once after a compaction; at most
     /// [`crate::state_machine::SWEEP_RECORDS_MAX`].
     pub sweep_records: u32,
@@ -197,6 +202,7 @@ impl NodeConfig {
             quota_bytes: QUOTA_BYTES,
             auto_compaction: AutoCompaction::Off,
             lease_checkpoint_interval: Duration::from_secs(300),
+            token_ttl: Duration::from_secs(300),
             sweep_records: 1_000,
             sweep_interval: Duration::from_millis(10),
             compares_itself: false,

@@ -378,6 +378,17 @@ pub enum Note {
         /// The entry.
         index: LogIndex,
     },
+    /// An entry was applied that is about users, roles or tokens, or that revokes a lease while users are checked.
+    Judged {
+        /// Its position.
+        index: LogIndex,
+        /// The store's revision before it.
+        revision: Revision,
+        /// What it carries.
+        entry: Bytes,
+        /// Why it did nothing, if so.
+        refusal: Option<Status>,
+    },
     /// The member, which leads, proposes a compaction that no client asked for.
     CompactionProposed {
         /// Up to which revision.

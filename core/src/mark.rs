@@ -150,6 +150,10 @@ marks! {
         OtherDirectory = "peer: a member with another data directory was not listened to" in tests,
         /// A follower's log had no room, and its leader sends them again.
         EntriesWithoutRoom = "peer: entries were dropped without room for them",
+        /// A member would have refused a caller by what it had applied, and knew better when it had caught up.
+        RefusalWithdrawn = "auth: a member that lagged let a caller in after it had asked its leader",
+        /// A leader proposed that simple tokens end.
+        TokensIdle = "auth: tokens were not used for too long",
         /// A client did not take what its stream had.
         WatchWaitsForCredit = "watch: waits for credit",
         /// A snapshot brought a history that begins later than watchers stood.

@@ -18,6 +18,8 @@ mod lease_checkpoints;
 mod quota;
 #[path = "members/slow_disks.rs"]
 mod slow_disks;
+#[path = "members/users.rs"]
+mod users;
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -73,6 +73,7 @@ embedded! {
     "client-churn"
     "locks"
     "alarms"
+    "users"
     "swarm"
 }
 

@@ -59,6 +59,7 @@ impl<W: Write> Checker for Recorder<'_, W> {
             Observation::Opened { .. }
             | Observation::Stepped { .. }
             | Observation::Damaged { .. }
+            | Observation::Asks { .. }
             | Observation::Lock(_)
             | Observation::Healed => return Ok(()),
         };

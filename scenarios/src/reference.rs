@@ -7,7 +7,7 @@ use detcd_core::types::{ClusterId, NodeId};
 use detcd_sim::Scenario;
 use detcd_sim::scenario::{
     ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LockSpec, MemberSpec, Mix, NetworkSpec, Phases, Span,
-    WorkloadSpec,
+    UserSpec, WorkloadSpec,
 };
 
 use crate::written;
@@ -42,6 +42,7 @@ fn the_tables_are_those_of_the_code() {
     };
     for (heading, rows) in [
         ("## `[phases]`", rows(Phases::default().fields())),
+        ("## `[users]`", rows(UserSpec::default().fields())),
         ("## `[members]`", rows(MemberSpec::default().fields())),
         ("## `[network]`", rows(NetworkSpec::default().fields())),
         ("## `[disk]`", rows(DiskSpec::default().fields())),

@@ -17,7 +17,7 @@ use syn::{Attribute, Expr, Ident, Item, ItemEnum, ItemMod, ItemStruct, LitInt, L
 use crate::{SERVICES, message, snake};
 
 /// The packages that clients see, each behind those that it uses.
-const PACKAGES: [&str; 4] = ["mvccpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
+const PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
 
 /// Messages of the log, which clients never see.
 const ENTRIES: &str = "entry.rs";

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use detcd_core::api::read_stream::{self, RangeChunks};
-use detcd_core::api::{self, ReadRequest, Request, Response, Status};
+use detcd_core::api::{self, Caller, ReadRequest, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::RangeRequest;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::types::{CallId, StreamId};
@@ -80,8 +80,8 @@ impl Calls {
 
     /// Asks the node and waits for its answer. Dropping the future cancels the call: so who waits no longer than its
     /// client ends it.
-    pub async fn call(&self, request: Request) -> Result<Response, Status> {
-        let (answer, place) = self.ask(request).await?;
+    pub async fn call(&self, caller: Caller, request: Request) -> Result<Response, Status> {
+        let (answer, place) = self.ask(caller, request).await?;
         match answer {
             Answer::Reply(result) => result,
             Answer::Read { request, view, header } if is_short(&request) => api::read::execute(&view, &request, header),
@@ -96,6 +96,7 @@ impl Calls {
     /// such ranges as long as there are more.
     pub async fn range_in_chunks(
         &self,
+        caller: Caller,
         request: RangeRequest,
         chunk_bytes: usize,
     ) -> Result<(RangeChunks, OwnedSemaphorePermit), Status> {
@@ -103,7 +104,7 @@ impl Calls {
         let places = u32::try_from(places).expect("a small number");
         let place = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(places);
         let place = place.map_err(|_| Status::TooManyRequests)?;
-        match self.ask(Request::Range(request)).await? {
+        match self.ask(caller, Request::Range(request)).await? {
             (Answer::Read { request: ReadRequest::Range(request), view, header }, _) => {
                 Ok((RangeChunks::new(*view, request, header, chunk_bytes), place))
             }
@@ -128,12 +129,12 @@ impl Calls {
         self.host.apart(kept).await
     }
 
-    async fn ask(&self, request: Request) -> Result<(Answer, OwnedSemaphorePermit), Status> {
+    async fn ask(&self, caller: Caller, request: Request) -> Result<(Answer, OwnedSemaphorePermit), Status> {
         let place = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
         let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let deadline = self.host.now() + self.timeout;
         let (waiting, answered) = Waiting::new(place);
-        self.inbox.put(Item::Call { call, deadline, request, waiting });
+        self.inbox.put(Item::Call { call, caller, deadline, request, waiting });
         let mut guard = CancelGuard { inbox: &self.inbox, call: Some(call) };
         let answer = answered.await;
         guard.call = None;
@@ -219,7 +220,8 @@ fn is_short(request: &ReadRequest) -> bool {
         ReadRequest::LeaseLeases { .. } => false,
         ReadRequest::LeaseTimeToLive { request, .. } => !request.keys,
         ReadRequest::MemberList | ReadRequest::Alarm(_) | ReadRequest::Hash | ReadRequest::Downgrade => true,
-        ReadRequest::HashKv(_) => false,
+        ReadRequest::AuthStatus | ReadRequest::UserGet(_) | ReadRequest::RoleGet(_) => true,
+        ReadRequest::HashKv(_) | ReadRequest::UserList | ReadRequest::RoleList => false,
     }
 }
 
@@ -234,9 +236,9 @@ mod tests {
     async fn a_call_that_is_dropped_is_cancelled_and_one_too_many_is_refused() {
         let played = Played::new(1);
         let request = || Request::Status(Default::default());
-        let mut first = Box::pin(played.calls.call(request()));
+        let mut first = Box::pin(played.calls.call(Caller::Nobody, request()));
         assert!(tokio::time::timeout(Duration::ZERO, &mut first).await.is_err());
-        assert_eq!(played.calls.call(request()).await, Err(Status::TooManyRequests));
+        assert_eq!(played.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
         drop(first);
         let items = played.take();
         let [Item::Call { call, .. }, Item::Input { input: Input::Cancel { call: cancelled }, .. }] = &items[..] else {
@@ -250,13 +252,13 @@ mod tests {
         let played = Played::new(3);
         let request = || Request::Status(Default::default());
         for _ in 0..10 {
-            let mut call = Box::pin(played.calls.call(request()));
+            let mut call = Box::pin(played.calls.call(Caller::Nobody, request()));
             // It waits, or is refused for want of a place; either way its client goes away.
             let _ = tokio::time::timeout(Duration::ZERO, &mut call).await;
         }
         let items = played.take();
         assert_eq!(items.len(), 6, "three calls and their ends, whatever clients do: {items:?}");
-        assert_eq!(played.calls.call(request()).await, Err(Status::TooManyRequests));
+        assert_eq!(played.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
         drop(items);
         assert_eq!(played.calls.calls_free.available_permits(), 3);
     }
@@ -270,7 +272,7 @@ mod tests {
             let (finish, finished) = std::sync::mpsc::channel::<()>();
             let busy = tokio::task::spawn_blocking(move || finished.recv());
             let range = RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
-            let mut call = Box::pin(played.calls.call(Request::Range(range.clone())));
+            let mut call = Box::pin(played.calls.call(Caller::Nobody, Request::Range(range.clone())));
             assert!(asked_once(&mut call).is_none());
             let Some(Item::Call { waiting, .. }) = played.take().pop() else { panic!("a call is expected") };
             let (request, view) = (ReadRequest::Range(range), Box::new(StoreView::default()));
@@ -301,7 +303,7 @@ mod tests {
     async fn an_answered_call_is_not_cancelled_and_frees_its_place() {
         let played = Played::new(1);
         for _ in 0..3 {
-            let mut call = Box::pin(played.calls.call(Request::Status(Default::default())));
+            let mut call = Box::pin(played.calls.call(Caller::Nobody, Request::Status(Default::default())));
             assert!(tokio::time::timeout(Duration::ZERO, &mut call).await.is_err());
             let Some(Item::Call { waiting, .. }) = played.take().pop() else { panic!("a call is expected") };
             waiting.answer(Answer::Reply(Err(Status::NoLeader)));

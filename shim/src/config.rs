@@ -1,6 +1,8 @@
 //! The configuration of a member, checked as etcd checks it (contract, section 4).
 
-use std::path::{Path, PathBuf};
+mod security;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
 use detcd_core::api::quota;
@@ -17,8 +19,9 @@ use crate::durations;
 use crate::flags::{self, FLAGS, Given};
 use crate::ids;
 use crate::peers::FRAME_BYTES_MAX;
-use crate::tls::{Suites, TlsConfig, Versions};
+use crate::tls::TlsConfig;
 use crate::urls::Url;
+use crate::users::UsersConfig;
 
 /// etcd's upper limit of `--election-timeout`.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
@@ -97,8 +100,14 @@ pub struct Config {
     pub listen_metrics_urls: Vec<Url>,
     /// What one client may do.
     pub manners: Manners,
-    /// What clients and this server show each other, if it has a port for that.
-    pub tls: Option<TlsConfig>,
+    /// What clients and this server show each other.
+    pub tls: TlsConfig,
+    /// What members show each other.
+    pub peer_tls: TlsConfig,
+    /// How callers are known.
+    pub users: UsersConfig,
+    /// A simple token that is not used for so long ends.
+    pub token_ttl: Duration,
     /// Whether it is counted how long calls take.
     pub measures_calls: bool,
     /// A call that takes longer is worth a log line.
@@ -141,19 +150,21 @@ impl Config {
             Err(_) if DataDir::holds_member(&data_dir) => (vec![(name.clone(), advertise_peer_urls)], false),
             founders => (founders?, true),
         };
-        let listen_client_urls = [
-            urls(given, "listen-client-urls", Url::parse_list_to_bind_for_clients)?,
-            more_urls(given, "listen-client-http-urls")?,
-        ]
-        .concat();
+        let listen_client_urls =
+            [urls(given, "listen-client-urls", Url::parse_list_to_bind)?, more_urls(given, "listen-client-http-urls")?]
+                .concat();
         let listen_metrics_urls = more_urls(given, "listen-metrics-urls")?;
+        let listen_peer_urls = urls(given, "listen-peer-urls", Url::parse_list_to_bind)?;
         Ok(Config {
-            tls: tls(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
+            peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
+            users: security::users(given)?,
+            token_ttl: security::token_ttl(given)?,
+            tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
             initial_cluster: founders,
             names_founders,
             name,
             data_dir,
-            listen_peer_urls: urls(given, "listen-peer-urls", Url::parse_list_to_bind)?,
+            listen_peer_urls,
             listen_client_urls,
             listen_metrics_urls,
             manners: manners(given)?,
@@ -161,7 +172,7 @@ impl Config {
             slow_after: duration(given, "warning-unary-request-duration")?,
             has_gateway: switch(given, "enable-grpc-gateway")?,
             access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
-            advertise_client_urls: urls(given, "advertise-client-urls", Url::parse_list_for_clients)?,
+            advertise_client_urls: urls(given, "advertise-client-urls", Url::parse_list)?,
             joins: either(given, "initial-cluster-state", ["new", "existing"])?,
             forces_new_cluster: switch(given, "force-new-cluster")?,
             seeks_promotion: switch(given, "auto-promote-learner")?,
@@ -236,6 +247,7 @@ impl Config {
             request_bytes_max: self.request_bytes_max,
             watch_fragment_bytes: self.grpc_receive_bytes_max(),
             txn_ops_max: self.txn_ops_max,
+            token_ttl: self.token_ttl,
             ..NodeConfig::with_etcd_defaults(cluster_id, own.id, members.clone(), seed)
         }
     }
@@ -249,35 +261,6 @@ impl Config {
 fn text<'a>(given: &'a Given, name: &str) -> &'a str {
     let flag = FLAGS.iter().find(|flag| flag.name == name).expect("a flag of ours");
     given.get(name).unwrap_or(flag.default)
-}
-
-/// What the ports at these URLs need for TLS, if one of them has it.
-fn tls(given: &Given, data_dir: &Path, urls: &[Url]) -> Result<Option<TlsConfig>, ConfigError> {
-    let file = |name: &str| given.get(name).map(PathBuf::from);
-    let listed: Vec<String> = urls.iter().filter(|url| url.is_tls()).map(|url| url.host().to_string()).collect();
-    let makes_its_own = switch(given, "auto-tls")? && given.get("cert-file").is_none();
-    let own = |name: &str| makes_its_own.then(|| data_dir.join("fixtures/client").join(name));
-    let (Some(certificate), Some(key)) =
-        (file("cert-file").or_else(|| own("cert.pem")), file("key-file").or_else(|| own("key.pem")))
-    else {
-        let missing = if file("cert-file").is_some() { "key-file" } else { "cert-file" };
-        let wants = !listed.is_empty() || file("cert-file").is_some() || file("key-file").is_some();
-        return if wants { Err(wrong(missing, "is needed for TLS; --auto-tls does without")) } else { Ok(None) };
-    };
-    let suites = Suites::parse(text(given, "cipher-suites")).map_err(|error| wrong("cipher-suites", error))?;
-    let versions = Versions::between(text(given, "tls-min-version"), text(given, "tls-max-version"));
-    let years = u32_of(number(given, "self-signed-cert-validity", 1, 1_000)?);
-    Ok(Some(TlsConfig {
-        certificate,
-        key,
-        authorities: file("trusted-ca-file"),
-        wants_certificates: switch(given, "client-cert-auth")?,
-        revoked: file("client-crl-file"),
-        hostnames: names(given, "client-cert-allowed-hostname"),
-        suites,
-        versions: versions.ok_or_else(|| wrong("tls-min-version", "takes TLS1.2 or TLS1.3, not above the other"))?,
-        made_for: makes_its_own.then_some((listed, years)),
-    }))
 }
 
 /// A list with commas between.
@@ -416,9 +399,7 @@ fn urls<E: ToString>(
 
 /// The same for a flag that may be empty.
 fn more_urls(given: &Given, name: &'static str) -> Result<Vec<Url>, ConfigError> {
-    given
-        .get(name)
-        .map_or(Ok(Vec::new()), |value| Url::parse_list_to_bind_for_clients(value).map_err(|error| wrong(name, error)))
+    given.get(name).map_or(Ok(Vec::new()), |value| Url::parse_list_to_bind(value).map_err(|error| wrong(name, error)))
 }
 
 fn log_level(given: &Given) -> Result<tracing::Level, ConfigError> {

@@ -63,7 +63,7 @@ fn given(fields: Map<String, Value>) -> Result<Given, FileError> {
     for (name, value) in fields {
         match (GROUPS.iter().find(|(group, _)| *group == name), value) {
             (Some((_, before)), Value::Object(group)) => {
-                values.extend(group.into_iter().map(|(name, value)| (format!("{before}{name}"), value)));
+                values.extend(group.into_iter().map(|(name, value)| (flag_of(before, &name), value)));
             }
             (_, value) => values.push((name, value)),
         }
@@ -75,6 +75,16 @@ fn given(fields: Map<String, Value>) -> Result<Given, FileError> {
         }
     }
     Ok(Given::of_file(pairs))
+}
+
+/// The flag that a name in a group stands for.
+fn flag_of(before: &str, name: &str) -> String {
+    let side = if before.is_empty() { "client-" } else { before };
+    match name {
+        "allowed-cn" | "allowed-hostname" => format!("{side}cert-{name}"),
+        "crl-file" => format!("{side}{name}"),
+        _ => format!("{before}{name}"),
+    }
 }
 
 /// A value as a flag has it; `None` if there is none.

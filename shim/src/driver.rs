@@ -6,6 +6,7 @@
 //! its step, and effects are handed over in their order, each at once.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -75,16 +76,23 @@ pub enum End {
 pub struct Published {
     view: Mutex<StoreView>,
     status: watch::Sender<NodeStatus>,
+    checks_users: AtomicBool,
 }
 
 impl Published {
     pub(crate) fn new(view: StoreView, status: NodeStatus) -> Published {
-        Published { view: Mutex::new(view), status: watch::Sender::new(status) }
+        let checks_users = AtomicBool::new(view.auth().is_enabled());
+        Published { checks_users, view: Mutex::new(view), status: watch::Sender::new(status) }
     }
 
     /// The store as of the last step.
     pub fn view(&self) -> StoreView {
         self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether users are checked there. Each call asks that, and need not wait for the view.
+    pub(crate) fn checks_users(&self) -> bool {
+        self.checks_users.load(Ordering::Relaxed)
     }
 
     /// Follows the node's status. It is always the newest; a change is told when more than its indexes
@@ -94,6 +102,7 @@ impl Published {
     }
 
     pub(crate) fn publish(&self, view: StoreView, new: NodeStatus) {
+        self.checks_users.store(view.auth().is_enabled(), Ordering::Relaxed);
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = view;
         self.status.send_if_modified(|old| {
             let standing = |status: &NodeStatus| {
@@ -191,10 +200,10 @@ impl<B: Body> Driver<B> {
                 self.step(now, input);
                 drop(permit);
             }
-            Item::Call { call, deadline, request, waiting } => {
+            Item::Call { call, caller, deadline, request, waiting } => {
                 let before = self.calls.insert(call, waiting);
                 assert!(before.is_none(), "call {call} is used twice");
-                self.step(now, Input::Call { call, deadline, request });
+                self.step(now, Input::CallBy { caller, call, deadline, request });
             }
             Item::Open { stream, pushes } => {
                 let before = self.streams.insert(stream, pushes);

@@ -21,30 +21,9 @@ const EMPTY: &[&str] = &[""];
 
 const GROUPS: &[Group] = &[
     Group {
-        flags: &[
-            ("client-cert-file", EMPTY),
-            ("client-key-file", EMPTY),
-            ("peer-cert-file", EMPTY),
-            ("peer-key-file", EMPTY),
-            ("peer-client-cert-auth", OFF),
-            ("peer-client-cert-file", EMPTY),
-            ("peer-client-key-file", EMPTY),
-            ("peer-trusted-ca-file", EMPTY),
-            ("peer-cert-allowed-cn", EMPTY),
-            ("peer-cert-allowed-hostname", EMPTY),
-            ("peer-auto-tls", OFF),
-            ("peer-crl-file", EMPTY),
-            ("peer-skip-client-san-verification", OFF),
-            ("ca-file", EMPTY),
-            ("peer-ca-file", EMPTY),
-        ],
+        flags: &[("ca-file", EMPTY), ("peer-ca-file", EMPTY)],
         is_vital: true,
-        why: "detcd has no TLS between members yet",
-    },
-    Group {
-        flags: &[("auth-token", &["", "simple"])],
-        is_vital: true,
-        why: "detcd has no users yet, and lets everybody in",
+        why: "they are called --trusted-ca-file and --peer-trusted-ca-file since etcd 3.4",
     },
     Group {
         flags: &[("wal-dir", EMPTY)],
@@ -64,9 +43,9 @@ const GROUPS: &[Group] = &[
         why: "detcd finds the members of its cluster by --initial-cluster alone",
     },
     Group {
-        flags: &[("bcrypt-cost", EMPTY), ("auth-token-ttl", EMPTY)],
+        flags: &[("client-cert-file", EMPTY), ("client-key-file", EMPTY)],
         is_vital: false,
-        why: "there are no users yet",
+        why: "the JSON gateway needs no connection to its own member",
     },
     Group {
         flags: &[
@@ -218,10 +197,10 @@ mod tests {
     fn what_asks_for_nothing_is_no_matter() {
         let asks = |name: &str, value: &str| find(name).expect("a flag of etcd's").asks_for_something(value);
         for (name, nothing, something) in [
-            ("peer-client-cert-auth", "0", "true"),
+            ("enable-v2", "0", "true"),
             ("pre-vote", "T", "false"),
-            ("peer-cert-file", "", "server.crt"),
-            ("auth-token", "simple", "jwt,pub-key=a"),
+            ("peer-ca-file", "", "ca.crt"),
+            ("proxy", "off", "on"),
         ] {
             assert_eq!((asks(name, nothing), asks(name, something)), (false, true), "{name}");
         }

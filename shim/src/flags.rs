@@ -72,14 +72,29 @@ flags! {
     "cert-file", "", "certificates of this server for clients, in PEM; its own first";
     "key-file", "", "the key of the first one";
     "trusted-ca-file", "", "who signs clients' certificates; with it, each client has to have one";
-    "client-cert-auth", "false", "whether each client has to have a certificate";
+    "client-cert-auth", "false", "whether the common name in a client's certificate is its user";
     "client-crl-file", "", "list of certificates that do not count any more";
     "client-cert-allowed-hostname", "", "names, with commas between, of which a client's certificate has to have one";
+    "client-cert-allowed-cn", "", "common names, with commas between, of which a client's certificate has to have one";
     "auto-tls", "false", "whether this member makes a certificate for clients itself, which proves nothing";
+    "peer-cert-file", "", "certificates of this member for the others, in PEM; its own first";
+    "peer-key-file", "", "the key of the first one";
+    "peer-client-cert-file", "", "certificates that it shows when it dials, if they are others";
+    "peer-client-key-file", "", "the key of the first one";
+    "peer-trusted-ca-file", "", "who signs members' certificates; with it, each member has to have one";
+    "peer-client-cert-auth", "false", "whether each member has to have a certificate; needs the authorities";
+    "peer-crl-file", "", "list of members' certificates that do not count any more";
+    "peer-cert-allowed-cn", "", "common names, with commas between, of which a member's certificate has to have one";
+    "peer-cert-allowed-hostname", "", "names, with commas between, of which a member's certificate has to have one";
+    "peer-skip-client-san-verification", "false", "whether a member may come from where its certificate does not say";
+    "peer-auto-tls", "false", "whether this member makes a certificate for members itself, and takes any";
     "self-signed-cert-validity", "1", "years for which such a certificate counts";
     "cipher-suites", "", "cipher suites of TLS 1.2 by Go's names, with commas between; by default all that are there";
     "tls-min-version", "TLS1.2", "TLS1.2 or TLS1.3";
     "tls-max-version", "", "TLS1.2 or TLS1.3; by default the newest";
+    "auth-token", "simple", "simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m with one key or both";
+    "auth-token-ttl", "300", "seconds for which a simple token counts after its last use";
+    "bcrypt-cost", "10", "how dear it is to try a password, from 4 to 31; each step doubles it";
     "enable-grpc-gateway", "true", "whether clients may call with JSON over HTTP";
     "cors", "*", "web pages that may read answers, as http://host:port with commas between; * for all";
     "host-whitelist", "*", "hosts by which clients may call this member over HTTP, with commas between; * for all";
@@ -90,7 +105,7 @@ flags! {
 }
 
 /// Flags that are either on or off, and may stand without a value.
-const SWITCHES: [&str; 8] = [
+const SWITCHES: [&str; 11] = [
     "auto-promote-learner",
     "auto-tls",
     "client-cert-auth",
@@ -98,6 +113,9 @@ const SWITCHES: [&str; 8] = [
     "enable-grpc-gateway",
     "force-new-cluster",
     "initial-corrupt-check",
+    "peer-auto-tls",
+    "peer-client-cert-auth",
+    "peer-skip-client-san-verification",
     "strict-reconfig-check",
 ];
 

@@ -16,8 +16,7 @@ use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig};
 
 use crate::config::Config;
 use crate::disk::{DataDir, DataDirError, performer};
-use crate::host::Host;
-use crate::peers::introduction_on;
+use crate::peers::{Dialer, introduction_on};
 use crate::urls::Url;
 
 /// Who is there takes a connection within this time.
@@ -62,7 +61,7 @@ pub fn check(config: &Config) -> Result<(), ForceError> {
 ///
 /// # Errors
 /// The member cannot go on alone, or is not to.
-pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, host: &Host) -> Result<(), ForceError> {
+pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result<(), ForceError> {
     if !config.forces_new_cluster {
         return Ok(dir.set_forced(false)?);
     }
@@ -73,7 +72,7 @@ pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, host:
         );
         return Ok(());
     }
-    let others = force(node, dir, host).await?;
+    let others = force(node, dir, dialer).await?;
     dir.set_forced(true)?;
     if others.is_empty() {
         tracing::warn!("this member is the only one of its cluster, so --force-new-cluster changes nothing");
@@ -88,7 +87,7 @@ pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, host:
 }
 
 /// Makes the member the only one, if it is not; gives who were the others.
-async fn force(node: &NodeConfig, dir: &Arc<DataDir>, host: &Host) -> Result<Vec<String>, ForceError> {
+async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result<Vec<String>, ForceError> {
     let perform = RefCell::new(performer(Arc::clone(dir)));
     let read = |file: &str, offset, len| {
         let read = DiskAction::Read { file: file.into(), offset, len };
@@ -103,7 +102,7 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, host: &Host) -> Result<Vec
         return Ok(Vec::new());
     }
     for other in &others {
-        expect_silence(survivor.cluster_id(), other, host).await?;
+        expect_silence(survivor.cluster_id(), other, dialer).await?;
     }
     survivor.go_on_alone(node, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
     Ok(others
@@ -114,10 +113,10 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, host: &Host) -> Result<Vec
 
 /// Makes sure that a member does not answer where it listened. Who takes a connection and says nothing may be that
 /// member, too, which loads its data; only one of another cluster is not.
-async fn expect_silence(cluster: ClusterId, other: &pb::Member, host: &Host) -> Result<(), ForceError> {
+async fn expect_silence(cluster: ClusterId, other: &pb::Member, dialer: &Dialer) -> Result<(), ForceError> {
     for url in other.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()) {
-        let Some(Ok(stream)) = host.within(CONNECT_TIME_MAX, host.connect(&url)).await else { continue };
-        let header = introduction_on(host, stream).await.ok().and_then(|answer| answer.header);
+        let Some(Ok(stream)) = dialer.host.within(CONNECT_TIME_MAX, dialer.host.connect(&url)).await else { continue };
+        let header = introduction_on(dialer, &url, stream).await.ok().and_then(|answer| answer.header);
         if header.is_none_or(|header| header.cluster_id == cluster.0) {
             return Err(ForceError::IsAnswered { member: NodeId(other.id), url });
         }

@@ -81,7 +81,7 @@ impl Gateway {
                 match members.connect().await {
                     // However it ends, both sides see the end.
                     Some(mut member) => drop(copy_bidirectional(&mut client, &mut member).await),
-                    None => tracing::debug!(%from, "no member can be reached"),
+                    None => tracing::debug!(?from, "no member can be reached"),
                 }
                 drop(permit);
             });

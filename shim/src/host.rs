@@ -13,10 +13,10 @@ use std::time::Duration;
 use detcd_core::Instant;
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
-use tokio::net::TcpSocket;
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
 /// Sockets.
-pub use tokio::net::{TcpListener as Listener, TcpStream as Stream, UnixListener as SocketListener};
+pub use crate::socket::{Listener, Stream};
 
 use crate::urls::Url;
 
@@ -71,12 +71,17 @@ impl Host {
 
     /// A number that nobody can foresee, from the operating system.
     pub fn seed(&self) -> io::Result<u64> {
-        let mut bytes = [0; 8];
+        self.entropy().map(u64::from_ne_bytes)
+    }
+
+    /// Up to 256 such bytes.
+    pub fn entropy<const N: usize>(&self) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
         let length = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
         if length < bytes.len() {
             return Err(io::Error::other("the operating system gave fewer random bytes than asked for"));
         }
-        Ok(u64::from_ne_bytes(bytes))
+        Ok(bytes)
     }
 
     /// Waits.
@@ -138,17 +143,20 @@ impl Host {
     /// Listens on a URL. A name is resolved to one address, IPv4 if there is one, and every address of one family means
     /// those of the other, too, as in Go.
     pub async fn listen(&self, url: &Url) -> io::Result<Listener> {
+        if let Some(path) = url.socket() {
+            return self.listen_on_socket(path).map(Listener::Socket);
+        }
         let address = resolve(url).await?;
         if address.ip().is_unspecified()
             && let Ok(listener) = listen_everywhere(address.port())
         {
-            return Ok(listener);
+            return Ok(Listener::Network(listener));
         }
-        Listener::bind(address).await
+        TcpListener::bind(address).await.map(Listener::Network)
     }
 
     /// Listens on a unix socket. What is left of an earlier one makes way.
-    pub fn listen_on_socket(&self, path: &Path) -> io::Result<SocketListener> {
+    fn listen_on_socket(&self, path: &Path) -> io::Result<UnixListener> {
         match std::os::unix::net::UnixStream::connect(path) {
             Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
             // An ordinary file refuses, too.
@@ -159,7 +167,7 @@ impl Host {
             }
             Err(_) => {}
         }
-        SocketListener::bind(path)
+        UnixListener::bind(path)
     }
 
     /// How many files this process may have open, sockets among them.
@@ -168,27 +176,33 @@ impl Host {
     }
 
     /// Waits for a connection, with TCP_NODELAY set. One whose other end has vanished breaks some minutes later.
-    pub async fn accept(&self, listener: &Listener) -> io::Result<(Stream, SocketAddr)> {
-        let (stream, from) = listener.accept().await?;
+    pub async fn accept(&self, listener: &Listener) -> io::Result<(Stream, Option<SocketAddr>)> {
+        let (stream, from) = match listener {
+            Listener::Network(listener) => listener.accept().await?,
+            Listener::Socket(listener) => return Ok((Stream::Right(listener.accept().await?.0), None)),
+        };
         stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, SILENCE)?;
         sockopt::set_tcp_keepintvl(&stream, SILENCE)?;
         // Whoever comes by IPv4 to a port for both families has an address of both kinds.
-        Ok((stream, SocketAddr::new(from.ip().to_canonical(), from.port())))
+        Ok((Stream::Left(stream), Some(SocketAddr::new(from.ip().to_canonical(), from.port()))))
     }
 
     /// Connects to a URL, with TCP_NODELAY set, and with a limit to how long the other end may stay silent.
     pub async fn connect(&self, url: &Url) -> io::Result<Stream> {
-        let stream = Stream::connect(resolve(url).await?).await?;
+        if let Some(path) = url.socket() {
+            return UnixStream::connect(path).await.map(Stream::Right);
+        }
+        let stream = TcpStream::connect(resolve(url).await?).await?;
         stream.set_nodelay(true)?;
         sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX)?;
-        Ok(stream)
+        Ok(Stream::Left(stream))
     }
 }
 
 /// Listens on all addresses of both families; fails where there is no IPv6.
-fn listen_everywhere(port: u16) -> io::Result<Listener> {
+fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v6()?;
     sockopt::set_ipv6_v6only(&socket, false)?;
     socket.set_reuseaddr(true)?;

@@ -8,7 +8,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
-use detcd_core::api::{Request, Status};
+use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
 use detcd_core::types::NodeId;
 use detcd_core::{Phase, Unheard};
@@ -108,11 +108,11 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     read(calls, serializable).await.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// Reads something, through a quorum unless `serializable`.
+/// Reads something, through a quorum unless `serializable`. Probes have no user, and learn only whether that works.
 pub async fn read(calls: &Calls, serializable: bool) -> Result<(), Status> {
     let key = Bytes::from_static(HEALTH_KEY);
     let request = RangeRequest { key, limit: 1, keys_only: true, serializable, ..RangeRequest::default() };
-    calls.call(Request::Range(request)).await.map(drop)
+    calls.call(Caller::Member, Request::Range(request)).await.map(drop)
 }
 
 /// What stands behind the question mark of a URL: names, each with its value or none.

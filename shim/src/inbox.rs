@@ -8,7 +8,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use detcd_core::Input;
-use detcd_core::api::{ReadRequest, Response, Status};
+use detcd_core::api::{Caller, ReadRequest, Response, Status};
 use detcd_core::proto::etcdserverpb::ResponseHeader;
 use detcd_core::types::{CallId, StreamId};
 use detcd_core::watch::WatchMessage;
@@ -75,6 +75,8 @@ pub enum Item {
     Call {
         /// Names the call.
         call: CallId,
+        /// Who asks.
+        caller: Caller,
         /// When the client stops waiting.
         deadline: detcd_core::Instant,
         /// What is asked.
@@ -194,7 +196,7 @@ mod tests {
             let (waiting, answered) = Waiting::new(Arc::clone(&places).try_acquire_owned().expect("a place"));
             let request = Request::Status(Default::default());
             let deadline = detcd_core::Instant::NEVER;
-            inbox.put(Item::Call { call: CallId(1), deadline, request, waiting });
+            inbox.put(Item::Call { caller: Caller::Nobody, call: CallId(1), deadline, request, waiting });
             answered
         };
         let mut early = call();

@@ -10,8 +10,7 @@ use prost::Message;
 
 use crate::config::Config;
 use crate::disk::{DataDir, DataDirError};
-use crate::host::Host;
-use crate::peers::introduction;
+use crate::peers::{Dialer, introduction};
 use crate::urls::Url;
 
 /// How long the others are asked: somebody who lags may not have heard yet that this member was added.
@@ -66,7 +65,7 @@ impl Joining {
     ///
     /// # Errors
     /// It is to join, and cannot; or it is to found a cluster that runs, and has been there before.
-    pub async fn begin(config: &Config, host: &Host) -> Result<Option<Joining>, JoinError> {
+    pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Option<Joining>, JoinError> {
         if DataDir::holds_member(&config.data_dir) {
             let told = DataDir::introduction(&config.data_dir)?;
             return told.map(|told| Joining::again(&told, config)).transpose();
@@ -75,19 +74,19 @@ impl Joining {
         let others: Vec<&Url> = others.flat_map(|(_, urls)| urls).collect();
         if !config.joins {
             // Whoever does not answer in time finds out later.
-            let met = host.within(FOUNDERS_PATIENCE, is_met_again(config, host, &others)).await;
+            let met = dialer.host.within(FOUNDERS_PATIENCE, is_met_again(config, dialer, &others)).await;
             return met.unwrap_or(Ok(())).map(|()| None);
         }
         if others.is_empty() {
             return Err(JoinError::NobodyToAsk);
         }
-        let begun = host.now();
+        let begun = dialer.host.now();
         loop {
-            match ask(config, host, &others).await {
+            match ask(config, dialer, &others).await {
                 Ok(joining) => return Ok(Some(joining)),
                 Err(error @ JoinError::Bootstrapped(_)) => return Err(error),
-                Err(error) if host.now() - begun > PATIENCE => return Err(error),
-                Err(_) => host.sleep(PAUSE).await,
+                Err(error) if dialer.host.now() - begun > PATIENCE => return Err(error),
+                Err(_) => dialer.host.sleep(PAUSE).await,
             }
         }
     }
@@ -139,11 +138,11 @@ fn listed_at<'a>(list: &'a pb::MemberListResponse, own_urls: &[Url]) -> Option<&
 
 /// Asks one after the other until one knows this member as one that is to join. Some may not have heard of it yet, or
 /// may know another member that had its URLs before; they count only if nobody knows better.
-async fn ask(config: &Config, host: &Host, others: &[&Url]) -> Result<Joining, JoinError> {
+async fn ask(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<Joining, JoinError> {
     let own_urls = config.own_peer_urls();
     let (mut unknown, mut bootstrapped, mut silent) = (None, None, String::new());
     for url in others {
-        let list = match introduction(host, url).await {
+        let list = match introduction(dialer, url).await {
             Ok(list) => list,
             Err(error) => {
                 silent = format!("{url}: {error}");
@@ -164,11 +163,11 @@ async fn ask(config: &Config, host: &Host, others: &[&Url]) -> Result<Joining, J
 
 /// Asks the other founders whether this one, which has no data, was there before. It may have lost its data; or it runs
 /// elsewhere, and then nothing that the others tell this one would reach it.
-async fn is_met_again(config: &Config, host: &Host, others: &[&Url]) -> Result<(), JoinError> {
+async fn is_met_again(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<(), JoinError> {
     let (cluster, founders) = config.members();
     let Some(own) = founders.iter().find(|founder| founder.name == config.name) else { return Ok(()) };
     for url in others {
-        let Ok(list) = introduction(host, url).await else { continue };
+        let Ok(list) = introduction(dialer, url).await else { continue };
         let is_ours = list.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0);
         // Founders have names from the beginning, and URLs for clients when they have started.
         let has_started = |member: &pb::Member| member.id == own.id.0 && !member.client_ur_ls.is_empty();

@@ -6,9 +6,11 @@ use detcd_core::{NodeStatus, Phase};
 use super::*;
 use crate::driver::Published;
 use crate::flags::{self, Command};
+use crate::host::Host;
 use crate::host::Task;
 use crate::inbox::Inbox;
 use crate::peers::{Inbound, Outboxes};
+use crate::port::{Door, Port};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const OWN_URL: &str = "http://own:1";
@@ -24,8 +26,8 @@ async fn knows(host: &Host, members: &[(u64, &str, &str)]) -> (String, Task) {
     let published = Published::new(StateMachine::genesis(CLUSTER, &members).view(), status);
     let inbound = Inbound::new(host.clone(), Arc::new(published), Arc::new(Inbox::default()), Outboxes::default());
     let listener = host.listen(&Url::parse("http://127.0.0.1:0").expect("a URL")).await.expect("a free port");
-    let url = format!("http://{}", listener.local_addr().expect("an address"));
-    (url, host.spawn(inbound.serve(listener)))
+    let url = format!("http://{}", listener.address().expect("an address"));
+    (url, host.spawn(inbound.serve(Port { listener, door: Door::Plain })))
 }
 
 /// The member `own`, which has nothing and is to join those who listen there.
@@ -48,9 +50,10 @@ async fn one_who_lags_does_not_keep_a_member_from_joining() {
     // The first one still knows whoever listened there before.
     let (lags, _lags) = knows(&host, &[(1, "other1", "http://a:1"), (7, "gone", OWN_URL)]).await;
     let (leads, _leads) = knows(&host, &[(1, "other1", "http://a:1"), (8, "", OWN_URL)]).await;
-    let joining = Joining::begin(&joins(&[&lags, &leads], OWN_URL), &host).await.expect("it is added");
+    let joining = Joining::begin(&joins(&[&lags, &leads], OWN_URL), &Dialer::plain(&host)).await.expect("it is added");
     assert_eq!(joining.map(|joining| (joining.cluster, joining.own)), Some((CLUSTER, NodeId(8))));
-    let refused = Joining::begin(&joins(&[&lags], OWN_URL), &host).await.expect_err("it has been there before");
+    let refused =
+        Joining::begin(&joins(&[&lags], OWN_URL), &Dialer::plain(&host)).await.expect_err("it has been there before");
     assert!(matches!(refused, JoinError::Bootstrapped(NodeId(7))), "{refused}");
 }
 
@@ -58,7 +61,10 @@ async fn one_who_lags_does_not_keep_a_member_from_joining() {
 async fn a_member_that_has_joined_keeps_its_id_wherever_it_listens_later() {
     let host = Host::start();
     let (other, _other) = knows(&host, &[(1, "other1", "http://a:1"), (8, "", OWN_URL)]).await;
-    let joining = Joining::begin(&joins(&[&other], OWN_URL), &host).await.expect("it is added").expect("it joins");
+    let joining = Joining::begin(&joins(&[&other], OWN_URL), &Dialer::plain(&host))
+        .await
+        .expect("it is added")
+        .expect("it joins");
     let again = Joining::again(&joining.told, &joins(&[&other], "http://moved:1")).expect("it is known");
     assert_eq!(again, joining);
 }

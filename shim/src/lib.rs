@@ -29,14 +29,17 @@ mod metrics;
 mod peers;
 #[cfg(test)]
 mod played;
+mod port;
 mod probes;
 mod real_body;
 pub mod restore;
 mod seldom;
 mod serve;
+mod socket;
 pub mod systemd;
 pub mod tls;
 pub mod urls;
+pub mod users;
 pub mod verify;
 pub mod version;
 

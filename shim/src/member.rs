@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use detcd_core::api::Request;
+use detcd_core::api::{Caller, Request};
 use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role};
@@ -19,18 +19,20 @@ use crate::disk::{DataDir, DataDirError, Disk, Done};
 use crate::driver::{Driver, End, Published};
 use crate::forcing::{self, ForceError};
 use crate::grpc::{Routes, Services};
-use crate::host::{Host, Listener, Task};
+use crate::host::{Host, Task};
 use crate::http;
 use crate::inbox::Inbox;
 use crate::joining::{JoinError, Joining};
 use crate::metrics::Metrics;
-use crate::peers::{Links, Outboxes};
+use crate::peers::{Dialer, Links, Outboxes};
+use crate::port::Port;
 use crate::probes::Probes;
 use crate::real_body::{self, RealBody};
 use crate::seldom::Seldom;
-use crate::serve::{self, Port, Serving, connections, memory};
-use crate::tls::{Tls, TlsError};
+use crate::serve::{self, connections, memory};
+use crate::tls::{Tls, TlsConfig, TlsError};
 use crate::urls::Url;
+use crate::users::{JwtError, Users};
 
 /// How long a node may take to stop cleanly: less than orchestrators wait before they kill it, and enough for a slow
 /// disk to finish what it has begun. Who cannot wait sends a second signal.
@@ -57,6 +59,9 @@ pub enum StartError {
     /// There is no TLS with these files.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// There are no tokens with these keys.
+    #[error(transparent)]
+    Jwt(#[from] JwtError),
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
@@ -92,24 +97,24 @@ impl Member {
     /// When this returns, the node may still be loading; clients are served from the moment at which it takes part.
     /// If it fails, nothing was created unless the data directory itself was the cause.
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
-        let peer_listeners = bind(&host, "listen-peer-urls", &config.listen_peer_urls).await?;
-        let tls = Tls::for_ports(&host, &config)?;
+        config.warn_of_tls();
+        let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
+        let tls = Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?;
+        let dialer = Dialer { host: host.clone(), tls: Tls::new(host.clone(), config.peer_tls.clone())? };
+        let users = Users::new(host.clone(), &config.users)?;
+        let peer_ports = open(&host, "listen-peer-urls", &config.listen_peer_urls, &dialer.tls).await?;
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
-        let network = client_ports.iter().filter_map(|port| match port {
-            Port::Network(listener, _) => Some(listener.local_addr()),
-            Port::Socket(_) => None,
-        });
-        let client_addresses = network.collect::<io::Result<_>>()?;
+        let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
         forcing::check(&config)?;
-        let joining = Joining::begin(&config, &host).await?;
+        let joining = Joining::begin(&config, &dialer).await?;
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
         let mut node = config.node_config(host.seed()?);
         if let Some(joining) = joining {
             joining.keep(&dir)?;
             node = joining.configure(node);
         }
-        forcing::begin(&config, &node, &dir, &host).await?;
+        forcing::begin(&config, &node, &dir, &dialer).await?;
         let inbox = Arc::new(Inbox::default());
         let (timeout, calls_max) = (node.request_timeout(), node.calls_waiting_max);
         let metrics = Metrics::new(node.node_id, config.quota_bytes);
@@ -118,10 +123,10 @@ impl Member {
 
         // A member that is still loading, or that will refuse its data, talks to nobody.
         let listens = config.peer_urls_in_use();
-        let links = Links::new(host.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes, listens);
+        let links = Links::new(dialer, Arc::clone(&published), Arc::clone(&inbox), outboxes, listens);
         let mut tasks: Vec<Task> = Vec::new();
-        for listener in peer_listeners {
-            tasks.push(host.spawn(after_loading(published.status(), links.clone().accept(listener))));
+        for port in peer_ports {
+            tasks.push(host.spawn(after_loading(published.status(), links.clone().accept(port))));
         }
         tasks.push(host.spawn(after_loading(published.status(), links.dial())));
         tasks.push(host.spawn(after_loading(published.status(), log_changes(published.status(), metrics.clone()))));
@@ -131,24 +136,15 @@ impl Member {
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
         let (patience, chunk_bytes) = (config.election_timeout, config.request_bytes_max);
-        let services = Services::new(Arc::clone(&calls), stops.clone(), patience, chunk_bytes);
+        let services = Services::new(Arc::clone(&calls), users, stops.clone(), patience, chunk_bytes);
         let (plain, memory, connections) =
             (http::router(Arc::clone(&calls), metrics.clone()), memory(), connections(host.files_max()));
-        let probes = Arc::new(Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory)));
+        let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
-        let refused = Arc::new(Seldom::default());
-        for port in probe_ports {
-            let (server, open, refused) = (Arc::clone(&probes), serve::probes(), Arc::clone(&refused));
-            let serving = Serving { host: host.clone(), server, open, stopping: stops.clone(), refused };
-            tasks.push(host.spawn(serving.serve(port)));
-        }
+        tasks.extend(serve::all(&host, probe_ports, probes, serve::probes(), &stops));
         let routes = Routes::new(&config, services, plain, refuses, &metrics);
-        let server = Arc::new(Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory));
-        for port in client_ports {
-            let (server, open, refused) = (Arc::clone(&server), Arc::clone(&connections.0), Arc::clone(&refused));
-            let serving = Serving { host: host.clone(), server, open, stopping: stops.clone(), refused };
-            tasks.push(host.spawn(serving.serve(port)));
-        }
+        let server = Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory);
+        tasks.extend(serve::all(&host, client_ports, server, Arc::clone(&connections.0), &stops));
         Ok(Member { host, calls, inbox, published, end, stopping, refusing, connections, client_addresses, tasks })
     }
 
@@ -176,7 +172,7 @@ impl Member {
 
     /// Whether the node answers, wherever the others are.
     pub async fn answers(&self) -> bool {
-        self.calls.call(Request::Status(Default::default())).await.is_ok()
+        self.calls.call(Caller::Member, Request::Status(Default::default())).await.is_ok()
     }
 
     /// Waits until the node has ended, and says how.
@@ -224,26 +220,9 @@ impl Member {
     }
 }
 
-/// Opens ports for clients or probes.
-async fn open(host: &Host, flag: &'static str, urls: &[Url], tls: &Option<Arc<Tls>>) -> Result<Vec<Port>, StartError> {
-    let mut ports = Vec::new();
-    for url in urls {
-        let port = match url.socket() {
-            Some(path) => host.listen_on_socket(path).map(Port::Socket),
-            None => host.listen(url).await.map(|port| Port::Network(port, tls.clone().filter(|_| url.is_tls()))),
-        };
-        ports.push(port.map_err(|error| StartError::Listen { flag, url: url.clone(), error })?);
-    }
-    Ok(ports)
-}
-
-async fn bind(host: &Host, flag: &'static str, urls: &[Url]) -> Result<Vec<Listener>, StartError> {
-    let mut listeners = Vec::new();
-    for url in urls {
-        let listener = host.listen(url).await;
-        listeners.push(listener.map_err(|error| StartError::Listen { flag, url: url.clone(), error })?);
-    }
-    Ok(listeners)
+/// Opens the ports that a flag names.
+async fn open(host: &Host, flag: &'static str, urls: &[Url], tls: &Arc<Tls>) -> Result<Vec<Port>, StartError> {
+    Port::open_all(host, urls, tls).await.map_err(|(url, error)| StartError::Listen { flag, url, error })
 }
 
 type Running = (Arc<Published>, watch::Receiver<Option<End>>);

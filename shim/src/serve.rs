@@ -1,19 +1,19 @@
 //! The client port: gRPC over HTTP/2 and plain HTTP on one listener.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use detcd_wire::{Memory, Peer, Server, Service};
-use tokio::io::{AsyncRead, AsyncWrite};
+use detcd_wire::{Memory, Server, Service};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::host::{Host, Listener, SocketListener};
+use crate::host::{Host, Stream, Task};
+use crate::port::{Door, Lobby, Port};
 use crate::seldom::Seldom;
-use crate::tls::Tls;
 
+/// How many clients may be about to agree on keys, if that leaves as many connections for others; and for how long.
+const HANDSHAKES_MAX: u32 = 1_024;
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How many client connections are served at once, if the process may have enough files; further ones wait in the
 /// operating system's queue.
 const CONNECTIONS_MAX: usize = 32_768;
@@ -31,81 +31,70 @@ pub fn memory() -> Arc<Memory> {
     Memory::new(MEMORY_BYTES_MAX)
 }
 
-/// A port of the member for clients.
-pub enum Port {
-    /// Reached over the network, with TLS or without.
-    Network(Listener, Option<Arc<Tls>>),
-    /// Reached from this machine alone.
-    Socket(SocketListener),
+/// Serves ports until `stopping` turns true. `open` counts their connections: it has all its permits when none is left.
+pub fn all<S: Service>(
+    host: &Host,
+    ports: Vec<Port>,
+    server: Server<S>,
+    open: Arc<Semaphore>,
+    stopping: &watch::Receiver<bool>,
+) -> Vec<Task> {
+    let half = u32::try_from(open.available_permits().div_ceil(2)).expect("a small number");
+    let lobby = Lobby::new(host.clone(), half.min(HANDSHAKES_MAX), HANDSHAKE_TIME_MAX);
+    let (stopping, refused) = (stopping.clone(), Seldom::default());
+    let serving = Arc::new(Serving { host: host.clone(), server, open, lobby, stopping, refused });
+    ports.into_iter().map(|port| host.spawn(Arc::clone(&serving).serve(port))).collect()
 }
 
-/// What serves the connections of a port.
-pub struct Serving<S> {
-    /// Where tasks come from.
-    pub host: Host,
-    /// Who answers.
-    pub server: Arc<Server<S>>,
-    /// Counts the connections: it has all its permits when none is left.
-    pub open: Arc<Semaphore>,
-    /// Turns true when the member is to stop.
-    pub stopping: watch::Receiver<bool>,
+/// What serves the connections of some ports.
+struct Serving<S> {
+    host: Host,
+    server: Server<S>,
+    open: Arc<Semaphore>,
+    lobby: Arc<Lobby>,
+    stopping: watch::Receiver<bool>,
     /// Log lines about clients that are not let in.
-    pub refused: Arc<Seldom>,
+    refused: Seldom,
 }
 
 impl<S: Service> Serving<S> {
     /// Serves a port until the member stops; then the open connections finish what they have begun.
-    pub async fn serve(self, port: Port) {
+    async fn serve(self: Arc<Self>, port: Port) {
         loop {
             let permit = Arc::clone(&self.open).acquire_owned().await.expect("this semaphore is never closed");
-            let accepted = async {
-                match &port {
-                    Port::Network(listener, None) => {
-                        let (stream, address) = self.host.accept(listener).await?;
-                        self.attend(Some(address), permit, async move { Ok((stream, None)) });
-                    }
-                    Port::Network(listener, Some(tls)) => {
-                        let (stream, address) = self.host.accept(listener).await?;
-                        let tls = Arc::clone(tls);
-                        self.attend(Some(address), permit, async move { tls.accept(stream, Some(address)).await });
-                    }
-                    Port::Socket(listener) => {
-                        let (stream, _) = listener.accept().await?;
-                        self.attend(None, permit, async move { Ok((stream, None)) });
-                    }
-                }
-                io::Result::Ok(())
-            };
             let accepted = tokio::select! {
-                accepted = accepted => accepted,
+                accepted = self.host.accept(&port.listener) => accepted,
                 _ = wait_for_end(self.stopping.clone()) => return,
             };
-            if let Err(error) = accepted {
-                tracing::warn!(%error, "cannot accept a client's connection");
-                self.host.sleep(ACCEPT_PAUSE).await;
+            match accepted {
+                Ok((stream, address)) => self.attend(port.door.clone(), stream, address, permit).await,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client's connection");
+                    self.host.sleep(ACCEPT_PAUSE).await;
+                }
             }
         }
     }
 
-    /// Serves a client, once it is let in with its certificate, if it has one.
-    fn attend<IO>(
-        &self,
+    /// Has a client served, once it is let in.
+    async fn attend(
+        self: &Arc<Self>,
+        door: Door,
+        stream: Stream,
         address: Option<SocketAddr>,
         permit: OwnedSemaphorePermit,
-        admitted: impl Future<Output = io::Result<(IO, Option<Bytes>)>> + Send + 'static,
-    ) where
-        IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let (server, stopping) = (Arc::clone(&self.server), self.stopping.clone());
-        let (host, refused) = (self.host.clone(), Arc::clone(&self.refused));
+    ) {
+        let (serving, place) = (Arc::clone(self), self.lobby.enter().await);
         self.host.spawn_detached(async move {
-            let served = match admitted.await {
-                Ok((stream, certificate)) => {
-                    server.serve(stream, Peer { address, certificate }, wait_for_end(stopping)).await
-                }
+            let (server, end) = (&serving.server, wait_for_end(serving.stopping.clone()));
+            let served = match place.during(door.admit(stream, address)).await {
+                Ok((stream, peer)) => server.serve(stream, peer, end).await,
+                // Load balancers look whether a port is open, and say nothing.
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(error),
                 Err(error) => {
-                    if let Some(more) = refused.ask(host.now()) {
-                        tracing::warn!(?address, %error, more, "rejected connection on client endpoint");
+                    if let Some(more) = serving.refused.ask(serving.host.now()) {
+                        let from = crate::socket::origin(address);
+                        tracing::warn!(from, %error, more, "rejected connection on client endpoint");
                     }
                     Ok(())
                 }

@@ -1,5 +1,5 @@
-//! URLs as etcd's flags take them: `http://host:port` and nothing behind. Clients also have `https://`, and
-//! `unix://path` on this machine.
+//! URLs as etcd's flags take them: `http://host:port` and nothing behind, or `unix://path` on this machine; with TLS
+//! `https://` and `unixs://`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -20,6 +20,7 @@ enum Scheme {
     Http,
     Https,
     Unix,
+    Unixs,
 }
 
 /// What is wrong with a URL; completes the sentence that names the flag.
@@ -27,7 +28,7 @@ enum Scheme {
 #[non_exhaustive]
 pub enum UrlError {
     /// The scheme is not one that detcd serves.
-    #[error("{0:?} must begin with http:// (only clients have TLS and unix sockets)")]
+    #[error("{0:?} must begin with http://, https://, unix:// or unixs://")]
     Scheme(String),
     /// Host or port is missing or malformed, or something follows them.
     #[error("{0:?} must be http://host:port with nothing behind")]
@@ -44,8 +45,15 @@ impl Url {
     /// Parses one URL.
     pub fn parse(text: &str) -> Result<Url, UrlError> {
         let text = text.trim();
-        let rest = text.strip_prefix("http://").ok_or_else(|| UrlError::Scheme(text.into()))?;
         let shape = || UrlError::Shape(text.into());
+        let (scheme, rest) = match text.split_once("://") {
+            Some(("http", rest)) => (Scheme::Http, rest),
+            Some(("https", rest)) => (Scheme::Https, rest),
+            Some(("unix" | "unixs", "")) => return Err(shape()),
+            Some(("unix", path)) => return Ok(Url { host: path.into(), port: 0, scheme: Scheme::Unix }),
+            Some(("unixs", path)) => return Ok(Url { host: path.into(), port: 0, scheme: Scheme::Unixs }),
+            _ => return Err(UrlError::Scheme(text.into())),
+        };
         let (host, port) = rest.rsplit_once(':').ok_or_else(shape)?;
         let port = port.parse().map_err(|_| shape())?;
         let bare = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));
@@ -56,33 +64,13 @@ impl Url {
         if !host_ok {
             return Err(shape());
         }
-        Ok(Url { host: bare.unwrap_or(host).into(), port, scheme: Scheme::Http })
-    }
-
-    /// The same for a place where clients may reach the member: also a unix socket.
-    pub fn parse_for_clients(text: &str) -> Result<Url, UrlError> {
-        let text = text.trim();
-        match (text.strip_prefix("unix://"), text.strip_prefix("https://")) {
-            (Some(""), _) => Err(UrlError::Shape(text.into())),
-            (Some(path), _) => Ok(Url { host: path.into(), port: 0, scheme: Scheme::Unix }),
-            (_, Some(rest)) => Ok(Url { scheme: Scheme::Https, ..Url::parse(&format!("http://{rest}"))? }),
-            _ => Url::parse(text),
-        }
+        Ok(Url { host: bare.unwrap_or(host).into(), port, scheme })
     }
 
     /// Parses a list with commas between, sorted; at least one.
     pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
-        Url::parse_all(text, Url::parse)
-    }
-
-    /// The same for clients.
-    pub fn parse_list_for_clients(text: &str) -> Result<Vec<Url>, UrlError> {
-        Url::parse_all(text, Url::parse_for_clients)
-    }
-
-    fn parse_all(text: &str, parse: fn(&str) -> Result<Url, UrlError>) -> Result<Vec<Url>, UrlError> {
         let parts = text.split(',').filter(|part| !part.trim().is_empty());
-        let mut urls = parts.map(parse).collect::<Result<Vec<_>, _>>()?;
+        let mut urls = parts.map(Url::parse).collect::<Result<Vec<_>, _>>()?;
         if urls.is_empty() {
             return Err(UrlError::Empty);
         }
@@ -93,17 +81,9 @@ impl Url {
 
     /// Like [`Url::parse_list`], for addresses to listen on: an IP address or `localhost`.
     pub fn parse_list_to_bind(text: &str) -> Result<Vec<Url>, UrlError> {
-        Url::all_local(Url::parse_list(text)?)
-    }
-
-    /// The same for clients.
-    pub fn parse_list_to_bind_for_clients(text: &str) -> Result<Vec<Url>, UrlError> {
-        Url::all_local(Url::parse_list_for_clients(text)?)
-    }
-
-    fn all_local(urls: Vec<Url>) -> Result<Vec<Url>, UrlError> {
+        let urls = Url::parse_list(text)?;
         let is_local =
-            |url: &Url| url.scheme == Scheme::Unix || url.host == "localhost" || url.host.parse::<IpAddr>().is_ok();
+            |url: &Url| url.socket().is_some() || url.host == "localhost" || url.host.parse::<IpAddr>().is_ok();
         match urls.iter().find(|url| !is_local(url)) {
             Some(url) => Err(UrlError::NotLocal(url.to_string())),
             None => Ok(urls),
@@ -112,17 +92,30 @@ impl Url {
 
     /// Whether one speaks TLS there.
     pub fn is_tls(&self) -> bool {
-        self.scheme == Scheme::Https
+        matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
     /// The path of a unix socket.
     pub fn socket(&self) -> Option<&Path> {
-        (self.scheme == Scheme::Unix).then(|| Path::new(&self.host))
+        matches!(self.scheme, Scheme::Unix | Scheme::Unixs).then(|| Path::new(&self.host))
     }
 
     /// The host, without brackets.
     pub fn host(&self) -> &str {
         &self.host
+    }
+
+    /// The name that a certificate shown there has to have. Sockets are called `host:port` for that, as with etcd.
+    pub fn server_name(&self) -> &str {
+        match self.socket() {
+            Some(_) => self.host.rsplit_once(':').map_or("localhost", |(name, _)| name),
+            None => &self.host,
+        }
+    }
+
+    /// Whether both are one place, with TLS or without. Each port 0 is another one.
+    pub fn shares_place_with(&self, other: &Url) -> bool {
+        (&self.host, self.port) == (&other.host, other.port) && (self.port != 0 || self.socket().is_some())
     }
 
     /// The port.
@@ -136,6 +129,7 @@ impl fmt::Display for Url {
         let scheme = if self.is_tls() { "https" } else { "http" };
         match self.scheme {
             Scheme::Unix => write!(f, "unix://{}", self.host),
+            Scheme::Unixs => write!(f, "unixs://{}", self.host),
             _ if self.host.contains(':') => write!(f, "{scheme}://[{}]:{}", self.host, self.port),
             _ => write!(f, "{scheme}://{}:{}", self.host, self.port),
         }
@@ -148,14 +142,20 @@ mod tests {
 
     #[test]
     fn a_url_reads_back_as_it_was_given() {
-        for text in ["http://localhost:2380", "http://10.0.0.1:1", "http://[::1]:2379", "http://my-host.example:80"] {
+        for text in [
+            "http://localhost:2380",
+            "https://10.0.0.1:1",
+            "unixs://a:1",
+            "http://[::1]:2379",
+            "http://my-host.example:80",
+        ] {
             assert_eq!(Url::parse(text).expect(text).to_string(), text);
         }
     }
 
     #[test]
     fn malformed_urls_are_refused() {
-        for text in ["", "localhost:2380", "https://a:1", "unix://a:1", "ftp://a:1"] {
+        for text in ["", "localhost:2380", "ftp://a:1"] {
             assert!(matches!(Url::parse(text), Err(UrlError::Scheme(_))), "{text}");
         }
         for text in ["http://", "http://a", "http://:1", "http://a:", "http://a:x", "http://a:70000", "http://a:1/p"] {
@@ -169,11 +169,11 @@ mod tests {
         assert!(Url::parse_list_to_bind("http://localhost:1,http://0.0.0.0:2,http://[::]:3").is_ok());
         assert!(matches!(Url::parse_list_to_bind("http://example.com:1"), Err(UrlError::NotLocal(_))));
         assert_eq!(Url::parse_list_to_bind(" , "), Err(UrlError::Empty));
-        let for_clients = Url::parse_list_to_bind_for_clients("unix:///run/detcd.sock,http://[::1]:1").expect("a list");
+        let for_clients = Url::parse_list_to_bind("unix:///run/detcd.sock,http://[::1]:1").expect("a list");
         let sockets: Vec<_> = for_clients.iter().filter_map(Url::socket).collect();
         assert_eq!(sockets, [Path::new("/run/detcd.sock")]);
-        assert_eq!(Url::parse_for_clients("unix://a.sock").expect("a socket").to_string(), "unix://a.sock");
-        assert!(matches!(Url::parse_for_clients("unix://"), Err(UrlError::Shape(_))));
+        assert_eq!(Url::parse("unix://a.sock").expect("a socket").to_string(), "unix://a.sock");
+        assert!(matches!(Url::parse("unix://"), Err(UrlError::Shape(_))));
     }
 
     #[test]

@@ -24,6 +24,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+#[path = "../../tests/src/certificates.rs"]
+mod certificates;
 #[path = "cluster/errors.rs"]
 mod errors;
 #[path = "cluster/gateway.rs"]

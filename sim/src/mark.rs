@@ -51,6 +51,12 @@ detcd_core::marks! {
         MemberJoined = "members: one that was added was started",
         /// It was told so, or applied it itself.
         MemberLeft = "members: one that was removed went for good",
+        /// Somebody who is not root got an answer while users were checked.
+        UserLetIn = "auth: a user was let in",
+        /// The roles did not cover what was asked.
+        PermissionDenied = "auth: a user was denied a permission",
+        /// Users or roles had changed since the caller was established.
+        CallerStale = "auth: a caller was refused as stale",
         /// A quorum had lost what it had synced, and the run ended there.
         EntitledToBeStuck = "run: entitled to be stuck",
     }

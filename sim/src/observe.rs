@@ -1,11 +1,12 @@
 //! What observers of a run are told. Observers draw nothing and change nothing.
 
 use bytes::Bytes;
+use detcd_core::api::Caller;
 use detcd_core::proto::v3electionpb::LeaderResponse;
-use detcd_core::types::Revision;
+use detcd_core::types::{LogIndex, Revision};
 use detcd_core::{NodeStatus, Note, StoreView};
 
-use crate::history::{ClientId, HistoryEvent, Nanos};
+use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
 use crate::machine::MachineId;
 use crate::workload::locks::{LooksOn, Mutex};
 
@@ -42,10 +43,31 @@ pub enum Observation<'a> {
     },
     /// A client did or saw something, or the store reached a new revision.
     History(&'a HistoryEvent),
+    /// Who asks for something that the history has told of.
+    Asks {
+        /// Who.
+        caller: &'a Caller,
+        /// For what.
+        what: Asked,
+    },
     /// A lock worker did something about a lock that no request shows.
     Lock(LockEvent<'a>),
     /// Faults have ended: from here on a core of the cluster has to converge.
     Healed,
+}
+
+/// What a caller asks for.
+#[derive(Clone, Copy, Debug)]
+pub enum Asked {
+    /// An attempt at an operation arrives at a member.
+    Call {
+        /// The operation.
+        op: OpId,
+        /// What that member has applied.
+        applied: LogIndex,
+    },
+    /// A watcher.
+    Watcher(WatcherId),
 }
 
 /// How much there is to tell of a step.

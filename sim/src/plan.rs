@@ -12,10 +12,11 @@ use crate::machine::{MachineId, PerMachine};
 use crate::network::LinkOdds;
 use crate::options::RunOptions;
 use crate::scenario::{
-    ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, WorkloadSpec,
-    has_alarms,
+    ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
+    WorkloadSpec, has_alarms,
 };
 use crate::weather::{Choice, Domain, Weather, below, nth, permille};
+use crate::workload::users::Users;
 use crate::workload::{self, PlannedOp, Workload, locks};
 
 const MS: u64 = 1_000_000;
@@ -46,6 +47,8 @@ pub struct Plan {
     pub founders: usize,
     /// How members come and go, if they do.
     pub members: Option<MemberSpec>,
+    /// Who the users are, if there are any.
+    pub users: Option<Users>,
     /// The rate of each node's clock; a million is right.
     pub clock_ppm: PerMachine<u64>,
     /// The links between members.
@@ -95,7 +98,9 @@ impl Plan {
         let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(weather.choose(Choice::Changes, [2])));
 
         let links = link_odds(weather, &network);
-        let configs = node_configs(weather, nodes, &knobs, members.as_ref(), joins);
+        let mut configs = node_configs(weather, nodes, &knobs, members.as_ref(), joins);
+        let users = scenario.users.clone().or_else(|| swarm.then(|| swarm_users(weather)).flatten());
+        let users = users.map(|spec| Users::draw(weather, &spec));
         let clock_ppm: PerMachine<u64> = (0..nodes + joins).map(|node| clock_rate(weather, &clock, node)).collect();
         let skew_ppm = clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
         let workload = Workload::draw(weather, load, &configs[MachineId::at(0)], skew_ppm);
@@ -110,12 +115,18 @@ impl Plan {
             ops.extend(workload::draw_changes(weather, spec, workload.clients, begin, heal_at));
             ops.sort_by_key(|op| (op.at, op.id));
         }
+        if let Some(users) = &users {
+            configs.iter_mut().for_each(|config| config.token_ttl = users.token_ttl);
+            ops.extend(users.draw_ops(weather, workload.clients, begin / 2, heal_at));
+            ops.sort_by_key(|op| (op.at, op.id));
+        }
         ops.retain(|op| !options.removed_ops.contains(&op.id));
         Plan {
             clock_ppm,
             core: core(weather, nodes, joins, scenario.phases.minority_left_behind_permille),
             founders: usize::try_from(nodes).expect("few nodes"),
             members,
+            users,
             client_links: LinkOdds { loss_permille: 0, duplicate_permille: 0, ..links },
             disk: disk_odds(weather, &disk, nodes),
             converge_within_ns: scenario.phases.converge_within_ms * MS,
@@ -225,6 +236,11 @@ fn swarm_members(weather: Weather) -> Option<MemberSpec> {
         ..MemberSpec::default()
     };
     permille(nth(draw, 0), 333).then_some(spec)
+}
+
+/// A fifth of a swarm's runs has users.
+fn swarm_users(weather: Weather) -> Option<UserSpec> {
+    permille(weather.choose(Choice::SwarmUsers, []), 200).then(UserSpec::default)
 }
 
 fn swarm_network(weather: Weather) -> NetworkSpec {

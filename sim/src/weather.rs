@@ -58,6 +58,10 @@ pub enum Choice {
     LockWorkers = 17,
     /// When members come and go, and how they are.
     Changes = 18,
+    /// Who the users are, and when they change.
+    Users = 19,
+    /// Whether a swarm's run has users.
+    SwarmUsers = 27,
     /// Whether members come and go in a swarm's run.
     SwarmMembers = 26,
     /// The network of a swarm's run.

@@ -65,6 +65,8 @@ pub struct MemberProcess {
     name: String,
     client_port: u16,
     peer_port: u16,
+    /// Of its URLs for clients and for members.
+    schemes: [&'static str; 2],
     folder: PathBuf,
     arguments: Vec<String>,
     child: Option<Child>,
@@ -73,9 +75,12 @@ pub struct MemberProcess {
 }
 
 impl MemberProcess {
-    /// Number `number` of a cluster in `folder`, with ports of its own and without flags.
-    fn new(number: usize, folder: &Path) -> MemberProcess {
+    /// Number `number` of a cluster in `folder`, with ports of its own and without flags. They have TLS if the
+    /// cluster's `flags` have a certificate for them.
+    fn new(number: usize, folder: &Path, flags: &[String]) -> MemberProcess {
+        let scheme = |name: &str| if flags.iter().any(|flag| flag.starts_with(name)) { "https" } else { "http" };
         MemberProcess {
+            schemes: ["--cert-file", "--peer-cert-file"].map(scheme),
             name: format!("m{number}"),
             client_port: free_port(),
             peer_port: free_port(),
@@ -115,12 +120,12 @@ impl MemberProcess {
 
     /// Where clients reach it.
     pub fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        format!("{}://127.0.0.1:{}", self.schemes[0], self.client_port)
     }
 
     /// Where members reach it.
     pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        format!("{}://127.0.0.1:{}", self.schemes[1], self.peer_port)
     }
 
     /// All its flags.
@@ -251,7 +256,7 @@ impl Cluster {
     pub fn prepare(options: &ClusterOptions) -> Result<Cluster, ClusterError> {
         let folder = tempfile::Builder::new().prefix("detcd-cluster-").tempdir().map_err(failed("make a folder"))?;
         let mut members: Vec<MemberProcess> =
-            (1..=options.members).map(|number| MemberProcess::new(number, folder.path())).collect();
+            (1..=options.members).map(|number| MemberProcess::new(number, folder.path(), &options.flags)).collect();
         let peers = initial_cluster(&members);
         for member in &mut members {
             member.configure(&peers, &options.flags);
@@ -263,7 +268,7 @@ impl Cluster {
     /// starts it has to add it to the cluster first.
     pub fn prepare_joining(&mut self, present: &[usize]) -> usize {
         let place = self.members.len();
-        self.members.push(MemberProcess::new(place + 1, self.folder()));
+        self.members.push(MemberProcess::new(place + 1, self.folder(), &self.flags));
         let told_of = present.iter().chain([&place]).map(|place| &self.members[*place]);
         let peers = initial_cluster(told_of);
         let more = [&self.flags[..], &["--initial-cluster-state".into(), "existing".into()]].concat();

@@ -64,6 +64,31 @@ pub(crate) fn downgrade(request: pb::DowngradeRequest) -> Reading {
     Reading::of(ReadRequest::Downgrade, request.action() == DowngradeAction::Cancel)
 }
 
+/// How the state of users and roles is read.
+pub(crate) fn auth_status(_: pb::AuthStatusRequest) -> Reading {
+    Reading::Confirmed(ReadRequest::AuthStatus)
+}
+
+/// How a user is read.
+pub(crate) fn user_get(request: pb::AuthUserGetRequest) -> Reading {
+    Reading::Confirmed(ReadRequest::UserGet(request))
+}
+
+/// How the users are read.
+pub(crate) fn user_list(_: pb::AuthUserListRequest) -> Reading {
+    Reading::Confirmed(ReadRequest::UserList)
+}
+
+/// How a role is read.
+pub(crate) fn role_get(request: pb::AuthRoleGetRequest) -> Reading {
+    Reading::Confirmed(ReadRequest::RoleGet(request))
+}
+
+/// How the roles are read.
+pub(crate) fn role_list(_: pb::AuthRoleListRequest) -> Reading {
+    Reading::Confirmed(ReadRequest::RoleList)
+}
+
 /// Executes `request` on `view`.
 ///
 /// `header` names cluster, member and term; the revision is the view's, and unset for requests about the cluster
@@ -80,7 +105,8 @@ pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHead
             let response = read_txn(&view.store, request)?;
             Ok(Response::Txn(pb::TxnResponse { header: with_revision, ..response }))
         }
-        ReadRequest::LeaseLeases { by_deadline } => {
+        ReadRequest::LeaseLeases { by_deadline, caller } => {
+            view.permits_all_leases(caller)?;
             let leases = all_leases(view, by_deadline);
             Ok(Response::LeaseLeases(pb::LeaseLeasesResponse { header: with_revision, leases }))
         }
@@ -109,6 +135,26 @@ pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHead
             let header = Some(pb::ResponseHeader { revision: 0, ..header });
             let members = view.members().cloned().collect();
             Ok(Response::MemberList(pb::MemberListResponse { header, members }))
+        }
+        ReadRequest::AuthStatus => {
+            let (enabled, auth_revision) = (view.auth().is_enabled(), view.auth().revision());
+            Ok(Response::AuthStatus(pb::AuthStatusResponse { header: with_revision, enabled, auth_revision }))
+        }
+        ReadRequest::UserGet(request) => {
+            let roles = view.auth().user(&request.name).ok_or(Status::UserNotFound)?.roles.clone();
+            Ok(Response::UserGet(pb::AuthUserGetResponse { header: with_revision, roles }))
+        }
+        ReadRequest::UserList => {
+            let users = view.auth().users_after(None).map(|user| user.name.to_string()).collect();
+            Ok(Response::UserList(pb::AuthUserListResponse { header: with_revision, users }))
+        }
+        ReadRequest::RoleGet(request) => {
+            let perm = view.auth().role(&request.role)?.shown();
+            Ok(Response::RoleGet(pb::AuthRoleGetResponse { header: with_revision, perm }))
+        }
+        ReadRequest::RoleList => {
+            let roles = view.auth().roles_after(None).map(|role| role.name.to_string()).collect();
+            Ok(Response::RoleList(pb::AuthRoleListResponse { header: with_revision, roles }))
         }
     }
 }

@@ -12,8 +12,8 @@ use prost::Message;
 use super::read::{ReadAt, Reader};
 use super::restore::{RestoreError, Revisions, each, restore};
 use crate::config::NodeConfig;
-use crate::contract::Request;
 use crate::contract::validate::Limits;
+use crate::contract::{Caller, Request};
 use crate::effect::HaltReason;
 use crate::fields::{BYTES, NUMBER, Tag, delimited, key, varint};
 use crate::input::Listing;
@@ -24,7 +24,7 @@ use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::Position;
 use crate::state_machine::store::Store;
 use crate::state_machine::{Asker, Command, StateMachine};
-use crate::types::{LogIndex, NodeId, Revision, Term};
+use crate::types::{LeaseId, LogIndex, NodeId, Revision, Term};
 use crate::wal::ReadFile;
 use crate::wal::etcds_log::read_etcds_log;
 
@@ -94,7 +94,10 @@ pub fn restore_stopped_etcd(
     // What an etcd refused for an alarm has to be refused again.
     known.alarms.iter().for_each(|alarm| store.alarms.activate(*alarm));
     for entry in &log.entries {
-        if let Some(request) = request_of(entry, config)? {
+        if let Some(mut request) = request_of(entry, config)? {
+            if etcd_lets_pass(&store, &request) {
+                request.header = Some(Caller::Member.header(0));
+            }
             // What is granted here has to look as if it had been there when the new cluster was founded.
             let index = store.applied;
             store.applied = LogIndex(index.0 - 1);
@@ -105,6 +108,20 @@ pub fn restore_stopped_etcd(
     go_on_higher(&mut store, revisions).map_err(StoppedEtcdError::Store)?;
     let last = LogIndex(known.applied.0.0 + log.entries.len() as u64);
     Ok(BroughtIn { state: StateMachine::from_store(store), last: (log.last_term, last) })
+}
+
+/// Whether etcd applies an entry where detcd might refuse its caller. It looks for the revision of users and roles only
+/// where keys are named, and judges some requests before they enter the log alone.
+fn etcd_lets_pass(store: &Store, request: &pb::InternalRaftRequest) -> bool {
+    let user = request.header.as_ref().and_then(|header| store.auth.user(&header.username));
+    let is_root = user.is_some_and(|user| user.is_root());
+    match request {
+        pb::InternalRaftRequest { auth: Some(_), .. } => is_root,
+        pb::InternalRaftRequest { lease_revoke: Some(revoke), .. } => {
+            is_root || store.leases.get(LeaseId(revoke.id)).is_none_or(|lease| lease.keys.is_empty())
+        }
+        _ => request.compaction.is_some() || request.lease_grant.is_some() || request.alarm.is_some(),
+    }
 }
 
 /// What a database says beside its keys and leases.
@@ -140,7 +157,7 @@ impl Known {
     }
 }
 
-/// What an entry asks of keys, leases and alarms; nothing if it is about something else, such as members.
+/// What an entry asks of keys, leases, alarms and users; nothing if it is about something else, such as members.
 fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalRaftRequest>, StoppedEtcdError> {
     let unknown = || StoppedEtcdError::Unknown(entry.index);
     match entry.kind {
@@ -150,7 +167,6 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
         EntryKind::Normal => {}
     }
     match subject(&entry.data).ok_or_else(unknown)? {
-        Subject::Users => return Err(StoppedEtcdError::Store(RestoreError::HasUsers)),
         Subject::Other => return Ok(None),
         Subject::Store => {}
     }
@@ -168,6 +184,11 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
             checkpoint.seen_index = u64::MAX;
             None
         }
+        // Up to 3.4 these had the password in the clear.
+        pb::InternalRaftRequest { auth: Some(pb::AuthChange::UserAdd(add)), .. } => Some(Request::UserAdd(add.clone())),
+        pb::InternalRaftRequest { auth: Some(pb::AuthChange::UserChangePassword(change)), .. } => {
+            Some(Request::UserChangePassword(change.clone()))
+        }
         _ => None,
     };
     match asked.map(|asked| asked.check(&LIMITS)) {
@@ -179,10 +200,8 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
 /// What an entry of etcd's is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subject {
-    /// Keys, leases or alarms.
+    /// Keys, leases, alarms, users or roles.
     Store,
-    /// It switches users and roles on.
-    Users,
     /// What leaves all of that alone.
     Other,
 }
@@ -203,10 +222,9 @@ fn subject(mut data: &[u8]) -> Option<Subject> {
             ID | HEADER => continue,
             // A request of the second API, in which older versions told each other names and versions.
             2 => return Some(Subject::Other),
-            4..=11 => Subject::Store,
-            1000 => Subject::Users,
-            // Ranges; tokens, users and roles, which nobody is asked for; versions, names, downgrades.
-            3 | 1011..=1013 | 1100..=1107 | 1200..=1204 | 1300..=1302 | 9900 => Subject::Other,
+            4..=11 | 1000 | 1011 | 1100 | 1101 | 1103..=1105 | 1200 | 1201 | 1203 | 1204 => Subject::Store,
+            // Ranges; logins, and looks at users and roles; versions, names, downgrades.
+            3 | 1012 | 1013 | 1102 | 1106 | 1107 | 1202 | 1300..=1302 | 9900 => Subject::Other,
             _ => return None,
         };
         if subject.replace(found).is_some() {

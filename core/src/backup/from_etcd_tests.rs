@@ -30,10 +30,12 @@ fn an_entry_is_applied_ignored_or_refused_by_what_it_asks_for() {
     assert_eq!(of(4, &field(1, b"key")), Ok(true), "a put");
     assert_eq!(of(4, &[]), unknown, "a put without a key, which etcd never took");
     assert_eq!(of(7, &[0x08, 3]), Ok(true), "a compaction");
-    for (tag, what) in [(3, "a range"), (1012, "a token"), (1100, "a user"), (1300, "a version"), (1301, "a name")] {
+    for (tag, what) in [(3, "a range"), (1012, "a token"), (1106, "a list"), (1300, "a version"), (1301, "a name")] {
         assert_eq!(of(tag, &[]), Ok(false), "{what}");
     }
-    assert_eq!(of(1000, &[]), Err(StoppedEtcdError::Store(RestoreError::HasUsers)));
+    assert_eq!(of(1000, &[]), Ok(true), "users are switched on");
+    assert_eq!(of(1100, &field(1, b"name")), Ok(true), "a user");
+    assert_eq!(of(1100, &field(2, b"secret")), unknown, "a password that nobody has hashed");
     assert_eq!(of(12, &[]), unknown, "what a later version may have");
     assert_eq!(of(10_000, &[]), unknown, "detcd's own");
     assert_eq!(asked(&entry(header.clone())), unknown);

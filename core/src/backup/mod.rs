@@ -147,11 +147,16 @@ fn small_buckets(view: &StoreView, term: Term) -> Small {
         let stored = leasepb::Lease { id, ttl: time.ttl_s, remaining_ttl: time.remaining_s };
         (id.to_be_bytes().to_vec(), stored.encode_to_vec())
     };
+    let auth = view.auth();
+    let switch = vec![
+        (text("authEnabled"), vec![u8::from(auth.is_enabled())]),
+        (text("authRevision"), auth.revision().to_be_bytes().to_vec()),
+    ];
     vec![
         ("alarm", view.alarms().iter().map(|alarm| (alarm.encode_to_vec(), Vec::new())).collect()),
-        ("auth", Vec::new()),
-        ("authRoles", Vec::new()),
-        ("authUsers", Vec::new()),
+        ("auth", switch),
+        ("authRoles", auth.roles_after(None).map(|role| (text(&role.name), role.encode())).collect()),
+        ("authUsers", auth.users_after(None).map(|user| (text(&user.name), user.encode())).collect()),
         ("cluster", vec![(text("clusterVersion"), text(STORAGE_VERSION))]),
         ("lease", view.leases_after(None).map(lease).collect()),
         ("members", members.iter().map(member).collect()),

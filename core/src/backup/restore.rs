@@ -1,4 +1,4 @@
-//! Brings a backup in, detcd's or etcd's: its keys, their history and leases become those of a new cluster.
+//! Brings a backup in, detcd's or etcd's: its keys, their history, leases and users become those of a new cluster.
 
 use prost::Message;
 
@@ -8,6 +8,7 @@ use crate::log::{ConfState, SnapshotMeta};
 use crate::proto::{leasepb, mvccpb};
 use crate::snapshot::Assembly;
 use crate::state_machine::StateMachine;
+use crate::state_machine::auth::{Auth, Role, User};
 use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::{Contents, Position};
 use crate::types::{LogIndex, NodeId, Revision, Term};
@@ -20,8 +21,6 @@ pub enum RestoreError {
     NoBackup,
     /// It is one, but not whole.
     Damaged(&'static str),
-    /// Users and roles are switched on in it, and nobody here would ask for them.
-    HasUsers,
 }
 
 impl std::fmt::Display for RestoreError {
@@ -29,9 +28,6 @@ impl std::fmt::Display for RestoreError {
         match self {
             RestoreError::NoBackup => f.write_str("this is no backup of an etcd"),
             RestoreError::Damaged(what) => write!(f, "the backup is damaged: {what}"),
-            RestoreError::HasUsers => f.write_str(
-                "users and roles are switched on in this backup, and detcd has none yet: everybody could do everything",
-            ),
         }
     }
 }
@@ -63,9 +59,6 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
     let file = Reader::open(read)?;
     let keys = file.bucket("key")?.ok_or(RestoreError::NoBackup)?;
     let (mut newest, mut finished, mut scheduled) = (1, -1, -1);
-    each(&file, "auth", &mut |key, value| {
-        if key == b"authEnabled" && value == [1] { Err(RestoreError::HasUsers) } else { Ok(()) }
-    })?;
     each(&file, "meta", &mut |key, value| {
         match key {
             b"finishedCompactRev" => finished = position(value)?.0.revision,
@@ -92,7 +85,7 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
     let sweep_next = if is_swept { Position::first_of(compacted + 1) } else { Position::default() };
     let mvcc = Mvcc::with_scalars(revision, compacted, sweep_next);
 
-    let mut assembly = Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc);
+    let mut assembly = Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, users(&file)?);
     each(&file, "lease", &mut |_, value| {
         let lease = leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("a lease cannot be read"))?;
         let taken = assembly.lease(lease.id, lease.ttl, lease.remaining_ttl);
@@ -114,6 +107,31 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
         assembly.record(&record).ok_or(RestoreError::Damaged("a version of a key makes no sense"))
     })?;
     assembly.finish().ok_or(RestoreError::Damaged("a key hangs on a lease that does not exist"))
+}
+
+/// Users and roles. Tokens are in no backup: clients log in again.
+fn users(file: &Reader<'_>) -> Result<Auth, RestoreError> {
+    let damaged = || RestoreError::Damaged("its users and roles make no sense");
+    let (mut is_enabled, mut revision) = (false, 1);
+    each(file, "auth", &mut |key, value| {
+        match (key, value) {
+            (b"authEnabled", [switch @ (0 | 1)]) => is_enabled = *switch == 1,
+            (b"authEnabled", _) => return Err(damaged()),
+            (b"authRevision", _) => revision = u64::from_be_bytes(value.try_into().map_err(|_| damaged())?),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    if revision <= 1 && !is_enabled {
+        return Ok(Auth::default());
+    }
+    let mut auth = Auth::with_scalars(is_enabled, revision).ok_or_else(damaged)?;
+    each(file, "authRoles", &mut |_, value| Role::decode(value).map(|role| auth.set_role(role)).ok_or_else(damaged))?;
+    // Since when each has its password is not known: who was established before the last change logs in again.
+    each(file, "authUsers", &mut |_, value| {
+        User::decode(value, revision).map(|user| auth.set_user(user)).ok_or_else(damaged)
+    })?;
+    Ok(auth)
 }
 
 /// What takes an element: its key and value.

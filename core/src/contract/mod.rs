@@ -29,6 +29,8 @@ pub enum ReadRequest {
         /// Those whose end the member knows, in the order of their ends: all if it leads, but for some just after its
         /// leadership began, else none. They are told first, and the others by id (contract, section 1.3).
         by_deadline: OrdSet<(Instant, LeaseId)>,
+        /// Who asks, and has to be allowed to read the keys of all. That takes too long for a step.
+        caller: Caller,
     },
     /// A lease's keys and times; the remaining time comes from the leader's clock.
     LeaseTimeToLive {
@@ -48,6 +50,16 @@ pub enum ReadRequest {
     HashKv(pb::HashKvRequest),
     /// The version of the cluster, for who wants to go back to the one before.
     Downgrade,
+    /// Whether users are checked.
+    AuthStatus,
+    /// The roles of a user.
+    UserGet(pb::AuthUserGetRequest),
+    /// The names of all users.
+    UserList,
+    /// The permissions of a role.
+    RoleGet(pb::AuthRoleGetRequest),
+    /// The names of all roles.
+    RoleList,
 }
 
 /// The version that status calls and `/version` report: that of the etcd whose contract is kept (contract, section 0).

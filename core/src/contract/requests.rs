@@ -15,10 +15,12 @@ use crate::proto::etcdserverpb as pb;
 /// - the call's name, as histories and traces have it;
 /// - the variant of [`Request`] and [`Response`], with the messages of both;
 /// - `reads` or `writes`: whether it may change something, so that asking twice may do so twice;
+/// - `for` whom it is while users are checked, by a function of `state_machine/auth/access.rs`;
 /// - `checked by` a function of [`validate`], which needs no store; `anything` passes whatever comes;
 /// - `costs` what a function of [`quota`] says, in bytes; `nothing` for what adds no data;
 /// - `answered by` whom, and how:
 ///   - `log FIELD`: every member that applies the entry, in whose field of that name the request stands;
+///   - `auth VARIANT`: the same for what changes users, roles or tokens, as this [`pb::AuthChange`];
 ///   - `view FUNCTION`: the store of the member that is asked, if need be after its leader confirmed that it is new
 ///     enough, as this function of [`crate::api::read`] says; `view FUNCTION or log FIELD` where that depends on the
 ///     request;
@@ -28,49 +30,83 @@ macro_rules! requests {
     ($each:ident) => {
         $each! {
             range: Range(RangeRequest => RangeResponse)
-                reads, checked by range, costs nothing, answered by view range;
+                reads, for readers, checked by range, costs nothing, answered by view range;
             put: Put(PutRequest => PutResponse)
-                writes, checked by put, costs of_put, answered by log put;
+                writes, for writers, checked by put, costs of_put, answered by log put;
             delete_range: DeleteRange(DeleteRangeRequest => DeleteRangeResponse)
-                writes, checked by delete_range, costs nothing, answered by log delete_range;
+                writes, for deleters, checked by delete_range, costs nothing, answered by log delete_range;
             txn: Txn(TxnRequest => TxnResponse)
-                writes, checked by txn, costs of_txn, answered by view txn or log txn;
+                writes, for all_its_parts, checked by txn, costs of_txn, answered by view txn or log txn;
             compact: Compact(CompactionRequest => CompactionResponse)
-                writes, checked by anything, costs nothing, answered by log compaction;
+                writes, for root, checked by anything, costs nothing, answered by log compaction;
             lease_grant: LeaseGrant(LeaseGrantRequest => LeaseGrantResponse)
-                writes, checked by lease_grant, costs of_grant, answered by log lease_grant;
+                writes, for users, checked by lease_grant, costs of_grant, answered by log lease_grant;
             lease_revoke: LeaseRevoke(LeaseRevokeRequest => LeaseRevokeResponse)
-                writes, checked by anything, costs nothing, answered by log lease_revoke;
+                writes, for revokers, checked by anything, costs nothing, answered by log lease_revoke;
             lease_keep_alive: LeaseKeepAlive(LeaseKeepAliveRequest => LeaseKeepAliveResponse)
-                reads, checked by anything, costs nothing, answered by leader keep_lease_alive;
+                reads, for renewers, checked by anything, costs nothing, answered by leader keep_lease_alive;
             lease_time_to_live: LeaseTimeToLive(LeaseTimeToLiveRequest => LeaseTimeToLiveResponse)
-                reads, checked by anything, costs nothing, answered by leader ask_time_to_live;
+                reads, for lease_readers, checked by anything, costs nothing, answered by leader ask_time_to_live;
             lease_leases: LeaseLeases(LeaseLeasesRequest => LeaseLeasesResponse)
-                reads, checked by anything, costs nothing, answered by member list_leases;
+                reads, for users, checked by anything, costs nothing, answered by member list_leases;
             member_list: MemberList(MemberListRequest => MemberListResponse)
-                reads, checked by anything, costs nothing, answered by view member_list;
+                reads, for users, checked by anything, costs nothing, answered by view member_list;
             member_add: MemberAdd(MemberAddRequest => MemberAddResponse)
-                writes, checked by member_add, costs nothing, answered by member add_member;
+                writes, for root, checked by member_add, costs nothing, answered by member add_member;
             member_remove: MemberRemove(MemberRemoveRequest => MemberRemoveResponse)
-                writes, checked by anything, costs nothing, answered by member remove_member;
+                writes, for root, checked by anything, costs nothing, answered by member remove_member;
             member_update: MemberUpdate(MemberUpdateRequest => MemberUpdateResponse)
-                writes, checked by member_update, costs nothing, answered by log member_update;
+                writes, for root, checked by member_update, costs nothing, answered by log member_update;
             member_promote: MemberPromote(MemberPromoteRequest => MemberPromoteResponse)
-                writes, checked by anything, costs nothing, answered by member promote_member;
+                writes, for root, checked by anything, costs nothing, answered by member promote_member;
             status: Status(StatusRequest => StatusResponse)
-                reads, checked by anything, costs nothing, answered by member tell_status;
+                reads, for users, checked by anything, costs nothing, answered by member tell_status;
             alarm: Alarm(AlarmRequest => AlarmResponse)
-                writes, checked by anything, costs nothing, answered by view alarms or log alarm;
+                writes, for root_unless_listing, checked by anything, costs nothing, answered by view alarms or log alarm;
             defragment: Defragment(DefragmentRequest => DefragmentResponse)
-                reads, checked by anything, costs nothing, answered by member defragment;
+                reads, for root, checked by anything, costs nothing, answered by member defragment;
             hash: Hash(HashRequest => HashResponse)
-                reads, checked by anything, costs nothing, answered by view hash;
+                reads, for root, checked by anything, costs nothing, answered by view hash;
             hash_kv: HashKv(HashKvRequest => HashKvResponse)
-                reads, checked by anything, costs nothing, answered by member hash_kv;
+                reads, for root, checked by anything, costs nothing, answered by member hash_kv;
             move_leader: MoveLeader(MoveLeaderRequest => MoveLeaderResponse)
-                reads, checked by anything, costs nothing, answered by member move_leader;
+                reads, for root, checked by anything, costs nothing, answered by member move_leader;
             downgrade: Downgrade(DowngradeRequest => DowngradeResponse)
-                reads, checked by downgrade, costs nothing, answered by view downgrade;
+                reads, for root, checked by downgrade, costs nothing, answered by view downgrade;
+            auth_enable: AuthEnable(AuthEnableRequest => AuthEnableResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth Enable;
+            auth_disable: AuthDisable(AuthDisableRequest => AuthDisableResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth Disable;
+            user_add: UserAdd(AuthUserAddRequest => AuthUserAddResponse)
+                writes, for root, checked by user_add, costs nothing, answered by auth UserAdd;
+            user_delete: UserDelete(AuthUserDeleteRequest => AuthUserDeleteResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth UserDelete;
+            user_change_password: UserChangePassword(AuthUserChangePasswordRequest => AuthUserChangePasswordResponse)
+                writes, for root, checked by user_change_password, costs nothing, answered by auth UserChangePassword;
+            user_grant_role: UserGrantRole(AuthUserGrantRoleRequest => AuthUserGrantRoleResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth UserGrantRole;
+            user_revoke_role: UserRevokeRole(AuthUserRevokeRoleRequest => AuthUserRevokeRoleResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth UserRevokeRole;
+            role_add: RoleAdd(AuthRoleAddRequest => AuthRoleAddResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth RoleAdd;
+            role_delete: RoleDelete(AuthRoleDeleteRequest => AuthRoleDeleteResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth RoleDelete;
+            role_grant_permission: RoleGrantPermission(AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth RoleGrantPermission;
+            role_revoke_permission: RoleRevokePermission(AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse)
+                writes, for root, checked by anything, costs nothing, answered by auth RoleRevokePermission;
+            login: Login(LoginRequest => LoginResponse)
+                writes, for users, checked by anything, costs nothing, answered by auth Login;
+            auth_status: AuthStatus(AuthStatusRequest => AuthStatusResponse)
+                reads, for anybody, checked by anything, costs nothing, answered by view auth_status;
+            user_get: UserGet(AuthUserGetRequest => AuthUserGetResponse)
+                reads, for root_or_that_user, checked by anything, costs nothing, answered by view user_get;
+            user_list: UserList(AuthUserListRequest => AuthUserListResponse)
+                reads, for root, checked by anything, costs nothing, answered by view user_list;
+            role_get: RoleGet(AuthRoleGetRequest => AuthRoleGetResponse)
+                reads, for root_or_its_holders, checked by anything, costs nothing, answered by view role_get;
+            role_list: RoleList(AuthRoleListRequest => AuthRoleListResponse)
+                reads, for root, checked by anything, costs nothing, answered by view role_list;
         }
     };
 }
@@ -79,7 +115,7 @@ pub(crate) use requests;
 
 macro_rules! define {
     ($($name:ident: $variant:ident($request:ident => $response:ident)
-        $effect:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
+        $effect:ident, for $who:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
         /// A client's request.
         #[derive(Clone, Debug, PartialEq)]
         #[allow(missing_docs, reason = "each variant is the etcd request of that name")]
@@ -168,6 +204,10 @@ macro_rules! define {
 macro_rules! enter {
     ($entry:ident, $request:ident, log $field:ident) => {{
         $entry.$field = Some($request);
+        true
+    }};
+    ($entry:ident, $request:ident, auth $change:ident) => {{
+        $entry.auth = Some(pb::AuthChange::$change($request));
         true
     }};
     ($entry:ident, $request:ident, view $function:ident or log $field:ident) => {

@@ -107,6 +107,44 @@ statuses! {
     NotCapable => FailedPrecondition, "etcdserver: not capable";
     /// A login while users are not checked. Clients go on without a token.
     AuthNotEnabled => FailedPrecondition, "etcdserver: authentication is not enabled";
+    /// A call of nobody while users are checked, or a new user without a name.
+    UserEmpty => InvalidArgument, "etcdserver: user name is empty";
+    /// A new role without a name.
+    RoleEmpty => InvalidArgument, "etcdserver: role name is empty";
+    /// A login with a wrong name or password; it is not told which.
+    AuthFailed => InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
+    /// A grant of nothing.
+    PermissionNotGiven => InvalidArgument, "etcdserver: permission not given";
+    /// A change that would leave nobody to manage users, or a permission on no keys.
+    InvalidAuthManagement => InvalidArgument, "etcdserver: invalid auth management";
+    /// Users or roles have changed since the caller was established. Clients log in again.
+    AuthOldRevision => InvalidArgument, "etcdserver: revision of auth store is old";
+    /// A token that has ended, or never was one. Clients log in again.
+    InvalidAuthToken => Unauthenticated, "etcdserver: invalid auth token";
+    /// The caller may not do this.
+    PermissionDenied => PermissionDenied, "etcdserver: permission denied";
+    /// Users cannot be checked without the user root.
+    RootUserMissing => FailedPrecondition, "etcdserver: root user does not exist";
+    /// Nor if that one could not manage them.
+    RootRoleMissing => FailedPrecondition, "etcdserver: root user does not have root role";
+    /// A new user with a name that is taken.
+    UserExists => FailedPrecondition, "etcdserver: user name already exists";
+    /// A user that does not exist.
+    UserNotFound => FailedPrecondition, "etcdserver: user name not found";
+    /// A new role with a name that is taken.
+    RoleExists => FailedPrecondition, "etcdserver: role name already exists";
+    /// A role that does not exist.
+    RoleNotFound => FailedPrecondition, "etcdserver: role name not found";
+    /// A role is taken from a user who does not have it.
+    RoleNotGranted => FailedPrecondition, "etcdserver: role is not granted to the user";
+    /// A permission is taken from a role that does not have it.
+    PermissionNotGranted => FailedPrecondition, "etcdserver: permission is not granted to the role";
+    /// A password for a user who comes by certificate alone.
+    NoPasswordUser => Unknown, "auth: authentication failed, password was given for no password user";
+    /// bcrypt would pass over the rest of it.
+    PasswordTooLong => Unknown, "bcrypt: password length exceeds 72 bytes";
+    /// A login at a member that has only the public key for tokens.
+    VerifyOnly => Unknown, "auth: token signing attempted with verify-only key";
     /// Peer URLs that are none, or none at all.
     MemberBadUrls => InvalidArgument, "etcdserver: given member URLs are invalid";
     /// After the change, those who have started would be no quorum.
@@ -149,6 +187,26 @@ statuses! {
     TimeoutLeaderFail => Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
     /// The outcome is unknown, and a broken link is the likely cause.
     TimeoutConnectionLost => Unavailable, "etcdserver: request timed out, possibly due to connection lost";
+}
+
+impl Status {
+    /// The one with this text.
+    pub fn of_message(message: &str) -> Option<Status> {
+        Status::ALL.iter().copied().find(|status| status.message() == message)
+    }
+
+    /// Whether it is about who asks, and not about what is asked (contract, section 1.6).
+    pub fn refuses_caller(self) -> bool {
+        matches!(
+            self,
+            Status::UserEmpty | Status::InvalidAuthToken | Status::AuthOldRevision | Status::PermissionDenied
+        )
+    }
+
+    /// Code and text as Go's gRPC prints them, which is how a refused watcher is told.
+    pub fn long_form(self) -> String {
+        format!("rpc error: code = {:?} desc = {self}", self.code())
+    }
 }
 
 impl fmt::Display for Status {

@@ -103,6 +103,21 @@ pub(super) fn member_update(request: &pb::MemberUpdateRequest, _: &Limits) -> Re
     check_peer_urls(&request.peer_ur_ls)
 }
 
+/// Checks a new user.
+pub(super) fn user_add(request: &pb::AuthUserAddRequest, _: &Limits) -> Result<(), Status> {
+    check_hashed(&request.password)
+}
+
+/// Checks a user's new password.
+pub(super) fn user_change_password(request: &pb::AuthUserChangePasswordRequest, _: &Limits) -> Result<(), Status> {
+    check_hashed(&request.password)
+}
+
+/// Whoever drives a node hashes passwords. One that comes in the clear all the same does not get into the log.
+fn check_hashed(password: &str) -> Result<(), Status> {
+    if password.is_empty() { Ok(()) } else { Err(Status::InvalidAuthManagement) }
+}
+
 /// What a URL has to look like depends on who dials it, and is judged there; but there has to be one.
 fn check_peer_urls(urls: &[String]) -> Result<(), Status> {
     if urls.is_empty() || urls.iter().any(String::is_empty) { Err(Status::MemberBadUrls) } else { Ok(()) }

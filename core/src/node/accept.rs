@@ -71,7 +71,7 @@ impl Member {
         if self.log.consensus.learns() && !is_for_all {
             return self.clients.reply(call, Err(Status::NotForLearner), out);
         }
-        self.route(call, request, out);
+        self.admit(call, request, out);
     }
 
     fn read(&mut self, call: CallId, reading: Reading, out: &mut Outputs) {
@@ -101,8 +101,9 @@ impl Member {
     }
 
     fn list_leases(&mut self, call: CallId, _: pb::LeaseLeasesRequest, out: &mut Outputs) {
-        let by_deadline = self.store.leases.by_deadline();
-        self.clients.read_now(&self.own, &self.log, &self.store, call, ReadRequest::LeaseLeases { by_deadline }, out);
+        let (by_deadline, caller) = (self.store.leases.by_deadline(), self.clients.calls.caller(call));
+        let request = ReadRequest::LeaseLeases { by_deadline, caller };
+        self.clients.read_now(&self.own, &self.log, &self.store, call, request, out);
     }
 
     /// What a compaction left behind may have to be waited for, longer than requests may; the rest is read.
@@ -128,10 +129,10 @@ impl Member {
 
 macro_rules! define_route {
     ($($name:ident: $variant:ident($message:ident => $response:ident)
-        $effect:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
+        $effect:ident, for $who:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
         impl Member {
             /// Hands a request that was checked to whom the table names.
-            fn route(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+            pub(super) fn route(&mut self, call: CallId, request: Request, out: &mut Outputs) {
                 match request {
                     $(Request::$variant(request) => route!(self, call, request, out, $variant, $($by)+),)+
                 }
@@ -143,6 +144,9 @@ macro_rules! define_route {
 macro_rules! route {
     ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, log $field:ident) => {
         $member.propose($call, Request::$variant($request), $out)
+    };
+    ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, auth $change:ident) => {
+        $member.propose_edit($call, Request::$variant($request), $out)
     };
     ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, view $read:ident) => {
         $member.read($call, read::$read($request), $out)

@@ -10,7 +10,7 @@
 //!
 //! Who asks for the members finds this one among them with its URLs for clients: etcd's clients look there for it.
 
-use crate::contract::Request;
+use crate::contract::{Request, validate};
 use crate::input::StreamOp;
 use crate::log::SnapshotMeta;
 use crate::node_status::Readiness;
@@ -87,6 +87,7 @@ impl EarlyClients {
         match request {
             Request::Status(_) | Request::Defragment(_) => false,
             Request::MemberList(_) => self.readiness() < Readiness::Ready,
+            Request::Txn(txn) => !self.is_caught_up() && validate::is_read_only(txn),
             _ => !self.is_caught_up() && !request.is_write(),
         }
     }

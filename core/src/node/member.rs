@@ -5,9 +5,10 @@ use crate::consensus::{Consensus, Outgoing, Rejected, Start};
 use crate::contract::{Caller, Status};
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
-use crate::input::{DiskError, DiskReply, Input, StreamOp};
+use crate::input::{DiskError, DiskReply, Input};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
+use crate::node::admission::EarlyEdit;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::OwnProposal;
 use crate::node::early::{Early, EarlyClients, Shown};
@@ -28,7 +29,7 @@ use crate::peer::{self, Body, Speaker};
 use crate::proto::detcdpeer as pb;
 use crate::state_machine::{StateMachine, StoreView};
 use crate::time::Instant;
-use crate::types::{DiskOp, NodeId, StreamId, Term, WriteId};
+use crate::types::{DiskOp, NodeId, Term, WriteId};
 use crate::wal;
 
 /// What a member is made of when its disk has been read.
@@ -69,6 +70,7 @@ pub(super) struct Member {
     pub(super) early: EarlyClients,
     pub(super) handovers: Vec<Handover>,
     pub(super) early_changes: Vec<EarlyChange>,
+    pub(super) early_edits: Vec<EarlyEdit>,
     /// Damaged files that stay until it has everything back.
     spoiled: Vec<FileName>,
     /// The promotion that this member asks for itself.
@@ -105,6 +107,7 @@ impl Member {
             peers: Peers::default(),
             handovers: Vec::new(),
             early_changes: Vec::new(),
+            early_edits: Vec::new(),
             spoiled,
             promotion: OwnProposal::default(),
         };
@@ -337,46 +340,6 @@ impl Member {
         }
     }
 
-    fn stream(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
-        match op {
-            StreamOp::Request(_) | StreamOp::RequestBy(..) if self.early.holds_streams() => {
-                if self.early.len() < self.own.config.calls_waiting_max {
-                    self.early.wait(Early::Stream(stream, op));
-                } else {
-                    self.store.watches.end(stream, Status::TooManyRequests, out);
-                }
-            }
-            StreamOp::Close => {
-                self.early.retain(|early| !matches!(early, Early::Stream(of, _) if *of == stream));
-                self.stream_now(stream, op, out);
-            }
-            StreamOp::Open | StreamOp::Credit(_) | StreamOp::Request(_) | StreamOp::RequestBy(..) => {
-                self.stream_now(stream, op, out);
-            }
-        }
-    }
-
-    pub(super) fn stream_now(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
-        let header = self.store.header(&self.own, &self.log);
-        match op {
-            StreamOp::Open if self.log.consensus.learns() => {
-                out.effects.push(Effect::EndStream { stream, status: Status::NotForLearner });
-            }
-            StreamOp::Open if self.leaving.is_some() => {
-                out.effects.push(Effect::EndStream { stream, status: Status::Stopped });
-            }
-            StreamOp::Open => self.store.watches.open(stream),
-            StreamOp::Close => self.store.watches.close(stream),
-            StreamOp::Credit(bytes) => {
-                self.store.watches.credit(stream, bytes, self.store.state.as_view(), &header, self.own.now, out);
-            }
-            // Who may watch what is to be judged here as soon as there are users.
-            StreamOp::Request(request) | StreamOp::RequestBy(_, request) => {
-                self.store.watches.request(stream, request, self.store.state.as_view(), &header, self.own.now, out);
-            }
-        }
-    }
-
     fn disk_done(&mut self, op: DiskOp, result: &Result<DiskReply, DiskError>, out: &mut Outputs) {
         match self.log.writer.on_disk_done(op, result, &mut self.log.disk) {
             Err(reason) => self.halt(reason),
@@ -449,6 +412,8 @@ impl Member {
                 self.store.tell_state(&self.own, &self.log, None, out);
             }
             self.propose_early_changes(out);
+            self.propose_early_edits(out);
+            self.store.keep_tokens(&self.own, &mut self.clients, &self.log, out);
             self.seek_promotion();
             self.store.raise_version(&self.own, &mut self.clients, &mut self.log, &self.peers);
             self.compare_data(out);
@@ -471,7 +436,9 @@ impl Member {
             if self.over.is_some() {
                 return;
             }
-            if !self.log.consensus.has_work() {
+            if !self.clients.doubted.is_empty() {
+                self.admit_doubted(out);
+            } else if !self.log.consensus.has_work() {
                 break;
             }
         }
@@ -518,7 +485,7 @@ impl Member {
         clients.propose_held(own, log, store, peers, out);
         clients.propose_waiting(own, log, store, peers, out);
         log.append_proposed(own);
-        clients.forward_waiting(own, log, peers, out);
+        clients.forward_waiting(own, log, store, peers, out);
         clients.advance_reads(own, log, store, out);
         clients.reply_keep_alives(own, log, store, out);
     }

@@ -4,13 +4,14 @@
 //! what time it is), `clients` (who waits for what), `log` (consensus and its way to the disk), `store` (the replicated
 //! state and what hangs on it), `snapshots`. The way of a put through them:
 //!
-//! 1. accepted: `accept` checks the request, and the table of requests says who answers it;
+//! 1. accepted: `accept` checks the request, `admission` its caller, and the table of requests says who answers it;
 //! 2. proposed: `clients/propose` settles what is not a function of the state, and the leader takes it for its log;
 //! 3. durable: `log` writes it, and `member` lets leave what waited for that;
 //! 4. applied: `store/apply` changes the state, when a quorum has it;
 //! 5. answered: `clients/answer` tells the client.
 
 mod accept;
+mod admission;
 mod clients;
 mod comparing;
 mod directory;
@@ -27,6 +28,7 @@ mod snapshots;
 mod status;
 mod stopping;
 mod store;
+mod streams;
 mod trial;
 
 use crate::config::NodeConfig;

@@ -535,7 +535,10 @@ fn founders(entries: &[Entry]) -> Vec<Member> {
     let founding = entries.iter().take_while(|entry| entry.term == Term(1) && entry.kind == EntryKind::ConfChange);
     let member = |entry: &Entry| match MemberChange::decode(&entry.data).ok()? {
         MemberChange {
-            node_id: id, action: MemberAction::AddVoter(MemberAttributes { peer_urls, name, .. }), ..
+            caller: _,
+            node_id: id,
+            action: MemberAction::AddVoter(MemberAttributes { peer_urls, name, .. }),
+            ..
         } => Some(Member { id, name, peer_urls }),
         _ => None,
     };

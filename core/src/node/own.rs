@@ -101,12 +101,8 @@ impl Own {
         what: pb::forward_request::What,
         out: &mut Outputs,
     ) {
-        let caller = match caller {
-            Caller::Nobody => None,
-            Caller::User { name, auth_revision } => {
-                Some(pb::Caller { username: name.to_string(), auth_revision: *auth_revision })
-            }
-        };
+        let (name, auth_revision) = caller.fields();
+        let caller = (*caller != Caller::Nobody).then(|| pb::Caller { username: name.to_string(), auth_revision });
         let request = pb::ForwardRequest { term: term.0, boot: self.boot, sequence, caller, what: Some(what) };
         self.send_peer(to, Body::Forward(request), out);
     }

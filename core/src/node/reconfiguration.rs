@@ -41,7 +41,7 @@ const MEMBER: u64 = 0x3e;
 
 /// The members of a new cluster, or one of which all have been upgraded, agree on its version within so many election
 /// timeouts.
-const AGREED_WITHIN_ELECTION_TIMEOUTS: u32 = 3;
+pub(super) const AGREED_WITHIN_ELECTION_TIMEOUTS: u32 = 3;
 
 /// A change that waits for the cluster to have a version in which its members can change.
 pub(super) struct EarlyChange {
@@ -109,7 +109,8 @@ impl Member {
     fn insert_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
         let sequence = self.clients.proposals.next_sequence();
         let id = request_id(self.own.boot, sequence);
-        let data = MemberChange { proposer: self.own.config.node_id, id, node_id, action }.encode();
+        let caller = self.clients.identify(&self.store, call);
+        let data = MemberChange { proposer: self.own.config.node_id, id, node_id, action, caller }.encode();
         match validate::check_size(data.len(), &validate::Limits::of(&self.own.config)) {
             Ok(()) => self.clients.proposals.insert_change(sequence, Some(call), data),
             Err(status) => self.clients.reply(call, Err(status), out),
@@ -141,7 +142,8 @@ impl Member {
             return;
         }
         let (proposer, action) = (config.node_id, MemberAction::Promote);
-        let change = MemberChange { proposer, id: 0, node_id: proposer, action };
+        let caller = self.store.state.as_view().member_as_caller();
+        let change = MemberChange { proposer, id: 0, node_id: proposer, action, caller };
         self.promotion = self.clients.propose_own_change(&self.own, self.promotion, change);
     }
 }

@@ -174,7 +174,7 @@ pub struct LeaseTimeToLive {
     pub id: i64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct ForwardReply {
     #[prost(uint64, tag = "1")]
     pub boot: u64,
@@ -185,7 +185,7 @@ pub struct ForwardReply {
 }
 
 pub mod forward_reply {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, prost::Oneof)]
     pub enum What {
         /// This member is not the leader of that term, or cannot take the request now. Nothing was done.
         #[prost(message, tag = "3")]
@@ -221,7 +221,7 @@ pub mod refused {
     });
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct LeaseState {
     #[prost(uint64, tag = "1")]
     pub read_index: u64,
@@ -231,6 +231,9 @@ pub struct LeaseState {
     pub granted_ttl_s: i64,
     #[prost(int64, tag = "4")]
     pub remaining_ttl_s: i64,
+    /// The text of the error, if the caller may not renew the lease.
+    #[prost(string, tag = "5")]
+    pub refusal: String,
 }
 
 /// A follower pulls the snapshot that MsgSnapshot announced, a few chunks at a time, and speaks again and again until

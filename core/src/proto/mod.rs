@@ -31,6 +31,18 @@ macro_rules! enumeration {
     };
 }
 
+/// `Debug` for a message with a password, its hash or a token: only these fields are shown.
+macro_rules! secret {
+    ($name:ident shows $($field:ident),+) => {
+        impl std::fmt::Debug for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.debug_struct(stringify!($name))$(.field(stringify!($field), &self.$field))+.finish_non_exhaustive()
+            }
+        }
+    };
+}
+
+pub mod authpb;
 pub mod detcdpeer;
 pub mod etcdserverpb;
 pub mod leasepb;

@@ -1,10 +1,13 @@
 //! Loads a state from the bytes of a snapshot. They may be anything, so each is checked.
 
+use std::sync::Arc;
+
 use prost::Message;
 
 use super::codec::Decoder;
 use super::{
-    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_OF_VERSION_1, PAYLOAD_BYTES_MAX, SnapshotError,
+    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
+    SnapshotError, auth,
 };
 use crate::config::Member;
 use crate::digest::Digest;
@@ -16,7 +19,7 @@ use crate::state_machine::members::Members;
 use crate::state_machine::mvcc::{Mvcc, ReadAt};
 use crate::state_machine::record::{Contents, Position};
 use crate::state_machine::store::{Settled, Store};
-use crate::state_machine::{StateMachine, StoreView};
+use crate::state_machine::{Auth, StateMachine, StoreView};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision, Term};
 
 /// No revision is as high: leaves room for the ones to come.
@@ -147,6 +150,7 @@ impl SnapshotLoader {
         };
         progress.section = section;
         let loaded = match section {
+            ChunkKind::Auth => auth::load(decoder, Arc::make_mut(&mut progress.store.auth)),
             ChunkKind::Leases => progress.leases(decoder),
             ChunkKind::Records => progress.records(decoder),
             ChunkKind::Trailer => return progress.trailer(decoder),
@@ -175,7 +179,13 @@ pub(crate) struct Assembly(Progress);
 
 impl Assembly {
     /// Begins the state of a cluster with these members, at that place of its log.
-    pub(crate) fn begin(cluster_id: ClusterId, members: &[Member], meta: SnapshotMeta, mvcc: Mvcc) -> Assembly {
+    pub(crate) fn begin(
+        cluster_id: ClusterId,
+        members: &[Member],
+        meta: SnapshotMeta,
+        mvcc: Mvcc,
+        auth: Auth,
+    ) -> Assembly {
         let store = Store {
             cluster_id,
             settled: Settled::default(),
@@ -184,6 +194,7 @@ impl Assembly {
             leases: Leases::default(),
             alarms: Alarms::default(),
             members: Members::founded_by(members),
+            auth: Arc::new(auth),
         };
         let header = SnapshotHeader { cluster_id, meta };
         let section = ChunkKind::Header;
@@ -209,8 +220,14 @@ impl Assembly {
 impl Progress {
     /// Sections come in order; each of the inner ones may take several chunks, and at least one.
     fn may_follow(&self, section: ChunkKind) -> bool {
-        let same = section == self.section && section != ChunkKind::Header && section != ChunkKind::Trailer;
-        same || section as u8 == self.section as u8 + 1
+        use ChunkKind::{Auth, Header, Leases, Records, Trailer};
+        match self.section {
+            Header => section == if self.store.auth.is_used() { Auth } else { Leases },
+            Auth => matches!(section, Auth | Leases),
+            Leases => matches!(section, Leases | Records),
+            Records => matches!(section, Records | Trailer),
+            Trailer => false,
+        }
     }
 
     fn leases(&mut self, mut decoder: Decoder<'_>) -> Option<()> {
@@ -307,7 +324,9 @@ impl Progress {
 }
 
 fn section_of(kind: u8) -> Option<ChunkKind> {
-    [ChunkKind::Leases, ChunkKind::Records, ChunkKind::Trailer].into_iter().find(|section| *section as u8 == kind)
+    [ChunkKind::Auth, ChunkKind::Leases, ChunkKind::Records, ChunkKind::Trailer]
+        .into_iter()
+        .find(|section| *section as u8 == kind)
 }
 
 /// A chunk that is all there.
@@ -345,7 +364,7 @@ fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
         return None;
     }
     let magic = decoder.take(MAGIC.len())?;
-    if magic != MAGIC && magic != MAGIC_OF_VERSION_1 {
+    if magic != MAGIC && magic != MAGIC_OF_VERSION_1 && magic != MAGIC_WITH_USERS {
         return None;
     }
     let cluster_id = ClusterId(decoder.u64()?);
@@ -358,11 +377,23 @@ fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
     let mvcc = decode_scalars(&mut decoder)?;
     let mut members = decode_members(&mut decoder)?;
     let alarms = decode_alarms(&mut decoder)?;
-    let settled = if magic == MAGIC { decode_settled(&mut decoder, &mut members)? } else { Settled::default() };
-    if !decoder.is_empty() {
+    let settled =
+        if magic == MAGIC_OF_VERSION_1 { Settled::default() } else { decode_settled(&mut decoder, &mut members)? };
+    let auth =
+        if magic == MAGIC_WITH_USERS { Auth::with_scalars(decoder.bool()?, decoder.u64()?)? } else { Auth::default() };
+    if !decoder.is_empty() || (magic == MAGIC && settled.version == 1) {
         return None;
     }
-    let store = Store { cluster_id, settled, applied: index, mvcc, leases: Leases::default(), alarms, members };
+    let store = Store {
+        cluster_id,
+        settled,
+        applied: index,
+        mvcc,
+        leases: Leases::default(),
+        alarms,
+        members,
+        auth: Arc::new(auth),
+    };
     Some((SnapshotHeader { cluster_id, meta: SnapshotMeta { index, term, conf_state } }, store))
 }
 
@@ -405,7 +436,7 @@ fn decode_settled(decoder: &mut Decoder<'_>, members: &mut Members) -> Option<Se
         last = Some(id);
         members.set_directory(id, directory);
     }
-    (settled.version > 1).then_some(settled)
+    (settled.version > 0).then_some(settled)
 }
 
 fn decode_alarms(decoder: &mut Decoder<'_>) -> Option<Alarms> {

@@ -3,13 +3,14 @@
 //! ```text
 //! chunk   := length u32 | number u64 | payload | crc32c u32      length of the payload; all numbers little-endian
 //! payload := kind u8 | body                                      the checksum covers everything before it
-//! kinds   := 1 header, once, first | 2 leases | 3 records | 4 trailer, once, last
+//! kinds   := 1 header, once, first | 5 users, if there ever were any | 2 leases | 3 records | 4 trailer, once, last
 //! ```
 //!
 //! Sections come in this order, each sorted, so that equal states give equal bytes. The trailer holds the totals and
 //! the state's digest. A snapshot replaces what was there; nothing is ever merged with it, or members that
 //! were removed would come back (the bug zombie-member).
 
+mod auth;
 mod codec;
 mod file_name;
 mod load;
@@ -39,6 +40,9 @@ const CHUNK_TAIL_BYTES: usize = 4;
 /// What the header begins with: names the format and its version.
 const MAGIC: &[u8; 8] = b"detcdck4";
 
+/// The same of a state that has, or has had, users or roles.
+const MAGIC_WITH_USERS: &[u8; 8] = b"detcdck5";
+
 /// The same, as long as the cluster has members of the first version: without what was settled since.
 const MAGIC_OF_VERSION_1: &[u8; 8] = b"detcdck3";
 
@@ -49,6 +53,7 @@ enum ChunkKind {
     Leases = 2,
     Records = 3,
     Trailer = 4,
+    Auth = 5,
 }
 
 /// Why some bytes are no snapshot. Nothing was loaded.

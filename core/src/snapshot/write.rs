@@ -5,8 +5,11 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 
+use super::auth::Written;
 use super::codec::{Encoder, length};
-use super::{CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_OF_VERSION_1, PAYLOAD_BYTES_MAX};
+use super::{
+    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
+};
 use crate::log::SnapshotMeta;
 use crate::state_machine::StoreView;
 use crate::state_machine::record::{Contents, Position, Record};
@@ -22,6 +25,7 @@ const LEASE_BYTES: usize = 32;
 #[derive(Clone, Debug)]
 enum Next {
     Header,
+    Auth(Written),
     Leases(Option<LeaseId>),
     Records(Option<Position>),
     Trailer,
@@ -65,6 +69,7 @@ impl SnapshotWriter {
         chunk.u64(self.chunk);
         match std::mem::replace(&mut self.next, Next::Nothing) {
             Next::Header => self.header(&mut chunk),
+            Next::Auth(written) => self.auth(&mut chunk, written, about_bytes),
             Next::Leases(after) => self.leases(&mut chunk, after, about_bytes),
             Next::Records(after) => self.records(&mut chunk, after, about_bytes),
             Next::Trailer => self.trailer(&mut chunk),
@@ -79,6 +84,7 @@ impl SnapshotWriter {
         let store = &self.view.store;
         let payload = match &self.next {
             Next::Header | Next::Trailer | Next::Nothing => 512,
+            Next::Auth(_) => usize::try_from(store.auth.stored_bytes()).unwrap_or(usize::MAX),
             Next::Leases(_) => store.leases.len() * LEASE_BYTES,
             Next::Records(_) => {
                 let (all, _) = store.mvcc.logical_bytes();
@@ -92,8 +98,9 @@ impl SnapshotWriter {
     fn header(&mut self, chunk: &mut Encoder) {
         let store = &self.view.store;
         chunk.u8(ChunkKind::Header as u8);
-        let all_know = store.settled.version > 1;
-        chunk.bytes.extend_from_slice(if all_know { MAGIC } else { MAGIC_OF_VERSION_1 });
+        let all_know = store.settled.version > 1 || store.auth.is_used();
+        let without_users = if all_know { MAGIC } else { MAGIC_OF_VERSION_1 };
+        chunk.bytes.extend_from_slice(if store.auth.is_used() { MAGIC_WITH_USERS } else { without_users });
         chunk.u64(store.cluster_id.0);
         chunk.u64(self.meta.index.0);
         chunk.u64(self.meta.term.0);
@@ -133,6 +140,22 @@ impl SnapshotWriter {
             }
         }
         self.next = Next::Leases(None);
+        if store.auth.is_used() {
+            chunk.u8(u8::from(store.auth.is_enabled()));
+            chunk.u64(store.auth.revision());
+            self.next = Next::Auth(Written::default());
+        }
+    }
+
+    fn auth(&mut self, chunk: &mut Encoder, mut written: Written, about_bytes: usize) {
+        chunk.u8(ChunkKind::Auth as u8);
+        self.next = Next::Leases(None);
+        while written.next(self.view.auth(), chunk) {
+            if chunk.bytes.len() >= about_bytes {
+                self.next = Next::Auth(written);
+                return;
+            }
+        }
     }
 
     fn leases(&mut self, chunk: &mut Encoder, after: Option<LeaseId>, about_bytes: usize) {

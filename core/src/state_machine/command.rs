@@ -65,6 +65,8 @@ pub struct MemberChange {
     pub node_id: NodeId,
     /// What becomes of it.
     pub action: MemberAction,
+    /// Who asked for it.
+    pub caller: Caller,
 }
 
 /// What becomes of a member.
@@ -155,6 +157,7 @@ impl<'a> Command<'a> {
                 quota_reached,
                 cluster_version,
                 member_update,
+                auth,
             } = request;
             put.is_some()
                 || delete_range.is_some()
@@ -169,6 +172,7 @@ impl<'a> Command<'a> {
                 || quota_reached.is_some()
                 || cluster_version.is_some()
                 || member_update.is_some()
+                || auth.is_some()
         })
     }
 
@@ -197,13 +201,19 @@ impl<'a> Command<'a> {
                 Some(header) => Caller::of(&header.username, header.auth_revision),
                 None => Caller::Nobody,
             },
-            Command::Empty | Command::ConfChange(_) => Caller::Nobody,
+            Command::ConfChange(change) => change.caller.clone(),
+            Command::Empty => Caller::Nobody,
         }
     }
 
     /// The compaction that it asks for.
     pub fn compaction(&self) -> Option<&pb::CompactionRequest> {
         self.request()?.compaction.as_ref()
+    }
+
+    /// What it asks of users, roles and tokens.
+    pub fn auth_change(&self) -> Option<&pb::AuthChange> {
+        self.request()?.auth.as_ref()
     }
 
     /// How many records it asks to be swept.
@@ -213,8 +223,10 @@ impl<'a> Command<'a> {
     }
 
     /// Whether it adds no data of a client's to the store: it deletes, compacts or revokes, or is about members,
-    /// alarms or the remaining times of leases.
+    /// alarms or the remaining times of leases. Or it is a login, without which nobody could make room.
     pub fn adds_no_data(&self) -> bool {
+        use pb::AuthChange::{RoleAdd, RoleGrantPermission, UserAdd};
+        let adds = |change: &pb::AuthChange| matches!(change, UserAdd(_) | RoleAdd(_) | RoleGrantPermission(_));
         match self {
             Command::Empty | Command::ConfChange(_) => true,
             Command::Put(_) => false,
@@ -229,6 +241,7 @@ impl<'a> Command<'a> {
                     || request.cluster_member_attr_set.is_some()
                     || request.cluster_version.is_some()
                     || request.member_update.is_some()
+                    || request.auth.as_ref().is_some_and(|change| !adds(change))
                     || request.txn.as_ref().is_some_and(|txn| !puts(txn))
             }
         }
@@ -268,6 +281,9 @@ struct MemberJson {
     /// Not etcd's: who proposed the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     proposer: Option<u64>,
+    /// Not etcd's, where only the member that is asked looks who asks: name and revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    caller: Option<(String, u64)>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks with a reference")]
@@ -285,6 +301,7 @@ impl MemberJson {
             client_urls: (!attributes.client_urls.is_empty()).then(|| attributes.client_urls.clone()),
             is_promote: Some(false),
             proposer: None,
+            caller: None,
         }
     }
 
@@ -318,6 +335,7 @@ impl MemberChange {
             return Err(unreadable(format_args!("conf change of {node_id} speaks of {:x}", member.id)));
         }
         let proposer = NodeId(member.proposer.unwrap_or(0));
+        let caller = member.caller.as_ref().map_or(Caller::Nobody, |(name, revision)| Caller::of(name, *revision));
         let action = if removes {
             MemberAction::Remove
         } else {
@@ -329,7 +347,7 @@ impl MemberChange {
                 other => return Err(unreadable(format_args!("unknown conf change {other}"))),
             }
         };
-        Ok(MemberChange { proposer, id: change.id(), node_id, action })
+        Ok(MemberChange { proposer, id: change.id(), node_id, action, caller })
     }
 
     /// Writes etcd's `ConfChange` with its context.
@@ -355,7 +373,9 @@ impl MemberChange {
             }
         };
         let proposer = Some(self.proposer.0).filter(|proposer| *proposer != 0);
-        let context = member.map(|member| MemberJson { proposer, ..member }.encode());
+        let (name, revision) = self.caller.fields();
+        let caller = (self.caller != Caller::Nobody).then(|| (name.to_string(), revision));
+        let context = member.map(|member| MemberJson { proposer, caller, ..member }.encode());
         encode_conf_change(self.id, kind, self.node_id, context)
     }
 }

@@ -1,8 +1,9 @@
 //! The replicated state: a function of the entries applied, and of nothing else.
 //!
-//! Knows revision, key, lease, member; does not know term, leader, peer, disk or time.
+//! Knows revision, key, lease, member, user; does not know term, leader, peer, disk or time.
 
 pub(crate) mod alarm;
+pub(crate) mod auth;
 mod command;
 pub(crate) mod hash;
 mod history;
@@ -24,6 +25,7 @@ mod tests;
 
 use std::sync::Arc;
 
+pub use auth::{Auth, User};
 pub(crate) use command::encode_request;
 pub use command::{Command, CommandError, MemberAction, MemberAttributes, MemberChange, PlainPut, bootstrap_entries};
 pub use lease::{LEASE_TTL_MAX_S, LeaseRecord, LeaseTime};

@@ -31,6 +31,7 @@ fn is_plain(request: &pb::InternalRaftRequest) -> bool {
         quota_reached: None,
         cluster_version: None,
         member_update: None,
+        auth: None,
     } = request
     else {
         return false;

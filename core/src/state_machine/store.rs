@@ -1,6 +1,9 @@
 //! The whole replicated state, and how entries change it.
 
+use std::sync::Arc;
+
 use super::alarm::Alarms;
+use super::auth::Auth;
 use super::command::{Command, MemberAction, MemberChange};
 use super::lease::Leases;
 use super::members::Members;
@@ -45,6 +48,7 @@ pub(crate) struct Store {
     pub(crate) leases: Leases,
     pub(crate) alarms: Alarms,
     pub(crate) members: Members,
+    pub(crate) auth: Arc<Auth>,
 }
 
 impl Store {
@@ -53,6 +57,7 @@ impl Store {
         assert_eq!(index, self.applied.next(), "entries are applied in order, each once");
         let mut leases = Vec::new();
         let result = match command {
+            _ if let Err(refusal) = self.permits_entry(command) => Err(refusal),
             Command::Empty => Ok(self.member_list()),
             Command::ConfChange(change) => self.change_member(change),
             Command::Put(put) => self.put_alone(&put.put, asker),
@@ -94,6 +99,11 @@ impl Store {
         } else if let Some(update) = &request.member_update {
             self.members.update(NodeId(update.id), &update.peer_ur_ls)?;
             Ok(Response::MemberUpdate(pb::MemberUpdateResponse { header: header(0), members: self.member_vec() }))
+        } else if let Some(change) = &request.auth {
+            let user = request.header.as_ref().map_or("", |header| &header.username);
+            let mut response = Arc::make_mut(&mut self.auth).change(change, user, self.applied.next())?;
+            *response.header_mut() = header(self.mvcc.revision());
+            Ok(response)
         } else {
             if let Some(checkpoint) = &request.lease_checkpoint {
                 self.checkpoint_leases(checkpoint, changes);
@@ -230,13 +240,13 @@ impl Store {
     /// The digest of everything in here: equal on all members at the same applied index.
     pub(crate) fn digest(&self) -> Digest {
         let contents = self.mvcc.digest().with(self.leases.digest()).with(self.alarms.digest());
-        contents.with(self.members.digest()).with(self.scalars_digest())
+        contents.with(self.members.digest()).with(self.auth.digest()).with(self.scalars_digest())
     }
 
     /// The same, computed from the contents.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let contents = self.mvcc.recompute_digest().with(self.leases.recompute_digest());
-        let contents = contents.with(self.alarms.recompute_digest());
+        let contents = contents.with(self.alarms.recompute_digest()).with(self.auth.recompute_digest());
         contents.with(self.members.recompute_digest()).with(self.scalars_digest())
     }
 

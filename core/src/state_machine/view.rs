@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::auth::Auth;
 use super::hash;
 use super::lease::{LeaseRecord, LeaseTime};
 use super::mvcc::ReadAt;
 use super::record::Record;
 use super::store::Store;
+use crate::config::USERS_SINCE;
+use crate::contract::Caller;
 use crate::digest::Digest;
 use crate::proto::{etcdserverpb as pb, mvccpb};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision};
@@ -164,6 +167,22 @@ impl StoreView {
     /// The hash of the history up to a revision that can be read, as `HashKV` tells it. O(n).
     pub(crate) fn hash_up_to(&self, revision: Revision) -> u32 {
         hash::hash_up_to(&self.store.mvcc, revision)
+    }
+
+    /// Users, roles and tokens.
+    pub fn auth(&self) -> &Auth {
+        &self.store.auth
+    }
+
+    /// Whether all members know of users. They do if there are some, as in a restored cluster that has not agreed on
+    /// its version yet: no older one could load its state.
+    pub(crate) fn knows_users(&self) -> bool {
+        self.version() >= USERS_SINCE || self.auth().is_used()
+    }
+
+    /// Who asks for what a member proposes by itself.
+    pub(crate) fn member_as_caller(&self) -> Caller {
+        if self.knows_users() { Caller::Member } else { Caller::Nobody }
     }
 
     /// All members, by id.

@@ -207,13 +207,34 @@ impl WatchHub {
                 Some(RequestUnion::ProgressRequest(_)) => self.ask_for_progress(stream),
                 None => {}
             }
-            if self.streams[&stream].control.len() > CONTROL_REPLIES_MAX {
-                self.end(stream, Status::TooManyRequests, out);
-            } else {
-                self.refresh(stream);
-            }
+            self.replied(stream, out);
         }
         self.pump(view, header, now, out)
+    }
+
+    /// A client asked for a watcher that it may not have. It is told with the next [`WatchHub::pump`].
+    pub(crate) fn forbid(
+        &mut self,
+        stream: StreamId,
+        why: Status,
+        view: &StoreView,
+        header: &ResponseHeader,
+        out: &mut Outputs,
+    ) {
+        self.look(view);
+        if self.streams.contains_key(&stream) {
+            self.refuse(stream, &why.long_form(), header);
+            self.replied(stream, out);
+        }
+    }
+
+    /// A stream may have one more reply waiting. It ends if its client asks and does not read.
+    fn replied(&mut self, stream: StreamId, out: &mut Outputs) {
+        if self.streams[&stream].control.len() > CONTROL_REPLIES_MAX {
+            self.end(stream, Status::TooManyRequests, out);
+        } else {
+            self.refresh(stream);
+        }
     }
 
     /// Entries were applied, or a snapshot took the place of the store: positions make it the same.

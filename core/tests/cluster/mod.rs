@@ -39,6 +39,8 @@ pub struct Cluster {
     pub hashing: Vec<(usize, HashWork)>,
     /// Who was removed is told so when it speaks.
     pub tells_removed: bool,
+    /// Who makes the calls.
+    pub caller: detcd_core::api::Caller,
     pub now_ms: u64,
     /// Completions that are withheld, oldest first.
     pub withheld: Vec<VecDeque<Input>>,
@@ -93,6 +95,7 @@ impl Cluster {
             inbox: VecDeque::new(),
             tells_removed: true,
             now_ms: 0,
+            caller: Default::default(),
             last_call: 0,
         };
         (0..size).for_each(|at| cluster.open(at));
@@ -198,7 +201,7 @@ impl Cluster {
         self.last_call += 1;
         let call = CallId(self.last_call);
         let deadline = Instant::from_millis(self.now_ms + 60_000);
-        self.inbox.push_back((at, Input::Call { call, deadline, request }));
+        self.inbox.push_back((at, Input::CallBy { caller: self.caller.clone(), call, deadline, request }));
         call
     }
 

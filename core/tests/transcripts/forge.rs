@@ -105,7 +105,7 @@ fn attributes(id: NodeId) -> MemberAttributes {
 
 /// A conf change as raft-rs writes it between members: a learner has number 2 there, and 3 with etcd.
 fn conf_change(node_id: NodeId, action: MemberAction) -> Vec<u8> {
-    let etcd = MemberChange { proposer: NodeId(0), id: 0, node_id, action }.encode();
+    let etcd = MemberChange { caller: Default::default(), proposer: NodeId(0), id: 0, node_id, action }.encode();
     let etcd = raftpb::ConfChange::decode(etcd).expect("just encoded");
     let change_type = if etcd.r#type() == 3 { 2 } else { etcd.r#type() };
     let context = etcd.context.clone().unwrap_or_default().to_vec();

@@ -1,34 +1,191 @@
-//! Users, who are never checked yet. Clients that log in all the same learn so, and go on without a token.
+//! Calls in the name of a client, and those of the Auth service that have a password in them.
 
 use std::sync::Arc;
 
-use detcd_core::api::{self, Request, Response};
+use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_wire::grpc::Status;
+use detcd_wire::grpc;
 
-use super::{Services, Terms, status};
+use super::status::to_grpc;
+use super::{Services, Terms};
+use crate::users::Password;
+use crate::users::audit::{self, Deed};
+
+/// How often something is tried that changes of users and roles keep overtaking.
+const ATTEMPTS_MAX: usize = 8;
+
+/// A change that is written down however it ends, also if its client does not wait for that.
+struct Change<'a> {
+    deed: Deed<'a>,
+    outcome: Option<Result<(), Status>>,
+}
+
+impl Drop for Change<'_> {
+    fn drop(&mut self) {
+        match self.outcome {
+            Some(Err(why)) if why.refuses_caller() => self.deed.refused(why),
+            outcome => self.deed.changed(outcome),
+        }
+    }
+}
 
 impl Services {
-    /// Whether users are checked.
-    pub(super) async fn auth_status(
-        self: Arc<Self>,
-        terms: Terms,
-        _: pb::AuthStatusRequest,
-    ) -> Result<pb::AuthStatusResponse, Status> {
-        let Response::Status(answer) = self.unary(terms, Request::Status(pb::StatusRequest {})).await? else {
-            unreachable!("a status is answered by a status")
-        };
-        let revision = self.calls.view().revision();
-        let header = answer.header.map(|header| pb::ResponseHeader { revision, ..header });
-        Ok(pb::AuthStatusResponse { header, enabled: false, auth_revision: 1 })
+    /// Calls the node for a client. What an audit wants to know of is written down.
+    pub(super) async fn call(&self, terms: &Terms, request: Request) -> Result<Response, Status> {
+        let (caller, call) = (self.users.caller(&terms.credentials), request.name());
+        if let Some(what) = audit::change(&request) {
+            return Box::pin(self.change(terms, &what, request)).await;
+        }
+        if !self.calls.published().checks_users() && !matches!(caller, Caller::Token(_)) {
+            // Only in the moment in which users are switched on is it refused, and that is not worth a copy of each.
+            return self.calls.call(caller, request).await.inspect_err(|why| self.note(terms, call, String::new, *why));
+        }
+        let result = self.insist(&caller, &request).await;
+        result.inspect_err(|why| self.note(terms, call, || audit::subject(&request), *why))
     }
 
-    /// Refuses to log in a user.
+    async fn change(&self, terms: &Terms, what: &str, request: Request) -> Result<Response, Status> {
+        let caller = self.known_caller(terms).await;
+        // Now, as the change may end the caller's own token.
+        let user = self.calls.view().auth().identify(&caller);
+        let deed = Deed { caller: &user, from: terms.credentials.address(), call: request.name(), what };
+        let mut change = Change { deed, outcome: None };
+        let result = self.insist(&caller, &request).await;
+        change.outcome = Some(result.as_ref().map(drop).map_err(|why| *why));
+        result
+    }
+
+    /// A simple token outlasts changes of users and roles. If one came between its member's look at it and the log,
+    /// nothing was done, and the member looks again.
+    async fn insist(&self, caller: &Caller, request: &Request) -> Result<Response, Status> {
+        let mut attempts = if matches!(caller, Caller::Token(_)) { ATTEMPTS_MAX } else { 1 };
+        loop {
+            attempts -= 1;
+            match self.calls.call(caller.clone(), request.clone()).await {
+                Err(Status::AuthOldRevision | Status::UserEmpty) if attempts > 0 => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Writes an error down, if it says that the caller was not let in.
+    pub(super) fn note(&self, terms: &Terms, call: &str, what: impl FnOnce() -> String, why: Status) {
+        // What is for root alone tells who is no user so.
+        if why.refuses_caller() || why == Status::UserNotFound {
+            let view = self.calls.view();
+            let caller = view.auth().identify(&self.users.caller(&terms.credentials));
+            if why.refuses_caller() || view.permits_backup(&caller).is_err() {
+                Deed { caller: &caller, from: terms.credentials.address(), call, what: &what() }.refused(why);
+            }
+        }
+    }
+
+    /// Who a client is, once this member has heard of its login, which may have been at another one a moment ago.
+    pub(super) async fn known_caller(&self, terms: &Terms) -> Caller {
+        let caller = self.users.caller(&terms.credentials);
+        if matches!(self.calls.view().auth().identify(&caller), Caller::Token(_)) {
+            self.catch_up(&caller).await;
+        }
+        caller
+    }
+
+    /// The node asks its leader before it calls a token unknown. The answer is of no interest.
+    async fn catch_up(&self, caller: &Caller) {
+        drop(self.calls.call(caller.clone(), Request::Status(pb::StatusRequest {})).await);
+    }
+
+    /// Logs a user in.
     pub(super) async fn authenticate(
         self: Arc<Self>,
-        _: Terms,
-        _: pb::AuthenticateRequest,
+        terms: Terms,
+        request: pb::AuthenticateRequest,
+    ) -> Result<pb::AuthenticateResponse, grpc::Status> {
+        self.admit(&terms).await?;
+        let (mut name, password) = (request.name, Password::from(request.password));
+        let mut result = Err(Status::AuthOldRevision);
+        for _ in 0..ATTEMPTS_MAX {
+            if result == Err(Status::AuthOldRevision) {
+                result = self.log_in(&terms, &mut name, password.clone()).await;
+            }
+        }
+        if let Err(why @ (Status::AuthFailed | Status::NoPasswordUser | Status::TooManyRequests)) = result {
+            audit::login_failed(&name, terms.credentials.address(), why);
+        }
+        result.map_err(to_grpc)
+    }
+
+    /// Checks the password against the newest state. [`Status::AuthOldRevision`] if it has changed meanwhile.
+    async fn log_in(
+        &self,
+        terms: &Terms,
+        name: &mut String,
+        password: Password,
     ) -> Result<pb::AuthenticateResponse, Status> {
-        Err(status::to_grpc(api::Status::AuthNotEnabled))
+        let newest = self.calls.call(Caller::Nobody, Request::AuthStatus(pb::AuthStatusRequest {})).await?;
+        let auth = self.calls.view().auth().clone();
+        if !auth.is_enabled() {
+            return Err(Status::AuthNotEnabled);
+        }
+        let hash = auth.user(name).map(|user| user.password_hash.clone().ok_or(Status::NoPasswordUser)).transpose()?;
+        if hash.is_none() {
+            // It may wait for long, and be a megabyte.
+            *name = audit::short(name).to_string();
+        }
+        let from = terms.credentials.address().map(|address| address.ip());
+        if !self.users.passwords.fits(from, name, password, hash).await? {
+            return Err(Status::AuthFailed);
+        }
+        let view = self.calls.view();
+        let Some(jwt) = &self.users.jwt else {
+            let (token, token_hash) = self.users.draw_token(view.applied()).expect("there was entropy at the start");
+            let caller = Caller::User { name: name.as_str().into(), auth_revision: auth.revision() };
+            let agreed = self.calls.call(caller, Request::Login(pb::LoginRequest { token_hash })).await?;
+            return Ok(pb::AuthenticateResponse { header: agreed.header().copied(), token });
+        };
+        view.auth().user(name).filter(|user| user.since <= auth.revision()).ok_or(Status::AuthOldRevision)?;
+        Ok(pb::AuthenticateResponse {
+            header: newest.header().copied(),
+            token: jwt.issue(name, view.auth().revision())?,
+        })
+    }
+
+    /// Puts the hash of a new user's password in its place.
+    pub(super) async fn hash_first_password(
+        &self,
+        terms: &Terms,
+        request: &mut pb::AuthUserAddRequest,
+    ) -> Result<(), grpc::Status> {
+        let password = std::mem::take(&mut request.password);
+        if !request.options.unwrap_or_default().no_password {
+            request.hashed_password = self.hash(terms, Request::UserAdd(request.clone()), password).await?;
+        }
+        Ok(())
+    }
+
+    /// The same for a changed one. As with etcd, an empty one leaves the hash that the client gave, or none.
+    pub(super) async fn hash_next_password(
+        &self,
+        terms: &Terms,
+        request: &mut pb::AuthUserChangePasswordRequest,
+    ) -> Result<(), grpc::Status> {
+        let password = std::mem::take(&mut request.password);
+        if !password.is_empty() {
+            let asked = Request::UserChangePassword(request.clone());
+            request.hashed_password = self.hash(terms, asked, password).await?;
+        }
+        Ok(())
+    }
+
+    /// Nothing is hashed for who may not ask for it.
+    async fn hash(&self, terms: &Terms, request: Request, password: String) -> Result<String, grpc::Status> {
+        let permits = || self.calls.view().permits(&self.users.caller(&terms.credentials), &request);
+        if permits().is_err() {
+            self.calls.call(Caller::Nobody, Request::AuthStatus(pb::AuthStatusRequest {})).await.map_err(to_grpc)?;
+            permits()
+                .inspect_err(|why| self.note(terms, request.name(), || audit::subject(&request), *why))
+                .map_err(to_grpc)?;
+        }
+        let from = terms.credentials.address().map(|address| address.ip());
+        self.users.passwords.hash(from, password).await.map_err(to_grpc)
     }
 }

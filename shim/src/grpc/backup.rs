@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use detcd_core::StoreView;
 use detcd_core::api::{self, STORAGE_VERSION};
 use detcd_core::backup::BackupWriter;
 use detcd_core::proto::etcdserverpb as pb;
@@ -30,23 +31,31 @@ impl Services {
         terms: Terms,
         _: pb::SnapshotRequest,
     ) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Status> {
-        self.admit(terms).await?;
+        self.admit(&terms).await?;
         // What the member had shown before it was started belongs to it.
         let is_whole = self.calls.host().within(self.calls.timeout(), self.calls.caught_up()).await;
         is_whole.ok_or_else(|| status::to_grpc(api::Status::Timeout))?;
-        self.back_up()
+        let caller = self.known_caller(&terms).await;
+        let view = self.calls.view();
+        let permitted =
+            view.permits_backup(&caller).inspect_err(|why| self.note(&terms, "snapshot", String::new, *why));
+        permitted.map_err(status::to_grpc)?;
+        self.back_up(view)
     }
 
-    /// Begins to send the store as it stands.
-    fn back_up(self: Arc<Self>) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Status> {
+    /// Begins to send a store.
+    fn back_up(
+        self: Arc<Self>,
+        view: StoreView,
+    ) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Status> {
         let place = Arc::clone(&self.backups_free).try_acquire_owned();
         let place = place.map_err(|_| status::to_grpc(api::Status::TooManyRequests))?;
         let (blobs, stream) = mpsc::channel(1);
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move {
             tokio::select! {
-                () = services.send_backup(&blobs) => {}
-                why = services.cut_off(Terms::default()) => drop(blobs.send(Err(why)).await),
+                () = services.send_backup(view, &blobs) => {}
+                why = services.stopped() => drop(blobs.send(Err(why)).await),
             }
             drop(place);
         });
@@ -54,8 +63,8 @@ impl Services {
     }
 
     /// Sends piece after piece as they are taken, and the checksum of all.
-    async fn send_backup(&self, blobs: &Blobs) {
-        let (view, term) = (self.calls.view(), self.calls.status().term);
+    async fn send_backup(&self, view: StoreView, blobs: &Blobs) {
+        let term = self.calls.status().term;
         let mut backup = self.calls.apart(move || BackupWriter::new(view, term), ()).await;
         let (mut checksum, mut left) = (Sha256::new(), backup.file_bytes());
         let blob = |blob, remaining_bytes| {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use detcd_core::api::{Response, Status};
 use detcd_core::locks::{Ask, Conversation, Left, Observe, undo_may_succeed_later};
+use detcd_core::proto::etcdserverpb::WatchCreateRequest;
 use detcd_core::proto::v3electionpb as pb;
 use detcd_wire::grpc;
 use tokio::sync::{mpsc, oneshot};
@@ -12,7 +13,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::pushes::Pushes;
 use super::{Services, Terms, status};
-use crate::calls::Calls;
 
 /// For how long it is tried to undo what a client left behind who went away. A lease that the member made for it, and
 /// that nobody keeps alive, has ended by then.
@@ -25,15 +25,16 @@ type Leaders = mpsc::Sender<Result<pb::LeaderResponse, grpc::Status>>;
 impl Services {
     /// Holds the conversation that a request begins, and answers its client. A client that goes away before ends it,
     /// and what would stay behind is undone.
-    pub(super) async fn converse<C>(&self, terms: Terms, conversation: C) -> Result<C::Answer, grpc::Status>
+    pub(super) async fn converse<C>(self: Arc<Self>, terms: Terms, conversation: C) -> Result<C::Answer, grpc::Status>
     where
         C: Conversation + Send + 'static,
         C::Answer: Send + 'static,
     {
-        self.admit(terms).await?;
+        self.admit(&terms).await?;
         let (caller, answer) = oneshot::channel();
         // It outlives this call, so that it can clean up.
-        self.calls.host().spawn_detached(hold(Arc::clone(&self.calls), conversation, caller));
+        let services = Arc::clone(&self);
+        self.calls.host().spawn_detached(async move { hold(&services, &terms, conversation, caller).await });
         tokio::select! {
             // Without a word it is gone with the runtime.
             answer = answer => answer.unwrap_or(Err(Status::Stopped)).map_err(to_grpc),
@@ -42,21 +43,26 @@ impl Services {
         }
     }
 
+    /// Opens the watchers of a conversation, in the name of its client.
+    fn watching(&self, terms: &Terms, watchers: Vec<WatchCreateRequest>) -> Result<Pushes, Status> {
+        Pushes::watching(&self.calls, &self.users.caller(&terms.credentials), watchers)
+    }
+
     /// Follows the leader of an election.
     pub(super) async fn observe(
         self: Arc<Self>,
         terms: Terms,
         request: pb::LeaderRequest,
     ) -> Result<ReceiverStream<Result<pb::LeaderResponse, grpc::Status>>, grpc::Status> {
-        self.admit(terms).await?;
+        self.admit(&terms).await?;
         let observe = Observe::new(&request);
         // One response may wait; more is watched when it has been taken.
         let (leaders, stream) = mpsc::channel(1);
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move {
             let why = tokio::select! {
-                why = follow(&services.calls, observe, &leaders) => to_grpc(why),
-                why = services.cut_off(terms) => why,
+                why = follow(&services, &terms, observe, &leaders) => to_grpc(why),
+                why = services.cut_off(&terms) => why,
                 () = leaders.closed() => return,
             };
             // A client that is gone needs no reason.
@@ -68,7 +74,8 @@ impl Services {
 
 /// Holds a conversation until it is over or its caller has gone.
 async fn hold<C: Conversation>(
-    calls: Arc<Calls>,
+    services: &Services,
+    terms: &Terms,
     mut conversation: C,
     mut caller: oneshot::Sender<Result<C::Answer, Status>>,
 ) {
@@ -77,19 +84,19 @@ async fn hold<C: Conversation>(
         ask = match ask {
             Ask::Done(result) => {
                 if caller.send(result).is_err() {
-                    clean_up(&calls, conversation.leave(), no_call()).await;
+                    clean_up(services, terms, conversation.leave(), no_call()).await;
                 }
                 return;
             }
             Ask::Call(request) => {
-                let mut call = Box::pin(calls.call(request));
+                let mut call = Box::pin(services.call(terms, request));
                 tokio::select! {
                     biased;
                     result = &mut call => conversation.answered(result),
-                    () = caller.closed() => return clean_up(&calls, conversation.leave(), call).await,
+                    () = caller.closed() => return clean_up(services, terms, conversation.leave(), call).await,
                 }
             }
-            Ask::Watch(watchers) => match Pushes::watching(&calls, watchers) {
+            Ask::Watch(watchers) => match services.watching(terms, watchers) {
                 Err(why) => conversation.interrupted(why),
                 Ok(mut watching) => loop {
                     let told = tokio::select! {
@@ -97,7 +104,7 @@ async fn hold<C: Conversation>(
                         told = watching.next() => told,
                         () = caller.closed() => {
                             drop(watching);
-                            return clean_up(&calls, conversation.leave(), no_call()).await;
+                            return clean_up(services, terms, conversation.leave(), no_call()).await;
                         }
                     };
                     match told.map(|response| conversation.watched(response)) {
@@ -112,7 +119,12 @@ async fn hold<C: Conversation>(
 }
 
 /// Undoes what a caller left behind; `call` is the call under way.
-async fn clean_up(calls: &Calls, left: Left, call: impl Future<Output = Result<Response, Status>>) {
+async fn clean_up(
+    services: &Services,
+    terms: &Terms,
+    left: Left,
+    call: impl Future<Output = Result<Response, Status>>,
+) {
     let request = match left {
         Left::Nothing => return,
         Left::Undo(request) => {
@@ -125,13 +137,13 @@ async fn clean_up(calls: &Calls, left: Left, call: impl Future<Output = Result<R
         },
     };
     let undone = async {
-        while let Err(why) = calls.call(request.clone()).await
+        while let Err(why) = services.call(terms, request.clone()).await
             && undo_may_succeed_later(why)
         {
-            calls.host().sleep(UNDO_PAUSE).await;
+            services.calls.host().sleep(UNDO_PAUSE).await;
         }
     };
-    if calls.host().within(UNDO_TIME_MAX, undone).await.is_none() {
+    if services.calls.host().within(UNDO_TIME_MAX, undone).await.is_none() {
         tracing::warn!("a client that waited for a lock has gone, and its key could not be deleted");
     }
 }
@@ -142,13 +154,13 @@ async fn no_call() -> Result<Response, Status> {
 }
 
 /// Tells who leads, until that is impossible: the reason is returned.
-async fn follow(calls: &Arc<Calls>, mut observe: Observe, leaders: &Leaders) -> Status {
+async fn follow(services: &Services, terms: &Terms, mut observe: Observe, leaders: &Leaders) -> Status {
     let mut ask = observe.begin();
     loop {
         ask = match ask {
             Ask::Done(Err(why)) => return why,
-            Ask::Call(request) => observe.answered(calls.call(request).await),
-            Ask::Watch(watchers) => match Pushes::watching(calls, watchers) {
+            Ask::Call(request) => observe.answered(services.call(terms, request).await),
+            Ask::Watch(watchers) => match services.watching(terms, watchers) {
                 Err(why) => observe.interrupted(why),
                 Ok(mut watching) => loop {
                     tell(&mut observe, leaders).await;

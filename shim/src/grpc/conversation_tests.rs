@@ -17,7 +17,8 @@ type Locked = tokio::task::JoinHandle<Result<LockResponse, grpc::Status>>;
 fn services_of(played: &Played, election_timeout: Duration) -> Arc<Services> {
     // No stop is ever told.
     let (_, stopping) = tokio::sync::watch::channel(false);
-    Services::new(Arc::clone(&played.calls), stopping, election_timeout, 1 << 20)
+    let users = crate::users::Users::new(played.calls.host().clone(), &Default::default()).expect("no keys");
+    Services::new(Arc::clone(&played.calls), users, stopping, election_timeout, 1 << 20)
 }
 
 fn services(played: &Played) -> Arc<Services> {
@@ -28,7 +29,7 @@ fn services(played: &Played) -> Arc<Services> {
 fn lock(played: &Played) -> Locked {
     let request = LockRequest { name: "n".into(), lease: 2 };
     let (services, terms) = (services(played), Terms::default());
-    tokio::spawn(async move { services.converse(terms, locks::Lock::new(&request)).await })
+    tokio::spawn(async move { services.clone().converse(terms.clone(), locks::Lock::new(&request)).await })
 }
 
 /// Waits for something to come for the node; takes it all.
@@ -82,7 +83,7 @@ async fn watches(played: &Played) -> mpsc::UnboundedSender<Pushed> {
         for item in items(played).await {
             match item {
                 Item::Open { pushes: new, .. } => pushes = Some(new),
-                Item::Input { input: Input::Stream { op: StreamOp::Request(request), .. }, .. } => {
+                Item::Input { input: Input::Stream { op: StreamOp::RequestBy(_, request), .. }, .. } => {
                     let Some(etcd::watch_request::RequestUnion::CreateRequest(create)) = request.request_union else {
                         panic!("a creation is expected");
                     };
@@ -239,9 +240,13 @@ async fn without_a_free_stream_it_does_not_wait_and_takes_its_key_back() {
 async fn a_client_that_asks_for_a_leader_is_refused_without_one() {
     let played = Played::new(2);
     played.lead(0);
-    let terms = Terms { wants_leader: true };
+    let terms = Terms { wants_leader: true, ..Terms::default() };
     let services = services_of(&played, Duration::from_millis(20));
-    let error = services.converse(terms, locks::Lock::new(&LockRequest::default())).await.expect_err("nobody leads");
+    let error = services
+        .clone()
+        .converse(terms.clone(), locks::Lock::new(&LockRequest::default()))
+        .await
+        .expect_err("nobody leads");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: no leader"));
     let error = services.observe(terms, pb::LeaderRequest::default()).await.expect_err("nobody leads");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: no leader"));

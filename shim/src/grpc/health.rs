@@ -45,7 +45,7 @@ impl Services {
         request: HealthCheckRequest,
     ) -> Result<impl Stream<Item = Result<HealthCheckResponse, Status>>, Status> {
         let status = HealthCheckResponse { status: status_of(&request.service) };
-        let stopped = async move { self.cut_off(Terms::default()).await };
+        let stopped = async move { self.stopped().await };
         Ok(Ending::new(stream::iter([Ok(status)]).chain(stream::pending()), stopped))
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Services, Terms, status};
+use crate::users::audit;
 
 /// What cannot be streamed, with etcd's texts.
 fn check_streamed(request: &pb::RangeRequest) -> Result<(), Status> {
@@ -29,9 +30,12 @@ impl Services {
         terms: Terms,
         request: pb::RangeRequest,
     ) -> Result<ReceiverStream<Result<pb::RangeStreamResponse, Status>>, Status> {
-        self.admit(terms).await?;
+        self.admit(&terms).await?;
         check_streamed(&request)?;
-        let chunks = self.calls.range_in_chunks(request, self.chunk_bytes).await;
+        let caller = self.users.caller(&terms.credentials);
+        let chunks = self.calls.range_in_chunks(caller, request.clone(), self.chunk_bytes).await;
+        let keys = || audit::keys(&request.key, &request.range_end);
+        let chunks = chunks.inspect_err(|why| self.note(&terms, "range", keys, *why));
         let (chunks, place) = chunks.map_err(status::to_grpc)?;
         // One chunk may wait; the next is made when it has been taken.
         let (responses, stream) = mpsc::channel(1);

@@ -24,18 +24,19 @@ impl Services {
         terms: Terms,
         requests: Messages,
     ) -> Result<impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>>, Status> {
-        self.admit(terms).await?;
-        let services = Arc::clone(&self);
-        let answers = requests.map(move |request| Arc::clone(&services).keep_one_alive(request));
-        Ok(Ending::new(answers.buffered(TOGETHER_MAX), async move { self.cut_off(terms).await }))
+        self.admit(&terms).await?;
+        let (services, of_each) = (Arc::clone(&self), terms.clone());
+        let answers = requests.map(move |request| Arc::clone(&services).keep_one_alive(of_each.clone(), request));
+        Ok(Ending::new(answers.buffered(TOGETHER_MAX), async move { self.cut_off(&terms).await }))
     }
 
     async fn keep_one_alive(
         self: Arc<Self>,
+        terms: Terms,
         request: Result<Bytes, Status>,
     ) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let request = decode(request?)?;
-        match self.calls.call(Request::LeaseKeepAlive(request)).await {
+        match self.call(&terms, Request::LeaseKeepAlive(request)).await {
             Ok(Response::LeaseKeepAlive(response)) => Ok(response),
             Ok(other) => unreachable!("a keepalive is answered by a keepalive, not {other:?}"),
             Err(error) => Err(status::to_grpc(error)),

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::api::{self, Request, Response};
-use detcd_wire::Call;
 use detcd_wire::grpc::{Status, decode};
+use detcd_wire::{Call, Peer};
 use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
@@ -32,6 +32,7 @@ pub use self::routes::Routes;
 
 use crate::calls::Calls;
 use crate::leadership::Leadership;
+use crate::users::{Credentials, Users};
 
 /// The metadata with which a client asks for a member that knows a leader (contract, section 1).
 const HAS_LEADER: &str = "hasleader";
@@ -44,6 +45,7 @@ const SHORT_BYTES_MAX: usize = 256 << 10;
 /// All services.
 pub struct Services {
     calls: Arc<Calls>,
+    users: Users,
     leadership: Leadership,
     stopping: Receiver<bool>,
     /// How large the chunks of a range become, in bytes.
@@ -52,15 +54,25 @@ pub struct Services {
 }
 
 /// What a client says beside its message.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Default)]
 struct Terms {
     /// It wants a member that knows a leader.
     wants_leader: bool,
+    /// Who it says it is.
+    credentials: Credentials,
 }
 
-impl From<&Call> for Terms {
-    fn from(call: &Call) -> Terms {
-        Terms { wants_leader: call.request.field(HAS_LEADER) == Some(b"true") }
+impl Terms {
+    /// Those of a client whose metadata has what `field` finds.
+    fn new<'a>(field: impl Fn(&str) -> Option<&'a [u8]>, peer: Arc<Peer>) -> Terms {
+        let token = field("token").or_else(|| field("authorization"));
+        Terms { wants_leader: field(HAS_LEADER) == Some(b"true"), credentials: Credentials::new(token, peer) }
+    }
+}
+
+impl From<Call> for Terms {
+    fn from(call: Call) -> Terms {
+        Terms::new(|name| call.request.field(name), call.peer)
     }
 }
 
@@ -68,6 +80,7 @@ impl Services {
     /// Services that call through `calls`, of a member that stops when `stopping` turns true.
     pub fn new(
         calls: Arc<Calls>,
+        users: Users,
         stopping: Receiver<bool>,
         election_timeout: Duration,
         chunk_bytes: usize,
@@ -75,7 +88,7 @@ impl Services {
         let patience = LEADERLESS_ELECTIONS_MAX * election_timeout;
         let leadership = Leadership::follow(calls.host(), calls.published(), patience);
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
-        Arc::new(Services { calls, leadership, stopping, chunk_bytes, backups_free })
+        Arc::new(Services { calls, users, leadership, stopping, chunk_bytes, backups_free })
     }
 
     /// Reads a message. A large one may have a hundred thousand operations, and is not read among the tasks.
@@ -87,13 +100,13 @@ impl Services {
     }
 
     /// Calls the node for a unary request.
-    async fn unary(&self, terms: Terms, request: Request) -> Result<Response, Status> {
+    async fn unary(&self, terms: &Terms, request: Request) -> Result<Response, Status> {
         self.admit(terms).await?;
-        self.calls.call(request).await.map_err(status::to_grpc)
+        self.call(terms, request).await.map_err(status::to_grpc)
     }
 
     /// Refuses a client that asks for a leader when there has been none for too long.
-    async fn admit(&self, terms: Terms) -> Result<(), Status> {
+    async fn admit(&self, terms: &Terms) -> Result<(), Status> {
         if terms.wants_leader && !self.leadership.is_there().await {
             return Err(status::to_grpc(api::Status::NoLeader));
         }
@@ -101,12 +114,17 @@ impl Services {
     }
 
     /// Waits until a stream has to end although its client wants more, and says why.
-    async fn cut_off(&self, terms: Terms) -> Status {
+    async fn cut_off(&self, terms: &Terms) -> Status {
         let why = tokio::select! {
             () = self.leadership.lost(), if terms.wants_leader => api::Status::NoLeader,
             () = self.stops() => api::Status::Stopped,
         };
         status::to_grpc(why)
+    }
+
+    /// The same for a stream that needs no leader.
+    async fn stopped(&self) -> Status {
+        self.cut_off(&Terms::default()).await
     }
 
     /// Waits until the member is to stop, or its node is gone.

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use detcd_core::api::Status;
+use detcd_core::api::{Caller, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::StreamId;
@@ -50,11 +50,15 @@ impl Pushes {
     ///
     /// # Errors
     /// As [`Pushes::open`].
-    pub fn watching(calls: &Arc<Calls>, watchers: Vec<pb::WatchCreateRequest>) -> Result<Pushes, Status> {
+    pub fn watching(
+        calls: &Arc<Calls>,
+        caller: &Caller,
+        watchers: Vec<pb::WatchCreateRequest>,
+    ) -> Result<Pushes, Status> {
         let pushes = Pushes::open(calls)?;
         for watcher in watchers {
             let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watcher)) };
-            calls.put(Input::Stream { stream: pushes.stream, op: StreamOp::Request(create) });
+            calls.put(Input::Stream { stream: pushes.stream, op: StreamOp::RequestBy(caller.clone(), create) });
         }
         Ok(pushes)
     }

@@ -30,14 +30,14 @@ enum Answering {
 /// A call of the node, whose answer has the request's name; `$ready` looks at the message first.
 macro_rules! node {
     ($name:ident) => {
-        node!($name, |_, _| Ok(()))
+        node!($name, |_, _, _| std::future::ready(Ok(())))
     };
     ($name:ident, $ready:expr) => {
         Answering::One(|services, terms, message| {
             Answers::one(async move {
                 let mut request = services.read(message).await?;
-                $ready(&services, &mut request)?;
-                match services.unary(terms, Request::$name(request)).await? {
+                $ready(&services, &terms, &mut request).await?;
+                match services.unary(&terms, Request::$name(request)).await? {
                     Response::$name(answer) => Ok(answer),
                     other => unreachable!("an answer has the name of its request, and this is {other:?}"),
                 }
@@ -114,7 +114,7 @@ impl Row {
 }
 
 /// All methods: path, path in the JSON gateway, who answers. Those that are called most often come first.
-pub static METHODS: [Row; 36] = [
+pub static METHODS: [Row; 51] = [
     row("/etcdserverpb.KV/Range", "kv/range", node!(Range)),
     row("/etcdserverpb.KV/Put", "kv/put", node!(Put)),
     row("/etcdserverpb.KV/Txn", "kv/txn", node!(Txn)),
@@ -148,8 +148,27 @@ pub static METHODS: [Row; 36] = [
     row("/etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership", node!(MoveLeader)),
     row("/etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade", node!(Downgrade)),
     row("/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", stream!(Services::snapshot)),
-    row("/etcdserverpb.Auth/AuthStatus", "auth/status", answer!(Services::auth_status)),
+    row("/etcdserverpb.Auth/AuthStatus", "auth/status", node!(AuthStatus)),
     row("/etcdserverpb.Auth/Authenticate", "auth/authenticate", answer!(Services::authenticate)),
+    row("/etcdserverpb.Auth/AuthEnable", "auth/enable", node!(AuthEnable)),
+    row("/etcdserverpb.Auth/AuthDisable", "auth/disable", node!(AuthDisable)),
+    row("/etcdserverpb.Auth/UserAdd", "auth/user/add", node!(UserAdd, Services::hash_first_password)),
+    row("/etcdserverpb.Auth/UserGet", "auth/user/get", node!(UserGet)),
+    row("/etcdserverpb.Auth/UserList", "auth/user/list", node!(UserList)),
+    row("/etcdserverpb.Auth/UserDelete", "auth/user/delete", node!(UserDelete)),
+    row(
+        "/etcdserverpb.Auth/UserChangePassword",
+        "auth/user/changepw",
+        node!(UserChangePassword, Services::hash_next_password),
+    ),
+    row("/etcdserverpb.Auth/UserGrantRole", "auth/user/grant", node!(UserGrantRole)),
+    row("/etcdserverpb.Auth/UserRevokeRole", "auth/user/revoke", node!(UserRevokeRole)),
+    row("/etcdserverpb.Auth/RoleAdd", "auth/role/add", node!(RoleAdd)),
+    row("/etcdserverpb.Auth/RoleGet", "auth/role/get", node!(RoleGet)),
+    row("/etcdserverpb.Auth/RoleList", "auth/role/list", node!(RoleList)),
+    row("/etcdserverpb.Auth/RoleDelete", "auth/role/delete", node!(RoleDelete)),
+    row("/etcdserverpb.Auth/RoleGrantPermission", "auth/role/grant", node!(RoleGrantPermission)),
+    row("/etcdserverpb.Auth/RoleRevokePermission", "auth/role/revoke", node!(RoleRevokePermission)),
     row("/v3lockpb.Lock/Lock", "lock/lock", conversation!(|request: v3lockpb::LockRequest| locks::Lock::new(&request))),
     row("/v3lockpb.Lock/Unlock", "lock/unlock", conversation!(locks::Unlock::new)),
     row("/v3electionpb.Election/Campaign", "election/campaign", conversation!(locks::Campaign::new)),
@@ -246,12 +265,12 @@ impl Service for Routes {
 
     fn one(&self, call: Call, message: Bytes) -> Answers {
         self.ledger.asked(&call);
-        METHODS[call.method.number].one(Arc::clone(&self.services), Terms::from(&call), message)
+        METHODS[call.method.number].one(Arc::clone(&self.services), Terms::from(call), message)
     }
 
     fn many(&self, call: Call, messages: Messages) -> Answers {
         self.ledger.asked(&call);
-        METHODS[call.method.number].many(Arc::clone(&self.services), Terms::from(&call), messages)
+        METHODS[call.method.number].many(Arc::clone(&self.services), Terms::from(call), messages)
     }
 
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {

@@ -3,24 +3,29 @@
 use std::sync::Arc;
 
 use detcd_core::api;
+use detcd_core::proto::etcdserverpb::WatchRequest;
+use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::StreamId;
 use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StreamOp};
 use detcd_wire::Messages;
 use detcd_wire::grpc::{Status, decode};
+use futures_util::TryStreamExt as _;
 use futures_util::stream::poll_fn;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::{Stream, StreamExt};
 
 use super::ending::Ending;
 use super::pushes::Pushes;
 use super::{Services, Terms, status};
-use crate::calls::Calls;
 use crate::host::Task;
 use crate::inbox::Item;
+use crate::users::audit;
 
 /// How many requests of one stream may wait for the node.
 const REQUESTS_WAITING_MAX: usize = 16;
+/// How many watchers may be asked for whose responses the client has not taken: more than the node lets wait.
+const UNANSWERED_MAX: usize = 65_536;
 
 impl Services {
     /// Begins a watch stream.
@@ -29,41 +34,65 @@ impl Services {
         terms: Terms,
         requests: Messages,
     ) -> Result<impl Stream<Item = Result<WatchMessage, Status>>, Status> {
-        self.admit(terms).await?;
+        self.admit(&terms).await?;
         let pushes = Pushes::open(&self.calls).map_err(status::to_grpc)?;
         let stream = pushes.stream();
         let (end, ended) = oneshot::channel();
-        let services = Arc::clone(&self);
+        let (asked, mut unanswered) = mpsc::channel(UNANSWERED_MAX);
+        let (services, of_requests) = (Arc::clone(&self), terms.clone());
         let requests = self.calls.host().spawn(async move {
-            let forward = forward(Arc::clone(&services.calls), stream, requests);
+            let terms = of_requests;
+            let forward = forward(&services, &terms, stream, requests, asked);
             let why = tokio::select! {
                 why = forward => why,
-                why = services.cut_off(terms) => why,
+                why = services.cut_off(&terms) => why,
             };
             // A client that is gone already needs no reason.
             let _ = end.send(why);
         });
-        Ok(responses(pushes, ended, requests))
+        Ok(responses(pushes, ended, requests).inspect_ok(move |message| {
+            // Each watcher that is asked for gets one such response, in order.
+            let keys = message.head().created.then(|| unanswered.try_recv().unwrap_or_default());
+            if let Some(keys) = keys
+                && let Some((_, text)) = message.head().cancel_reason.split_once(" desc = ")
+                && let Some(why) = api::Status::of_message(text)
+            {
+                self.note(&terms, "watch", || keys, why);
+            }
+        }))
     }
 }
 
 /// Hands the client's requests to the node, until one is none: the reason then ends the stream. A client that has no
-/// more to ask may still listen, so that ends nothing.
-async fn forward(calls: Arc<Calls>, stream: StreamId, mut requests: Messages) -> Status {
+/// more to ask may still listen, so that ends nothing. `asked` learns the keys of each watcher, for the audit.
+async fn forward(
+    services: &Services,
+    terms: &Terms,
+    stream: StreamId,
+    mut requests: Messages,
+    asked: mpsc::Sender<String>,
+) -> Status {
+    let calls = &services.calls;
     // They would wait in the node, which has no room for many.
     calls.caught_up().await;
+    services.known_caller(terms).await;
     let waiting = Arc::new(Semaphore::new(REQUESTS_WAITING_MAX));
     loop {
         let request = match requests.next().await {
             Some(request) => request.and_then(decode),
             None => std::future::pending().await,
         };
-        let request = match request {
+        let request: WatchRequest = match request {
             Ok(request) => request,
             Err(why) => return why,
         };
         let permit = Arc::clone(&waiting).acquire_owned().await.expect("this semaphore is never closed");
-        let input = Input::Stream { stream, op: StreamOp::Request(request) };
+        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
+            // Nobody reads it if the client is gone.
+            let _ = asked.send(audit::keys(&create.key, &create.range_end)).await;
+        }
+        let input =
+            Input::Stream { stream, op: StreamOp::RequestBy(services.users.caller(&terms.credentials), request) };
         calls.put(Item::Input { input, permit: Some(permit) });
     }
 }

@@ -48,6 +48,7 @@ struct Standing {
     size_in_use: IntGauge,
     revision: IntGauge,
     compacted: IntGauge,
+    auth_revision: IntGauge,
     watch_streams: IntGauge,
 }
 
@@ -88,6 +89,7 @@ impl Metrics {
             size_in_use: new("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of it that hold something."),
             revision: new("etcd_debugging_mvcc_current_revision", "The store's revision."),
             compacted: new("etcd_debugging_mvcc_compact_revision", "The last revision that was compacted away."),
+            auth_revision: new("etcd_debugging_auth_revision", "The revision of users and roles."),
             watch_streams: new("etcd_debugging_mvcc_watch_stream_total", "Open watch streams."),
         };
         standing.quota.set(quota_bytes);
@@ -152,6 +154,7 @@ impl Metrics {
             (&standing.size_in_use, size),
             (&standing.revision, view.revision()),
             (&standing.compacted, view.compacted()),
+            (&standing.auth_revision, view.auth().revision().cast_signed()),
             (&standing.watch_streams, calls.streams_open().try_into().unwrap_or(i64::MAX)),
         ] {
             gauge.set(value);

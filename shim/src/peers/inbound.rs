@@ -14,14 +14,17 @@ use tokio::sync::{Semaphore, watch};
 use super::wire::{FRAME_BYTES_MAX, Hello, Verdict, Welcome, read_frame, read_hello, write_welcome};
 use super::{Outboxes, introduction};
 use crate::driver::Published;
-use crate::host::{Host, Listener, Stream, Task};
+use crate::host::{Host, Task};
 use crate::inbox::{Inbox, Item};
+use crate::port::{Admitted, Lobby, Port};
+use crate::seldom::Seldom;
+use crate::socket::origin;
 use crate::urls::Url;
 
 /// How long a connection may take to say who it is.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
 /// How many connections may be about to say who they are.
-const STRANGERS_MAX: usize = 256;
+const STRANGERS_MAX: u32 = 256;
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Frames are counted in units of this size, rounded up, against a budget of each member.
@@ -46,6 +49,8 @@ pub struct Inbound {
     others: Mutex<HashMap<NodeId, Arc<Other>>>,
     newcomers: watch::Sender<BTreeMap<NodeId, Vec<Url>>>,
     inbox: Arc<Inbox>,
+    /// Log lines about connections that are not taken.
+    rejected: Seldom,
 }
 
 impl Inbound {
@@ -53,7 +58,7 @@ impl Inbound {
     /// who of them is reached.
     pub fn new(host: Host, published: Arc<Published>, inbox: Arc<Inbox>, outboxes: Outboxes) -> Arc<Inbound> {
         let (others, newcomers) = (Mutex::default(), watch::Sender::default());
-        Arc::new(Inbound { host, published, outboxes, others, newcomers, inbox })
+        Arc::new(Inbound { host, published, outboxes, others, newcomers, inbox, rejected: Seldom::default() })
     }
 
     /// The members that have introduced themselves, and where they listen, if this one does not know it.
@@ -67,22 +72,21 @@ impl Inbound {
     }
 
     /// Accepts for as long as the future lives.
-    pub async fn serve(self: Arc<Inbound>, listener: Listener) {
-        let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
+    pub async fn serve(self: Arc<Inbound>, port: Port) {
+        let strangers = Lobby::new(self.host.clone(), STRANGERS_MAX, HELLO_TIME_MAX);
         loop {
-            let permit = Arc::clone(&strangers).acquire_owned().await.expect("this semaphore is never closed");
-            match self.host.accept(&listener).await {
+            match self.host.accept(&port.listener).await {
                 Ok((stream, from)) => {
-                    let inbound = Arc::clone(&self);
+                    let (inbound, door, place) = (Arc::clone(&self), port.door.clone(), strangers.enter().await);
                     self.host.spawn_detached(async move {
-                        let met = inbound.host.within(HELLO_TIME_MAX, inbound.meet(stream)).await;
-                        let error = match met {
-                            Some(Ok(())) => return,
-                            Some(Err(error)) => error,
-                            None => io::Error::from(io::ErrorKind::TimedOut),
-                        };
-                        tracing::warn!(%from, %error, "refused a connection on the peer port");
-                        drop(permit);
+                        let meeting = async { inbound.meet(door.admit(stream, from).await?.0).await };
+                        // Who goes away by itself was not rejected.
+                        if let Err(error) = place.during(meeting).await
+                            && error.kind() != io::ErrorKind::UnexpectedEof
+                            && let Some(more) = inbound.rejected.ask(inbound.host.now())
+                        {
+                            tracing::warn!(from = origin(from), %error, more, "rejected connection on peer endpoint");
+                        }
                     });
                 }
                 Err(error) => {
@@ -94,7 +98,7 @@ impl Inbound {
     }
 
     /// Learns who dialled, answers, and starts to read.
-    async fn meet(self: &Arc<Inbound>, mut stream: Stream) -> io::Result<()> {
+    async fn meet(self: &Arc<Inbound>, mut stream: Admitted) -> io::Result<()> {
         let hello = read_hello(&mut stream).await?;
         let NodeStatus { phase, member: own, .. } = *self.published.status().borrow();
         if !phase.takes_part() {
@@ -183,7 +187,7 @@ fn verdict(view: &StoreView, own: NodeId, hello: Hello, outboxes: &Outboxes) -> 
 }
 
 /// Tells who the members are. Whoever asked may not have waited for the answer.
-async fn tell_members(mut stream: Stream, welcome: Welcome, view: &StoreView) -> io::Result<()> {
+async fn tell_members(mut stream: Admitted, welcome: Welcome, view: &StoreView) -> io::Result<()> {
     let told = match write_welcome(&mut stream, welcome).await {
         Ok(()) => introduction::tell(&mut stream, view, welcome.own).await,
         Err(error) => Err(error),
@@ -196,7 +200,7 @@ async fn tell_members(mut stream: Stream, welcome: Welcome, view: &StoreView) ->
 
 /// Hands frames to the node; reads no further than the node can follow.
 async fn receive(
-    mut stream: Stream,
+    mut stream: Admitted,
     mut buffer: BytesMut,
     from: NodeId,
     units_free: &Arc<Semaphore>,

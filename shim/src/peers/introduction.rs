@@ -11,6 +11,7 @@ use detcd_core::types::{LogIndex, NodeId};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::dialer::{Dialer, Dialled};
 use super::wire::{Hello, Verdict, read_frame, read_welcome, write_frame, write_hello};
 use crate::host::{Host, Stream};
 use crate::urls::Url;
@@ -42,17 +43,24 @@ pub(super) async fn tell(stream: &mut (impl AsyncWrite + Unpin), view: &StoreVie
 }
 
 /// Asks the member that listens at `url` who belongs to its cluster.
-pub async fn introduction(host: &Host, url: &Url) -> io::Result<pb::MemberListResponse> {
-    let asking = async { ask(host.connect(url).await?).await };
-    host.within(ANSWER_TIME_MAX, asking).await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+pub async fn introduction(dialer: &Dialer, url: &Url) -> io::Result<pb::MemberListResponse> {
+    ask_in_time(&dialer.host, dialer.connect(url)).await
 }
 
-/// The same on a connection that is open.
-pub async fn introduction_on(host: &Host, stream: Stream) -> io::Result<pb::MemberListResponse> {
-    host.within(ANSWER_TIME_MAX, ask(stream)).await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+/// The same on a connection to there that is open.
+pub async fn introduction_on(dialer: &Dialer, url: &Url, stream: Stream) -> io::Result<pb::MemberListResponse> {
+    ask_in_time(&dialer.host, dialer.secure(stream, url)).await
 }
 
-async fn ask(mut stream: Stream) -> io::Result<pb::MemberListResponse> {
+async fn ask_in_time(
+    host: &Host,
+    dialled: impl Future<Output = io::Result<Dialled>>,
+) -> io::Result<pb::MemberListResponse> {
+    let asked = host.within(ANSWER_TIME_MAX, async { ask(dialled.await?).await }).await;
+    asked.ok_or(io::ErrorKind::TimedOut)?.map_err(crate::tls::in_words)
+}
+
+async fn ask(mut stream: Dialled) -> io::Result<pb::MemberListResponse> {
     write_hello(&mut stream, Hello::WHO_IS_THERE).await?;
     match read_welcome(&mut stream).await?.verdict {
         Verdict::Members => read(&mut stream, &mut BytesMut::new()).await,

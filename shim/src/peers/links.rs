@@ -9,16 +9,17 @@ use detcd_core::types::NodeId;
 use tokio::sync::watch;
 
 use super::probing::probe;
-use super::{Identity, Inbound, Outboxes, dial};
+use super::{Dialer, Identity, Inbound, Outboxes, dial};
 use crate::driver::Published;
-use crate::host::{Host, Listener, Task};
+use crate::host::Task;
 use crate::inbox::Inbox;
+use crate::port::Port;
 use crate::urls::Url;
 
 /// The links of one member, both ways. To be used when the node takes part, and its store is published.
 #[derive(Clone)]
 pub struct Links {
-    host: Host,
+    dialer: Dialer,
     published: Arc<Published>,
     inbox: Arc<Inbox>,
     outboxes: Outboxes,
@@ -36,19 +37,19 @@ struct Link {
 impl Links {
     /// The links of a member that listens at these URLs, and whose node fills `outboxes`.
     pub fn new(
-        host: Host,
+        dialer: Dialer,
         published: Arc<Published>,
         inbox: Arc<Inbox>,
         outboxes: Outboxes,
         listens: Vec<Url>,
     ) -> Links {
-        let inbound = Inbound::new(host.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone());
-        Links { host, published, inbox, outboxes, inbound, listens }
+        let inbound = Inbound::new(dialer.host.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone());
+        Links { dialer, published, inbox, outboxes, inbound, listens }
     }
 
     /// Accepts the others on one port, for as long as the future lives.
-    pub async fn accept(self, listener: Listener) {
-        Arc::clone(&self.inbound).serve(listener).await;
+    pub async fn accept(self, port: Port) {
+        Arc::clone(&self.inbound).serve(port).await;
     }
 
     /// Keeps a connection to each of the others, whoever they are at the time, for as long as the future lives.
@@ -111,9 +112,12 @@ impl Links {
             let (urls, urls_of) = watch::channel(urls);
             let (outbox, inbox) = (self.outboxes.to(peer), Arc::clone(&self.inbox));
             let round_trips = self.outboxes.counted(peer).round_trips;
-            let probing = probe(self.host.clone(), Arc::clone(&self.published), urls_of.clone(), round_trips);
-            let dialling = dial(self.host.clone(), identity, peer, urls_of, outbox, inbox);
-            links.insert(peer, Link { urls, _tasks: [self.host.spawn(dialling), self.host.spawn(probing)] });
+            let probing = probe(self.dialer.clone(), Arc::clone(&self.published), urls_of.clone(), round_trips);
+            let dialling = dial(self.dialer.clone(), identity, peer, urls_of, outbox, inbox);
+            links.insert(
+                peer,
+                Link { urls, _tasks: [self.dialer.host.spawn(dialling), self.dialer.host.spawn(probing)] },
+            );
         }
     }
 }

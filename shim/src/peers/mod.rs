@@ -1,4 +1,4 @@
-//! The network between members: one TCP connection for each direction.
+//! The network between members: one connection for each direction, with TLS or without.
 //!
 //! Each member dials every other one and only sends on the connection that it dialled; what it receives comes on the
 //! connections that it accepted. A connection begins with a handshake that names cluster and both ends; then frames
@@ -8,6 +8,7 @@
 //! So one that is not reached where it is known to listen says where it does, and is answered there; and one that was
 //! removed is told so.
 
+mod dialer;
 mod inbound;
 mod introduction;
 mod links;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use detcd_core::types::{ClusterId, NodeId};
 use tokio::sync::watch;
 
+pub use dialer::Dialer;
 pub use inbound::Inbound;
 pub use introduction::{introduction, introduction_on};
 pub use links::Links;

@@ -1,6 +1,6 @@
 //! Sends frames to another member: a bounded queue, and a connection that is dialled again when it breaks.
 
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,13 +8,18 @@ use bytes::Bytes;
 use detcd_core::Input;
 use detcd_core::types::NodeId;
 use detcd_wire::outgoing::Outgoing;
+use rustls::ClientConnection;
+use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
 
+use super::dialer::{Dialer, Dialled};
 use super::wire::{Hello, Verdict, prefix, read_welcome, write_hello};
 use super::{Identity, introduction};
-use crate::host::{Host, Stream};
+use crate::host::Stream;
 use crate::inbox::Inbox;
 use crate::metrics::OfPeer;
+use crate::socket::Shared;
+use crate::tls;
 use crate::urls::Url;
 
 /// The queue to one member holds at most so much; what comes beyond is dropped.
@@ -34,6 +39,8 @@ struct Queue {
     /// The connection, and what was taken from the queue and is not out yet.
     stream: Option<Arc<Stream>>,
     out: Outgoing,
+    /// Its keys, if it has TLS, and what is encrypted and not out yet.
+    tls: Option<ClientConnection>,
     failed: Option<io::Error>,
 }
 
@@ -89,8 +96,8 @@ impl Outbox {
     }
 
     /// Empties the queue; it takes frames from now on only if there is a connection.
-    pub(super) fn connect(&self, stream: Option<Arc<Stream>>) {
-        *self.lock() = Queue { connected: stream.is_some(), stream, ..Queue::default() };
+    pub(super) fn connect(&self, stream: Option<Arc<Stream>>, tls: Option<ClientConnection>) {
+        *self.lock() = Queue { connected: stream.is_some(), stream, tls, ..Queue::default() };
     }
 
     /// Takes frames, and leaves them where they are.
@@ -121,8 +128,32 @@ impl Queue {
             self.out.words().extend_from_slice(&prefix(&frame));
             self.out.body(frame);
         }
-        self.failed = self.out.write(|pieces| stream.try_write_vectored(pieces)).err();
-        self.out.is_empty()
+        let written = self.write_out(&mut Shared(&stream));
+        let is_all = written.is_ok() && self.out.is_empty();
+        self.failed = written.err().filter(|error| error.kind() != io::ErrorKind::WouldBlock);
+        is_all
+    }
+
+    fn write_out(&mut self, socket: &mut Shared<'_>) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return self.out.write(|pieces| socket.write_vectored(pieces)).map(drop) };
+        let mut drain = |tls: &mut ClientConnection| {
+            while tls.wants_write() {
+                tls.write_tls(socket)?;
+            }
+            io::Result::Ok(())
+        };
+        self.out.write(|pieces| drain(tls).and_then(|()| tls.writer().write_vectored(pieces)))?;
+        drain(tls)
+    }
+
+    /// How many bytes the other end has said, 0 at the end of the connection. TLS has words of its own, about new keys.
+    fn read(&mut self, mut socket: Shared<'_>) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else { return socket.read(&mut [0]) };
+        if tls.read_tls(&mut socket)? == 0 {
+            return Ok(0);
+        }
+        tls.process_new_packets().map_err(io::Error::other)?;
+        tls.reader().read(&mut [0])
     }
 }
 
@@ -130,24 +161,31 @@ impl Queue {
 #[derive(Debug, thiserror::Error)]
 enum DialError {
     #[error("{0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     #[error("no answer in time")]
     Silent,
     #[error("refused: {}", .0.reason())]
     Refused(Verdict),
 }
 
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> DialError {
+        DialError::Io(tls::in_words(error))
+    }
+}
+
 /// Keeps a connection to a member for as long as the future lives, and sends what `outbox` holds. The node is told when
 /// the link comes up and when it is lost. One that works stays when `urls` change: the member may go on listening where
 /// it does until it is started anew.
 pub async fn dial(
-    host: Host,
+    dialer: Dialer,
     identity: Identity,
     peer: NodeId,
     urls: watch::Receiver<Vec<Url>>,
     outbox: Arc<Outbox>,
     inbox: Arc<Inbox>,
 ) {
+    let host = &dialer.host;
     let mut pause = PAUSE_MIN;
     let mut told = String::new();
     for attempt in 0.. {
@@ -155,15 +193,22 @@ pub async fn dial(
             host.sleep(PAUSE_MAX).await;
             continue;
         };
-        let dialled = host.within(DIAL_TIME_MAX, connect(&host, &identity, peer, &url)).await;
+        let dialled = host.within(DIAL_TIME_MAX, connect(&dialer, &identity, peer, &url)).await;
         match dialled.unwrap_or(Err(DialError::Silent)) {
             Ok(stream) => {
                 tracing::info!(%peer, %url, "connected to a member");
+                let (stream, tls) = match stream {
+                    Dialled::Left(stream) => (stream, None),
+                    Dialled::Right(stream) => {
+                        let (stream, tls) = stream.into_inner();
+                        (stream, Some(tls))
+                    }
+                };
                 let stream = Arc::new(stream);
-                outbox.connect(Some(Arc::clone(&stream)));
+                outbox.connect(Some(Arc::clone(&stream)), tls);
                 inbox.put(Input::Link { peer, up: true }.into());
                 let error = send(&stream, &outbox).await;
-                outbox.connect(None);
+                outbox.connect(None, None);
                 inbox.put(Input::Link { peer, up: false }.into());
                 tracing::warn!(%peer, %url, %error, "lost the connection to a member");
                 pause = PAUSE_MIN;
@@ -192,8 +237,8 @@ fn turn(urls: &[Url], attempt: usize) -> Option<Url> {
     urls.get(attempt.checked_rem(urls.len())?).cloned()
 }
 
-async fn connect(host: &Host, identity: &Identity, peer: NodeId, url: &Url) -> Result<Stream, DialError> {
-    let mut stream = host.connect(url).await?;
+async fn connect(dialer: &Dialer, identity: &Identity, peer: NodeId, url: &Url) -> Result<Dialled, DialError> {
+    let mut stream = dialer.connect(url).await?;
     write_hello(&mut stream, Hello { cluster: identity.cluster, from: identity.own, to: peer }).await?;
     match read_welcome(&mut stream).await?.verdict {
         Verdict::Taken => Ok(stream),
@@ -208,10 +253,11 @@ async fn connect(host: &Host, identity: &Identity, peer: NodeId, url: &Url) -> R
 
 /// Sends what the node's thread could not, until the connection breaks; says how.
 async fn send(stream: &Stream, outbox: &Outbox) -> io::Error {
+    let heard = || outbox.lock().read(Shared(stream));
     loop {
         tokio::select! {
             () = outbox.left.notified() => loop {
-                if let Err(error) = stream.writable().await {
+                if let Err(error) = Shared(stream).ready(Interest::WRITABLE).await {
                     return error;
                 }
                 let mut queue = outbox.lock();
@@ -224,7 +270,7 @@ async fn send(stream: &Stream, outbox: &Outbox) -> io::Error {
                 }
             },
             // The other end never speaks here: what comes is the end of the connection.
-            readable = stream.readable() => match readable.and_then(|()| stream.try_read(&mut [0; 1])) {
+            ready = Shared(stream).ready(Interest::READABLE) => match ready.and_then(|()| heard()) {
                 Ok(0) => return io::Error::other("the member closed it"),
                 Ok(_) => return io::Error::other("the member spoke out of turn"),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

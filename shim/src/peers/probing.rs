@@ -7,9 +7,9 @@ use detcd_core::types::NodeId;
 use prometheus::Histogram;
 use tokio::sync::watch;
 
+use super::Dialer;
 use super::wire::{Hello, read_welcome, write_hello};
 use crate::driver::Published;
-use crate::host::Host;
 use crate::urls::Url;
 
 /// Between two questions, as etcd has it.
@@ -21,27 +21,28 @@ const ANSWERED_SINCE: u64 = 3;
 
 /// Asks a member again and again, for as long as the future lives.
 pub async fn probe(
-    host: Host,
+    dialer: Dialer,
     published: std::sync::Arc<Published>,
     urls: watch::Receiver<Vec<Url>>,
     round_trips: Histogram,
 ) {
+    let host = &dialer.host;
     loop {
         host.sleep(EVERY).await;
         let url = urls.borrow().first().cloned();
         let knows_the_question = published.status().borrow().version >= ANSWERED_SINCE;
         if let Some(url) = url.filter(|_| knows_the_question)
-            && let Some(Some(time)) = host.within(ANSWER_TIME_MAX, ask(&host, &url)).await
+            && let Some(Some(time)) = host.within(ANSWER_TIME_MAX, ask(&dialer, &url)).await
         {
             round_trips.observe(time.as_secs_f64());
         }
     }
 }
 
-async fn ask(host: &Host, url: &Url) -> Option<Duration> {
-    let mut stream = host.connect(url).await.ok()?;
-    let begun = host.now();
+async fn ask(dialer: &Dialer, url: &Url) -> Option<Duration> {
+    let mut stream = dialer.connect(url).await.ok()?;
+    let begun = dialer.host.now();
     write_hello(&mut stream, Hello::WHO_IS_THERE).await.ok()?;
     let welcome = read_welcome(&mut stream).await.ok()?;
-    (welcome.own != NodeId(0)).then(|| host.now() - begun)
+    (welcome.own != NodeId(0)).then(|| dialer.host.now() - begun)
 }

@@ -11,8 +11,10 @@ use tokio::sync::watch;
 use super::wire::{FRAME_BYTES_MAX, Hello, Verdict, read_frame, read_hello, read_welcome, write_frame, write_hello};
 use super::*;
 use crate::driver::Published;
+use crate::host::Listener;
 use crate::host::{Host, Task};
 use crate::inbox::{Inbox, Item};
+use crate::port::{Door, Port};
 use crate::urls::Url;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -101,7 +103,7 @@ async fn bench() -> Bench {
     let outboxes = Outboxes::default();
     outboxes.to(A).open();
     let inbound = Inbound::new(host.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes);
-    let _serving = host.spawn(inbound.serve(listener));
+    let _serving = host.spawn(inbound.serve(Port { listener: Listener::Network(listener), door: Door::Plain }));
     Bench { host, inbox, url, published, _serving }
 }
 
@@ -127,7 +129,7 @@ async fn what_one_member_queues_the_other_one_receives() {
     outboxes.send(B, Bytes::from_static(b"too early"));
     outboxes.send(NodeId(99), Bytes::from_static(b"to nobody"));
     let near = Arc::new(Inbox::default());
-    let link = dial(bench.host.clone(), identity(), B, at(&bench.url), outbox, Arc::clone(&near));
+    let link = dial(Dialer::plain(&bench.host), identity(), B, at(&bench.url), outbox, Arc::clone(&near));
     let link = bench.host.spawn(link);
     assert!(matches!(next(&near).await, Input::Link { peer: B, up: true }));
     outboxes.send(B, Bytes::from_static(b"hello"));
@@ -174,9 +176,9 @@ async fn is_introduced(members: impl IntoIterator<Item = NodeId>) {
     let url = Url::parse(&format!("http://{}", listener.local_addr().expect("an address"))).expect("a URL");
     let inbound = Inbound::new(host.clone(), published(members), Arc::clone(&inbox), Outboxes::default());
     let mut newcomers = inbound.newcomers();
-    let _serving = host.spawn(inbound.serve(listener));
+    let _serving = host.spawn(inbound.serve(Port { listener: Listener::Network(listener), door: Door::Plain }));
     let (near, outboxes) = (Arc::new(Inbox::default()), Outboxes::default());
-    let link = dial(host.clone(), identity(), B, at(&url), outboxes.to(B), Arc::clone(&near));
+    let link = dial(Dialer::plain(&host), identity(), B, at(&url), outboxes.to(B), Arc::clone(&near));
     let _link = host.spawn(link);
     newcomers.changed().await.expect("it introduces itself");
     assert_eq!(newcomers.borrow().get(&A), Some(&*identity().urls.borrow()));
@@ -195,19 +197,19 @@ async fn a_member_that_was_removed_is_told_so() {
         (B, MemberAction::AddVoter(Default::default())),
         (A, MemberAction::Remove),
     ]) {
-        let change = MemberChange { proposer: B, id: index, node_id, action };
+        let change = MemberChange { caller: Default::default(), proposer: B, id: index, node_id, action };
         state.apply(LogIndex(index), &Command::ConfChange(change)).result.expect("applied");
     }
     bench.published.publish(state.view(), NodeStatus { member: B, ..NodeStatus::of_phase(Phase::Serving) });
     let near = Arc::new(Inbox::default());
-    dial(bench.host.clone(), identity(), B, at(&bench.url), Arc::default(), Arc::clone(&near)).await;
+    dial(Dialer::plain(&bench.host), identity(), B, at(&bench.url), Arc::default(), Arc::clone(&near)).await;
     assert!(matches!(next(&near).await, Input::Removed { by: B }));
 }
 
 #[tokio::test]
 async fn who_wants_to_join_is_told_who_is_there() {
     let bench = bench().await;
-    let list = introduction(&bench.host, &bench.url).await.expect("an answer");
+    let list = introduction(&Dialer::plain(&bench.host), &bench.url).await.expect("an answer");
     assert_eq!(list.header.expect("a header").cluster_id, CLUSTER.0);
     assert_eq!(list.members.iter().map(|member| NodeId(member.id)).collect::<Vec<_>>(), [A, B]);
 }
@@ -265,7 +267,7 @@ async fn a_lost_link_is_told_and_dialled_again() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = Url::parse(&format!("http://{}", listener.local_addr().expect("an address"))).expect("a URL");
     let inbox = Arc::new(Inbox::default());
-    let link = dial(host.clone(), identity(), B, at(&url), Arc::default(), Arc::clone(&inbox));
+    let link = dial(Dialer::plain(&host), identity(), B, at(&url), Arc::default(), Arc::clone(&inbox));
     let _link = host.spawn(link);
     for _ in 0..2 {
         let (mut stream, _) = listener.accept().await.expect("dialled");
@@ -288,7 +290,7 @@ async fn a_link_that_works_stays_when_a_member_is_to_listen_elsewhere_and_leads_
     };
     let (urls, urls_of) = watch::channel(vec![url(&old)]);
     let inbox = Arc::new(Inbox::default());
-    let _link = host.spawn(dial(host.clone(), identity(), B, urls_of, Arc::default(), Arc::clone(&inbox)));
+    let _link = host.spawn(dial(Dialer::plain(&host), identity(), B, urls_of, Arc::default(), Arc::clone(&inbox)));
     let welcome = super::wire::Welcome { verdict: Verdict::Taken, cluster: CLUSTER, own: B };
     let (mut first, _) = old.accept().await.expect("dialled");
     super::wire::write_welcome(&mut first, welcome).await.expect("written");
@@ -304,7 +306,7 @@ async fn a_link_that_works_stays_when_a_member_is_to_listen_elsewhere_and_leads_
 async fn what_a_connection_does_not_take_at_once_follows_in_order() {
     let bench = bench().await;
     let (near, outboxes) = (Arc::new(Inbox::default()), Outboxes::default());
-    let link = dial(bench.host.clone(), identity(), B, at(&bench.url), outboxes.to(B), Arc::clone(&near));
+    let link = dial(Dialer::plain(&bench.host), identity(), B, at(&bench.url), outboxes.to(B), Arc::clone(&near));
     let _link = bench.host.spawn(link);
     assert!(matches!(next(&near).await, Input::Link { peer: B, up: true }));
     // More than the buffers of a socket hold; the node's thread goes on all the same.

@@ -84,7 +84,7 @@ pub async fn write_hello(stream: &mut (impl AsyncWrite + Unpin), hello: Hello) -
     bytes.put_u64(hello.cluster.0);
     bytes.put_u64(hello.from.0);
     bytes.put_u64(hello.to.0);
-    stream.write_all(&bytes).await
+    write(stream, &bytes).await
 }
 
 /// Reads a hello.
@@ -101,7 +101,7 @@ pub async fn write_welcome(stream: &mut (impl AsyncWrite + Unpin), welcome: Welc
     bytes.put_u8(welcome.verdict as u8);
     bytes.put_u64(welcome.cluster.0);
     bytes.put_u64(welcome.own.0);
-    stream.write_all(&bytes).await
+    write(stream, &bytes).await
 }
 
 /// Reads a welcome.
@@ -128,7 +128,12 @@ pub fn prefix(frame: &[u8]) -> [u8; LENGTH_BYTES] {
 
 /// Writes a frame.
 pub async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
-    stream.write_all(&[&prefix(frame), frame].concat()).await
+    write(stream, &[&prefix(frame), frame].concat()).await
+}
+
+async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
 }
 
 /// Reads the next frame; `None` if the other end closed the connection between two frames.
@@ -148,7 +153,9 @@ pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin), buffer: &mut Byte
             }
         }
         buffer.reserve(READ_BYTES);
-        if stream.read_buf(buffer).await? == 0 {
+        // Frames say themselves where they end, so TLS need not take its leave.
+        let is_end = |error: io::Error| if error.kind() == io::ErrorKind::UnexpectedEof { Ok(0) } else { Err(error) };
+        if stream.read_buf(buffer).await.or_else(is_end)? == 0 {
             return if buffer.is_empty() { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         }
     }

@@ -1,4 +1,4 @@
-//! What a client's certificate says of the client, beyond that it counts.
+//! What a certificate says of its owner, beyond that it counts.
 
 use std::io;
 use std::net::IpAddr;
@@ -10,24 +10,29 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::host::Host;
 
-/// Looks whether a certificate has one of these names, and whether it is used from where it may be. As with etcd, one
-/// that names addresses or hosts counts from those alone.
-pub async fn check(host: &Host, certificate: &[u8], hostnames: &[String], from: Option<IpAddr>) -> io::Result<()> {
-    let refused = |why: String| Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-    if !hostnames.is_empty() && !has_one_of(certificate, hostnames) {
-        return refused("client certificate authentication failed: it has none of the names that are let in".into());
-    }
+/// Looks whether a certificate is used from where it may be: one that names addresses or hosts, from those alone.
+pub async fn check_origin(host: &Host, certificate: &[u8], from: IpAddr) -> io::Result<()> {
     let (addresses, names) = named(certificate)?;
-    // Who comes by a socket is on this machine.
-    let Some(from) = from.filter(|_| !addresses.is_empty() || !names.is_empty()) else { return Ok(()) };
-    if addresses.contains(&from) || is_one_of(host, from, &names).await {
+    let names_none = addresses.is_empty() && names.is_empty();
+    if names_none || addresses.contains(&from) || (!names.is_empty() && is_one_of(host, from, &names).await) {
         return Ok(());
     }
-    refused(format!("the certificate is for {addresses:?} {names:?}, and the client comes from {from}"))
+    let all: Vec<String> = addresses.iter().map(IpAddr::to_string).chain(names).collect();
+    Err(io::Error::other(format!(
+        "x509: certificate is valid for {}, not {from}, from where it is used",
+        all.join(", ")
+    )))
+}
+
+/// Its common name, if it has one. Of several the last counts, as in Go.
+pub fn common_name(certificate: &[u8]) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
+    (!name.is_empty()).then(|| name.to_string())
 }
 
 /// Whether it is valid for one of these hosts or addresses.
-fn has_one_of(certificate: &[u8], hostnames: &[String]) -> bool {
+pub fn has_one_of(certificate: &[u8], hostnames: &[String]) -> bool {
     let der = CertificateDer::from(certificate);
     let Ok(certificate) = EndEntityCert::try_from(&der) else { return false };
     let names = hostnames.iter().filter_map(|name| ServerName::try_from(name.as_str()).ok());

@@ -1,95 +1,143 @@
 //! From files to what rustls needs.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
-use std::time::SystemTime;
 
+use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
+use x509_parser::num_bigint::BigUint;
 
-use super::{TlsConfig, TlsError};
+use super::verifier::{Authorities, Verifier};
+use super::{Named, Pair, TlsConfig, TlsError};
 
-/// When each file was changed last.
+/// Which file each name leads to, how long it is, and when it was changed last.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stamps(Vec<Option<(SystemTime, u64)>>);
+pub struct Stamps(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl Stamps {
     /// As they are now; a file that is not there has none.
     pub fn of(config: &TlsConfig) -> Stamps {
-        let paths =
-            [Some(&config.certificate), Some(&config.key), config.authorities.as_ref(), config.revoked.as_ref()];
-        let stamp = |path: &Path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
-        Stamps(paths.into_iter().flatten().map(|path| stamp(path)).collect())
+        let pairs = config.shown.iter().chain(&config.shown_as_client).flat_map(|pair| [&pair.certificate, &pair.key]);
+        let files = pairs.chain(&config.authorities).chain(&config.revoked);
+        let stamp = |file: fs::Metadata| (file.ino(), file.len(), file.ctime(), file.ctime_nsec());
+        Stamps(files.map(|file| fs::metadata(&file.path).map(stamp).ok()).collect())
     }
 }
 
-fn wrong(flag: &'static str, path: &Path, why: &dyn std::fmt::Display) -> TlsError {
-    TlsError { flag, what: format!("{}: {why}", path.display()) }
-}
-
-/// Reads all that a port needs.
+/// The algorithms that there are.
 #[expect(
     deprecated,
     reason = "the provider with more algorithms takes minutes to build, and wants more than a C compiler"
 )]
-pub fn server_config(config: &TlsConfig) -> Result<Arc<ServerConfig>, TlsError> {
-    let provider = CryptoProvider { cipher_suites: config.suites.all.clone(), ..ring::default_provider() };
-    let provider = Arc::new(provider);
-    let certificates = certificates("cert-file", &config.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(&config.key).map_err(|why| wrong("key-file", &config.key, &why))?;
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&config.versions.all())
-        .map_err(|why| TlsError { flag: "cipher-suites", what: why.to_string() })?;
-    let builder = match clients(config, provider)? {
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
-        None => builder.with_no_client_auth(),
-    };
-    let mut server =
-        builder.with_single_cert(certificates, key).map_err(|why| wrong("cert-file", &config.certificate, &why))?;
-    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(server))
+pub fn provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
-fn certificates(flag: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match read {
-        Ok(none) if none.is_empty() => Err(wrong(flag, path, &"it has no certificate")),
-        Ok(certificates) => Ok(certificates),
-        Err(why) => Err(wrong(flag, path, &why)),
+/// What the files had at one moment.
+#[derive(Clone)]
+pub struct Loaded {
+    /// For ports, if there is something to show.
+    pub server: Option<Arc<ServerConfig>>,
+    /// For dialling.
+    pub client: Arc<ClientConfig>,
+}
+
+impl Loaded {
+    /// Reads all files.
+    pub fn read(config: &TlsConfig) -> Result<Loaded, TlsError> {
+        let provider = Arc::new(CryptoProvider { cipher_suites: config.suites.all.clone(), ..provider() });
+        let read = |pair: &Option<Pair>| pair.as_ref().map(|pair| pair.read(&provider)).transpose();
+        let (shown, shown_as_client) = (read(&config.shown)?, read(&config.shown_as_client)?);
+        let authorities = |file: &Named| Authorities::new(file.certificates()?).map_err(|why| file.wrong(&why));
+        let verifier = Arc::new(Verifier {
+            authorities: config.authorities.as_ref().map(authorities).transpose()?,
+            takes_any_server: config.made_for.is_some() && config.authorities.is_none(),
+            revoked: config.revoked.as_ref().map(Named::revoked).transpose()?.unwrap_or_default(),
+            hostnames: config.hostnames.clone(),
+            common_names: config.common_names.clone(),
+            algorithms: provider.signature_verification_algorithms,
+        });
+        let versions = config.versions.all();
+        let unfit = |why: rustls::Error| TlsError { flag: "cipher-suites", what: why.to_string() };
+
+        let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions);
+        let client = client.map_err(unfit)?.dangerous().with_custom_certificate_verifier(verifier.clone());
+        let mut client = match shown_as_client.or(shown.clone()) {
+            Some(shown) => client.with_client_cert_resolver(shown),
+            None => client.with_no_client_auth(),
+        };
+        client.resumption = Resumption::disabled();
+
+        let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(unfit)?;
+        let server = shown.map(|shown| {
+            let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(shown);
+            server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+            Arc::new(server)
+        });
+        Ok(Loaded { server, client: Arc::new(client) })
     }
 }
 
-/// Who judges clients' certificates, if they have to have one.
-fn clients(
-    config: &TlsConfig,
-    provider: Arc<CryptoProvider>,
-) -> Result<Option<Arc<dyn rustls::server::danger::ClientCertVerifier>>, TlsError> {
-    let Some(path) = &config.authorities else {
-        let what = "is needed to know whose certificates count".to_string();
-        return if config.wants_certificates { Err(TlsError { flag: "trusted-ca-file", what }) } else { Ok(None) };
-    };
-    let mut roots = RootCertStore::empty();
-    for authority in certificates("trusted-ca-file", path)? {
-        roots.add(authority).map_err(|why| wrong("trusted-ca-file", path, &why))?;
+impl Pair {
+    fn read(&self, provider: &CryptoProvider) -> Result<Arc<SingleCertAndKey>, TlsError> {
+        let certificates = self.certificate.certificates()?;
+        // The error itself may quote the file.
+        let key = PrivateKeyDer::from_pem_slice(&self.key.bytes()?);
+        let key = key.map_err(|_| self.key.wrong(&"it has no private key in PEM, or one with a passphrase"))?;
+        let key = provider.key_provider.load_private_key(key);
+        let key = key.map_err(|_| self.key.wrong(&"takes RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519"))?;
+        let (_, first) =
+            x509_parser::parse_x509_certificate(&certificates[0]).map_err(|why| self.certificate.wrong(&why))?;
+        if key.public_key().is_some_and(|public| &public[..] != first.public_key().raw) {
+            return Err(self.key.wrong(&format!("it is not the key of {}", self.certificate.path.display())));
+        }
+        if !first.validity().is_valid() {
+            let (file, from, until) =
+                (self.certificate.path.display(), first.validity().not_before, first.validity().not_after);
+            tracing::warn!(%file, %from, %until, "a certificate of this member does not count at this time");
+        }
+        Ok(Arc::new(CertifiedKey::new(certificates, key).into()))
     }
-    let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    if let Some(path) = &config.revoked {
-        // As etcd: lists count for what they name, also when they are old.
-        verifier = verifier.with_crls(revoked(path)?).allow_unknown_revocation_status();
-    }
-    verifier.build().map(Some).map_err(|why| wrong("trusted-ca-file", path, &why))
 }
 
-fn revoked(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    let bytes = fs::read(path).map_err(|why| wrong("client-crl-file", path, &why))?;
-    let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
-    match lists {
-        Ok(lists) if !lists.is_empty() => Ok(lists),
-        // It may be binary.
-        _ => Ok(vec![CertificateRevocationListDer::from(bytes)]),
+impl Named {
+    pub(super) fn wrong(&self, why: &dyn std::fmt::Display) -> TlsError {
+        TlsError { flag: self.flag, what: format!("{}: {why}", self.path.display()) }
+    }
+
+    /// What it holds, without the mark that editors on Windows put first.
+    fn bytes(&self) -> Result<Vec<u8>, TlsError> {
+        let bytes = fs::read(&self.path).map_err(|why| self.wrong(&why))?;
+        Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    }
+
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        match CertificateDer::pem_slice_iter(&self.bytes()?).collect::<Result<Vec<_>, _>>() {
+            Ok(none) if none.is_empty() => Err(self.wrong(&"it has no certificate")),
+            Ok(certificates) => Ok(certificates),
+            Err(_) => Err(self.wrong(&"its PEM is cut off or damaged")),
+        }
+    }
+
+    /// The serial numbers in its lists, which are in PEM or binary. As with etcd they count whoever signed a list, and
+    /// however old it is: the operator has put it there.
+    fn revoked(&self) -> Result<BTreeSet<BigUint>, TlsError> {
+        let bytes = self.bytes()?;
+        let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
+        let mut serials = BTreeSet::new();
+        for list in lists.ok().filter(|lists| !lists.is_empty()).unwrap_or_else(|| vec![bytes.into()]) {
+            let (_, list) = x509_parser::parse_x509_crl(&list).map_err(|_| self.wrong(&"it is no revocation list"))?;
+            serials.extend(list.iter_revoked_certificates().map(|one| one.serial().clone()));
+        }
+        Ok(serials)
     }
 }

@@ -1,53 +1,67 @@
-//! TLS on a port: the same checks on every port, by one function, [`Tls::accept`].
+//! TLS: the same checks on every port, by one function, [`Tls::accept`]; and towards other members.
 //!
 //! Certificates, authorities and revocation lists are read anew when their files change. What cannot be read then is
-//! told, and the former goes on.
+//! told, and the former goes on. No session is resumed, so that each connection is judged by what counts now.
 
 mod certificate;
 mod files;
 mod own;
 mod suites;
+mod verifier;
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::Instant;
-use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
+use detcd_wire::Peer;
+use rustls::pki_types::ServerName;
+use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
+pub(crate) use self::certificate::common_name;
+pub(crate) use self::files::provider;
 pub use self::suites::{Suites, SuitesError, Versions};
 
-use self::files::Stamps;
-use crate::config::Config;
-use crate::host::Host;
+use self::files::{Loaded, Stamps};
+use crate::host::{Host, Stream};
 use crate::urls::Url;
 
-/// How long a client may take to agree on keys.
-const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(30);
-/// How often it is looked whether files have changed.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// What flags say about a port's TLS.
+/// A file, and the flag that names it.
 #[derive(Clone, Debug, PartialEq)]
+pub struct Named {
+    /// The flag.
+    pub flag: &'static str,
+    /// The file.
+    pub path: PathBuf,
+}
+
+/// What one end of a connection shows.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Pair {
+    /// Certificates in PEM, its own first.
+    pub certificate: Named,
+    /// The key of the first.
+    pub key: Named,
+}
+
+/// What flags say about TLS with clients, or with members.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TlsConfig {
-    /// The server's certificates, its own first, in PEM.
-    pub certificate: PathBuf,
-    /// Their key.
-    pub key: PathBuf,
-    /// Who signs clients' certificates. With it, or if `wants_certificates`, each client has to have one.
-    pub authorities: Option<PathBuf>,
-    /// Whether clients have to have one, whoever this machine trusts to sign it.
-    pub wants_certificates: bool,
+    /// What this member shows. It is there if one of its ports has TLS.
+    pub shown: Option<Pair>,
+    /// What it shows when it dials, if that is something else.
+    pub shown_as_client: Option<Pair>,
+    /// Who signs the others' certificates. With it, whoever connects has to have one.
+    pub authorities: Option<Named>,
     /// Certificates that do not count any more.
-    pub revoked: Option<PathBuf>,
-    /// Names of which a client's certificate has to have one; none for any.
+    pub revoked: Option<Named>,
+    /// Hosts for one of which the other's certificate has to be; none for any.
     pub hostnames: Vec<String>,
+    /// Common names of which it has to have one; none for any.
+    pub common_names: Vec<String>,
+    /// Whether one that names addresses or hosts counts from those alone.
+    pub checks_origin: bool,
     /// What may be agreed on.
     pub suites: Suites,
     /// Versions of the protocol.
@@ -60,16 +74,10 @@ pub struct TlsConfig {
 pub struct Tls {
     host: Host,
     config: TlsConfig,
-    current: Mutex<Current>,
+    current: Mutex<(Stamps, Loaded)>,
 }
 
-struct Current {
-    server: Arc<ServerConfig>,
-    read: Stamps,
-    looked_at: Instant,
-}
-
-/// Why a port cannot have TLS; completes the sentence that names the flag.
+/// Why there can be no TLS; completes the sentence that names the flag.
 #[derive(Debug, thiserror::Error)]
 #[error("--{flag}: {what}")]
 pub struct TlsError {
@@ -78,73 +86,82 @@ pub struct TlsError {
 }
 
 impl Tls {
-    /// That of a member's ports, if one of them has it.
-    ///
-    /// # Errors
-    /// As [`Tls::new`].
-    pub fn for_ports(host: &Host, config: &Config) -> Result<Option<Arc<Tls>>, TlsError> {
-        let Some(tls) = &config.tls else { return Ok(None) };
-        if !config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls) {
-            tracing::warn!(
-                "there are certificates, but no URL to listen on begins with https://, so they are not used"
-            );
-            return Ok(None);
-        }
-        if !tls.suites.left_out.is_empty() {
-            let suites = tls.suites.left_out.join(", ");
-            tracing::warn!(suites, "these cipher suites are too weak to be there");
-        }
-        Tls::new(host.clone(), tls.clone()).map(Some)
-    }
-
     /// Reads all files for the first time.
     ///
     /// # Errors
     /// One of them is missing, or is not what its flag takes.
     pub fn new(host: Host, config: TlsConfig) -> Result<Arc<Tls>, TlsError> {
-        if let Some((hosts, years)) = &config.made_for {
-            let made = own::make(&config.certificate, &config.key, hosts, *years);
-            made.map_err(|error| TlsError { flag: "auto-tls", what: error.to_string() })?;
+        if let (Some((hosts, years)), Some(Pair { certificate, key })) = (&config.made_for, &config.shown) {
+            own::make(&certificate.path, &key.path, hosts, *years).map_err(|error| certificate.wrong(&error))?;
         }
-        let read = Stamps::of(&config);
-        let server = files::server_config(&config)?;
-        let current = Mutex::new(Current { server, read, looked_at: host.now() });
+        let current = Mutex::new((Stamps::of(&config), Loaded::read(&config)?));
         Ok(Arc::new(Tls { host, config, current }))
     }
 
-    /// What counts now.
-    fn current(&self) -> Arc<ServerConfig> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = self.host.now();
-        if now.since(current.looked_at) >= LOOK_EVERY {
-            current.looked_at = now;
-            let read = Stamps::of(&self.config);
-            if read != current.read {
-                current.read = read;
-                match files::server_config(&self.config) {
-                    Ok(server) => current.server = server,
-                    Err(error) => tracing::warn!(%error, "the certificates have changed, and the former ones go on"),
+    /// What counts now. A look at the files costs a hundredth of a handshake.
+    fn current(&self) -> Loaded {
+        let (read, loaded) = &mut *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamps = Stamps::of(&self.config);
+        if stamps != *read {
+            *read = stamps;
+            match Loaded::read(&self.config) {
+                Ok(anew) => {
+                    tracing::info!("the certificates have changed, and the new ones count");
+                    *loaded = anew;
                 }
+                Err(error) => tracing::warn!(%error, "the certificates have changed, and the former ones go on"),
             }
         }
-        Arc::clone(&current.server)
+        loaded.clone()
     }
 
-    /// Agrees on keys with a client, and looks who it is. Gives its certificate, if it has shown one.
+    /// Agrees on keys with whoever has connected, and looks who it is.
     ///
     /// # Errors
-    /// The client speaks no TLS, takes too long, or is not let in.
-    pub async fn accept<IO>(&self, stream: IO, from: Option<SocketAddr>) -> io::Result<(TlsStream<IO>, Option<Bytes>)>
-    where
-        IO: AsyncRead + AsyncWrite + Unpin,
-    {
-        let handshake = TlsAcceptor::from(self.current()).accept(stream);
-        let stream = self.host.within(HANDSHAKE_TIME_MAX, handshake).await.ok_or(io::ErrorKind::TimedOut)??;
-        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let certificate = certificates.first().map(|first| Bytes::copy_from_slice(first));
-        if let Some(certificate) = &certificate {
-            certificate::check(&self.host, certificate, &self.config.hostnames, from.map(|from| from.ip())).await?;
+    /// It speaks no TLS, or is not let in.
+    pub async fn accept(
+        &self,
+        stream: Stream,
+        address: Option<SocketAddr>,
+    ) -> io::Result<(server::TlsStream<Stream>, Peer)> {
+        let server = self.current().server.expect("checked: a port with TLS has a certificate");
+        let stream = TlsAcceptor::from(server).accept(stream).await.map_err(in_words)?;
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = shown.map(|first| Bytes::copy_from_slice(first));
+        if let (Some(certificate), Some(from), true) = (&certificate, address, self.config.checks_origin) {
+            certificate::check_origin(&self.host, certificate, from.ip()).await?;
         }
-        Ok((stream, certificate))
+        Ok((stream, Peer { address, certificate }))
     }
+
+    /// Agrees on keys with the member at `url`, and makes sure that it is the one.
+    ///
+    /// # Errors
+    /// It speaks no TLS, or its certificate does not count.
+    pub async fn connect(&self, stream: Stream, url: &Url) -> io::Result<client::TlsStream<Stream>> {
+        let name = ServerName::try_from(url.server_name().to_string()).map_err(io::Error::other)?;
+        TlsConnector::from(self.current().client).connect(name, stream).await
+    }
+}
+
+/// An error of TLS as an operator is told: with which end objects, in the words that etcd has for that.
+pub(crate) fn in_words(error: io::Error) -> io::Error {
+    use rustls::AlertDescription as Alert;
+    use rustls::{CertificateError, Error};
+    io::Error::other(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(CertificateError::Other(why))) => why.to_string(),
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            "its certificate is signed by an unknown authority".to_string()
+        }
+        Some(Error::InvalidMessage(_)) => "the other end speaks no TLS".to_string(),
+        Some(Error::AlertReceived(
+            alert @ (Alert::BadCertificate
+            | Alert::CertificateUnknown
+            | Alert::CertificateExpired
+            | Alert::CertificateRevoked
+            | Alert::CertificateRequired
+            | Alert::UnknownCA),
+        )) => format!("remote error: tls: bad certificate ({alert:?}); the other end does not take this member's"),
+        _ => return error,
+    })
 }

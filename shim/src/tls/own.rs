@@ -1,8 +1,8 @@
 //! `--auto-tls`: a certificate that the member signs itself. It keeps who listens from reading, and proves nothing.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use rcgen::{CertificateParams, KeyPair};
@@ -21,10 +21,14 @@ pub fn make(certificate: &Path, key: &Path, hosts: &[String], years: u32) -> io:
     let pair = KeyPair::generate().map_err(io::Error::other)?;
     let made = wanted.self_signed(&pair).map_err(io::Error::other)?;
     for (path, text) in [(key, pair.serialize_pem()), (certificate, made.pem())] {
-        fs::create_dir_all(path.parent().expect("they lie in a folder"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("they lie in a folder"))?;
         // Only the owner may read the key.
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        let draft = path.with_extension("tmp");
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
         file.write_all(text.as_bytes())?;
+        // Half a file after a loss of power would end every later start.
+        file.sync_all()?;
+        fs::rename(draft, path)?;
     }
     Ok(())
 }

@@ -13,8 +13,13 @@ const NAMED: [(&str, SupportedCipherSuite); 6] = [
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", ring::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
+/// They may be named all the same.
+const OF_TLS_13: [&str; 3] = ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
+
 /// Suites that Go has and that are too weak to be here: they are left out, if another remains.
-const WEAK: [&str; 14] = [
+const WEAK: [&str; 16] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -62,16 +67,18 @@ impl Suites {
     /// Those with these names, with commas between; all for none.
     pub fn parse(text: &str) -> Result<Suites, SuitesError> {
         let mut suites = Suites { all: Vec::new(), left_out: Vec::new() };
+        let mut names_13 = false;
         for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
             // Go had these names first, without what both have in common.
             let is_meant = |known: &str| known == name || known.strip_suffix("_SHA256") == Some(name);
             match NAMED.iter().find(|(known, _)| is_meant(known)) {
                 Some((_, suite)) => suites.all.push(*suite),
+                None if OF_TLS_13.contains(&name) => names_13 = true,
                 None if WEAK.contains(&name) => suites.left_out.push(name.into()),
                 None => return Err(SuitesError::Unknown(name.into())),
             }
         }
-        match (suites.all.is_empty(), suites.left_out.is_empty()) {
+        match (suites.all.is_empty() && !names_13, suites.left_out.is_empty()) {
             (true, true) => return Ok(Suites::default()),
             (true, false) => return Err(SuitesError::AllWeak(suites.left_out.join(", "))),
             _ => {}
@@ -86,6 +93,12 @@ impl Suites {
 pub struct Versions {
     has_12: bool,
     has_13: bool,
+}
+
+impl Default for Versions {
+    fn default() -> Versions {
+        Versions { has_12: true, has_13: true }
+    }
 }
 
 impl Versions {
@@ -120,6 +133,7 @@ mod tests {
         assert_eq!(parse(good), Ok((4, 0)), "those of TLS 1.3 are there in any case");
         assert_eq!(parse("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"), Ok((4, 0)));
         assert_eq!(parse(&format!("{good},{weak}")), Ok((4, 1)));
+        assert_eq!(parse("TLS_AES_128_GCM_SHA256"), Ok((3, 0)), "TLS 1.3 alone");
         assert!(matches!(parse(weak), Err(SuitesError::AllWeak(_))));
         assert!(matches!(parse("ROT13"), Err(SuitesError::Unknown(_))));
     }

@@ -3,70 +3,20 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rcgen::{
-    CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair,
-    KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
-};
+use rcgen::{CertificateParams, date_time_ymd};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
+use super::certificates::{Authority, Identity};
 use super::*;
-
-/// Who signs certificates.
-struct Authority(CertifiedIssuer<'static, KeyPair>);
-
-/// What somebody shows, and the key for it, in PEM.
-struct Identity {
-    certificate: String,
-    key: String,
-}
-
-impl Authority {
-    fn new(name: &str) -> Authority {
-        let mut own = CertificateParams::default();
-        own.distinguished_name.push(DnType::CommonName, name);
-        own.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Authority(CertifiedIssuer::self_signed(own, KeyPair::generate().expect("a key")).expect("a certificate"))
-    }
-
-    fn sign(&self, names: &[&str], edit: impl FnOnce(&mut CertificateParams)) -> Identity {
-        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-        let mut wanted = CertificateParams::new(names).expect("good names");
-        edit(&mut wanted);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = wanted.signed_by(&key, &self.0).expect("a certificate").pem();
-        Identity { certificate, key: key.serialize_pem() }
-    }
-
-    /// A list with this serial number.
-    fn revoke(&self, serial: u64) -> String {
-        let revoked = RevokedCertParams {
-            serial_number: SerialNumber::from(serial),
-            revocation_time: date_time_ymd(2021, 1, 1),
-            reason_code: None,
-            invalidity_date: None,
-        };
-        let list = CertificateRevocationListParams {
-            this_update: date_time_ymd(2021, 1, 1),
-            // As old lists count in etcd, they do here.
-            next_update: date_time_ymd(2021, 2, 1),
-            crl_number: SerialNumber::from(1),
-            issuing_distribution_point: None,
-            revoked_certs: vec![revoked],
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
-        list.signed_by(&self.0).expect("a list").pem().expect("in PEM")
-    }
-}
 
 #[expect(deprecated, reason = "as the server")]
 /// Asks for a page. What the server said, or nothing if it did not let the client in.
 async fn ask(port: u16, trusted: &Authority, shown: Option<&Identity>) -> Option<String> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(trusted.0.pem().as_bytes()).expect("a certificate")).expect("a root");
+    roots.add(CertificateDer::from_pem_slice(trusted.pem().as_bytes()).expect("a certificate")).expect("a root");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("versions");
     let client = client.with_root_certificates(roots);
@@ -99,16 +49,18 @@ async fn only_clients_with_a_certificate_that_counts_are_let_in() {
     let (ours, foreign) = (Authority::new("ours"), Authority::new("foreign"));
     let mut plan = Plan::new(1);
     let port = plan.client_ports[0];
+    let for_probes = free_ports(1)[0];
     let folder = plan.folder.path();
     let server = ours.sign(&["127.0.0.1", "localhost"], |_| {});
     let certificate = write(folder, "server.crt", &server.certificate);
     let key = write(folder, "server.key", &server.key);
-    let authorities = write(folder, "ca.crt", &ours.0.pem());
+    let authorities = write(folder, "ca.crt", &ours.pem());
     let revoked = write(folder, "revoked.crl", &ours.revoke(7));
     plan.more = format!(
         "--listen-client-urls https://127.0.0.1:{port} --advertise-client-urls https://127.0.0.1:{port} \
          --cert-file {certificate} --key-file {key} --trusted-ca-file {authorities} --client-cert-auth \
-         --client-crl-file {revoked} --client-cert-allowed-hostname good,127.0.0.1"
+         --client-crl-file {revoked} --client-cert-allowed-hostname good,127.0.0.1 \
+         --listen-metrics-urls https://127.0.0.1:{for_probes}"
     );
     let member = plan.start(0).await;
     ready(&member).await;
@@ -124,16 +76,30 @@ async fn only_clients_with_a_certificate_that_counts_are_let_in() {
         ("revoked", Some(ours.sign(&["127.0.0.1"], |wanted| wanted.serial_number = Some(7.into())))),
         ("another name", Some(ours.sign(&["localhost"], |_| {}))),
         ("another address", Some(ours.sign(&["10.0.0.1"], |_| {}))),
-        ("a good name, and another address", Some(ours.sign(&["good", "10.0.0.1"], |_| {}))),
     ] {
         assert_eq!(ask(port, &ours, shown.as_ref()).await, None, "{why}");
+        assert_eq!(ask(for_probes, &ours, shown.as_ref()).await, None, "{why}, for probes");
     }
+    let elsewhere = ours.sign(&["good", "10.0.0.1"], |_| {});
+    assert!(ask(port, &ours, Some(&elsewhere)).await.is_some(), "as with etcd, a client may come from anywhere");
     // Who speaks no TLS gets no answer, and holds up nobody.
     let mut plain = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
     plain.write_all(b"GET /health HTTP/1.0\r\n\r\n").await.expect("written");
     let mut text = Vec::new();
     let _ = plain.read_to_end(&mut text).await;
     assert!(!text.starts_with(b"HTTP"), "{text:?}");
+
+    // Nor do more handshakes that never end than the port has places.
+    let mut begun = Vec::new();
+    for _ in 0..200 {
+        let mut stream = TcpStream::connect(("127.0.0.1", for_probes)).await.expect("it listens");
+        stream.write_all(&[0x16, 3, 1, 2, 0, 1]).await.expect("written");
+        begun.push(stream);
+    }
+    assert!(ask(for_probes, &ours, Some(&good)).await.is_some());
+    assert!(begun[0].read_u8().await.is_err(), "the oldest has made way");
+    let newest = begun[199].try_read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(newest, Err(std::io::ErrorKind::WouldBlock), "nobody has waited for its time to be over");
 
     // The server's certificate is replaced while it runs.
     assert_eq!(ask(port, &foreign, Some(&good)).await, None, "the client does not trust the server");
@@ -165,4 +131,18 @@ async fn a_member_can_make_its_own_certificate_and_shows_it_again() {
         stop(member).await;
     }
     assert_eq!(certificates[0], certificates[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_port_that_is_named_with_tls_and_without_has_both() {
+    let (ours, mut plan) = (Authority::new("ours"), Plan::new(1));
+    let port = plan.client_ports[0];
+    let flags = ours.flags(plan.folder.path(), &[""], &ours.sign(&["127.0.0.1"], |_| {})).join(" ");
+    plan.more = format!("{flags} --listen-client-urls https://127.0.0.1:{port},http://127.0.0.1:{port}");
+    let member = plan.start(0).await;
+    ready(&member).await;
+    assert_eq!(value(&plan.channel(0).await, "nothing").await, None);
+    assert!(ask(port, &ours, Some(&ours.name("app"))).await.is_some());
+    assert_eq!(ask(port, &ours, None).await, None);
+    stop(member).await;
 }

@@ -28,6 +28,8 @@ pub enum Kind {
     Revision,
     /// Whatever else stands in a history.
     OtherHistory,
+    /// A client says who it is.
+    Caller,
     /// A lock worker does something that no request shows.
     Lock,
 }
@@ -45,6 +47,7 @@ impl Kind {
         Kind::Return,
         Kind::Revision,
         Kind::OtherHistory,
+        Kind::Caller,
         Kind::Lock,
     ];
 
@@ -67,6 +70,7 @@ impl Kind {
             Observation::History(HistoryEvent::Return { .. }) => Kind::Return,
             Observation::History(HistoryEvent::Revision { .. }) => Kind::Revision,
             Observation::History(_) => Kind::OtherHistory,
+            Observation::Asks { .. } => Kind::Caller,
             Observation::Lock(_) => Kind::Lock,
             Observation::Opened { .. }
             | Observation::Crashed { .. }
@@ -108,8 +112,10 @@ impl Interest {
     pub const HISTORY: Interest = Interest::CLIENTS_BUT_KV.and(Interest::OPERATIONS);
     /// What clients did and saw, and what becomes of members.
     pub const CLIENTS: Interest = Interest::in_kinds(&[Kind::Lock]).and(Interest::HISTORY).and(Interest::FATES);
+    /// Who clients say they are.
+    pub const CALLERS: Interest = Interest::in_kinds(&[Kind::Caller]);
     /// Everything.
-    pub const ALL: Interest = Interest::MEMBERS.and(Interest::CLIENTS);
+    pub const ALL: Interest = Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS);
 
     const fn in_kinds(kinds: &[Kind]) -> Interest {
         let (mut bits, mut place) = (0, 0);

@@ -20,6 +20,7 @@ pub mod members;
 mod model;
 #[cfg(test)]
 pub(crate) mod observations;
+pub mod permissions;
 mod recent;
 pub mod replicas_agree;
 pub mod revisions;
@@ -73,6 +74,8 @@ pub struct CheckConfig {
     pub has_quota: bool,
     /// Whether a member's disk may be full.
     pub has_full_disks: bool,
+    /// How long a simple token counts without being used, if the run has users.
+    pub token_ttl: Option<Nanos>,
     /// When each member compacts without being asked; `None` if nobody knows.
     pub auto_compactions: Option<PerMachine<AutoCompaction>>,
     /// The smallest `--max-txn-ops` of the members.
@@ -95,6 +98,7 @@ impl CheckConfig {
             clock_steps: 0,
             has_quota: false,
             has_full_disks: false,
+            token_ttl: None,
             auto_compactions: Some(PerMachine::new(machines, |_| AutoCompaction::Off)),
             txn_ops_max: 128,
             settle: 30_000_000_000,
@@ -118,7 +122,7 @@ pub enum Witness {
 /// All of them have to see every observation of the run, in order; none of them says anything about progress as a
 /// whole.
 pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
-    vec![
+    let mut all: Vec<Box<dyn Checker>> = vec![
         Box::new(elections::Elections::new(config)),
         Box::new(log_matching::LogMatching::new(config)),
         Box::new(replicas_agree::ReplicasAgree::new(config)),
@@ -133,7 +137,9 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(compactions::Compactions::new(config)),
         Box::new(lives::Lives::new(config)),
         Box::new(members::MembersAgree::new(config)),
-    ]
+    ];
+    all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
+    all
 }
 
 /// Which promise was broken.

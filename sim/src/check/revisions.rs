@@ -277,7 +277,9 @@ impl Checker for Revisions {
                 Ok(())
             }
             Observation::History(event) => self.told(event),
-            Observation::Healed | Observation::Damaged { .. } | Observation::Lock(_) => Ok(()),
+            Observation::Healed | Observation::Damaged { .. } | Observation::Lock(_) | Observation::Asks { .. } => {
+                Ok(())
+            }
         };
         judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }

@@ -3,7 +3,7 @@
 //! mistake.
 
 use super::section::check;
-use super::{ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span};
+use super::{ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec};
 
 /// The field that breaks a rule, and what is allowed.
 pub(super) type Broken = (&'static str, String);
@@ -27,6 +27,7 @@ impl Scenario {
             return Err(("nodes", format!("`nodes` takes 1 to {NODES_MAX}")));
         }
         check(self.phases.fields())?;
+        check(self.users.iter().flat_map(UserSpec::fields))?;
         check(self.members.iter().flat_map(MemberSpec::fields))?;
         check(self.network.iter().flat_map(NetworkSpec::fields))?;
         check(self.disk.iter().flat_map(DiskSpec::fields))?;

@@ -49,6 +49,9 @@ pub struct Scenario {
     /// Members that come and go.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberSpec>,
+    /// Users and roles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub users: Option<UserSpec>,
     /// The network between members, and between clients and members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkSpec>,
@@ -101,6 +104,25 @@ section! {
         seeking_permille: u32 = 300, 0..=1_000;
         /// How long members have to be connected to count when a change is judged.
         healthy_after_ms: Span = Span::new(0, 5_000), 0..=HOUR_MS;
+    }
+}
+
+section! {
+    /// Users and roles, which are set up and switched on first, and edited while clients work.
+    pub struct UserSpec {
+        /// How many users there are beside root.
+        users: Span = Span::new(1, 3), 1..=20;
+        /// How many roles there are beside root.
+        roles: Span = Span::new(1, 3), 1..=20;
+        /// How many edits of users and roles clients ask for in a minute, on average.
+        edits_per_minute: Span = Span::new(60, 400), 0..=6_000;
+        /// How many logins.
+        logins_per_minute: Span = Span::new(30, 200), 0..=6_000;
+        /// Out of 1,000 operations, how many are not root's: they come with a token or a certificate that may be good,
+        /// stale or forged, or with nothing.
+        guests_permille: Span = Span::new(200, 700), 0..=1_000;
+        /// How long a simple token counts without being used.
+        token_ttl_ms: Span = Span::new(1_000, 12_000), 1..=DAY_MS;
     }
 }
 

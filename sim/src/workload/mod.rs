@@ -3,6 +3,7 @@
 pub mod locks;
 mod request;
 mod seen;
+pub mod users;
 
 pub use request::{padded, probe_alarm, probe_put, request, watch_create};
 pub use seen::Seen;
@@ -52,6 +53,10 @@ pub enum OpKind {
     MemberList,
     /// A member is added, promoted or removed; which one depends on those that there are then.
     ChangeMembers,
+    /// Users or roles are set up, changed or looked at; how depends on those that there are then.
+    EditUsers,
+    /// A user whose password was right asks for a simple token.
+    LogIn,
     HashKv,
     /// An alarm is put on or listed.
     Alarm {

@@ -57,7 +57,11 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
             action: pb::alarm_request::AlarmAction::Deactivate.into(),
             ..alarm(op.draw, load, member)
         }),
-        OpKind::Watch { .. } | OpKind::LockSession { .. } | OpKind::ChangeMembers => {
+        OpKind::Watch { .. }
+        | OpKind::LockSession { .. }
+        | OpKind::ChangeMembers
+        | OpKind::EditUsers
+        | OpKind::LogIn => {
             unreachable!("this is no call, or depends on more than was seen")
         }
     }
@@ -122,7 +126,7 @@ pub fn watch_create(draw: u64, load: &Workload, seen: &Seen) -> pb::WatchCreateR
 }
 
 /// Mostly a hot key, sometimes one of many.
-fn key(draw: u64, load: &Workload) -> Bytes {
+pub(super) fn key(draw: u64, load: &Workload) -> Bytes {
     let mut key = Vec::with_capacity(8);
     write_key(draw, load, &mut key);
     Bytes::from(key)
@@ -166,7 +170,7 @@ fn write_digits(number: u64, out: &mut Vec<u8>) {
 }
 
 /// A range of keys, in each of etcd's ways to say one.
-fn span(draw: u64, load: &Workload) -> (Bytes, Bytes) {
+pub(super) fn span(draw: u64, load: &Workload) -> (Bytes, Bytes) {
     let hot = |n: u64| hot_key(below(nth(draw, n), load.keys));
     match below(nth(draw, 0), 5) {
         0 => (Bytes::from_static(b"k"), Bytes::from_static(b"l")),

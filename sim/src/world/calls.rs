@@ -1,6 +1,6 @@
 //! Clients that ask for one thing at a time: they send it to a member, wait, and try another one.
 
-use detcd_core::api::{Request, Status};
+use detcd_core::api::{Caller, Request, Status};
 
 use super::client::{ATTEMPTS_MAX, Open, Role};
 use super::clients::ClientSide;
@@ -35,23 +35,29 @@ impl ClientSide<'_, '_> {
         }
         let Some(index) = state.waiting.pop_front() else { return };
         let op = &self.run.plan.ops[index];
-        let request = if op.kind == OpKind::ChangeMembers {
-            match self.change_of_members(op.draw) {
+        let request = match (op.kind, &self.run.plan.users) {
+            (OpKind::ChangeMembers, _) => match self.change_of_members(op.draw) {
                 Some(request) => request,
                 None => return self.begin_next(client),
-            }
-        } else {
-            workload::request(op, &self.run.plan.workload, &mut state.seen)
+            },
+            (OpKind::EditUsers, Some(users)) => users.edit(op.draw, &self.run.plan.workload, &self.run.witness.auth),
+            (OpKind::LogIn, _) => workload::users::login(op),
+            _ => workload::request(op, &self.run.plan.workload, &mut state.seen),
         };
+        let caller = self.caller_of(op);
         let (id, draw) = (OpId(op.id), op.draw);
         if permille(nth(draw, 200), 20) {
             self.hop(client, nth(draw, 201));
         }
-        self.begin(client, id, draw, request);
+        self.begin_as(caller, client, id, draw, request);
     }
 
-    /// The client begins an operation.
+    /// The client begins an operation that no role may stand in the way of.
     pub(super) fn begin(&mut self, client: u32, op: OpId, draw: u64, request: Request) {
+        self.begin_as(self.run.operator(), client, op, draw, request);
+    }
+
+    fn begin_as(&mut self, caller: Caller, client: u32, op: OpId, draw: u64, request: Request) {
         self.run.begin(7, None);
         self.run.record.number(op.0);
         self.run.record.request(&request);
@@ -59,7 +65,7 @@ impl ClientSide<'_, '_> {
         let invoked = HistoryEvent::Invoke { op, client: ClientId(client), request };
         self.run.history(&invoked);
         let HistoryEvent::Invoke { request, .. } = invoked else { unreachable!("made above") };
-        let open = Open { op, request, attempts: 0, draw, may_have_happened: false };
+        let open = Open { op, caller, request, attempts: 0, draw, may_have_happened: false };
         self.clients.all[client as usize].open = Some(open);
         self.attempt(client);
     }
@@ -71,7 +77,8 @@ impl ClientSide<'_, '_> {
         open.attempts += 1;
         state.attempt += 1;
         state.is_between_attempts = false;
-        let (attempt, machine, request) = (state.attempt, state.machine, Box::new(open.request.clone()));
+        let (attempt, machine) = (state.attempt, state.machine);
+        let asked = Box::new((open.op, open.caller.clone(), open.request.clone()));
         state.gives_up_at = self.run.now() + self.run.plan.workload.timeout_ns;
         if !state.has_timer {
             state.has_timer = true;
@@ -79,7 +86,7 @@ impl ClientSide<'_, '_> {
         }
         let delay_ns = self.clients.delay_ns(self.run, client, machine, 0);
         if self.cluster[machine].service.is_reachable() {
-            self.run.after(delay_ns, Event::Arrive { client, attempt, machine, request });
+            self.run.after(delay_ns, Event::Arrive { client, attempt, machine, asked });
         }
     }
 
@@ -210,6 +217,7 @@ impl ClientSide<'_, '_> {
         self.run.record.number(u64::from(is_ok));
         self.run.record.say(|| format!("c{client} ends op {}: {}", open.op.0, describe::outcome(&outcome)));
         let role = state.role;
+        self.learn_as_user(&open, &outcome);
         let returned = HistoryEvent::Return { op: open.op, outcome };
         self.run.history(&returned);
         let HistoryEvent::Return { outcome, .. } = &returned else { unreachable!("made above") };

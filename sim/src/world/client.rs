@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use detcd_core::api::{Request, Response};
+use detcd_core::api::{Caller, Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
@@ -20,6 +20,7 @@ pub(super) const ATTEMPTS_MAX: u32 = 4;
 #[derive(Debug)]
 pub(super) struct Open {
     pub op: OpId,
+    pub caller: Caller,
     pub request: Request,
     pub attempts: u32,
     /// Decides what is left open.

@@ -20,6 +20,8 @@ pub(super) struct Clients {
     pub workers: Vec<LockWorker>,
     /// Which probers have not yet written and read since faults have ended.
     pub to_probe: Vec<u32>,
+    /// The simple tokens that were given out, oldest first.
+    pub tokens: Vec<bytes::Bytes>,
 }
 
 impl Clients {
@@ -29,6 +31,7 @@ impl Clients {
             sessions: Vec::new(),
             workers: (0..plan.workload.locks.workers).map(|_| LockWorker::default()).collect(),
             to_probe: Vec::new(),
+            tokens: Vec::new(),
         }
     }
 

@@ -17,6 +17,7 @@ use super::{World, describe};
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::observe::{Asked, Observation};
 use crate::weather::{Domain, below};
 
 const MS: u64 = 1_000_000;
@@ -143,7 +144,9 @@ impl World<'_> {
         let HistoryEvent::Invoke { request, .. } = invoked else { unreachable!("made above") };
         let deadline =
             self.cluster[machine].clock.local(self.run.now()) + self.run.plan.nodes[machine].request_timeout();
-        self.step(machine, Input::Call { call, deadline, request });
+        let (caller, applied) = (self.run.operator(), self.cluster[machine].process.status.applied);
+        self.run.observe(Observation::Asks { caller: &caller, what: Asked::Call { op, applied } });
+        self.step(machine, Input::CallBy { caller, call, deadline, request });
     }
 
     fn conversation_returns(&mut self, op: OpId, outcome: Outcome) {
@@ -202,7 +205,7 @@ impl World<'_> {
         self.conversation_stream(machine, stream, StreamOp::Credit(CREDIT_BYTES));
         for watcher in watchers {
             let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(watcher)) };
-            self.conversation_stream(machine, stream, StreamOp::Request(create));
+            self.conversation_stream(machine, stream, StreamOp::RequestBy(self.run.operator(), create));
         }
     }
 

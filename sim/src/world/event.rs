@@ -1,7 +1,7 @@
 //! What can happen in the world.
 
 use bytes::Bytes;
-use detcd_core::api::{ReadRequest, Request, Response, Status};
+use detcd_core::api::{Caller, ReadRequest, Request, Response, Status};
 use detcd_core::effect::HashWork;
 use detcd_core::proto::etcdserverpb::{ResponseHeader, WatchRequest};
 use detcd_core::proto::v3electionpb::{
@@ -13,6 +13,7 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{DiskError, DiskReply, StoreView};
 
 use crate::disk::Durable;
+use crate::history::OpId;
 use crate::machine::MachineId;
 
 /// When an event's cause left its member, and in which of the member's lives: a crash before that undoes it.
@@ -141,7 +142,7 @@ pub(super) enum Event {
     DiskDone { machine: MachineId, boot: u32, op: DiskOp, reply: DiskAnswer, durable: Option<Durable> },
     ReadDue { machine: MachineId, boot: u32, call: CallId, read: Box<PendingRead> },
     HashDue { machine: MachineId, boot: u32, work: Box<HashWork> },
-    Arrive { client: u32, attempt: u64, machine: MachineId, request: Box<Request> },
+    Arrive { client: u32, attempt: u64, machine: MachineId, asked: Box<(OpId, Caller, Request)> },
     Hangup { machine: MachineId, client: u32, attempt: u64 },
     Answer { client: u32, attempt: u64, from: Departure, answer: Answer },
     GiveUp { client: u32 },

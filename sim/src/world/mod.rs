@@ -38,6 +38,7 @@ mod stepping;
 mod streams;
 mod tally;
 mod timeline;
+mod users;
 mod waking;
 mod watchers;
 mod witness;
@@ -190,9 +191,7 @@ impl<'a> World<'a> {
             Event::DiskDone { machine, boot, op, reply, durable } => self.disk_done(machine, boot, op, reply, durable),
             Event::ReadDue { machine, boot, call, read } => self.read_due(machine, boot, call, &read),
             Event::HashDue { machine, boot, work } => self.hash_due(machine, boot, *work),
-            Event::Arrive { client, attempt, machine, request } => {
-                self.call_arrives(client, attempt, machine, *request)
-            }
+            Event::Arrive { client, attempt, machine, asked } => self.call_arrives(client, attempt, machine, *asked),
             Event::Hangup { machine, client, attempt } => self.hangup_arrives(machine, client, attempt),
             Event::Answer { client, attempt, from, answer } => {
                 self.client_side().answer_arrives(client, attempt, from, answer)
@@ -276,6 +275,7 @@ fn check_config(plan: &Plan) -> CheckConfig {
     CheckConfig {
         has_quota: plan.has_quota(),
         has_full_disks: is_full,
+        token_ttl: plan.users.as_ref().map(|users| detcd_core::time::nanos(users.token_ttl)),
         auto_compactions: Some(plan.nodes.iter().map(|config| config.auto_compaction).collect()),
         message_life: plan.links.message_life_ns(delay_ns),
         clock_skew_ppm_max: drift.max(skew),

@@ -1,7 +1,7 @@
 //! Clients' operations at the door of a member: they arrive, are answered, or break off with its process.
 
 use detcd_core::api::validate::{Limits, validate};
-use detcd_core::api::{ReadRequest, Request};
+use detcd_core::api::{self, ReadRequest, Request};
 use detcd_core::proto::etcdserverpb::ResponseHeader;
 use detcd_core::types::CallId;
 use detcd_core::{Input, Phase};
@@ -9,12 +9,20 @@ use detcd_core::{Input, Phase};
 use super::World;
 use super::event::{Answer, Event, PendingRead};
 use super::host::Caller;
+use crate::history::OpId;
 use crate::machine::MachineId;
+use crate::observe::{Asked, Observation};
 use crate::weather::{Domain, below, nth, permille};
 
 impl World<'_> {
     /// An attempt arrives at a member, or where one should be.
-    pub(super) fn call_arrives(&mut self, client: u32, attempt: u64, machine: MachineId, request: Request) {
+    pub(super) fn call_arrives(
+        &mut self,
+        client: u32,
+        attempt: u64,
+        machine: MachineId,
+        (op, caller, request): (OpId, api::Caller, Request),
+    ) {
         if !self.cluster[machine].service.is_reachable() {
             return;
         }
@@ -39,18 +47,20 @@ impl World<'_> {
         let call = host.service.new_call();
         host.service.calls.insert(call, Caller { client, attempt, arrived_at: self.run.now() });
         self.run.record.say(|| format!("call {call} of c{client}"));
-        if self.reads_unconfirmed(machine, call, &request) {
+        let applied = self.cluster[machine].process.status.applied;
+        self.run.observe(Observation::Asks { caller: &caller, what: Asked::Call { op, applied } });
+        if self.reads_unconfirmed(machine, call, &caller, &request) {
             return;
         }
         let host = &self.cluster[machine];
         let wait = std::time::Duration::from_nanos(self.run.plan.workload.timeout_ns);
         let deadline = host.clock.local(self.run.now()) + wait;
-        self.step(machine, Input::Call { call, deadline, request });
+        self.step(machine, Input::CallBy { caller, call, deadline, request });
     }
 
     /// Half of the reads that ask for no confirmation are answered from the published view beside the node, as a
     /// server with many threads does. Says whether this is one.
-    fn reads_unconfirmed(&mut self, machine: MachineId, call: CallId, request: &Request) -> bool {
+    fn reads_unconfirmed(&mut self, machine: MachineId, call: CallId, caller: &api::Caller, request: &Request) -> bool {
         let Request::Range(range) = request else { return false };
         let host = &self.cluster[machine];
         let Some(node) = &host.process.node else { return false };
@@ -59,7 +69,7 @@ impl World<'_> {
             return false;
         }
         let config = &self.run.plan.nodes[machine];
-        let result = match validate(request, &Limits::of(config)) {
+        let result = match validate(request, &Limits::of(config)).and_then(|()| node.view().permits(caller, request)) {
             Ok(()) => {
                 let header = ResponseHeader {
                     cluster_id: config.cluster_id.0,

@@ -1,5 +1,6 @@
 //! What a client that watches remembers: its stream, and the watchers that share it.
 
+use detcd_core::api::Caller;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::types::{Revision, StreamId};
 
@@ -19,6 +20,8 @@ const NO_WATCH_ID: i64 = -1;
 #[derive(Debug)]
 pub(super) struct Session {
     pub client: u32,
+    /// Who it says it is.
+    pub caller: Caller,
     pub op: u64,
     pub draw: u64,
     /// When it has seen enough.
@@ -124,6 +127,7 @@ impl Session {
     pub fn new(client: u32, op: u64, draw: u64, until: u64, machine: MachineId, watches: Vec<Watch>) -> Session {
         Session {
             client,
+            caller: Caller::Nobody,
             op,
             draw,
             until,

@@ -73,6 +73,7 @@ impl World<'_> {
         self.run.tally.note_leader(status);
         self.run.witness_revisions(machine, view);
         self.run.witness_compactions(notes.with_rare());
+        self.run.witness_users(notes.with_rare(), view);
         let (now, calls) = (self.run.now(), &self.cluster[machine].service.calls);
         self.run.tally.rare.learn_notes(now, notes.with_rare(), calls);
         self.run.record.notes(notes.all(), &self.cluster.members);

@@ -70,6 +70,10 @@ impl World<'_> {
             StreamOp::Open | StreamOp::Close => {}
         }
         let asks = matches!(&op, StreamOp::Request(request) if is_creation(request));
+        let op = match op {
+            StreamOp::Request(request) => StreamOp::RequestBy(self.clients.sessions[session].caller.clone(), request),
+            other => other,
+        };
         self.step(machine, Input::Stream { stream, op });
         if let (true, Some(node)) = (asks, &self.cluster[machine].process.node) {
             self.clients.sessions[session].arrives(node.view().compacted());

@@ -12,6 +12,7 @@ use super::session::{CREDIT_BYTES, Session, Watch};
 use crate::history::{ClientId, HistoryEvent, WatcherId};
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::observe::{Asked, Observation};
 use crate::weather::{below, nth};
 use crate::workload;
 
@@ -32,14 +33,9 @@ impl ClientSide<'_, '_> {
         let watches = (0..watches).map(|n| Watch::new(request(n))).collect();
         let number = u32::try_from(op.id / 64).expect("a run has fewer operations");
         let machine = self.cluster.drawn(nth(op.draw, 7));
-        self.clients.sessions.push(Session::new(
-            FIRST_WATCHING_CLIENT + number,
-            op.id,
-            op.draw,
-            until,
-            machine,
-            watches,
-        ));
+        let mut session = Session::new(FIRST_WATCHING_CLIENT + number, op.id, op.draw, until, machine, watches);
+        session.caller = self.caller_of(op);
+        self.clients.sessions.push(session);
         self.open_stream(self.clients.sessions.len() - 1);
     }
 
@@ -80,6 +76,7 @@ impl ClientSide<'_, '_> {
         self.run.record.message(&create);
         self.run.record.say(|| format!("watcher {} opens at {machine}: {create:?}", watcher.0));
         self.run.history(&HistoryEvent::WatchOpen { watcher, client, request: create.clone() });
+        self.run.observe(Observation::Asks { caller: &state.caller, what: Asked::Watcher(watcher) });
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.say_to_member(session, way(request));
         self.plan_timer(session, WatchTimer::Unanswered, now + UNANSWERED_NS);

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use detcd_core::proto::mvccpb;
-use detcd_core::types::Revision;
+use detcd_core::state_machine::Auth;
+use detcd_core::types::{LogIndex, Revision};
 use detcd_core::{Note, StoreView};
 
 use super::run::Run;
@@ -18,11 +19,14 @@ pub(super) struct Witness {
     told: Revision,
     /// How far any member's store was compacted.
     pub compacted: Revision,
+    /// The newest users and roles that any member had, and from which entry on. Operators go by them; no checker does.
+    pub auth: Auth,
+    auth_since: LogIndex,
 }
 
 impl Default for Witness {
     fn default() -> Witness {
-        Witness { told: 1, compacted: 0 }
+        Witness { told: 1, compacted: 0, auth: Auth::default(), auth_since: LogIndex(0) }
     }
 }
 
@@ -36,6 +40,13 @@ impl Run<'_> {
                 self.witness.compacted = revision;
                 self.history(&HistoryEvent::Compaction { revision });
             }
+        }
+    }
+
+    /// The first replica that applies a change of users shows them.
+    pub fn witness_users(&mut self, notes: &[Note], view: &StoreView) {
+        if notes.iter().any(|note| matches!(note, Note::Judged { index, .. } if *index > self.witness.auth_since)) {
+            (self.witness.auth, self.witness.auth_since) = (view.auth().clone(), view.applied());
         }
     }
 

@@ -14,6 +14,8 @@ use super::operation::Operation;
 use super::report::{Preloaded, Report};
 use super::run::{LoadError, LoadOptions, connect, on_threads, positive_seconds, preload, run};
 use super::shape::{Shape, TooFewKeys};
+use super::tls::TlsFiles;
+use crate::certificates::Authority;
 use crate::cluster::{Cluster, ClusterError, ClusterOptions};
 use crate::etcd;
 use crate::rpc::maintenance_client::MaintenanceClient;
@@ -64,6 +66,9 @@ pub struct BenchOptions {
     /// Members of each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..10))]
     pub members: u32,
+    /// Also two clusters with mutual TLS for clients and members, in the same rounds.
+    #[arg(long)]
+    pub tls: bool,
 }
 
 /// Why there is no comparison.
@@ -119,11 +124,18 @@ pub fn compare(options: &BenchOptions, progress: &mut dyn FnMut(&str)) -> Result
     }
     let etcd = options.etcd.clone().or_else(|| etcd::program("etcd")).ok_or(BenchError::NoEtcd)?;
     progress(&format!("starting both clusters, that of etcd with {}", etcd.display()));
-    let servers = Pair {
-        detcd: Server::start("detcd", &options.detcd, options.members)?,
-        etcd: Server::start("etcd", &etcd, options.members)?,
+    let start = |has_tls| -> Result<Pair<Server>, BenchError> {
+        Ok(Pair {
+            detcd: Server::start("detcd", &options.detcd, options.members, has_tls)?,
+            etcd: Server::start("etcd", &etcd, options.members, has_tls)?,
+        })
     };
+    let (servers, with_tls) = (start(false)?, options.tls.then(|| start(true)).transpose()?);
     let preloaded = preload_both(options, &servers, progress)?;
+    if let Some(servers) = &with_tls {
+        preload_both(options, servers, progress)?;
+    }
+    let pairs: Vec<&Pair<Server>> = [&servers].into_iter().chain(&with_tls).collect();
     let mut sizes = Vec::new();
     if preloaded.is_some() {
         sizes.push(sizes_now("preloaded", &servers)?);
@@ -131,7 +143,7 @@ pub fn compare(options: &BenchOptions, progress: &mut dyn FnMut(&str)) -> Result
     }
     let mut operations = Vec::new();
     for turn in turns(options) {
-        operations.push(compare_operation(options, &turn, &servers, progress)?);
+        operations.extend(compare_operation(options, &turn, &pairs, progress)?);
     }
     sizes.push(sizes_now("at the end", &servers)?);
     Ok(Comparison { preloaded, sizes, operations })
@@ -141,13 +153,26 @@ pub fn compare(options: &BenchOptions, progress: &mut dyn FnMut(&str)) -> Result
 struct Server {
     name: &'static str,
     cluster: Cluster,
+    certificates: Option<tempfile::TempDir>,
 }
 
 impl Server {
-    fn start(name: &'static str, program: &Path, members: u32) -> Result<Server, BenchError> {
+    fn start(name: &'static str, program: &Path, members: u32, has_tls: bool) -> Result<Server, BenchError> {
         let members = usize::try_from(members).expect("u32 fits");
-        let options = ClusterOptions { program: program.to_owned(), members, flags: Vec::new() };
-        Ok(Server { name, cluster: Cluster::start(&options)? })
+        let certificates = has_tls.then(tempfile::tempdir).transpose();
+        let certificates = certificates.map_err(|source| ClusterError::Io { what: "make a folder".into(), source })?;
+        let flags = certificates.as_ref().map_or(Vec::new(), |folder| {
+            let authority = Authority::new("bench");
+            authority.flags(folder.path(), &["", "peer-"], &authority.sign(&["127.0.0.1"], |_| {}))
+        });
+        let options = ClusterOptions { program: program.to_owned(), members, flags };
+        Ok(Server { name, cluster: Cluster::start(&options)?, certificates })
+    }
+
+    /// Clients show what members do.
+    fn tls(&self) -> TlsFiles {
+        let file = |name| self.certificates.as_ref().map(|folder| folder.path().join(name));
+        TlsFiles { cacert: file("trusted-ca-file"), cert: file("cert-file"), key: file("key-file") }
     }
 
     fn failed(&self, source: LoadError) -> BenchError {
@@ -223,7 +248,7 @@ fn member_sizes(server: &Server) -> Result<Vec<MemberSize>, BenchError> {
     let (endpoints, pids) = (server.cluster.endpoints(), server.cluster.pids());
     let statuses = on_threads(1, async {
         let mut statuses = Vec::new();
-        for channel in connect(&endpoints, endpoints.len()).await? {
+        for channel in connect(&endpoints, &server.tls(), endpoints.len()).await? {
             let answer = MaintenanceClient::new(channel).status(pb::StatusRequest {}).await;
             let refused = |status: tonic::Status| LoadError::Prepare(status.message().to_owned());
             statuses.push(answer.map_err(refused)?.into_inner());
@@ -238,29 +263,31 @@ fn member_sizes(server: &Server) -> Result<Vec<MemberSize>, BenchError> {
     Ok(statuses.map_err(|error| server.failed(error))?.into_iter().zip(pids).map(size).collect())
 }
 
+/// Compares each pair. All take turns in each round.
 fn compare_operation(
     options: &BenchOptions,
     turn: &Turn,
-    servers: &Pair<Server>,
+    pairs: &[&Pair<Server>],
     progress: &mut dyn FnMut(&str),
-) -> Result<OperationComparison, BenchError> {
-    let name = turn.name(options);
-    let mut series = Pair { detcd: Series::default(), etcd: Series::default() };
-    for server in [&servers.detcd, &servers.etcd] {
+) -> Result<Vec<OperationComparison>, BenchError> {
+    let name = |server: &Server| turn.name(options) + if server.certificates.is_some() { " tls" } else { "" };
+    let series = || Pair { detcd: Series::default(), etcd: Series::default() };
+    let mut compared: Vec<_> =
+        pairs.iter().map(|pair| OperationComparison { name: name(&pair.detcd), series: series() }).collect();
+    let all_series = compared.iter_mut().flat_map(|one| [&mut one.series.detcd, &mut one.series.etcd]);
+    let mut all: Vec<_> = all_series.zip(pairs.iter().flat_map(|pair| [&pair.detcd, &pair.etcd])).collect();
+    for (_, server) in &all {
         take(options, &Turn { seconds: WARM_UP_SECONDS, ..*turn }, server, 0)?;
     }
     for round in 1..=options.rounds {
-        let mut both = [(&mut series.detcd, &servers.detcd), (&mut series.etcd, &servers.etcd)];
-        if round % 2 == 0 {
-            both.reverse();
-        }
-        for (series, server) in both {
+        for (series, server) in &mut all {
             let report = take(options, turn, server, round)?;
-            progress(&line(&name, server.name, round, &report));
+            progress(&line(&name(server), server.name, round, &report));
             series.rounds.push(report);
         }
+        all.reverse();
     }
-    Ok(OperationComparison { name, series })
+    Ok(compared)
 }
 
 /// Loads one server once.
@@ -277,6 +304,7 @@ fn take(options: &BenchOptions, turn: &Turn, server: &Server, round: u32) -> Res
 fn load_options(options: &BenchOptions, turn: &Turn, server: &Server, round: u32) -> LoadOptions {
     LoadOptions {
         endpoints: server.cluster.endpoints(),
+        tls: server.tls(),
         connections: options.connections,
         clients: options.clients,
         op: turn.operation,

@@ -16,6 +16,7 @@ mod preload;
 mod report;
 mod run;
 mod shape;
+mod tls;
 mod watcher;
 
 pub use cpu::CpuMeter;

@@ -20,6 +20,7 @@ use super::operation::Operation;
 use super::preload::Preload;
 use super::report::{Latency, Preloaded, Report};
 use super::shape::{Shape, TooFewKeys};
+use super::tls::TlsFiles;
 
 /// The longest latency that is told from longer ones.
 const MAX_LATENCY_US: u64 = 60_000_000;
@@ -36,6 +37,9 @@ pub struct LoadOptions {
     /// Client URLs of the cluster, comma separated; connections go round them.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
+    /// For endpoints with TLS.
+    #[command(flatten)]
+    pub tls: TlsFiles,
     /// HTTP/2 connections, each shared by clients / connections clients.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     pub connections: u32,
@@ -133,7 +137,7 @@ pub fn run(options: &LoadOptions) -> Result<Report, LoadError> {
 /// The servers cannot be reached, or refuse a transaction.
 pub fn preload(options: &LoadOptions) -> Result<Preloaded, LoadError> {
     on_threads(options.threads, async {
-        let channels = connect(&options.endpoints, connections(options)).await?;
+        let channels = connect(&options.endpoints, &options.tls, connections(options)).await?;
         let meter = Meters::start(options);
         let keys = preload_over(options, &channels).await?;
         let (elapsed, server_cpu, _) = meter.stop();
@@ -157,7 +161,7 @@ pub(super) fn on_threads<T>(threads: u32, work: impl Future<Output = Result<T, L
 }
 
 async fn drive(options: &LoadOptions) -> Result<Report, LoadError> {
-    let channels = connect(&options.endpoints, connections(options)).await?;
+    let channels = connect(&options.endpoints, &options.tls, connections(options)).await?;
     preload_over(options, &channels).await?;
     let fan_out = match options.watchers {
         Some(watchers) => {
@@ -263,18 +267,22 @@ async fn preload_over(options: &LoadOptions, channels: &[Channel]) -> Result<u64
 }
 
 /// Opens `count` connections that go round the endpoints.
-pub(super) async fn connect(endpoints: &[String], count: usize) -> Result<Vec<Channel>, LoadError> {
+pub(super) async fn connect(endpoints: &[String], tls: &TlsFiles, count: usize) -> Result<Vec<Channel>, LoadError> {
     let mut channels = Vec::new();
     for endpoint in endpoints.iter().cycle().take(count) {
         let url = if endpoint.contains("://") { endpoint.clone() } else { format!("http://{endpoint}") };
-        let channel = Endpoint::from_shared(url)
-            .map_err(|_| LoadError::Endpoint(endpoint.clone()))?
+        let failed = |why: String| LoadError::Connect(endpoint.clone(), why);
+        let mut server = Endpoint::from_shared(url).map_err(|_| LoadError::Endpoint(endpoint.clone()))?;
+        if let Some(config) = tls.read().map_err(failed)? {
+            server = server.tls_config(config).map_err(|error| failed(root_cause(&error)))?;
+        }
+        let channel = server
             .tcp_nodelay(true)
             .connect_timeout(Duration::from_secs(5))
             .timeout(REQUEST_TIMEOUT)
             .connect()
             .await
-            .map_err(|error| LoadError::Connect(endpoint.clone(), root_cause(&error)))?;
+            .map_err(|error| failed(root_cause(&error)))?;
         channels.push(channel);
     }
     Ok(channels)

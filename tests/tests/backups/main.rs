@@ -2,6 +2,7 @@
 
 mod corrupt;
 mod stopped_etcd;
+mod users;
 mod verify;
 
 use std::path::Path;

@@ -8,7 +8,7 @@ use detcd_tests::cluster::{Cluster, ClusterOptions, image};
 use detcd_tests::{block_on, etcd, launch};
 use etcd_client::{Client, Txn, TxnOp};
 
-use super::{fill, restore, run, sole, told, told_by_all};
+use super::{fill, restore, sole, told, told_by_all};
 
 /// How many clients write at once.
 const WRITERS: usize = 8;
@@ -132,7 +132,7 @@ fn of_three_members_that_were_killed_the_one_whose_log_ends_last_has_all_that_wa
 #[test]
 fn what_cannot_be_brought_in_is_refused_with_the_reason() {
     let untested = "refused data of an etcd";
-    let (Some(server), Some(ctl)) = (etcd::peer(untested), etcd::etcdctl(untested)) else { return };
+    let Some(server) = etcd::peer(untested) else { return };
     let (mut cluster, left, _) = killed(&server, 1);
     let left = &left[0];
     let other = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
@@ -155,9 +155,4 @@ fn what_cannot_be_brought_in_is_refused_with_the_reason() {
     cluster.restart(0).expect("etcd starts again");
     let running = cluster.members()[0].data_dir();
     refused(&running, "in use by another process");
-    let url = &cluster.endpoints()[0];
-    run(&ctl, &["--endpoints", url, "user", "add", "root:word"]);
-    run(&ctl, &["--endpoints", url, "auth", "enable"]);
-    cluster.kill(0);
-    refused(&running, "users and roles are switched on");
 }

@@ -21,17 +21,22 @@ async fn value(client: &mut Client, key: &str, options: GetOptions) -> Option<St
     found.kvs().first().map(|kv| kv.value_str().expect("text").to_owned())
 }
 
+fn on_the_data_of(commit: &str) -> Cluster {
+    let flags = ITS_FLAGS.map(String::from).to_vec();
+    let options = ClusterOptions { program: launch::detcd(), members: 1, flags };
+    let mut cluster = Cluster::prepare(&options).expect("a folder and ports");
+    let packed = format!("{}/released/{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let unpacked = Command::new("tar").args(["-xzf", &packed, "-C"]).arg(cluster.folder()).status();
+    assert!(unpacked.expect("tar runs").success());
+    cluster.start_all().expect("it opens");
+    cluster
+}
+
 /// A sole member wrote it: a checkpoint, entries before and after it, two leases, a compaction, a transaction. Then it
 /// was killed.
 #[test]
 fn the_data_of_7734d58_opens_whole() {
-    let flags = ITS_FLAGS.map(String::from).to_vec();
-    let options = ClusterOptions { program: launch::detcd(), members: 1, flags };
-    let mut cluster = Cluster::prepare(&options).expect("a folder and ports");
-    let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/released/7734d58.tar.gz");
-    let unpacked = Command::new("tar").args(["-xzf", packed, "-C"]).arg(cluster.folder()).status();
-    assert!(unpacked.expect("tar runs").success());
-    cluster.start_all().expect("it opens");
+    let cluster = on_the_data_of("7734d58");
     block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
         let hash = client.hash_kv(57).await.expect("it answers");
@@ -44,5 +49,18 @@ fn the_data_of_7734d58_opens_whole() {
         assert!(value(&mut client, "leased", GetOptions::new()).await.is_some());
         client.lease_revoke(LEASE).await.expect("the lease is there");
         assert_eq!(value(&mut client, "leased", GetOptions::new()).await, None, "it went with its lease");
+    });
+}
+
+/// The last version without users: a lease, and thirty puts with a checkpoint among them.
+#[test]
+fn the_data_of_279a85a_opens_whole_and_takes_users() {
+    let cluster = on_the_data_of("279a85a");
+    block_on(async {
+        let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
+        assert_eq!(client.hash_kv(31).await.expect("it answers").hash(), 1_597_214_159);
+        assert_eq!(client.leases().await.expect("it answers").leases().len(), 1);
+        client.user_add("first", "word", None).await.expect("the cluster has the version for it");
+        assert_eq!(client.user_list().await.expect("it answers").users(), ["first"]);
     });
 }

@@ -203,7 +203,7 @@ impl Door {
         let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let (waiting, answered) = Waiting::new(place);
         let deadline = Instant::from_nanos(now()) + asked.patience;
-        self.queue.put(Item::Call { call, deadline, request: asked.request, waiting });
+        self.queue.put(Item::Call { call, caller: Default::default(), deadline, request: asked.request, waiting });
         answered.await.map(|(answer, _place)| answer).map_err(|_| Status::Stopped)
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct Compacting {
 }
 
 impl Clients {
-    /// Has a read executed on the store as it stands.
+    /// Has a read executed on the store as it stands, if its caller may read that there.
     pub(crate) fn read_now(
         &mut self,
         own: &Own,
@@ -41,6 +41,9 @@ impl Clients {
         request: ReadRequest,
         out: &mut Outputs,
     ) {
+        if let Err(refusal) = store.state.as_view().permits_read(&self.calls.caller(call), &request) {
+            return self.reply(call, Err(refusal), out);
+        }
         if self.calls.finish(call) {
             out.effects.push(Effect::Read { call, request, view: store.state.view(), header: store.header(own, log) });
         }

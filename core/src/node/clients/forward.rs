@@ -17,14 +17,14 @@ use crate::types::{LeaseId, LogIndex, NodeId, Term};
 
 impl Clients {
     /// Sends everything that waits for a leader to the leader, if this member follows one.
-    pub(crate) fn forward_waiting(&mut self, own: &Own, log: &Log, peers: &Peers, out: &mut Outputs) {
+    pub(crate) fn forward_waiting(&mut self, own: &Own, log: &Log, store: &Store, peers: &Peers, out: &mut Outputs) {
         let (_, term, leader) = log.consensus.standing();
         self.take_back_lease_ops(own, term);
         if !log.follows(own) {
             return;
         }
         self.forward_proposals(own, peers, (leader, term), out);
-        self.forward_lease_ops(own, leader, term, out);
+        self.forward_lease_ops(own, store, leader, term, out);
         if self.reads.wants_round() {
             let sequence = self.proposals.next_sequence();
             // Late answers to a round that was given up are lost: a slow link must not make every round late.
@@ -82,7 +82,7 @@ impl Clients {
                 self.was_refused(own, reply.sequence, Term(refused.term), refused.reason(), out);
             }
             What::ReadIndex(index) => self.confirm_round(reply.sequence, LogIndex(index), out),
-            What::Lease(state) => self.lease_answered(reply.sequence, &state),
+            What::Lease(state) => self.lease_answered(reply.sequence, &state, out),
         }
     }
 

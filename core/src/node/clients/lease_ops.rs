@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::contract::ReadRequest;
+use crate::contract::{ReadRequest, Status};
 use crate::effect::Outputs;
 use crate::lease_clock::{Remaining, Renewal};
 use crate::node::clients::Clients;
@@ -60,7 +60,10 @@ impl Clients {
         store.adopt_lease(own, op.lease());
         match op {
             LeaseOp::KeepAlive { lease, revision } => {
-                let caller = self.calls.caller(call);
+                let caller = self.identify(store, call);
+                if let Err(refusal) = store.state.as_view().permits_renewal(&caller, lease) {
+                    return self.reply(call, Err(refusal), out);
+                }
                 match store.renew_lease(own, self, log, (lease, &caller), out) {
                     Renewal::Renewed { ttl_s } => self.lease_replies.push(LeaseReply { call, lease, revision, ttl_s }),
                     Renewal::Unknown => self.lease_replies.push(LeaseReply { call, lease, revision, ttl_s: 0 }),
@@ -96,6 +99,11 @@ impl Clients {
         store.adopt_lease(own, id);
         let mut state = pb::LeaseState { read_index: store.applied().0, ..Default::default() };
         match op {
+            LeaseOp::KeepAlive { .. }
+                if let Err(refusal) = store.state.as_view().permits_renewal(&asker.caller, id) =>
+            {
+                state.refusal = refusal.message().to_string();
+            }
             LeaseOp::KeepAlive { .. } => match store.renew_lease(own, self, log, (id, &asker.caller), out) {
                 Renewal::Renewed { ttl_s } => (state.found, state.granted_ttl_s) = (true, ttl_s),
                 Renewal::Unknown => {}
@@ -124,10 +132,17 @@ impl Clients {
     }
 
     /// Asks the leader for those of this member's clients.
-    pub(crate) fn forward_lease_ops(&mut self, own: &Own, leader: NodeId, term: Term, out: &mut Outputs) {
+    pub(crate) fn forward_lease_ops(
+        &mut self,
+        own: &Own,
+        store: &Store,
+        leader: NodeId,
+        term: Term,
+        out: &mut Outputs,
+    ) {
         for (call, op) in self.reads.take_lease_ops() {
             let sequence = self.proposals.next_sequence();
-            let (caller, id) = (self.calls.caller(call), op.lease().0);
+            let (caller, id) = (self.identify(store, call), op.lease().0);
             let what = match op {
                 LeaseOp::KeepAlive { .. } => pb::forward_request::What::LeaseKeepAlive(pb::LeaseKeepAlive { id }),
                 LeaseOp::TimeToLive(_) => pb::forward_request::What::LeaseTimeToLive(pb::LeaseTimeToLive { id }),
@@ -139,10 +154,13 @@ impl Clients {
     }
 
     /// The leader answers.
-    pub(crate) fn lease_answered(&mut self, sequence: u64, state: &pb::LeaseState) {
+    pub(crate) fn lease_answered(&mut self, sequence: u64, state: &pb::LeaseState, out: &mut Outputs) {
         let Some(forwarded) = self.forwarded_lease_ops.open.remove(&sequence) else { return };
         let call = forwarded.call;
         match forwarded.op {
+            _ if !state.refusal.is_empty() => {
+                self.reply(call, Err(Status::of_message(&state.refusal).unwrap_or(Status::PermissionDenied)), out);
+            }
             LeaseOp::KeepAlive { lease, revision } => {
                 let ttl_s = if state.found { state.granted_ttl_s } else { 0 };
                 self.lease_replies.push(LeaseReply { call, lease, revision, ttl_s });

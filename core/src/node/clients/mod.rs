@@ -14,6 +14,7 @@ pub(crate) mod proposals;
 pub(crate) mod propose;
 pub(crate) mod reads;
 
+use crate::contract::{Caller, Request};
 use crate::node::clients::answer::{Compacting, LeaseReply};
 use crate::node::clients::calls::Calls;
 use crate::node::clients::causes::Causes;
@@ -22,6 +23,8 @@ use crate::node::clients::lease_ops::ForwardedLeaseOps;
 use crate::node::clients::proposals::{Judged, Proposals};
 use crate::node::clients::reads::Reads;
 use crate::node::own::Own;
+use crate::node::store::Store;
+use crate::types::CallId;
 
 /// What clients of this member, and other members for theirs, are waiting for.
 #[derive(Default)]
@@ -40,9 +43,17 @@ pub(crate) struct Clients {
     lease_replies: Vec<LeaseReply>,
     /// Compactions whose records are not gone yet.
     compacting: Vec<Compacting>,
+    /// Requests that seemed forbidden, and can be judged now.
+    pub(crate) doubted: Vec<(CallId, Request)>,
 }
 
 impl Clients {
+    /// Who made a call, as other members are to be told.
+    pub(crate) fn identify(&self, store: &Store, call: CallId) -> Caller {
+        let view = store.state.as_view();
+        view.auth().identify(&self.calls.caller(call))
+    }
+
     /// Forgets what nobody waits for any more and nothing has been done about.
     pub(crate) fn forget_unwanted(&mut self, own: &Own) {
         let calls = &self.calls;

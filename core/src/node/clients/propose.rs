@@ -42,7 +42,8 @@ impl Clients {
             drawn_lease: store.draw_lease(own, sequence),
             lease_ttl_min_s: own.config.lease_ttl_min_s(),
         };
-        let entry = validate::propose(request, &self.calls.caller(call), proposal).expect("only writes are proposed");
+        let entry =
+            validate::propose(request, &self.identify(store, call), proposal).expect("only writes are proposed");
         self.propose_entry(own, Some(call), sequence, entry, out);
     }
 
@@ -133,7 +134,7 @@ impl Clients {
             self.proposals.remove(sequence);
         }
         let sequence = self.proposals.next_sequence();
-        let header = etcd::RequestHeader { id: request_id(own.boot, sequence), ..Default::default() };
+        let header = etcd::RequestHeader { id: request_id(own.boot, sequence), ..entry.header.unwrap_or_default() };
         self.propose_entry(own, None, sequence, etcd::InternalRaftRequest { header: Some(header), ..entry }, out);
         OwnProposal { asked: Some((sequence, own.now + own.config.request_timeout())) }
     }

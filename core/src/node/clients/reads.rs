@@ -28,6 +28,13 @@ pub(crate) enum Waiter {
         /// What it wants.
         op: LeaseOp,
     },
+    /// A request of a client of this member that it would refuse by what it knows.
+    Doubted {
+        /// Its call.
+        call: CallId,
+        /// What it wants.
+        request: Box<crate::contract::Request>,
+    },
     /// A request of another member.
     Forwarded {
         /// Who asked.
@@ -111,7 +118,7 @@ impl Reads {
         let round = self.round.take().expect("looked at");
         let waited = |waiter: &Waiter| match waiter {
             Waiter::Read { call, since, .. } if *since < round.term => Some((*call, round.term)),
-            Waiter::Read { .. } | Waiter::Lease { .. } | Waiter::Forwarded { .. } => None,
+            Waiter::Read { .. } | Waiter::Lease { .. } | Waiter::Doubted { .. } | Waiter::Forwarded { .. } => None,
         };
         let waited = round.waiters.iter().filter_map(waited).collect();
         self.confirmed.extend(round.waiters.into_iter().map(|waiter| (index, waiter)));
@@ -175,7 +182,7 @@ impl Reads {
         self.waiting = rest;
         let op = |waiter| match waiter {
             Waiter::Lease { call, op } => (call, op),
-            Waiter::Read { .. } | Waiter::Forwarded { .. } => unreachable!("partitioned"),
+            Waiter::Read { .. } | Waiter::Doubted { .. } | Waiter::Forwarded { .. } => unreachable!("partitioned"),
         };
         leases.into_iter().map(op).collect()
     }
@@ -194,7 +201,7 @@ impl Reads {
     /// Keeps the calls for which `wants` holds, and what other members still wait for at `now`.
     pub(crate) fn retain(&mut self, now: Instant, wants: impl Fn(CallId) -> bool) {
         let wanted = |waiter: &Waiter| match waiter {
-            Waiter::Read { call, .. } | Waiter::Lease { call, .. } => wants(*call),
+            Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Doubted { call, .. } => wants(*call),
             Waiter::Forwarded { asker, .. } => now < asker.until,
         };
         self.waiting.retain(wanted);

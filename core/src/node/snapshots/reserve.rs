@@ -68,7 +68,8 @@ pub(crate) enum ReserveProgress {
 
 /// What the next checkpoint may take: by the replicated measure, a record takes more than its bytes there.
 fn checkpoint_bytes(store: &Store) -> u64 {
-    stored_bytes(&store.state) + store.state.as_view().lease_count() * LEASE_BYTES_MAX + HEADER_BYTES_MAX
+    let view = store.state.as_view();
+    stored_bytes(&store.state) + view.lease_count() * LEASE_BYTES_MAX + view.auth().stored_bytes() + HEADER_BYTES_MAX
 }
 
 impl Reserve {

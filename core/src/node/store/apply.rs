@@ -95,11 +95,17 @@ impl Store {
         let asker = if proposal.as_ref().is_some_and(waits) { Asker::Waits } else { Asker::IsElsewhere };
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
+        let judged_at = self.is_noted(command).then(|| self.state.as_view().revision());
         let applied = self.state.apply_for(entry.index, command, asker);
+        if let Some(revision) = judged_at {
+            let refusal = applied.result.as_ref().err().copied();
+            out.notes.push(Note::Judged { index: entry.index, revision, entry: entry.data.clone(), refusal });
+        }
         if applied.result.is_ok() {
             self.reconfigure(log, entry, out);
         }
         self.quota.applied(command);
+        self.token_clock.applied(command);
         let state = self.state.digest();
         out.notes.push(Note::Applied { index: entry.index, term: entry.term, state });
         self.lineage.applied(entry.index, state);
@@ -129,6 +135,12 @@ impl Store {
             let stamped = applied.result.map(|response| self.stamp(own, log, response));
             clients.answer_applied(self, call, command, stamped, out);
         }
+    }
+
+    /// Whether observers are told how an entry was judged.
+    fn is_noted(&self, command: &Command<'_>) -> bool {
+        let Command::Request(request) = command else { return false };
+        request.auth.is_some() || (request.lease_revoke.is_some() && self.state.as_view().auth().is_enabled())
     }
 
     /// Who votes changes with the list of members, and not if that stayed as it was.

@@ -124,7 +124,8 @@ impl Store {
         }
         out.mark(Mark::AutoCompactionProposed);
         let compaction = Some(etcd::CompactionRequest { revision, physical: false });
-        let entry = etcd::InternalRaftRequest { compaction, ..Default::default() };
+        let header = Some(view.member_as_caller().header(0));
+        let entry = etcd::InternalRaftRequest { header, compaction, ..Default::default() };
         self.compactor.proposal = clients.propose_own(own, self.compactor.proposal, entry, out);
         let sequence = self.compactor.proposal.sequence().expect("it was proposed");
         out.notes.push(Note::CompactionProposed { revision, request: request_id(own.boot, sequence) });

@@ -217,7 +217,8 @@ impl Store {
         let (action, alarm) = (etcd::alarm_request::AlarmAction::Activate, etcd::AlarmType::Corrupt);
         if !self.state.as_view().has_alarm(alarm, member) {
             let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
-            let entry = etcd::InternalRaftRequest { alarm: Some(request), ..Default::default() };
+            let header = Some(self.state.as_view().member_as_caller().header(0));
+            let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
             // Each is a proposal of its own; if one is lost, the next comparison has the same result.
             clients.propose_own(own, OwnProposal::default(), entry, out);
         }

@@ -116,7 +116,7 @@ impl Store {
             let is_resumed = self.leases.is_resumed(lease);
             let id = request_id(own.boot, clients.proposals.next_sequence());
             let data = own.encode_entry(etcd::InternalRaftRequest {
-                header: Some(etcd::RequestHeader { id, ..Default::default() }),
+                header: Some(self.state.as_view().member_as_caller().header(id)),
                 lease_revoke: Some(etcd::LeaseRevokeRequest { id: lease.0 }),
                 ..Default::default()
             });

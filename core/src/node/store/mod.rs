@@ -12,6 +12,7 @@ pub(crate) mod leases;
 pub(crate) mod lineage;
 pub(crate) mod quota;
 pub(crate) mod sweep;
+pub(crate) mod tokens;
 pub(crate) mod version;
 
 use std::collections::VecDeque;
@@ -30,6 +31,7 @@ use crate::node::store::hashes::Hashes;
 use crate::node::store::lineage::Lineage;
 use crate::node::store::quota::Quota;
 use crate::node::store::sweep::Sweep;
+use crate::node::store::tokens::TokenClock;
 use crate::proto::etcdserverpb as etcd;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::state_machine::StateMachine;
@@ -55,6 +57,7 @@ pub(crate) struct Store {
     pub(crate) hashes: Hashes,
     pub(crate) comparison: Comparison,
     pub(crate) lineage: Lineage,
+    pub(crate) token_clock: TokenClock,
 }
 
 impl Store {
@@ -76,6 +79,7 @@ impl Store {
             hashes: Hashes::default(),
             comparison: Comparison::new(config, now),
             lineage: Lineage::default(),
+            token_clock: TokenClock::default(),
         }
     }
 

@@ -1,10 +1,11 @@
 //! What an entry of the log carries.
 
+use bytes::Bytes;
 use prost::Message;
 
 use super::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberUpdateRequest,
-    PutRequest, TxnRequest,
+    PutRequest, ResponseHeader, TxnRequest,
 };
 
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
@@ -72,6 +73,68 @@ pub struct InternalRaftRequest {
     /// Not etcd's, where it is a conf change. Who votes does not change with a member's URLs.
     #[prost(message, optional, tag = "10003")]
     pub member_update: Option<MemberUpdateRequest>,
+    #[prost(
+        oneof = "AuthChange",
+        tags = "1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204, 10004, 10005"
+    )]
+    pub auth: Option<AuthChange>,
+}
+
+/// What an entry does to users, roles and tokens.
+#[derive(Clone, PartialEq, Eq, Hash, prost::Oneof)]
+pub enum AuthChange {
+    #[prost(message, tag = "1000")]
+    Enable(super::AuthEnableRequest),
+    #[prost(message, tag = "1011")]
+    Disable(super::AuthDisableRequest),
+    #[prost(message, tag = "1100")]
+    UserAdd(super::AuthUserAddRequest),
+    #[prost(message, tag = "1101")]
+    UserDelete(super::AuthUserDeleteRequest),
+    #[prost(message, tag = "1103")]
+    UserChangePassword(super::AuthUserChangePasswordRequest),
+    #[prost(message, tag = "1104")]
+    UserGrantRole(super::AuthUserGrantRoleRequest),
+    #[prost(message, tag = "1105")]
+    UserRevokeRole(super::AuthUserRevokeRoleRequest),
+    #[prost(message, tag = "1200")]
+    RoleAdd(super::AuthRoleAddRequest),
+    #[prost(message, tag = "1201")]
+    RoleDelete(super::AuthRoleDeleteRequest),
+    #[prost(message, tag = "1203")]
+    RoleGrantPermission(super::AuthRoleGrantPermissionRequest),
+    #[prost(message, tag = "1204")]
+    RoleRevokePermission(super::AuthRoleRevokePermissionRequest),
+    /// Not etcd's, which writes the token itself into its log.
+    #[prost(message, tag = "10004")]
+    Login(LoginRequest),
+    /// Not etcd's, whose members forget tokens each for itself.
+    #[prost(message, tag = "10005")]
+    Tokens(TokenUpkeep),
+}
+
+/// The caller has shown the right password, and is known by a simple token from here on.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct LoginRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub token_hash: Bytes,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct LoginResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: Option<ResponseHeader>,
+}
+
+/// Which simple tokens stay, and which end.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct TokenUpkeep {
+    /// The hashes of those that were used.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub used: Vec<Bytes>,
+    /// Those end of which nothing was said after the entry with this index.
+    #[prost(uint64, tag = "2")]
+    pub idle_since: u64,
 }
 
 /// An [`InternalRaftRequest`] of which only what a member says of itself is read, and the rest is passed over.

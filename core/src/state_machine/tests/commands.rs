@@ -16,6 +16,7 @@ fn every_kind_of_entry_advances_applied_and_changes_the_digest() {
     let commands = [
         Command::Empty,
         Command::ConfChange(MemberChange {
+            caller: Default::default(),
             proposer: NodeId(0),
             id: 0,
             node_id: NodeId(9),
@@ -99,7 +100,8 @@ fn member_changes_are_read_back_as_written() {
         MemberAction::Remove,
         MemberAction::Update { peer_urls: vec!["http://q".into()] },
     ] {
-        let change = MemberChange { proposer: NodeId(0), id: 77, node_id: NodeId(4), action };
+        let change =
+            MemberChange { caller: Default::default(), proposer: NodeId(0), id: 77, node_id: NodeId(4), action };
         let data = change.encode();
         assert_eq!(Command::decode(EntryKind::ConfChange, &data), Ok(Command::ConfChange(change)));
     }

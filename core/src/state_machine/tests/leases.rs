@@ -100,7 +100,7 @@ fn all_leases_are_listed() {
     let mut machine = Machine::new();
     machine.grant(6, 60).unwrap();
     machine.grant(-5, 60).unwrap();
-    let request = ReadRequest::LeaseLeases { by_deadline: Default::default() };
+    let request = ReadRequest::LeaseLeases { caller: Default::default(), by_deadline: Default::default() };
     let Ok(Response::LeaseLeases(response)) = machine.read(&request) else { panic!() };
     assert_eq!(response.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [-5, 6]);
 }

@@ -4,7 +4,7 @@ use super::super::{MemberAction, MemberAttributes, MemberChange, bootstrap_entri
 use super::*;
 
 fn change(machine: &mut Machine, id: u64, action: MemberAction) -> Result<Vec<u64>, Status> {
-    let change = MemberChange { proposer: NodeId(0), id: 1, node_id: NodeId(id), action };
+    let change = MemberChange { caller: Default::default(), proposer: NodeId(0), id: 1, node_id: NodeId(id), action };
     machine.apply(Command::ConfChange(change)).result.map(|response| match response {
         Response::MemberAdd(pb::MemberAddResponse { members, .. })
         | Response::MemberRemove(pb::MemberRemoveResponse { members, .. })

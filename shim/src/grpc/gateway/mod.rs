@@ -24,12 +24,15 @@ use super::ending::Ending;
 use super::ledger::Ledger;
 use super::routes::{METHODS, Row};
 use super::status::to_grpc;
-use super::{HAS_LEADER, SHORT_BYTES_MAX, Services, Terms};
+use super::{SHORT_BYTES_MAX, Services, Terms};
 
 /// Where its paths begin. The second is that of etcd 3.3.
 const PLACES: [&str; 2] = ["/v3/", "/v3beta/"];
 /// What stands before metadata of a call among the fields of a request.
 const METADATA: &str = "grpc-metadata-";
+/// What a client is told whose certificate names a user, in etcd's words.
+const NAME_DOES_NOT_COUNT: &str =
+    "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 /// Nobody waits longer.
 const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
 
@@ -93,16 +96,25 @@ impl Gateway {
         if request.method() != http::Method::POST {
             return refused(&Status::new(Code::Unimplemented, "Method Not Allowed"));
         }
-        let asked = self.begin(number, request.headers());
+        let peer = request.extensions().get::<Arc<Peer>>().cloned().unwrap_or_default();
+        if self.services.calls.published().checks_users() && self.services.users.certified(&peer) != api::Caller::Nobody
+        {
+            return crate::http::answer(StatusCode::BAD_REQUEST, NAME_DOES_NOT_COUNT);
+        }
+        // A browser shows its certificate for whichever page asks.
+        let peer = Arc::new(Peer { address: peer.address, certificate: None });
+        let asked = self.begin(number, request.headers(), peer);
         self.run(asked, request.into_body()).await.unwrap_or_else(|status| refused(&status))
     }
 
-    fn begin(&self, number: usize, fields: &HeaderMap) -> Asked {
+    fn begin(&self, number: usize, fields: &HeaderMap, peer: Arc<Peer>) -> Asked {
         let row = &METHODS[number];
         let method = Method { number, asks: row.asks() };
         self.ledger.begun(number);
         let field = |name: &str| fields.get(name).map(|value| value.as_bytes());
-        let terms = Terms { wants_leader: field(&format!("{METADATA}{HAS_LEADER}")) == Some(b"true") };
+        let metadata =
+            |name: &str| field(&format!("{METADATA}{name}")).or(field(name).filter(|_| name == header::AUTHORIZATION));
+        let terms = Terms::new(metadata, Arc::clone(&peer));
         let timeout = field("grpc-timeout").and_then(grpc::timeout).unwrap_or(FOR_EVER);
         let report = Report {
             method: Some(method),
@@ -110,7 +122,7 @@ impl Gateway {
             code: Code::Cancelled,
             received_bytes: 0,
             sent_bytes: 0,
-            peer: Arc::new(Peer::default()),
+            peer,
             took: Duration::ZERO,
         };
         let begun = self.ledger.host.now();
@@ -143,9 +155,9 @@ impl Gateway {
             Asks::Once => {
                 let question = questions.next().await.transpose()?.unwrap_or_default();
                 asked.report.edit().received_bytes += question.len() as u64;
-                asked.row.one(services, asked.terms, question)
+                asked.row.one(services, asked.terms.clone(), question)
             }
-            Asks::Often => asked.row.many(services, asked.terms, Messages::new(questions)),
+            Asks::Often => asked.row.many(services, asked.terms.clone(), Messages::new(questions)),
         };
         match answers {
             Answers::One(answer) => {

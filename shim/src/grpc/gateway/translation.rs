@@ -34,7 +34,14 @@ impl Translation {
 
     /// The message that a client has written. Nothing at all is an empty one; fields that nobody knows are passed over.
     pub fn question(&self, text: &[u8]) -> Result<Bytes, Status> {
-        let wrong = |error: serde_json::Error| Status::new(Code::InvalidArgument, error.to_string());
+        let wrong = |error: serde_json::Error| {
+            // The error quotes what it found.
+            let words = match self.question.get_field_by_name("password") {
+                Some(_) => format!("no {} at line {} column {}", self.question.name(), error.line(), error.column()),
+                None => error.to_string(),
+            };
+            Status::new(Code::InvalidArgument, words)
+        };
         let mut json = serde_json::Deserializer::from_slice(text);
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let message = DynamicMessage::deserialize_with_options(self.question.clone(), &mut json, &options);

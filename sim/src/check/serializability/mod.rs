@@ -47,9 +47,9 @@ use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
 
 use self::leases::LeaseLives;
+use self::operation::Operation;
 use self::operation::{Known, named};
-use self::operation::{Operation, is_linearizable, may_write};
-pub(super) use self::operation::{header, header_revision};
+pub(super) use self::operation::{header, header_revision, is_linearizable, may_write, summary};
 use self::ownership::Ownership;
 use super::model::{NEVER_COMPACTED, Refused, Store, defects, execute, has_effect};
 use super::{CheckConfig, Checker, Interest, Violation, Witness};

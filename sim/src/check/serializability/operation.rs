@@ -57,41 +57,43 @@ impl Operation {
 
     /// The request in a few words.
     pub(super) fn summary(&self, members: &Members) -> String {
-        match &self.request {
-            Request::Range(range) => format!(
-                "range {}..{} at {}{}",
-                show(&range.key),
-                show(&range.range_end),
-                range.revision,
-                if range.serializable { ", serializable" } else { "" }
-            ),
-            Request::Put(put) => format!("put {}={}", show(&put.key), show(&put.value)),
-            Request::DeleteRange(delete) => format!("delete {}..{}", show(&delete.key), show(&delete.range_end)),
-            Request::Txn(txn) => format!(
-                "txn of {} compares, {} and {} operations",
-                txn.compare.len(),
-                txn.success.len(),
-                txn.failure.len()
-            ),
-            Request::Compact(compact) => format!("compact at {}", compact.revision),
-            Request::LeaseGrant(grant) => format!("grant lease {:x}", grant.id),
-            Request::LeaseRevoke(revoke) => format!("revoke lease {:x}", revoke.id),
-            Request::LeaseKeepAlive(keep) => format!("keep lease {:x} alive", keep.id),
-            Request::LeaseTimeToLive(ask) => format!("time to live of lease {:x}", ask.id),
-            Request::LeaseLeases(_) => "list leases".into(),
-            Request::MemberList(_) => "list members".into(),
-            Request::Alarm(alarm) => {
-                let member = members.name(NodeId(alarm.member_id));
-                format!("alarm {} of {member}", alarm.action().as_str_name())
-            }
-            Request::HashKv(hash) => format!("hash of keys at {}", hash.revision),
-            other => other.name().replace('_', " "),
+        summary(&self.request, members)
+    }
+}
+
+/// A request in a few words.
+pub(in crate::check) fn summary(request: &Request, members: &Members) -> String {
+    match request {
+        Request::Range(range) => format!(
+            "range {}..{} at {}{}",
+            show(&range.key),
+            show(&range.range_end),
+            range.revision,
+            if range.serializable { ", serializable" } else { "" }
+        ),
+        Request::Put(put) => format!("put {}={}", show(&put.key), show(&put.value)),
+        Request::DeleteRange(delete) => format!("delete {}..{}", show(&delete.key), show(&delete.range_end)),
+        Request::Txn(txn) => {
+            format!("txn of {} compares, {} and {} operations", txn.compare.len(), txn.success.len(), txn.failure.len())
         }
+        Request::Compact(compact) => format!("compact at {}", compact.revision),
+        Request::LeaseGrant(grant) => format!("grant lease {:x}", grant.id),
+        Request::LeaseRevoke(revoke) => format!("revoke lease {:x}", revoke.id),
+        Request::LeaseKeepAlive(keep) => format!("keep lease {:x} alive", keep.id),
+        Request::LeaseTimeToLive(ask) => format!("time to live of lease {:x}", ask.id),
+        Request::LeaseLeases(_) => "list leases".into(),
+        Request::MemberList(_) => "list members".into(),
+        Request::Alarm(alarm) => {
+            let member = members.name(NodeId(alarm.member_id));
+            format!("alarm {} of {member}", alarm.action().as_str_name())
+        }
+        Request::HashKv(hash) => format!("hash of keys at {}", hash.revision),
+        other => other.name().replace('_', " "),
     }
 }
 
 /// Whether the operation may make a revision.
-pub(super) fn may_write(request: &Request) -> bool {
+pub(in crate::check) fn may_write(request: &Request) -> bool {
     match request {
         Request::Put(_) | Request::DeleteRange(_) | Request::LeaseRevoke(_) => true,
         Request::Txn(txn) => !is_read_only(txn),
@@ -114,7 +116,7 @@ fn is_serializable(txn: &pb::TxnRequest) -> bool {
 
 /// Whether its header has to be new enough for real time. A keepalive's header is that of the member that was asked,
 /// taken before the renewal (contract, section 1.3); lists of leases, status and hashes are local.
-pub(super) fn is_linearizable(request: &Request) -> bool {
+pub(in crate::check) fn is_linearizable(request: &Request) -> bool {
     match request {
         Request::Range(range) => !range.serializable,
         Request::Txn(txn) => !is_serializable(txn),

@@ -56,6 +56,8 @@ struct Told {
     /// When each revision after the store's floor was told.
     told_at: VecDeque<Nanos>,
     witness: Witness,
+    /// The run has users, and [`super::permissions`] judges who is refused a watcher.
+    has_users: bool,
     /// Revisions of compactions that did not fail, with their operations; without one, if the witness told them.
     compactions: BTreeSet<(Revision, Option<OpId>)>,
 }
@@ -63,6 +65,7 @@ struct Told {
 impl Told {
     fn new(witness: Witness) -> Told {
         Told {
+            has_users: false,
             store: Store::new(),
             unread: VecDeque::new(),
             told_at: VecDeque::new(),
@@ -136,7 +139,7 @@ impl Watches {
     /// A checker for a run from an empty store.
     pub fn new(config: &CheckConfig) -> Watches {
         Watches {
-            told: Told::new(config.witness),
+            told: Told { has_users: config.token_ttl.is_some(), ..Told::new(config.witness) },
             settle: config.settle,
             healed: None,
             watchers: BTreeMap::new(),

@@ -165,6 +165,7 @@ impl Watcher {
             return match reason {
                 "mvcc: watcher range is empty" if self.range.is_empty() => Ok(()),
                 "etcdserver: mvcc: required revision has been compacted" if self.start < 0 => Ok(()),
+                _ if told.has_users && crate::check::permissions::refusal_in(response).is_some() => Ok(()),
                 _ => Err(format!("it was refused with \"{reason}\" for no reason in its request")),
             };
         }

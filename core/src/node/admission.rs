@@ -1,0 +1,98 @@
+//! Who is let in (contract, section 1.6), before a request is judged once more where it has its effect.
+//!
+//! So who may do nothing costs no entry of the log and no sync, and raises no alarm. But this member may not have heard
+//! yet of a login or a grant that was acknowledged elsewhere. Before it refuses, it makes sure as for a linearizable
+//! read: a refusal is as new as an answer would be.
+
+use super::clients::reads::Waiter;
+use super::member::Member;
+use super::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
+use crate::contract::{Request, Status, validate};
+use crate::effect::Outputs;
+use crate::mark::Mark;
+use crate::time::Instant;
+use crate::types::{CallId, NodeId};
+
+/// A change of users or roles that waits for the cluster to have a version that knows them.
+pub(super) struct EarlyEdit {
+    call: CallId,
+    request: Request,
+    until: Instant,
+}
+
+impl Member {
+    /// Lets a request go its way, if its caller may ask for it.
+    pub(super) fn admit(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+        match self.permits(call, &request) {
+            Ok(()) => self.route(call, request, out),
+            Err(refusal) if self.doubts(&request, refusal) => {
+                self.clients.reads.arrive(Waiter::Doubted { call, request: Box::new(request) });
+            }
+            Err(refusal) => self.clients.reply(call, Err(refusal), out),
+        }
+    }
+
+    /// Judges those for whom this member has made sure that it knows everything.
+    pub(super) fn admit_doubted(&mut self, out: &mut Outputs) {
+        for (call, request) in std::mem::take(&mut self.clients.doubted) {
+            match self.permits(call, &request) {
+                Ok(()) if self.clients.calls.wants(call) => {
+                    out.mark(Mark::RefusalWithdrawn);
+                    self.route(call, request, out);
+                }
+                Ok(()) => {}
+                Err(refusal) => self.clients.reply(call, Err(refusal), out),
+            }
+        }
+    }
+
+    fn permits(&mut self, call: CallId, request: &Request) -> Result<(), Status> {
+        let view = self.store.state.as_view();
+        if !view.auth().is_enabled() {
+            return Ok(());
+        }
+        let caller = self.clients.calls.caller(call);
+        self.store.token_clock.shown(view, &caller);
+        view.permits(&caller, request)
+    }
+
+    /// What this member answers alone it also refuses alone. Only a token is good on every member at once, as long as
+    /// there is a leader to ask.
+    fn doubts(&self, request: &Request, refusal: Status) -> bool {
+        let is_answered_alone = match request {
+            Request::Range(range) => range.serializable,
+            Request::Txn(txn) => validate::is_serializable(txn),
+            Request::MemberList(list) => !list.linearizable,
+            Request::Status(_) | Request::Defragment(_) | Request::LeaseLeases(_) => true,
+            Request::Hash(_) | Request::HashKv(_) => true,
+            _ => false,
+        };
+        let (_, _, leader) = self.log.consensus.standing();
+        !is_answered_alone || (refusal == Status::InvalidAuthToken && leader != NodeId(0))
+    }
+
+    /// Proposes a change of users, roles or tokens, as soon as all members know what that is.
+    pub(super) fn propose_edit(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+        let until = self.own.now + self.own.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
+        self.try_edit(EarlyEdit { call, request, until }, out);
+    }
+
+    /// Proposes those that came too early, or gives them up.
+    pub(super) fn propose_early_edits(&mut self, out: &mut Outputs) {
+        for edit in std::mem::take(&mut self.early_edits) {
+            if self.clients.calls.wants(edit.call) {
+                self.try_edit(edit, out);
+            }
+        }
+    }
+
+    fn try_edit(&mut self, edit: EarlyEdit, out: &mut Outputs) {
+        if self.store.state.as_view().knows_users() {
+            self.clients.propose(&self.own, &mut self.store, edit.call, edit.request, out);
+        } else if edit.until <= self.own.now {
+            self.clients.reply(edit.call, Err(Status::NotCapable), out);
+        } else {
+            self.early_edits.push(edit);
+        }
+    }
+}

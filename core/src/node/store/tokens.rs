@@ -1,0 +1,89 @@
+//! When simple tokens end: after `token_ttl` without use at any member, and up to a third later.
+//!
+//! Each member tells the log now and then which ones it was shown. Each also notes how far the log was at what time, so
+//! that a change of leader gives no token more time; the one that leads proposes their end.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use crate::contract::Caller;
+use crate::effect::Outputs;
+use crate::mark::Mark;
+use crate::node::clients::Clients;
+use crate::node::clients::propose::OwnProposal;
+use crate::node::log::Log;
+use crate::node::own::Own;
+use crate::node::store::Store;
+use crate::proto::etcdserverpb::{AuthChange, InternalRaftRequest, TokenUpkeep};
+use crate::state_machine::{Command, StoreView};
+use crate::time::Instant;
+use crate::types::LogIndex;
+
+/// How often a member looks in the time that a token has.
+const LOOKS_PER_TTL: u32 = 16;
+/// The leader waits so many looks longer, for the others to tell of a use at the last moment.
+const LOOKS_OF_GRACE: u32 = 2;
+/// One entry tells of so many tokens at most.
+const TOLD_MAX: usize = 8_192;
+
+/// What a member knows of the age of tokens.
+#[derive(Default)]
+pub(crate) struct TokenClock {
+    /// Those that were shown here since the log last told of them.
+    used: BTreeSet<Bytes>,
+    /// How far the log was applied at the last looks, oldest first.
+    samples: VecDeque<(Instant, LogIndex)>,
+    next_look: Instant,
+    proposal: OwnProposal,
+}
+
+impl TokenClock {
+    /// A caller asks for something.
+    pub(crate) fn shown(&mut self, view: &StoreView, caller: &Caller) {
+        if let Caller::Token(hash) = caller
+            && !self.used.contains(hash)
+            && let Some(token) = view.auth().tokens.get(hash)
+        {
+            self.used.insert(token.hash.clone());
+        }
+    }
+
+    /// An entry is applied.
+    pub(crate) fn applied(&mut self, command: &Command<'_>) {
+        if let Some(AuthChange::Tokens(upkeep)) = command.auth_change() {
+            for hash in &upkeep.used {
+                self.used.remove(hash);
+            }
+        }
+    }
+}
+
+impl Store {
+    /// Tells of the tokens that were used, and has idle ones end, if it is time to.
+    pub(crate) fn keep_tokens(&mut self, own: &Own, clients: &mut Clients, log: &Log, out: &mut Outputs) {
+        let (clock, view) = (&mut self.token_clock, self.state.as_view());
+        if own.now < clock.next_look || !view.auth().is_enabled() || own.is_stopping {
+            return;
+        }
+        let between = (own.config.token_ttl / LOOKS_PER_TTL).max(own.config.heartbeat_interval);
+        let life = own.config.token_ttl + between * LOOKS_OF_GRACE;
+        clock.next_look = own.now + between;
+        clock.samples.push_back((own.now, view.applied()));
+        let old = std::iter::from_fn(|| clock.samples.pop_front_if(|(at, _)| *at + life <= own.now)).last();
+        let has_idle = |index: &LogIndex| log.tends_store(own) && view.auth().tokens.idle_since(*index).is_some();
+        let idle_since = old.map(|(_, index)| index).filter(has_idle);
+        if (idle_since.is_none() && clock.used.is_empty()) || clients.is_under_way(own, clock.proposal) {
+            return;
+        }
+        if idle_since.is_some() {
+            out.mark(Mark::TokensIdle);
+        }
+        let mut used: Vec<Bytes> = clock.used.iter().cloned().collect();
+        used.sort_by_cached_key(|hash| view.auth().tokens.get(hash).map(|token| token.used));
+        used.truncate(TOLD_MAX);
+        let auth = Some(AuthChange::Tokens(TokenUpkeep { used, idle_since: idle_since.unwrap_or_default().0 }));
+        let entry = InternalRaftRequest { auth, ..Default::default() };
+        clock.proposal = clients.propose_own(own, clock.proposal, entry, out);
+    }
+}

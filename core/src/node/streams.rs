@@ -1,0 +1,64 @@
+//! What clients say on their watch streams, on its way to the watchers.
+
+use super::early::Early;
+use super::member::Member;
+use crate::contract::{Caller, Status};
+use crate::effect::{Effect, Outputs};
+use crate::input::StreamOp;
+use crate::proto::etcdserverpb::WatchRequest;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::types::StreamId;
+
+impl Member {
+    pub(super) fn stream(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
+        match op {
+            StreamOp::Request(_) | StreamOp::RequestBy(..) if self.early.holds_streams() => {
+                if self.early.len() < self.own.config.calls_waiting_max {
+                    self.early.wait(Early::Stream(stream, op));
+                } else {
+                    self.store.watches.end(stream, Status::TooManyRequests, out);
+                }
+            }
+            StreamOp::Close => {
+                self.early.retain(|early| !matches!(early, Early::Stream(of, _) if *of == stream));
+                self.stream_now(stream, op, out);
+            }
+            StreamOp::Open | StreamOp::Credit(_) | StreamOp::Request(_) | StreamOp::RequestBy(..) => {
+                self.stream_now(stream, op, out);
+            }
+        }
+    }
+
+    pub(super) fn stream_now(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
+        let header = self.store.header(&self.own, &self.log);
+        match op {
+            StreamOp::Open if self.log.consensus.learns() => {
+                out.effects.push(Effect::EndStream { stream, status: Status::NotForLearner });
+            }
+            StreamOp::Open if self.leaving.is_some() => {
+                out.effects.push(Effect::EndStream { stream, status: Status::Stopped });
+            }
+            StreamOp::Open => self.store.watches.open(stream),
+            StreamOp::Close => self.store.watches.close(stream),
+            StreamOp::Credit(bytes) => {
+                self.store.watches.credit(stream, bytes, self.store.state.as_view(), &header, self.own.now, out);
+            }
+            StreamOp::Request(request) => self.watch(stream, &Caller::Nobody, request, out),
+            StreamOp::RequestBy(caller, request) => self.watch(stream, &caller, request, out),
+        }
+    }
+
+    /// A watcher is judged once, when it is created (contract, section 1.2).
+    fn watch(&mut self, stream: StreamId, caller: &Caller, request: WatchRequest, out: &mut Outputs) {
+        let (view, header) = (self.store.state.as_view(), self.store.header(&self.own, &self.log));
+        self.store.token_clock.shown(view, caller);
+        // One with a negative start is refused for that, whoever asks.
+        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
+            && create.start_revision >= 0
+            && let Err(refusal) = view.permits_watcher(caller, create)
+        {
+            return self.store.watches.forbid(stream, refusal, view, &header, out);
+        }
+        self.store.watches.request(stream, request, view, &header, self.own.now, out);
+    }
+}

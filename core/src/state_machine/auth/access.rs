@@ -1,0 +1,265 @@
+//! Who may do what (contract, section 1.6): the rules that the table of requests names.
+//!
+//! A request is judged on the state on which it has its effect: a write where it is applied, a read on the view that it
+//! reads, a renewal where the lease's clock is, a watcher when it is created.
+
+use std::ops::Bound;
+
+use super::role::{End, Use};
+use super::{Auth, User};
+use crate::contract::{Caller, ReadRequest, Request, Status, requests};
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::{self as pb, AuthChange};
+use crate::state_machine::lease::Leases;
+use crate::state_machine::store::Store;
+use crate::state_machine::{Command, Put, StoreView};
+use crate::types::LeaseId;
+
+/// Whether something is allowed, or what its caller is told.
+type Verdict = Result<(), Status>;
+
+/// A caller in front of a state in which users are checked.
+struct Access<'a> {
+    auth: &'a Auth,
+    leases: &'a Leases,
+    /// Why the caller is nobody, or who it is. A certificate may name somebody who is no user.
+    user: Result<Option<&'a User>, Status>,
+    /// Users or roles have changed since that was established.
+    is_stale: bool,
+}
+
+impl Store {
+    fn judge(&self, caller: &Caller, rule: impl FnOnce(&Access<'_>) -> Verdict) -> Verdict {
+        let auth = &*self.auth;
+        if !auth.is_enabled {
+            return Ok(());
+        }
+        let (user, is_stale) = match auth.identify(caller) {
+            Caller::Member => return Ok(()),
+            Caller::Nobody => (Err(Status::UserEmpty), false),
+            Caller::Token(_) => (Err(Status::InvalidAuthToken), false),
+            Caller::User { name, auth_revision } => {
+                let user = auth.user(&name);
+                let is_gone = auth_revision < user.map_or(auth.revision(), |user| user.since);
+                (if is_gone { Err(Status::AuthOldRevision) } else { Ok(user) }, auth_revision < auth.revision())
+            }
+        };
+        rule(&Access { auth, leases: &self.leases, user, is_stale })
+    }
+
+    /// Whether who asked for an entry may have its effect.
+    #[inline]
+    pub(crate) fn permits_entry(&self, command: &Command<'_>) -> Verdict {
+        if !self.auth.is_enabled {
+            return Ok(());
+        }
+        self.judge(&command.caller(), |access| match command {
+            Command::Empty => Ok(()),
+            Command::Put(plain) => access.put(&plain.put),
+            Command::Request(entry) => access.entry(entry),
+            Command::ConfChange(change) => access.root(change),
+        })
+    }
+}
+
+impl StoreView {
+    /// Whether a caller may ask for this in this state.
+    ///
+    /// # Errors
+    /// What the caller is told.
+    pub fn permits(&self, caller: &Caller, request: &Request) -> Result<(), Status> {
+        self.store.judge(caller, |access| access.request(request))
+    }
+
+    /// Whether a caller may have all of this state, the hashes of passwords included.
+    ///
+    /// # Errors
+    /// What the caller is told.
+    pub fn permits_backup(&self, caller: &Caller) -> Result<(), Status> {
+        self.store.judge(caller, |access| access.root(&()))
+    }
+
+    /// Whether a caller may read this here.
+    pub(crate) fn permits_read(&self, caller: &Caller, read: &ReadRequest) -> Verdict {
+        self.store.judge(caller, |access| match read {
+            ReadRequest::Range(request) => access.readers(request),
+            ReadRequest::Txn(request) => access.all_its_parts(request),
+            ReadRequest::LeaseTimeToLive { request, .. } => access.lease_readers(request),
+            ReadRequest::UserGet(request) => access.root_or_that_user(request),
+            ReadRequest::RoleGet(request) => access.root_or_its_holders(request),
+            ReadRequest::AuthStatus => access.anybody(read),
+            ReadRequest::LeaseLeases { .. } | ReadRequest::MemberList | ReadRequest::Alarm(_) => access.users(read),
+            ReadRequest::Hash
+            | ReadRequest::HashKv(_)
+            | ReadRequest::Downgrade
+            | ReadRequest::UserList
+            | ReadRequest::RoleList => access.root(read),
+        })
+    }
+
+    /// Whether a caller may read the keys of all leases. O(leases).
+    pub(crate) fn permits_all_leases(&self, caller: &Caller) -> Verdict {
+        self.store.judge(caller, |access| self.leases().try_for_each(|lease| access.lease(Use::Read, lease.0)))
+    }
+
+    /// Whether a caller may renew a lease.
+    pub(crate) fn permits_renewal(&self, caller: &Caller, LeaseId(id): LeaseId) -> Verdict {
+        self.store.judge(caller, |access| access.renewers(&pb::LeaseKeepAliveRequest { id }))
+    }
+
+    /// Whether a caller may have this watcher.
+    pub(crate) fn permits_watcher(&self, caller: &Caller, create: &pb::WatchCreateRequest) -> Verdict {
+        let key = if create.key.is_empty() { &[0][..] } else { &create.key };
+        self.store.judge(caller, |access| access.keys(Use::Read, key, &create.range_end))
+    }
+}
+
+impl Access<'_> {
+    fn anybody<R>(&self, _: &R) -> Verdict {
+        Ok(())
+    }
+
+    fn users<R>(&self, _: &R) -> Verdict {
+        self.user.map(drop)
+    }
+
+    fn root<R>(&self, _: &R) -> Verdict {
+        self.root_or(|_| false)
+    }
+
+    fn root_or(&self, is_allowed: impl FnOnce(&User) -> bool) -> Verdict {
+        let user = self.user?.ok_or(Status::UserNotFound)?;
+        if user.is_root() || is_allowed(user) { Ok(()) } else { Err(Status::PermissionDenied) }
+    }
+
+    fn root_or_that_user(&self, request: &pb::AuthUserGetRequest) -> Verdict {
+        self.root_or(|user| *user.name == request.name)
+    }
+
+    fn root_or_its_holders(&self, request: &pb::AuthRoleGetRequest) -> Verdict {
+        self.root_or(|user| user.has_role(&request.role))
+    }
+
+    fn root_unless_listing(&self, request: &pb::AlarmRequest) -> Verdict {
+        let lists = request.action == i32::from(pb::alarm_request::AlarmAction::Get);
+        if lists { self.users(request) } else { self.root(request) }
+    }
+
+    fn readers(&self, request: &pb::RangeRequest) -> Verdict {
+        self.keys(Use::Read, &request.key, &request.range_end)
+    }
+
+    fn writers(&self, request: &pb::PutRequest) -> Verdict {
+        self.put(&Put::from(request))
+    }
+
+    /// Who puts a key on a lease could keep its owner from renewing it.
+    fn put(&self, put: &Put<'_>) -> Verdict {
+        self.change(put.key, &[], put.prev_kv)?;
+        self.lease(Use::Write, put.lease)
+    }
+
+    fn deleters(&self, request: &pb::DeleteRangeRequest) -> Verdict {
+        self.change(&request.key, &request.range_end, request.prev_kv)
+    }
+
+    fn change(&self, key: &[u8], range_end: &[u8], tells_what_was: bool) -> Verdict {
+        self.keys(Use::Write, key, range_end)?;
+        if tells_what_was { self.keys(Use::Read, key, range_end) } else { Ok(()) }
+    }
+
+    /// Both branches count, on all levels.
+    fn all_its_parts(&self, txn: &pb::TxnRequest) -> Verdict {
+        self.users(txn)?;
+        txn.compare.iter().try_for_each(|compare| self.keys(Use::Read, &compare.key, &compare.range_end))?;
+        txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request).try_for_each(|op| match op {
+            Op::RequestRange(request) => self.readers(request),
+            Op::RequestPut(request) => self.writers(request),
+            Op::RequestDeleteRange(request) => self.deleters(request),
+            Op::RequestTxn(nested) => self.all_its_parts(nested),
+        })
+    }
+
+    fn revokers(&self, request: &pb::LeaseRevokeRequest) -> Verdict {
+        self.lease(Use::Write, request.id)
+    }
+
+    fn renewers(&self, request: &pb::LeaseKeepAliveRequest) -> Verdict {
+        self.lease(Use::Write, request.id)
+    }
+
+    fn lease_readers(&self, request: &pb::LeaseTimeToLiveRequest) -> Verdict {
+        if request.keys { self.lease(Use::Read, request.id) } else { self.users(request) }
+    }
+
+    /// All keys of a lease. It may have a million, so those that one permission covers are passed at once.
+    fn lease(&self, wanted: Use, id: i64) -> Verdict {
+        let is_root = self.user?.is_some_and(User::is_root);
+        let Some(lease) = self.leases.get(LeaseId(id)).filter(|_| !is_root) else { return Ok(()) };
+        let mut next = lease.keys.get_min();
+        while let Some(key) = next
+            && let End::Before(end) = self.reach(wanted, key)?
+        {
+            next = lease.keys.range::<_, [u8]>((Bound::Included(&end[..]), Bound::Unbounded)).next();
+        }
+        Ok(())
+    }
+
+    /// All keys of a range, whether they exist or not. Permissions of several roles may cover it together.
+    fn keys(&self, wanted: Use, key: &[u8], range_end: &[u8]) -> Verdict {
+        let mut reach = self.reach(wanted, key)?;
+        while let End::Before(end) = reach
+            && (range_end == [0] || end < range_end)
+        {
+            reach = self.reach(wanted, end)?;
+        }
+        Ok(())
+    }
+
+    /// Up to where one role allows the caller the keys from this one on.
+    fn reach(&self, wanted: Use, key: &[u8]) -> Result<&End, Status> {
+        let user = self.user?.ok_or(Status::PermissionDenied)?;
+        if self.is_stale {
+            return Err(Status::AuthOldRevision);
+        }
+        if user.is_root() {
+            return Ok(&End::Never);
+        }
+        let roles = user.roles.iter().flat_map(|name| self.auth.role(name));
+        roles.filter_map(|role| role.reach(wanted, key)).max().ok_or(Status::PermissionDenied)
+    }
+}
+
+macro_rules! define_rules {
+    ($($name:ident: $variant:ident($request:ident => $response:ident)
+        $effect:ident, for $who:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
+        impl Access<'_> {
+            fn request(&self, request: &Request) -> Verdict {
+                match request { $(Request::$variant(request) => self.$who(request),)+ }
+            }
+
+            /// What no request stands for, only members propose.
+            fn entry(&self, entry: &pb::InternalRaftRequest) -> Verdict {
+                $(rule!(self, $who, entry, $($by)+);)+
+                Ok(())
+            }
+        }
+    };
+}
+
+/// Holds the request in an entry to its rule, if it is there.
+macro_rules! rule {
+    ($access:ident, $who:ident, $entry:ident, $(view $function:ident or)? log $field:ident) => {
+        if let Some(request) = &$entry.$field {
+            $access.$who(request)?;
+        }
+    };
+    ($access:ident, $who:ident, $entry:ident, auth $change:ident) => {
+        if let Some(AuthChange::$change(request)) = &$entry.auth {
+            $access.$who(request)?;
+        }
+    };
+    ($access:ident, $who:ident, $entry:ident, $other:ident $function:ident) => {};
+}
+
+requests!(define_rules);

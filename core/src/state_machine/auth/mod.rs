@@ -1,0 +1,154 @@
+//! Users, roles and simple tokens: plain replicated state (contract, section 1.6).
+//!
+//! Nothing is kept beside it that could be stale after a snapshot or a restart: what a role allows is made with the
+//! role, and a user's roles are looked up for each request.
+
+mod access;
+mod change;
+mod role;
+mod tokens;
+mod user;
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use im::OrdMap;
+
+pub(crate) use self::role::Role;
+pub(crate) use self::tokens::Token;
+use self::tokens::Tokens;
+pub use self::user::User;
+use crate::contract::{Caller, Status};
+use crate::digest::Digest;
+
+/// The user who has to be there, and the role that may do everything.
+const ROOT: &str = "root";
+
+/// Who there is, and who may do what. Cloning is O(1).
+#[derive(Clone, Debug, Default)]
+pub struct Auth {
+    is_enabled: bool,
+    /// How often users and roles have changed.
+    changes: u64,
+    users: OrdMap<Arc<str>, Arc<User>>,
+    roles: OrdMap<Arc<str>, Arc<Role>>,
+    pub(crate) tokens: Tokens,
+    /// Of users and roles.
+    sum: Sum,
+}
+
+/// What some users, roles or tokens add up to.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sum {
+    digest: Digest,
+    bytes: u64,
+}
+
+impl Sum {
+    fn add(&mut self, item: &[u8]) {
+        *self = Sum { digest: self.digest.with(Digest::of(item)), bytes: self.bytes + item.len() as u64 };
+    }
+
+    fn take(&mut self, item: &[u8]) {
+        *self = Sum { digest: self.digest.without(Digest::of(item)), bytes: self.bytes - item.len() as u64 };
+    }
+}
+
+/// The values of a map behind a key, or all.
+fn after<K: Ord + Clone, V>(map: &OrdMap<K, V>, key: Option<K>) -> impl Iterator<Item = &V> {
+    map.range((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, value)| value)
+}
+
+impl Auth {
+    /// The beginning of a state that is loaded; nothing if there can be none with these values.
+    pub(crate) fn with_scalars(is_enabled: bool, revision: u64) -> Option<Auth> {
+        (2..u64::MAX / 2).contains(&revision).then(|| Auth { is_enabled, changes: revision - 1, ..Auth::default() })
+    }
+
+    /// Whether users are checked.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// The revision of users and roles: 1, and one more for each change.
+    pub fn revision(&self) -> u64 {
+        self.changes + 1
+    }
+
+    /// Whether there has ever been a user or a role.
+    pub(crate) fn is_used(&self) -> bool {
+        self.changes > 0
+    }
+
+    /// The user of this name.
+    pub fn user(&self, name: &str) -> Option<&User> {
+        self.users.get(name).map(Arc::as_ref)
+    }
+
+    pub(crate) fn role(&self, name: &str) -> Result<&Role, Status> {
+        self.roles.get(name).map(Arc::as_ref).ok_or(Status::RoleNotFound)
+    }
+
+    /// The users behind one, or all, by name.
+    pub(crate) fn users_after(&self, name: Option<Arc<str>>) -> impl Iterator<Item = &Arc<User>> {
+        after(&self.users, name)
+    }
+
+    /// The same of roles.
+    pub(crate) fn roles_after(&self, name: Option<Arc<str>>) -> impl Iterator<Item = &Arc<Role>> {
+        after(&self.roles, name)
+    }
+
+    /// The user whose token a caller has shown, as of now. Any other caller stays who it is.
+    pub fn identify(&self, caller: &Caller) -> Caller {
+        match caller {
+            Caller::Token(hash) if let Some(token) = self.tokens.get(hash) => {
+                Caller::User { name: Arc::clone(&token.user), auth_revision: self.revision() }
+            }
+            other => other.clone(),
+        }
+    }
+
+    /// Puts a user in, in the place of the one with its name.
+    pub(crate) fn set_user(&mut self, user: User) {
+        self.sum.add(&user.counted());
+        if let Some(former) = self.users.insert(Arc::clone(&user.name), Arc::new(user)) {
+            self.sum.take(&former.counted());
+        }
+    }
+
+    /// The same for a role.
+    pub(crate) fn set_role(&mut self, role: Role) {
+        self.sum.add(&role.counted());
+        if let Some(former) = self.roles.insert(Arc::clone(&role.name), Arc::new(role)) {
+            self.sum.take(&former.counted());
+        }
+    }
+
+    /// What all of it takes in a checkpoint, at most.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        2 * (self.sum.bytes + self.tokens.sum.bytes)
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        self.scalars_digest().with(self.sum.digest).with(self.tokens.sum.digest)
+    }
+
+    pub(crate) fn recompute_digest(&self) -> Digest {
+        let users = self.users.values().map(|user| user.counted());
+        let roles = self.roles.values().map(|role| role.counted());
+        let all = users.chain(roles).chain(self.tokens.after(None).map(Token::counted));
+        all.fold(self.scalars_digest(), |digest, item| digest.with(Digest::of(&item)))
+    }
+
+    /// A state that never had users has the digest that it has in versions without them.
+    fn scalars_digest(&self) -> Digest {
+        if !self.is_used() {
+            return Digest::default();
+        }
+        let mut bytes = [u8::from(self.is_enabled); 13];
+        bytes[..4].copy_from_slice(b"aut1");
+        bytes[5..].copy_from_slice(&self.changes.to_le_bytes());
+        Digest::of(&bytes)
+    }
+}

@@ -1,0 +1,109 @@
+//! Simple tokens, by their hashes. Their age is a place in the log; what that is in seconds, members' clocks know.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use im::{OrdMap, OrdSet};
+
+use super::{Sum, after};
+use crate::proto::etcdserverpb::TokenUpkeep;
+use crate::types::LogIndex;
+
+/// So many there are at most; then the one goes that was not used for the longest time, and its client logs in again.
+const TOKENS_MAX: usize = 65_536;
+
+/// A token that counts.
+#[derive(Clone, Debug)]
+pub(crate) struct Token {
+    pub(crate) hash: Bytes,
+    pub(crate) user: Arc<str>,
+    /// The entry that made it, or the last one that said that it was used.
+    pub(crate) used: LogIndex,
+}
+
+impl Token {
+    /// What counts for the digest.
+    pub(super) fn counted(&self) -> Vec<u8> {
+        [&b"tok1"[..], &self.used.0.to_le_bytes(), &self.hash, self.user.as_bytes()].concat()
+    }
+}
+
+/// All of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tokens {
+    by_hash: OrdMap<Bytes, Token>,
+    by_age: OrdSet<(LogIndex, Bytes)>,
+    pub(super) sum: Sum,
+}
+
+impl Tokens {
+    pub(crate) fn get(&self, hash: &Bytes) -> Option<&Token> {
+        self.by_hash.get(hash)
+    }
+
+    /// Those behind a hash, or all.
+    pub(crate) fn after(&self, hash: Option<Bytes>) -> impl Iterator<Item = &Token> {
+        after(&self.by_hash, hash)
+    }
+
+    /// The one that was not used for the longest time, if nothing was said of it after this entry.
+    pub(crate) fn idle_since(&self, index: LogIndex) -> Option<Bytes> {
+        self.by_age.get_min().filter(|(used, _)| *used <= index).map(|(_, hash)| hash.clone())
+    }
+
+    /// Puts a token in, in the place of the one with its hash.
+    pub(crate) fn set(&mut self, token: Token) {
+        self.remove(&token.hash);
+        if self.by_hash.len() >= TOKENS_MAX
+            && let Some(oldest) = self.idle_since(LogIndex(u64::MAX))
+        {
+            self.remove(&oldest);
+        }
+        self.sum.add(&token.counted());
+        self.by_age.insert((token.used, token.hash.clone()));
+        self.by_hash.insert(token.hash.clone(), token);
+    }
+
+    fn remove(&mut self, hash: &Bytes) -> Option<Token> {
+        let token = self.by_hash.remove(hash)?;
+        self.by_age.remove(&(token.used, token.hash.clone()));
+        self.sum.take(&token.counted());
+        Some(token)
+    }
+
+    /// Those of a user end.
+    pub(super) fn end_those_of(&mut self, user: &str) {
+        for token in self.by_hash.clone().values().filter(|token| &*token.user == user) {
+            self.remove(&token.hash);
+        }
+    }
+
+    /// Does what the entry at `index` says. One that has ended does not come back.
+    pub(super) fn keep_up(&mut self, upkeep: &TokenUpkeep, index: LogIndex) {
+        for hash in &upkeep.used {
+            if let Some(token) = self.remove(hash) {
+                self.set(Token { used: index, ..token });
+            }
+        }
+        while let Some(hash) = self.idle_since(LogIndex(upkeep.idle_since)) {
+            self.remove(&hash);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn with_one_token_too_many_the_one_goes_that_was_not_used_for_longest() {
+        let hash = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
+        let token = |number| Token { hash: hash(number), user: "app".into(), used: LogIndex(number) };
+        let (mut tokens, most) = (Tokens::default(), TOKENS_MAX as u64);
+        (1..=most).for_each(|number| tokens.set(token(number)));
+        tokens.keep_up(&TokenUpkeep { used: vec![hash(1)], idle_since: 0 }, LogIndex(most + 1));
+        tokens.set(token(most + 2));
+        assert_eq!([1, 2, 3].map(|number| tokens.get(&hash(number)).is_some()), [true, false, true]);
+        assert_eq!((tokens.by_hash.len(), tokens.by_age.len()), (TOKENS_MAX, TOKENS_MAX));
+    }
+}

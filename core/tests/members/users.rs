@@ -1,0 +1,96 @@
+//! Users in whole clusters (contract, section 1.6). The simulator judges permissions; here is what it cannot see.
+
+use detcd_core::api::Caller;
+use detcd_core::config::CLUSTER_VERSION;
+
+use super::*;
+
+fn add_root() -> Request {
+    Request::UserAdd(pb::AuthUserAddRequest { name: "root".into(), ..Default::default() })
+}
+
+/// Switches users on; root makes the calls from then on.
+fn switch_on(cluster: &mut Cluster, at: usize) {
+    let grant = Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
+    for request in [add_root(), grant, Request::AuthEnable(pb::AuthEnableRequest {})] {
+        cluster.ask(at, request).unwrap();
+    }
+    cluster.caller = Caller::certified("root");
+}
+
+#[test]
+fn a_token_that_is_used_at_one_member_stays_good_at_all_and_ends_when_it_is_not() {
+    let mut cluster = Cluster::new(3, |config| config.token_ttl = Duration::from_secs(30));
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    switch_on(&mut cluster, leader);
+    cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+    cluster.caller = Caller::Token("hash".into());
+    for at in [follower, follower, follower, leader] {
+        cluster.run_ms(29_800);
+        cluster.ask(at, get("key")).unwrap();
+    }
+    cluster.run_ms(20_000);
+    cluster.kill(leader);
+    cluster.run_ms(20_000);
+    assert_eq!(cluster.ask(follower, get("key")), Err(Status::InvalidAuthToken), "a new leader gives no new time");
+}
+
+#[test]
+fn who_may_do_nothing_costs_no_entry_and_raises_no_alarm() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
+    let leader = cluster.leader();
+    switch_on(&mut cluster, leader);
+    cluster.run_ms(1_000);
+    let last = cluster.node(leader).status().last;
+    for (caller, refusal) in
+        [(Caller::Nobody, Status::UserEmpty), (Caller::certified("other"), Status::PermissionDenied)]
+    {
+        cluster.caller = caller;
+        (0..3).for_each(|at| assert_eq!(cluster.ask(at, put("key", &"v".repeat(2_000))), Err(refusal)));
+    }
+    assert_eq!(cluster.node(leader).status().last, last);
+}
+
+#[test]
+fn a_member_that_has_not_heard_of_users_opens_no_door() {
+    let mut cluster = Cluster::new(3, |config| config.strict_reconfiguration = false);
+    let leader = cluster.leader();
+    cluster.run_ms(1_000);
+    let behind = (leader + 1) % 3;
+    cluster.held[behind] = true;
+    switch_on(&mut cluster, leader);
+    assert!(!cluster.node(behind).view().auth().is_enabled());
+    cluster.caller = Caller::Nobody;
+    let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://other:1".into()], is_learner: true, id: 9 };
+    let calls = [Request::MemberAdd(add), put("key", "value"), get("key")].map(|request| cluster.call(behind, request));
+    cluster.run_ms(200);
+    cluster.held[behind] = false;
+    cluster.release(behind, cluster.withheld[behind].len());
+    cluster.run_ms(2_000);
+    for call in calls {
+        assert_eq!(cluster.answers[&call], Err(Status::UserEmpty));
+    }
+}
+
+#[test]
+fn there_are_no_users_before_all_members_know_them() {
+    let mut cluster =
+        Cluster::new(3, |config| config.version = if config.node_id == NodeId(3) { 3 } else { CLUSTER_VERSION });
+    cluster.leader();
+    assert_eq!(cluster.ask(0, add_root()), Err(Status::NotCapable));
+    cluster.kill(2);
+    cluster.config_mut(2).version = CLUSTER_VERSION;
+    cluster.open(2);
+    cluster.run_ms(3_000);
+    switch_on(&mut cluster, 0);
+}
+
+#[test]
+fn a_clear_password_is_neither_taken_nor_shown() {
+    let mut cluster = Cluster::new(1, |_| {});
+    let add = pb::AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
+    assert!(!format!("{add:?}").contains("secret"));
+    cluster.leader();
+    assert_eq!(cluster.ask(0, Request::UserAdd(add)), Err(Status::InvalidAuthManagement));
+}

@@ -1,0 +1,204 @@
+//! Whose certificate counts, at either end of a connection.
+//!
+//! Chains are webpki's to judge. It refuses two kinds that etcd takes, and that `openssl` makes unless it is told
+//! otherwise: a certificate that is its own authority, and one of version 1. Both count if no chain is needed.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
+};
+use webpki::RawPublicKeyEntity;
+use x509_parser::num_bigint::BigUint;
+use x509_parser::prelude::{X509Certificate, X509Version};
+
+use super::{certificate, provider};
+
+/// Whom this machine trusts. They vouch for other members if no flag says who does.
+static OF_THE_SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+});
+
+/// Who signs certificates that count.
+#[derive(Debug)]
+pub struct Authorities {
+    certificates: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
+    clients: Arc<dyn ClientCertVerifier>,
+}
+
+impl Authorities {
+    /// Those with these certificates.
+    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Authorities, Box<dyn std::error::Error>> {
+        let mut roots = RootCertStore::empty();
+        certificates.iter().try_for_each(|authority| roots.add(authority.clone()))?;
+        let roots = Arc::new(roots);
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::new(provider())).build()?;
+        Ok(Authorities { certificates, roots, clients })
+    }
+}
+
+/// Judges the other end.
+#[derive(Debug)]
+pub struct Verifier {
+    /// Without them no client is asked for a certificate.
+    pub authorities: Option<Authorities>,
+    /// Members make their certificates themselves, so there is nothing to judge.
+    pub takes_any_server: bool,
+    /// Serial numbers that do not count.
+    pub revoked: BTreeSet<BigUint>,
+    /// As in [`super::TlsConfig`].
+    pub hostnames: Vec<String>,
+    /// The same.
+    pub common_names: Vec<String>,
+    /// Which signatures count.
+    pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
+    x509_parser::parse_x509_certificate(der).map(|(_, parsed)| parsed).map_err(|_| CertificateError::BadEncoding.into())
+}
+
+fn is_signed(
+    by: &X509Certificate<'_>,
+    with: &[&dyn SignatureVerificationAlgorithm],
+    text: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = SubjectPublicKeyInfoDer::from(by.public_key().raw);
+    RawPublicKeyEntity::try_from(&key)
+        .is_ok_and(|key| with.iter().any(|algorithm| key.verify_signature(*algorithm, text, signature).is_ok()))
+}
+
+impl Verifier {
+    /// Whether a certificate counts without a chain.
+    fn counts_by_itself(&self, der: &CertificateDer<'_>) -> Result<bool, Error> {
+        let Some(Authorities { certificates, .. }) = &self.authorities else { return Ok(false) };
+        let shown = parse(der)?;
+        let has_signed = |authority: X509Certificate<'_>| {
+            authority.subject() == shown.issuer()
+                && is_signed(
+                    &authority,
+                    self.algorithms.all,
+                    shown.tbs_certificate.as_ref(),
+                    &shown.signature_value.data,
+                )
+        };
+        let is_old_kind = shown.version() == X509Version::V1;
+        match certificates.contains(der) || (is_old_kind && certificates.iter().flat_map(parse).any(has_signed)) {
+            true if !shown.validity().is_valid() => Err(CertificateError::Expired.into()),
+            false if is_old_kind => Err(CertificateError::UnknownIssuer.into()),
+            counts => Ok(counts),
+        }
+    }
+
+    /// What is asked of a certificate that an authority vouches for.
+    fn check(&self, whose: &str, shown: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        for one in chain.iter().chain([shown]) {
+            if self.revoked.contains(&parse(one)?.serial) {
+                return Err(CertificateError::Revoked.into());
+            }
+        }
+        let name = certificate::common_name(shown).unwrap_or_default();
+        if (self.common_names.is_empty() || self.common_names.contains(&name))
+            && (self.hostnames.is_empty() || certificate::has_one_of(shown, &self.hostnames))
+        {
+            return Ok(());
+        }
+        let why = format!("{whose} certificate authentication failed: {name:?} has none of the names that are let in");
+        Err(CertificateError::Other(OtherError(Arc::new(std::io::Error::other(why)))).into())
+    }
+}
+
+/// That the other end has the key of its certificate is shown alike at both ends.
+macro_rules! signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            shown: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let known = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+            let algorithms = known.map_or(&[][..], |(_, algorithms)| algorithms);
+            match is_signed(&parse(shown)?, algorithms, message, signed.signature()) {
+                true => Ok(HandshakeSignatureValid::assertion()),
+                false => Err(CertificateError::BadSignature.into()),
+            }
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            shown: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let key = parse(shown)?.tbs_certificate.subject_pki.raw.into();
+            verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.algorithms.supported_schemes()
+        }
+    };
+}
+
+impl ClientCertVerifier for Verifier {
+    fn offer_client_auth(&self) -> bool {
+        self.authorities.is_some()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.authorities.as_ref().map_or(&[], |authorities| authorities.clients.root_hint_subjects())
+    }
+
+    fn verify_client_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let authorities = self.authorities.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        if !self.counts_by_itself(shown)? {
+            authorities.clients.verify_client_cert(shown, chain, now)?;
+        }
+        self.check("client", shown, chain).map(|()| ClientCertVerified::assertion())
+    }
+
+    signatures!();
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if !self.takes_any_server {
+            let parsed = ParsedCertificate::try_from(shown)?;
+            if !self.counts_by_itself(shown)? {
+                let roots = self.authorities.as_ref().map_or_else(|| &*OF_THE_SYSTEM, |authorities| &authorities.roots);
+                verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)?;
+            }
+            verify_server_name(&parsed, name)?;
+            self.check("server", shown, chain)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    signatures!();
+}

@@ -1,0 +1,133 @@
+//! Lines for an audit: who asked from where for what. Names and keys stand there; passwords, tokens and values never.
+
+use std::net::SocketAddr;
+
+use detcd_core::api::{Caller, Code, Request, Status};
+use detcd_core::proto::etcdserverpb::TxnRequest;
+use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+
+use crate::socket::origin;
+
+/// So much of a name or key is shown, and so many keys of a transaction: a line has a bound, whatever clients send.
+const SHOWN_BYTES_MAX: usize = 128;
+const PARTS_MAX: usize = 8;
+
+/// What a line is about.
+pub struct Deed<'a> {
+    /// Who asked; a token that is nobody's, or no caller at all, has no name.
+    pub caller: &'a Caller,
+    /// From where.
+    pub from: Option<SocketAddr>,
+    /// The name of the call.
+    pub call: &'a str,
+    /// Its keys, user, role or member.
+    pub what: &'a str,
+}
+
+impl Deed<'_> {
+    fn user(&self) -> &str {
+        match self.caller {
+            Caller::User { name, .. } => short(name),
+            _ => "",
+        }
+    }
+
+    /// The caller was not let in.
+    pub fn refused(&self, why: Status) {
+        let (user, from, Deed { call, what, .. }) = (self.user(), origin(self.from), self);
+        tracing::warn!(user, from, call, what, error = why.message(), "audit: refused");
+    }
+
+    /// A change has ended so; without an outcome its client went away before.
+    pub fn changed(&self, outcome: Option<Result<(), Status>>) {
+        let (user, from, Deed { call, what, .. }) = (self.user(), origin(self.from), self);
+        match outcome {
+            Some(Ok(())) => tracing::info!(user, from, call, what, "audit: changed"),
+            Some(Err(why)) if why.code() != Code::Unavailable || why == Status::Unhealthy => {
+                tracing::info!(user, from, call, what, error = why.message(), "audit: not changed");
+            }
+            _ => tracing::warn!(user, from, call, what, "audit: perhaps changed"),
+        }
+    }
+}
+
+/// Somebody has not logged in.
+pub fn login_failed(name: &str, from: Option<SocketAddr>, why: Status) {
+    tracing::warn!(
+        user = short(name),
+        from = origin(from),
+        call = "authenticate",
+        error = why.message(),
+        "audit: login failed"
+    );
+}
+
+/// As much of a name as is shown.
+pub fn short(name: &str) -> &str {
+    &name[..name.floor_char_boundary(SHOWN_BYTES_MAX)]
+}
+
+/// What a request changes of users, roles or members, if it is of that kind.
+pub fn change(request: &Request) -> Option<String> {
+    Some(match request {
+        Request::AuthEnable(_) | Request::AuthDisable(_) => String::new(),
+        Request::UserAdd(asked) => format!("user {}", short(&asked.name)),
+        Request::UserDelete(asked) => format!("user {}", short(&asked.name)),
+        Request::UserChangePassword(asked) => format!("user {}", short(&asked.name)),
+        Request::UserGrantRole(asked) => format!("user {}, role {}", short(&asked.user), short(&asked.role)),
+        Request::UserRevokeRole(asked) => format!("user {}, role {}", short(&asked.name), short(&asked.role)),
+        Request::RoleAdd(asked) => format!("role {}", short(&asked.name)),
+        Request::RoleDelete(asked) => format!("role {}", short(&asked.role)),
+        Request::RoleGrantPermission(asked) => {
+            let given = asked.perm.clone().unwrap_or_default();
+            let (kind, keys) = (given.perm_type().as_str_name(), keys(&given.key, &given.range_end));
+            format!("role {}, {kind} on {keys}", short(&asked.name))
+        }
+        Request::RoleRevokePermission(asked) => {
+            format!("role {}, {}", short(&asked.role), keys(&asked.key, &asked.range_end))
+        }
+        Request::MemberAdd(asked) => format!("member {:x} at {}", asked.id, short(&asked.peer_ur_ls.join(","))),
+        Request::MemberUpdate(asked) => format!("member {:x} at {}", asked.id, short(&asked.peer_ur_ls.join(","))),
+        Request::MemberRemove(asked) => format!("member {:x}", asked.id),
+        Request::MemberPromote(asked) => format!("member {:x}", asked.id),
+        _ => return None,
+    })
+}
+
+/// What any request is about.
+pub fn subject(request: &Request) -> String {
+    match request {
+        Request::Range(asked) => keys(&asked.key, &asked.range_end),
+        Request::Put(asked) if asked.lease != 0 => format!("{}, lease {:x}", keys(&asked.key, &[]), asked.lease),
+        Request::Put(asked) => keys(&asked.key, &[]),
+        Request::DeleteRange(asked) => keys(&asked.key, &asked.range_end),
+        Request::Txn(txn) => parts(txn).take(PARTS_MAX).collect::<Vec<_>>().join(", "),
+        Request::LeaseRevoke(asked) => format!("lease {:x}", asked.id),
+        Request::LeaseKeepAlive(asked) => format!("lease {:x}", asked.id),
+        Request::LeaseTimeToLive(asked) => format!("lease {:x}", asked.id),
+        Request::UserGet(asked) => format!("user {}", short(&asked.name)),
+        Request::RoleGet(asked) => format!("role {}", short(&asked.role)),
+        other => change(other).unwrap_or_default(),
+    }
+}
+
+/// The keys that a transaction names.
+fn parts(txn: &TxnRequest) -> Box<dyn Iterator<Item = String> + '_> {
+    let operations = txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request).flat_map(|op| match op {
+        Op::RequestTxn(nested) => parts(nested),
+        Op::RequestRange(asked) => Box::new(std::iter::once(keys(&asked.key, &asked.range_end))),
+        Op::RequestPut(asked) => Box::new(std::iter::once(keys(&asked.key, &[]))),
+        Op::RequestDeleteRange(asked) => Box::new(std::iter::once(keys(&asked.key, &asked.range_end))),
+    });
+    Box::new(txn.compare.iter().map(|compare| keys(&compare.key, &compare.range_end)).chain(operations))
+}
+
+/// A key or a range, in words.
+pub fn keys(key: &[u8], range_end: &[u8]) -> String {
+    let [first, end] = [key, range_end].map(|key| key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii());
+    match range_end {
+        [] => format!("key {first}"),
+        [0] => format!("keys from {first} on"),
+        _ => format!("keys from {first} before {end}"),
+    }
+}

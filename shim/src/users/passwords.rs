@@ -1,0 +1,167 @@
+//! bcrypt, which is slow on purpose: on half of the processors at most, apart from all that serves other calls.
+//!
+//! Logins wait in three lines, one behind the other: with those from their address for the same name, with those from
+//! their address, and with all. Only the first few of a line stand in the next. So a flood holds up itself, and a
+//! login from elsewhere, or for another name, waits for a few hashes.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use detcd_core::api::Status;
+use tokio::sync::Semaphore;
+
+use crate::host::Host;
+
+/// What bcrypt looks at.
+const PASSWORD_BYTES_MAX: usize = 72;
+const COST_USUAL: u32 = 10;
+
+/// A password in the clear, as far as bcrypt looks at it.
+#[derive(Clone)]
+pub struct Password(Vec<u8>);
+
+impl From<String> for Password {
+    fn from(text: String) -> Password {
+        Password(text.bytes().take(PASSWORD_BYTES_MAX).collect())
+    }
+}
+
+/// With whom one waits.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Line {
+    Name(Option<IpAddr>, String),
+    Address(Option<IpAddr>),
+    All,
+}
+
+impl Line {
+    /// How many may belong to it.
+    fn length_max(&self) -> usize {
+        match self {
+            Line::Name(..) => 1_024,
+            Line::Address(_) => 2_048,
+            Line::All => 8_192,
+        }
+    }
+}
+
+/// Hashes and checks passwords.
+pub struct Passwords {
+    host: Host,
+    cost: u32,
+    threads: usize,
+    /// Each has as many permits as there are threads, and is held by all who belong to it.
+    lines: Mutex<HashMap<Line, Arc<Semaphore>>>,
+}
+
+impl Passwords {
+    /// With this cost for new hashes. As with etcd, one that bcrypt does not have stands for the usual one.
+    pub fn new(host: Host, mut cost: u32) -> Passwords {
+        if !(4..=31).contains(&cost) {
+            tracing::warn!(given = cost, used = COST_USUAL, "--bcrypt-cost takes 4 to 31");
+            cost = COST_USUAL;
+        }
+        let threads = std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
+        Passwords { host, cost, threads, lines: Mutex::default() }
+    }
+
+    /// The hash of a new password, as a request has it.
+    pub async fn hash(&self, from: Option<IpAddr>, password: String) -> Result<String, Status> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Err(Status::PasswordTooLong);
+        }
+        let (cost, salt) = (self.cost, self.host.entropy().expect("there was entropy at the start"));
+        let hashed = self.in_turn(from, "", move || bcrypt::hash_with_salt(password, cost, salt)).await?;
+        Ok(BASE64_STANDARD.encode(hashed.expect("the cost is checked").format_for_version(bcrypt::Version::TwoA)))
+    }
+
+    /// Whether a password has this hash. Without one that takes as long, so that the time tells no names.
+    pub async fn fits(
+        &self,
+        from: Option<IpAddr>,
+        name: &str,
+        password: Password,
+        hash: Option<Bytes>,
+    ) -> Result<bool, Status> {
+        let (cost, Password(password)) = (self.cost, password);
+        let check = move || match hash {
+            Some(hash) => bcrypt::verify(password, &String::from_utf8_lossy(&hash)).unwrap_or(false),
+            None => {
+                drop(std::hint::black_box(bcrypt::hash_with_salt(password, cost, [0; 16])));
+                false
+            }
+        };
+        self.in_turn(from, name, check).await
+    }
+
+    /// Once begun, `work` keeps its thread to the end, also if nobody waits for it any more.
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        from: Option<IpAddr>,
+        name: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let lines = [self.join(Line::Name(from, name.into()))?, self.join(Line::Address(from))?, self.join(Line::All)?];
+        let mut turns = Vec::new();
+        for line in lines {
+            turns.push(line.acquire_owned().await.expect("this semaphore is never closed"));
+        }
+        let (done, _) = self.host.apart(move || (work(), turns)).await;
+        Ok(done)
+    }
+
+    fn join(&self, line: Line) -> Result<Arc<Semaphore>, Status> {
+        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        // Half as many can be in use.
+        if lines.len() > 4 * Line::All.length_max() {
+            lines.retain(|_, line| Arc::strong_count(line) > 1);
+        }
+        let length_max = line.length_max();
+        let line = lines.entry(line).or_insert_with(|| Arc::new(Semaphore::new(self.threads)));
+        if Arc::strong_count(line) > length_max { Err(Status::TooManyRequests) } else { Ok(Arc::clone(line)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flood_is_bounded_and_others_do_not_wait_for_it() {
+        let passwords = Passwords { threads: 1, ..Passwords::new(Host::start(), 4) };
+        let (here, there) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
+        static DONE: AtomicUsize = AtomicUsize::new(0);
+        let login = |from, name| Box::pin(passwords.in_turn(from, name, || DONE.fetch_add(1, Ordering::SeqCst)));
+        let busy = passwords.join(Line::All).expect("a place").acquire_owned().await;
+        let mut waiting: Vec<_> = (0..1_024).map(|_| login(here, "root")).collect();
+        waiting.extend([login(here, "app"), login(there, "root")]);
+        for one in &mut waiting {
+            assert_eq!(tokio::task::unconstrained(one).now_or_never(), None);
+        }
+        assert_eq!(login(here, "root").await, Err(Status::TooManyRequests));
+        drop(busy);
+        let places = futures_util::future::join_all(waiting).await;
+        assert_eq!(places[1_024..], [Ok(2), Ok(1)]);
+    }
+
+    #[tokio::test]
+    async fn only_the_password_fits_its_hash() {
+        let passwords = Passwords::new(Host::start(), 4);
+        let hash = BASE64_STANDARD.decode(passwords.hash(None, "right".into()).await.expect("a hash")).expect("base64");
+        assert!(hash.starts_with(b"$2a$04$"));
+        let hash = Some(Bytes::from(hash));
+        for (password, hash, fits) in
+            [("right", &hash, true), ("wrong", &hash, false), ("", &None, false), ("", &Some(Bytes::new()), false)]
+        {
+            assert_eq!(passwords.fits(None, "", password.to_string().into(), hash.clone()).await, Ok(fits));
+        }
+        assert_eq!(passwords.hash(None, "x".repeat(73)).await, Err(Status::PasswordTooLong));
+    }
+}

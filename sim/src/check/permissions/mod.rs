@@ -1,0 +1,378 @@
+//! Nobody gets more than the roles allow at that moment, nor less (AUTHZ; contract, section 1.6).
+//!
+//! The first member that applies an edit tells its place in the log. What it does there is the model's to say, so the
+//! run falls into epochs, each with its users, roles and tokens. An operation may have met the epochs from its
+//! beginning to its end; one that a member answers alone, those from where that member stood. The revision in an answer
+//! narrows that down.
+//!
+//! * An answer, and an error that tells of the store, needs an epoch in which the caller was allowed it.
+//! * A refusal needs one in which the caller had to be refused with just that.
+//! * A watcher is judged so when it is created, and its events are of keys that its caller could read then.
+//! * A token stands for the user that the member found who was asked, at the revision of users that this one had.
+//! * Edits, and revocations of leases, end in the log as the model says, and members have its revision of users.
+//! * No token ends before it was idle for its time.
+
+mod model;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
+
+use bytes::Bytes;
+use detcd_core::api::{Caller, Request, Response, Status};
+use detcd_core::proto::etcdserverpb::{AuthChange, InternalRaftRequest, WatchResponse};
+use detcd_core::proto::mvccpb::KeyValue;
+use detcd_core::types::{LogIndex, Revision};
+use detcd_core::{Note, StoreView};
+use prost::Message;
+
+use self::model::{Model, Need, READ, needs};
+use super::model::{has_effect, show};
+use super::serializability::{header_revision, is_linearizable, may_write, summary};
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
+use crate::observe::{Asked, Observation, Observed};
+
+/// The checker's name.
+pub const NAME: &str = "permissions";
+
+/// Why a watcher was refused, if that is about its caller.
+pub(super) fn refusal_in(response: &WatchResponse) -> Option<Status> {
+    let mut refusals = Status::ALL.iter().copied().filter(|status| status.refuses_caller());
+    refusals.find(|status| response.canceled && status.long_form() == response.cancel_reason)
+}
+
+/// From one entry about users to the next.
+struct Epoch {
+    index: LogIndex,
+    /// The store's revision at its beginning.
+    revision: Revision,
+    model: Model,
+}
+
+/// An operation that has not ended.
+struct Open {
+    request: Request,
+    /// The newest epoch and revision when it began.
+    begun: (usize, Revision),
+    /// Who asks, and the oldest epoch of a member at which that arrived.
+    arrived: Option<(Caller, usize)>,
+}
+
+struct Watcher {
+    need: Need,
+    caller: Caller,
+    /// The epoch that allowed it.
+    allowed_in: Option<usize>,
+}
+
+/// Judges callers.
+pub struct Permissions {
+    config: CheckConfig,
+    epochs: Vec<Epoch>,
+    /// The last entry, and the last revision, that were told.
+    told: (LogIndex, Revision),
+    /// For each lease, which key hung on it at which revisions; and where each key stands there that does now.
+    attached: BTreeMap<i64, Vec<(Bytes, Range<Revision>)>>,
+    hanging: BTreeMap<Bytes, (i64, usize)>,
+    open: BTreeMap<OpId, Open>,
+    watchers: BTreeMap<WatcherId, Watcher>,
+}
+
+impl Permissions {
+    /// A checker for a run from an empty store, if that has users.
+    pub fn new(config: &CheckConfig) -> Option<Permissions> {
+        config.token_ttl.map(|_| Permissions {
+            config: config.clone(),
+            epochs: vec![Epoch { index: LogIndex(0), revision: 1, model: Model::default() }],
+            told: (LogIndex(0), 1),
+            attached: BTreeMap::new(),
+            hanging: BTreeMap::new(),
+            open: BTreeMap::new(),
+            watchers: BTreeMap::new(),
+        })
+    }
+
+    fn epoch_at(&self, applied: LogIndex) -> usize {
+        self.epochs.partition_point(|epoch| epoch.index <= applied) - 1
+    }
+
+    /// The epochs from `first` on in which the store had one of these revisions.
+    fn epochs_with(&self, first: usize, revisions: &RangeInclusive<Revision>) -> Range<usize> {
+        let before = self.epochs.partition_point(|epoch| epoch.revision < *revisions.start()).saturating_sub(1);
+        first.max(before)..self.epochs.partition_point(|epoch| epoch.revision <= *revisions.end())
+    }
+
+    /// The keys that hung on a lease, or on any, at all of these revisions or at some.
+    fn keys_of(&self, lease: Option<i64>, revisions: &RangeInclusive<Revision>, at_all: bool) -> Vec<Bytes> {
+        let (first, last) =
+            if at_all { (revisions.start(), revisions.end()) } else { (revisions.end(), revisions.start()) };
+        let all = self.attached.range(lease.map_or(i64::MIN..=i64::MAX, |id| id..=id)).flat_map(|(_, keys)| keys);
+        all.filter(|(_, hung)| hung.start <= *first && hung.end > *last).map(|(key, _)| key.clone()).collect()
+    }
+
+    fn written(&mut self, kv: &KeyValue) {
+        if let Some((lease, place)) = self.hanging.remove(&kv.key) {
+            self.attached.entry(lease).or_default()[place].1.end = kv.mod_revision;
+        }
+        if kv.lease != 0 {
+            let keys = self.attached.entry(kv.lease).or_default();
+            self.hanging.insert(kv.key.clone(), (kv.lease, keys.len()));
+            keys.push((kv.key.clone(), kv.mod_revision..Revision::MAX));
+        }
+    }
+
+    fn stepped(&mut self, at: Nanos, notes: &[Note], view: &StoreView) -> Result<(), String> {
+        for note in notes {
+            if let Note::Judged { index, revision, entry, refusal } = note
+                && *index > self.told.0
+            {
+                self.told.0 = *index;
+                let entry = InternalRaftRequest::decode(entry.clone()).map_err(|error| error.to_string())?;
+                self.applied(at, *index, *revision, &entry, *refusal)?;
+            }
+        }
+        let model = &self.epochs[self.epoch_at(view.applied())].model;
+        let (has, wanted) = ((view.auth().is_enabled(), view.auth().revision()), (model.is_enabled, model.revision()));
+        if has != wanted {
+            return Err(format!(
+                "at entry {}, switch and revision of users are {has:?}, not {wanted:?}",
+                view.applied()
+            ));
+        }
+        Ok(())
+    }
+
+    fn applied(
+        &mut self,
+        at: Nanos,
+        index: LogIndex,
+        revision: Revision,
+        entry: &InternalRaftRequest,
+        refusal: Option<Status>,
+    ) -> Result<(), String> {
+        let header = entry.header.clone().unwrap_or_default();
+        let caller = Caller::of(&header.username, header.auth_revision);
+        let model = &self.epochs[self.epochs.len() - 1].model;
+        let needed = match &entry.auth {
+            None => needs(&Request::LeaseRevoke(entry.lease_revoke.unwrap_or_default())),
+            Some(AuthChange::Tokens(_)) => Vec::new(),
+            Some(AuthChange::Login(_)) => vec![Need::Somebody],
+            Some(_) => vec![Need::Root],
+        };
+        let verdict = model.verdict(&caller, &needed, &|lease| self.keys_of(lease, &(revision..=revision), true));
+        let edit = |change| model.after(change, &header.username, index, at);
+        let next = verdict.and_then(|()| entry.auth.as_ref().map(edit).transpose());
+        let (told, wanted) =
+            (refusal.filter(|why| entry.auth.is_some() || why.refuses_caller()), next.as_ref().err().copied());
+        if told != wanted {
+            let what = entry.auth.as_ref().map_or("a revocation".to_string(), |change| format!("{change:?}"));
+            return Err(format!(
+                "entry {index} ({what}) of {} was {}, and had to be {}",
+                who(&caller),
+                fate(told),
+                fate(wanted)
+            ));
+        }
+        let Ok(Some(next)) = next else { return Ok(()) };
+        if let Some(AuthChange::Tokens(_)) = entry.auth {
+            let CheckConfig { clock_skew_ppm_max, clock_steps, token_ttl, .. } = self.config;
+            for (hash, (.., used_at)) in model.tokens.iter().filter(|(hash, _)| !next.tokens.contains_key(*hash)) {
+                let idle_ms = (at - used_at).div_ceil(1_000_000);
+                if Some(idle_ms * (1_000_000 + clock_skew_ppm_max) + clock_steps) < token_ttl {
+                    return Err(format!("entry {index} ended token {}, {idle_ms} ms after its last use", show(hash)));
+                }
+            }
+        }
+        self.epochs.push(Epoch { index, revision, model: next });
+        Ok(())
+    }
+
+    /// Who a caller may be in the log, or at the leader: whom its member found, in an epoch from `first` on.
+    fn found_as(&self, caller: &Caller, first: usize) -> Vec<Caller> {
+        let found = self.epochs[first..].iter().map(|epoch| match epoch.model.identify(caller) {
+            Caller::Token(_) => Caller::Nobody,
+            user => user,
+        });
+        let mut found: Vec<Caller> = found.chain([caller.clone()]).collect();
+        found.dedup();
+        found
+    }
+
+    fn ended(&self, op: OpId, open: &Open, outcome: &Outcome) -> Result<(), String> {
+        let Open { request, begun, arrived: Some((caller, oldest)) } = open else { return Ok(()) };
+        let (told, response) = match outcome {
+            Outcome::Ok(response) => (None, Some(response)),
+            Outcome::Failed(status) if status.refuses_caller() => (Some(*status), None),
+            Outcome::Failed(
+                Status::Compacted | Status::FutureRevision | Status::LeaseNotFound | Status::LeaseExists,
+            ) => (None, None),
+            Outcome::Failed(_) | Outcome::Unknown => return Ok(()),
+        };
+        let (first, from) = if is_answered_alone(request) { (*oldest, self.epochs[*oldest].revision) } else { *begun };
+        let revisions = response.and_then(place_of).unwrap_or(from..=self.told.1);
+        let callers = if is_judged_elsewhere(request) { self.found_as(caller, *oldest) } else { vec![caller.clone()] };
+        let needed = needs(request);
+        let verdict = |epoch: usize, caller: &Caller| {
+            self.epochs[epoch]
+                .model
+                .verdict(caller, &needed, &|lease| self.keys_of(lease, &revisions, told.is_none()))
+                .err()
+        };
+        let shows = |epoch: usize| response.is_none_or(|response| self.epochs[epoch].model.shows(request, response));
+        let epochs = self.epochs_with(first, &revisions);
+        if epochs.clone().rev().any(|epoch| shows(epoch) && callers.iter().any(|caller| verdict(epoch, caller) == told))
+        {
+            return Ok(());
+        }
+        let why = match epochs.last().map(|epoch| (self.epochs[epoch].index, verdict(epoch, caller))) {
+            Some((index, wanted)) if wanted != told => format!("after entry {index} it had to be {}", fate(wanted)),
+            _ => "its answer fits no users and roles that there were meanwhile".to_string(),
+        };
+        Err(format!(
+            "operation {} ({}) of {} was {}, but {why}",
+            op.0,
+            summary(request, &self.config.members),
+            who(caller),
+            fate(told)
+        ))
+    }
+
+    fn received(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), String> {
+        let Some(Watcher { need, caller, allowed_in }) = self.watchers.get(&id) else { return Ok(()) };
+        let verdict =
+            |epoch: usize, need: Need| self.epochs[epoch].model.verdict(caller, &[need], &|_| Vec::new()).err();
+        for kv in response.events.iter().flat_map(|event| &event.kv) {
+            if allowed_in.is_none_or(|epoch| verdict(epoch, Need::Keys(READ, kv.key.clone(), Bytes::new())).is_some()) {
+                return Err(format!(
+                    "watcher {} of {} was told of {}, which it may not read",
+                    id.0,
+                    who(caller),
+                    show(&kv.key)
+                ));
+            }
+        }
+        if !response.created {
+            return Ok(());
+        }
+        let (told, revision) = (refusal_in(response), response.header.unwrap_or_default().revision);
+        let epochs = self.epochs_with(0, &(revision..=revision));
+        let found = epochs.clone().rfind(|epoch| verdict(*epoch, need.clone()) == told);
+        if found.is_none() && (told.is_some() || !response.canceled) {
+            let wanted = fate(epochs.last().and_then(|epoch| verdict(epoch, need.clone())));
+            return Err(format!(
+                "watcher {} of {} was {} at revision {revision}, and had to be {wanted}",
+                id.0,
+                who(caller),
+                fate(told)
+            ));
+        }
+        self.watchers.entry(id).and_modify(|watcher| watcher.allowed_in = found);
+        Ok(())
+    }
+
+    fn take(&mut self, event: &HistoryEvent) -> Result<(), String> {
+        match event {
+            HistoryEvent::Invoke { op, request, .. } => {
+                let begun = (self.epochs.len() - 1, self.told.1);
+                self.open.insert(*op, Open { request: request.clone(), begun, arrived: None });
+            }
+            HistoryEvent::Return { op, outcome } => {
+                return self.open.remove(op).map_or(Ok(()), |open| self.ended(*op, &open, outcome));
+            }
+            HistoryEvent::WatchOpen { watcher, request, .. } => {
+                let need = Need::Keys(READ, request.key.clone(), request.range_end.clone());
+                self.watchers.insert(*watcher, Watcher { need, caller: Caller::Nobody, allowed_in: None });
+            }
+            HistoryEvent::WatchReceive { watcher, response } => return self.received(*watcher, response),
+            HistoryEvent::WatchEnd { watcher } => drop(self.watchers.remove(watcher)),
+            HistoryEvent::Revision { revision, events } => {
+                self.told.1 = *revision;
+                events.iter().flat_map(|event| &event.kv).for_each(|kv| self.written(kv));
+            }
+            HistoryEvent::Compaction { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn asks(&mut self, caller: &Caller, what: Asked) {
+        match what {
+            Asked::Call { op, applied } => {
+                let epoch = self.epoch_at(applied);
+                if let Some(open) = self.open.get_mut(&op) {
+                    let (_, oldest) = open.arrived.get_or_insert((caller.clone(), epoch));
+                    *oldest = epoch.min(*oldest);
+                }
+            }
+            Asked::Watcher(id) => drop(self.watchers.entry(id).and_modify(|watcher| watcher.caller = caller.clone())),
+        }
+    }
+}
+
+fn is_answered_alone(request: &Request) -> bool {
+    match request {
+        Request::Range(_) | Request::Txn(_) => !is_linearizable(request),
+        Request::MemberList(list) => !list.linearizable,
+        other => matches!(other, Request::LeaseLeases(_) | Request::Hash(_) | Request::HashKv(_) | Request::Status(_)),
+    }
+}
+
+/// Whether it travels on from the member that is asked.
+fn is_judged_elsewhere(request: &Request) -> bool {
+    match request {
+        Request::Txn(_) => may_write(request),
+        other => other.is_write() || matches!(other, Request::LeaseKeepAlive(_)),
+    }
+}
+
+/// The revisions on which an answer may have been decided, if its header tells.
+fn place_of(response: &Response) -> Option<RangeInclusive<Revision>> {
+    let header = header_revision(response)?;
+    match response {
+        // These are answered with a revision from before the decision, or from after it.
+        Response::LeaseKeepAlive(_) | Response::HashKv(_) => None,
+        Response::LeaseRevoke(_) => Some(header - 1..=header),
+        _ if has_effect(response) => Some(header - 1..=header - 1),
+        _ => Some(header..=header),
+    }
+}
+
+fn who(caller: &Caller) -> String {
+    match caller {
+        Caller::Nobody => "nobody".into(),
+        Caller::Member => "a member".into(),
+        Caller::Token(hash) => format!("token {}", show(hash)),
+        Caller::User { name, auth_revision: u64::MAX } => format!("user {name}"),
+        Caller::User { name, auth_revision } => format!("user {name} as of {auth_revision}"),
+    }
+}
+
+fn fate(refusal: Option<Status>) -> String {
+    refusal.map_or("let in".into(), |why| format!("refused with \"{why}\""))
+}
+
+impl Checker for Permissions {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::HISTORY.and(Interest::RARE_STEPS).and(Interest::CALLERS)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let judged = match seen.what {
+            Observation::History(event) => self.take(event),
+            Observation::Stepped { machine, notes, view, .. } => {
+                self.stepped(seen.at, notes.with_rare(), view).map_err(|what| format!("{machine}: {what}"))
+            }
+            Observation::Asks { caller, what } => {
+                self.asks(caller, what);
+                Ok(())
+            }
+            _ => Ok(()),
+        };
+        judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+    }
+}

@@ -1,0 +1,105 @@
+use detcd_core::proto::{authpb, etcdserverpb as pb};
+
+use super::*;
+use crate::check::observations::{failed, header, invoke, range_answered};
+use crate::history::ClientId;
+
+const SECOND: Nanos = 1_000_000_000;
+
+impl Permissions {
+    fn edit(&mut self, at: Nanos, user: &str, change: AuthChange) -> Result<(), String> {
+        let header = Some(pb::RequestHeader { id: 1, username: user.into(), auth_revision: u64::MAX });
+        self.told.0 = self.told.0.next();
+        self.applied(
+            at,
+            self.told.0,
+            1,
+            &InternalRaftRequest { header, auth: Some(change), ..Default::default() },
+            None,
+        )
+    }
+
+    /// A range begins, at a member that has applied so much.
+    fn reads(&mut self, range: pb::RangeRequest, applied: LogIndex) -> &mut Permissions {
+        self.take(&invoke(1, 1, Request::Range(range))).expect("it may be asked");
+        self.asks(&Caller::certified("app"), Asked::Call { op: OpId(1), applied });
+        self
+    }
+}
+
+/// The user app may read from a before c, and c.
+fn checker() -> Permissions {
+    let mut checker =
+        Permissions::new(&CheckConfig { token_ttl: Some(5 * SECOND), ..CheckConfig::new(1) }).expect("users");
+    let mut edits = vec![AuthChange::RoleAdd(pb::AuthRoleAddRequest { name: "app".into() })];
+    for name in ["root", "app"] {
+        edits.push(AuthChange::UserAdd(pb::AuthUserAddRequest { name: name.into(), ..Default::default() }));
+        edits.push(AuthChange::UserGrantRole(pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() }));
+    }
+    for (key, end) in [("a", "c"), ("c", "")] {
+        let perm = Some(authpb::Permission { perm_type: READ, key: key.into(), range_end: end.into() });
+        edits.push(AuthChange::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: "app".into(), perm }));
+    }
+    edits.push(AuthChange::Enable(pb::AuthEnableRequest {}));
+    edits.into_iter().for_each(|edit| checker.edit(0, "root", edit).expect("root may"));
+    checker
+}
+
+fn range(key: &'static str, end: &'static str) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }
+}
+
+fn revocation() -> AuthChange {
+    AuthChange::RoleDelete(pb::AuthRoleDeleteRequest { role: "app".into() })
+}
+
+#[test]
+fn an_answer_needs_the_permission_and_a_refusal_its_lack() {
+    for (key, end, is_allowed) in
+        [("a", "", true), ("b", "c\0", true), ("b", "d", false), ("c", "\0", false), ("d", "", false)]
+    {
+        let ends = |event| checker().reads(range(key, end), LogIndex(8)).take(&event).is_ok();
+        assert_eq!(ends(range_answered(1, 1, 1)), is_allowed, "{key} {end:?}");
+        assert_eq!(ends(failed(1, Status::Compacted)), is_allowed, "{key} {end:?}");
+        assert_eq!(ends(failed(1, Status::PermissionDenied)), !is_allowed, "{key} {end:?}");
+        assert!(!ends(failed(1, Status::InvalidAuthToken)));
+    }
+}
+
+#[test]
+fn a_revoked_permission_counts_only_for_what_had_begun_or_is_read_where_nobody_knows() {
+    let mut during = checker();
+    during.reads(range("a", ""), LogIndex(8)).edit(0, "root", revocation()).expect("root may");
+    assert_eq!(during.take(&range_answered(1, 1, 1)), Ok(()));
+    for (serializable, applied, is_allowed) in [(false, 8, false), (true, 8, true), (true, 9, false)] {
+        let after = during.reads(pb::RangeRequest { serializable, ..range("a", "") }, LogIndex(applied));
+        assert_eq!(after.take(&range_answered(1, 1, 1)).is_ok(), is_allowed, "{serializable} at {applied}");
+    }
+}
+
+#[test]
+fn only_root_edits_and_a_token_has_its_time() {
+    assert!(checker().edit(0, "app", revocation()).is_err());
+    for (seconds, is_allowed) in [(4, false), (5, true)] {
+        let mut checker = checker();
+        checker.edit(0, "app", AuthChange::Login(pb::LoginRequest { token_hash: "t".into() })).expect("a user may");
+        let end = AuthChange::Tokens(pb::TokenUpkeep { used: Vec::new(), idle_since: 9 });
+        assert_eq!(checker.edit(seconds * SECOND, "", end).is_ok(), is_allowed);
+    }
+}
+
+#[test]
+fn a_watcher_is_created_if_and_only_if_all_its_keys_may_be_read() {
+    let created = WatchResponse { header: header(1, 2), created: true, ..Default::default() };
+    let refused =
+        WatchResponse { canceled: true, cancel_reason: Status::PermissionDenied.long_form(), ..created.clone() };
+    for (end, response, is_right) in
+        [("", &created, true), ("", &refused, false), ("\0", &created, false), ("\0", &refused, true)]
+    {
+        let (mut checker, watcher) = (checker(), WatcherId(1));
+        let request = pb::WatchCreateRequest { key: "c".into(), range_end: end.into(), ..Default::default() };
+        checker.take(&HistoryEvent::WatchOpen { watcher, client: ClientId(1), request }).expect("it may be asked");
+        checker.asks(&Caller::certified("app"), Asked::Watcher(watcher));
+        assert_eq!(checker.received(watcher, response).is_ok(), is_right, "{end:?} {response:?}");
+    }
+}

@@ -1,0 +1,133 @@
+//! Certificates of members, and certificates that name users (contract, section 4).
+
+use detcd_tests::certificates::{Authority, Identity};
+use rcgen::{CertificateParams, DnType, date_time_ymd};
+use tonic::transport::{self, Certificate, ClientTlsConfig};
+
+use super::*;
+
+#[test]
+fn a_member_is_let_in_only_with_a_certificate_that_counts_and_at_once_when_it_gets_one() {
+    let (ours, foreign) = (Authority::new("ours"), Authority::new("foreign"));
+    let member = |by: &Authority, host, edit: fn(&mut CertificateParams)| {
+        by.sign(&[host], |wanted| {
+            wanted.distinguished_name.push(DnType::CommonName, "member");
+            edit(wanted);
+        })
+    };
+    let [common, own] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+    let (good, list) = (member(&ours, "127.0.0.1", |_| {}), common.path().join("revoked"));
+    std::fs::write(&list, ours.revoke(7)).expect("written");
+    let mut flags = ours.flags(common.path(), &["peer-"], &good);
+    flags.extend(["--peer-cert-allowed-cn=member".into(), format!("--peer-crl-file={}", list.display())]);
+    let mut cluster = prepare(3, &flags);
+    let wrong = [
+        (member(&foreign, "127.0.0.1", |_| {}), ["unknown authority"; 2]),
+        (member(&ours, "127.0.0.1", |wanted| wanted.not_after = date_time_ymd(2020, 1, 1)), ["expired"; 2]),
+        (member(&ours, "127.0.0.1", |wanted| wanted.serial_number = Some(7.into())), ["Revoked"; 2]),
+        (ours.sign(&["127.0.0.1"], |_| {}), ["none of the names"; 2]),
+        (member(&ours, "192.0.2.1", |_| {}), ["valid for 192.0.2.1, not 127.0.0.1", "not valid for name"]),
+    ];
+    let give = |shown: &Identity| ours.flags(own.path(), &["peer-"], shown);
+    cluster.set_arguments(2, [cluster.members()[2].arguments(), &give(&wrong[0].0)].concat());
+    (0..3).for_each(|place| cluster.launch(place).expect("it starts"));
+    cluster.wait_ready(0).expect("two are a quorum");
+    // More than a socket takes at once.
+    let large = pb::PutRequest { key: "large".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
+    block_on(async {
+        for _ in 0..12 {
+            KvClient::new(channel(&cluster, 0)).put(large.clone()).await.expect("the two go on");
+        }
+    });
+    for (shown, reasons) in &wrong {
+        give(shown);
+        for (way, why) in
+            ["rejected connection on peer endpoint", "cannot connect to a member"].into_iter().zip(reasons)
+        {
+            wait_for(why, || cluster.members()[0].log().lines().any(|line| line.contains(way) && line.contains(why)));
+        }
+        assert!(!cluster.members()[2].log().contains("connected to a member"), "{reasons:?}");
+    }
+    give(&good);
+    cluster.wait_ready(2).expect("it needs no restart");
+    let range = pb::RangeRequest { key: "large".into(), ..Default::default() };
+    let found = block_on(async { KvClient::new(channel(&cluster, 2)).range(range).await }).expect("it has caught up");
+    assert!(found.get_ref().kvs[0].value == large.value);
+}
+
+#[test]
+fn a_common_name_is_a_user_unless_there_is_a_token() {
+    let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
+    let cluster = start(1, &ours.flags(folder.path(), &[""], &ours.sign(&["127.0.0.1"], |_| {})));
+    block_on(async {
+        let [root, app, stranger, nameless] = ["root", "app", "stranger", ""].map(|name| {
+            let Identity { certificate, key } = ours.name(name);
+            let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ours.pem()));
+            let tls = tls.identity(transport::Identity::from_pem(certificate, key));
+            Channel::from_shared(cluster.endpoints().remove(0))
+                .expect("a URL")
+                .tls_config(tls)
+                .expect("TLS")
+                .connect_lazy()
+        });
+        set_up(&root).await;
+        let token = log_in(&nameless, "app", PASSWORD).await.expect("a token");
+        for (channel, token, key, expected) in [
+            (&root, "", "any", Code::Ok),
+            (&app, "", "app/key", Code::Ok),
+            (&app, "", "any", Code::PermissionDenied),
+            (&stranger, "", "app/key", Code::PermissionDenied),
+            (&nameless, "", "app/key", Code::InvalidArgument),
+            (&root, &token, "any", Code::PermissionDenied),
+            (&root, "forged", "any", Code::Unauthenticated),
+        ] {
+            assert_eq!(put(channel, token, key).await, expected, "{key}");
+        }
+    });
+}
+
+/// Without further words, `openssl` makes authorities, and up to 3.1 certificates of version 1.
+#[test]
+fn the_plainest_certificates_of_openssl_count_as_with_etcd() {
+    let Some(ctl) = etcd::etcdctl("certificates of openssl") else { return };
+    let folder = tempfile::tempdir().expect("a folder");
+    let new = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    let own = "-x509 -subj /CN=own -addext subjectAltName=IP:127.0.0.1";
+    let sign = |name, by, days| {
+        format!("x509 -req -in app.csr -CA {by}.crt -CAkey {by}.key -set_serial 1 -days {days} -out {name}.crt")
+    };
+    let making = [
+        format!("{new} {own} -keyout own.key -out own.crt"),
+        format!("{new} {own} -keyout twin.key -out twin.crt"),
+        format!("{new} -subj /CN=app -keyout app.key -out app.csr"),
+        sign("app", "own", 1),
+        sign("foreign", "twin", 1),
+        sign("expired", "own", 0),
+    ];
+    if !making.iter().all(|words| openssl(folder.path(), words)) {
+        return;
+    }
+    std::thread::sleep(Duration::from_secs(1));
+    for version in ["TLS1.2", "TLS1.3"] {
+        let files = [("cert", "crt"), ("key", "key"), ("trusted-ca", "crt")];
+        let side = |side| files.map(|(flag, end)| format!("--{side}{flag}-file={}/own.{end}", folder.path().display()));
+        let cluster = start(2, &[&side("")[..], &side("peer-"), &[format!("--tls-max-version={version}")]].concat());
+        for (certificate, key, counts) in [
+            ("own", "own", true),
+            ("app", "app", true),
+            ("twin", "twin", false),
+            ("foreign", "app", false),
+            ("expired", "app", false),
+        ] {
+            let (url, patience) = (&cluster.endpoints()[0], if counts { "30s" } else { "500ms" });
+            let words = format!("get key --cacert own.crt --cert {certificate}.crt --key {key}.key --endpoints {url}");
+            let mut asking = Command::new(&ctl);
+            asking.args(words.split(' ')).args(["--command-timeout", patience, "--dial-timeout", patience]);
+            assert_eq!(
+                asking.current_dir(&folder).output().expect("it starts").status.success(),
+                counts,
+                "{certificate}"
+            );
+        }
+    }
+}
