@@ -1,4 +1,4 @@
-# What the lines of `commands` use beside etcdctl. Each section is one bash, in an empty folder of its own.
+# What the lines of `commands` and `access` use beside etcdctl. Each section is one bash, in an empty folder of its own.
 
 # Asks these members instead of the first one.
 at() { ETCDCTL_ENDPOINTS=$1 "${@:2}"; }
@@ -69,6 +69,57 @@ join() {
     "$SERVER" --name "$1" --data-dir "$1" --initial-cluster-state existing --initial-cluster "$cluster" \
         --listen-client-urls "http://$spare" --advertise-client-urls "http://$spare" \
         --listen-peer-urls "$spare_peer" --initial-advertise-peer-urls "$spare_peer" >"$1.log" 2>&1 &
+}
+
+# Runs a command as a user whose password is its name and `-secret`. `nobody` does not log in.
+as() { if [ "$1" = nobody ]; then "${@:2}"; else ETCDCTL_USER=$1:$1-secret "${@:2}"; fi; }
+
+# Runs a command as nobody, app and root, and shows how it ends for each.
+each() {
+    local user
+    for user in nobody app root; do
+        as $user "$@" 2>&1
+        echo "$user: status $?"
+    done
+}
+
+# Runs a command with the certificate of this name.
+showing() { ETCDCTL_CERT=../keys/$1.crt ETCDCTL_KEY=../keys/$1.key "${@:2}"; }
+
+# Adds a user with a role of the same name.
+enrol() { etcdctl user add "$1:$1-secret" && etcdctl role add "$1" && etcdctl user grant-role "$1" "$1"; }
+
+# Lets in only root, and app, which reads and writes what begins with app/.
+restrict() {
+    enrol root && enrol app && etcdctl role grant-permission app readwrite app/ --prefix && etcdctl auth enable
+}
+
+# The token that a user gets for its password. etcdctl does not show it.
+token() {
+    curl --silent --max-time 10 "$client1/v3/auth/authenticate" --data "{\"name\":\"$1\",\"password\":\"$1-secret\"}" |
+        sed 's/.*"token":"\([^"]*\)".*/\1/'
+}
+
+# Runs a command with a token, which need not be a JWT.
+bearing() { ETCDCTL_AUTH_JWT_TOKEN=$1 "${@:2}"; }
+
+# Writes what it reads as a part of a JWT.
+jwt_part() { basenc --base64url --wrap=0 | tr --delete =; }
+
+# A JWT that no member has made: the name of an RSA key, the user, the revision of users, and the seconds that are left.
+jwt() {
+    local signed
+    signed=$(printf '{"alg":"RS256","typ":"JWT"}' | jwt_part)
+    signed+=.$(printf '{"username":"%s","revision":%d,"exp":%d}' "$2" "$3" $((EPOCHSECONDS + $4)) | jwt_part)
+    echo "$signed.$(printf %s "$signed" | openssl dgst -sha256 -sign "../keys/$1.key" | jwt_part)"
+}
+
+# What a JWT says, with the minutes for which it counts in place of its end.
+claims() {
+    python3 -c 'import base64, json, sys, time
+head, body = (json.loads(base64.urlsafe_b64decode(part + "==")) for part in sys.argv[1].split(".")[:2])
+body["exp"] = round((body["exp"] - time.time()) / 60)
+print(json.dumps([head, body], sort_keys=True))' "$1"
 }
 
 # All members serve, know the version of the cluster, and the first one leads.
