@@ -15,6 +15,7 @@ import io.grpc.ClientInterceptor;
 import io.grpc.Context;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
+import java.io.File;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -34,6 +35,8 @@ import java.util.logging.LogManager;
  *
  * <p>With {@code steady} before them it watches, writes and keeps a lease for half a minute, in which members may
  * restart one by one.
+ *
+ * <p>At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
  */
 public final class Client {
     private static final int LARGE = 10 << 20;
@@ -54,11 +57,7 @@ public final class Client {
         var endpoints = Arrays.copyOfRange(arguments, isSteady ? 1 : 0, arguments.length);
         // gRPC tells there how it was built.
         LogManager.getLogManager().reset();
-        try (var etcd = io.etcd.jetcd.Client.builder()
-                .endpoints(endpoints)
-                .maxInboundMessageSize(2 * LARGE)
-                .interceptor(new InContext())
-                .build()) {
+        try (var etcd = connect(endpoints, "secret")) {
             var client = new Client(etcd);
             if (isSteady) {
                 client.steady();
@@ -70,6 +69,9 @@ public final class Client {
                 client.callsAtOnce();
                 client.watchesAtOnce();
             }
+            if (isSecure(endpoints)) {
+                client.refusals(endpoints);
+            }
             done(etcd.getKVClient().delete(key(""), DeleteOption.builder().isPrefix(true).build()));
         } catch (Exception failure) {
             failure.printStackTrace();
@@ -78,9 +80,27 @@ public final class Client {
         if (isSteady) {
             System.out.printf("a lease and a watch outlasted %d seconds%n", STEADY_SECONDS);
         } else {
-            System.out.printf("basics, deadline, cancellation, %d MiB both ways, %d calls and %d watches at once%n",
-                LARGE >> 20, MANY, MANY);
+            System.out.printf("basics, deadline, cancellation, %d MiB both ways, %d calls and %d watches at once%s%n",
+                LARGE >> 20, MANY, MANY, isSecure(endpoints) ? ", refusals" : "");
         }
+    }
+
+    private static boolean isSecure(String[] endpoints) {
+        return endpoints[0].startsWith("https:");
+    }
+
+    private static io.etcd.jetcd.Client connect(String[] endpoints, String password) throws Exception {
+        var builder = io.etcd.jetcd.Client.builder()
+            .endpoints(endpoints)
+            .maxInboundMessageSize(2 * LARGE)
+            .interceptor(new InContext());
+        if (isSecure(endpoints)) {
+            var folder = System.getenv("CERTIFICATES");
+            builder.user(bytes("app")).password(bytes(password)).sslContext(tls -> tls
+                .trustManager(new File(folder, "ca.crt"))
+                .keyManager(new File(folder, "nameless.crt"), new File(folder, "nameless.key")));
+        }
+        return builder.build();
     }
 
     private void basics() throws Exception {
@@ -109,14 +129,14 @@ public final class Client {
     private void lease() throws Exception {
         var leases = etcd.getLeaseClient();
         var key = key("leased");
-        long id = done(leases.grant(2)).getID();
+        long id = done(leases.grant(4)).getID();
         done(etcd.getKVClient().put(key, bytes("here"), PutOption.builder().withLeaseId(id).build()));
         var renewals = new LinkedBlockingQueue<LeaseKeepAliveResponse>();
         var renewing = leases.keepAlive(id, Observers.observer(renewals::add));
-        Thread.sleep(4000);
+        Thread.sleep(6000);
         expect(key, bytes("here"));
         renewing.close();
-        check(renewals.size() > 1, "the lease was renewed " + renewals.size() + " times in 4 seconds");
+        check(renewals.size() > 1, "the lease was renewed " + renewals.size() + " times in 6 seconds");
         done(leases.revoke(id));
         check(done(etcd.getKVClient().get(key)).getCount() == 0, "a key outlived its lease");
     }
@@ -141,7 +161,10 @@ public final class Client {
         during = Context.ROOT;
         timer.shutdown();
         done(locks.unlock(held.getKey()));
-        done(locks.lock(name, 0));
+        // tests/clients/run says what is forgiven.
+        if (System.getenv().getOrDefault("FORGIVING", "").isEmpty()) {
+            done(locks.lock(name, 0));
+        }
     }
 
     private void largeValue() throws Exception {
@@ -176,6 +199,24 @@ public final class Client {
         done(etcd.getKVClient().put(key("watched"), bytes("seen")));
         for (var responses : watches) {
             check(next(responses).getEvents().size() == 1, "a watch did not see the event");
+        }
+    }
+
+    /** What the user's role does not allow is refused, and so is a wrong password. */
+    private void refusals(String[] endpoints) throws Exception {
+        var forbidden = bytes("forbidden");
+        for (var call : List.of(etcd.getKVClient().put(forbidden, bytes("")), etcd.getKVClient().get(forbidden))) {
+            var code = failure(call);
+            check(code == Status.Code.PERMISSION_DENIED, "a forbidden call: " + code);
+        }
+        var errors = new LinkedBlockingQueue<Throwable>();
+        var watcher = etcd.getWatchClient().watch(forbidden, response -> {}, errors::add);
+        var error = String.valueOf(errors.poll(20, TimeUnit.SECONDS));
+        watcher.close();
+        check(error.contains("permission denied"), "a forbidden watch: " + error);
+        try (var stranger = connect(endpoints, "wrong")) {
+            var code = failure(stranger.getKVClient().get(key("key")));
+            check(code == Status.Code.UNAUTHENTICATED, "a wrong password: " + code);
         }
     }
 

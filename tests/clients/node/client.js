@@ -3,11 +3,13 @@
 //     node client.js [steady] ENDPOINT...
 //
 // With `steady` it watches, writes and keeps a lease for half a minute, in which members may restart one by one.
+// At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Etcd3 } from "etcd3";
+import { Etcd3, EtcdAuthenticationFailedError, EtcdPermissionDeniedError } from "etcd3";
 
 const LARGE = 10 << 20;
 const MANY = 1000;
@@ -16,10 +18,21 @@ const CANCELLED = 1;
 const DEADLINE_EXCEEDED = 4;
 
 const isSteady = process.argv[2] === "steady";
-const root = new Etcd3({
-  hosts: process.argv.slice(isSteady ? 3 : 2),
-  grpcOptions: { "grpc.max_receive_message_length": 2 * LARGE },
-});
+const hosts = process.argv.slice(isSteady ? 3 : 2);
+const isSecure = hosts[0].startsWith("https:");
+
+function connect(password) {
+  const options = { hosts, grpcOptions: { "grpc.max_receive_message_length": 2 * LARGE } };
+  if (isSecure) {
+    const read = (name) => readFileSync(`${process.env.CERTIFICATES}/${name}`);
+    const [rootCertificate, certChain, privateKey] = ["ca.crt", "nameless.crt", "nameless.key"].map(read);
+    options.credentials = { rootCertificate, certChain, privateKey };
+    options.auth = { username: "app", password };
+  }
+  return new Etcd3(options);
+}
+
+const root = connect("secret");
 const client = root.namespace("clients/node/");
 
 async function basics() {
@@ -48,27 +61,31 @@ async function lease() {
 }
 
 // The library's own watches share a stream and hide how it ends, so these are streams of their own.
-async function watch(key, options) {
-  const stream = await root.watchClient.watch(options);
+async function watch(key, options, through = root) {
+  const stream = await through.watchClient.watch(options);
   stream.write({ create_request: { key: Buffer.from(key) } });
   const [response] = await once(stream, "data");
-  assert.ok(response.created);
+  assert.ok(response.created && !response.canceled, response.cancel_reason);
   return stream;
+}
+
+// The library may close its connection when a stream ends, so the next call has to wait for that.
+async function cancel(stream) {
+  const ended = once(stream, "error");
+  stream.cancel();
+  assert.equal((await ended)[0].code, CANCELLED);
 }
 
 async function endEarly() {
   // At the deadline, etcd resets the stream, which the library takes for a cancellation if its own clock is behind.
   const codes = [];
   while (codes.length < 5) {
-    const late = await watch("never", { deadline: Date.now() + 200 });
+    const late = await watch("clients/node/never", { deadline: Date.now() + 200 });
     codes.push((await once(late, "error"))[0].code);
   }
   assert.ok(codes.includes(DEADLINE_EXCEEDED), `the codes are ${codes}`);
 
-  const unwanted = await watch("never");
-  const ended = once(unwanted, "error");
-  unwanted.cancel();
-  assert.equal((await ended)[0].code, CANCELLED);
+  await cancel(await watch("clients/node/never"));
 
   await client.put("after").value("all");
   assert.equal(await client.get("after").string(), "all");
@@ -91,17 +108,30 @@ async function callsAtOnce() {
   });
 }
 
+// After so many cancellations the library shuns the members for a while, so the watches have a client of their own.
 async function watchesAtOnce() {
-  const streams = await atOnce(() => watch("clients/node/watched"));
+  const own = connect("secret");
+  const streams = await atOnce(() => watch("clients/node/watched", {}, own));
   const told = streams.map((stream) => once(stream, "data"));
   await client.put("watched").value("seen");
   for (const [response] of await Promise.all(told)) {
     assert.equal(response.events[0].kv.value.toString(), "seen");
   }
-  for (const stream of streams) {
-    stream.on("error", () => {});
-    stream.cancel();
-  }
+  await Promise.all(streams.map(cancel));
+  own.close();
+}
+
+// What the user's role does not allow is refused, and so is a wrong password.
+async function refusals() {
+  await assert.rejects(root.put("forbidden").value("").exec(), EtcdPermissionDeniedError);
+  await assert.rejects(root.get("forbidden").exec(), EtcdPermissionDeniedError);
+  const stream = await root.watchClient.watch();
+  stream.write({ create_request: { key: Buffer.from("forbidden") } });
+  assert.match((await once(stream, "data"))[0].cancel_reason, /permission denied/);
+  await cancel(stream);
+  const stranger = connect("wrong");
+  await assert.rejects(stranger.get("clients/node/key").exec(), EtcdAuthenticationFailedError);
+  stranger.close();
 }
 
 // A watch leaves out nothing that is written while members restart, and a lease that is kept alive outlasts it.
@@ -141,6 +171,7 @@ async function writeNumbers() {
 }
 
 const steps = isSteady ? [steady] : [basics, lease, endEarly, largeValue, callsAtOnce, watchesAtOnce];
+if (isSecure) steps.push(refusals);
 for (const step of steps) {
   try {
     await step();
@@ -151,8 +182,7 @@ for (const step of steps) {
 }
 await client.delete().all();
 root.close();
-console.log(
-  isSteady
-    ? `a lease and a watch outlasted ${STEADY_SECONDS} seconds`
-    : `basics, deadline, cancellation, ${LARGE >> 20} MiB both ways, ${MANY} calls and ${MANY} watches at once`,
-);
+const done = isSteady
+  ? `a lease and a watch outlasted ${STEADY_SECONDS} seconds`
+  : `basics, deadline, cancellation, ${LARGE >> 20} MiB both ways, ${MANY} calls and ${MANY} watches at once`;
+console.log(isSecure ? `${done}, refusals` : done);

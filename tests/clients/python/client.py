@@ -3,16 +3,22 @@
     python client.py [steady] ENDPOINT...
 
 With `steady` it watches, writes and keeps a lease for half a minute, in which members may restart one by one.
+At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
 The library sends the list of all endpoints as each request's authority.
 """
 
 import asyncio
+import os
 import sys
 import time
+from collections.abc import Awaitable
+from functools import partial
+from pathlib import Path
 
 import grpc
+from etcd3aio.auth import AuthService
 from etcd3aio.connections import ConnectionManager
-from etcd3aio.errors import EtcdError
+from etcd3aio.errors import EtcdError, EtcdPermissionDeniedError
 from etcd3aio.kv import KVService, prefix_range_end
 from etcd3aio.lease import LeaseService
 from etcd3aio.watch import WatchService
@@ -21,20 +27,55 @@ PREFIX = b"clients/python/"
 LARGE = 10 << 20
 MANY = 1000
 STEADY_SECONDS = 30
+# tests/clients/run says what is forgiven.
+FORGIVING = bool(os.environ.get("FORGIVING"))
 
 
-async def main(endpoints):
-    connections = ConnectionManager([endpoint.removeprefix("http://") for endpoint in endpoints])
+def is_secure(endpoints: list[str]) -> bool:
+    return endpoints[0].startswith("https:")
+
+
+def connect(endpoints: list[str]) -> grpc.aio.Channel:
+    connections = ConnectionManager([endpoint.partition("://")[2] for endpoint in endpoints])
     connections.grpc_options.append(("grpc.max_receive_message_length", 2 * LARGE))
-    async with connections.get_channel() as channel:
-        kv, watches = KVService(channel), WatchService(channel)
+    if not is_secure(endpoints):
+        return connections.get_channel()
+    files = (Path(os.environ["CERTIFICATES"], name) for name in ("ca.crt", "nameless.key", "nameless.crt"))
+    return connections.get_channel(*(file.read_bytes() for file in files), tls_server_name="127.0.0.1")
+
+
+async def main(endpoints: list[str]) -> None:
+    async with connect(endpoints) as channel:
+        kv, watches, leases = KVService(channel), WatchService(channel), LeaseService(channel)
+        token = None
+        if is_secure(endpoints):
+            token = (await AuthService(channel).authenticate("app", "secret")).token
+            for service in (kv, watches, leases):
+                service.set_token(token)
+            await refusals(kv, watches, AuthService(channel))
         await basics(kv, watches)
-        await lease(kv, LeaseService(channel))
-        await end_early(channel, kv)
+        await lease(kv, leases)
+        await end_early(channel, kv, token)
         await large_value(kv)
         await calls_at_once(kv)
         await watches_at_once(kv, watches)
         await kv.delete(PREFIX, prefix_range_end(PREFIX))
+
+
+async def refusals(kv: KVService, watches: WatchService, auth: AuthService) -> None:
+    """What the user's role does not allow is refused, and so is a wrong password."""
+
+    async def refused(call: Awaitable[object], kind: type[Exception], text: str) -> None:
+        (result,) = await asyncio.gather(call, return_exceptions=True)
+        assert isinstance(result, kind) and text in str(result), f"{result!r} instead of: {text}"
+
+    await refused(kv.put(b"forbidden", b""), EtcdPermissionDeniedError, "permission denied")
+    await refused(kv.get(b"forbidden"), EtcdPermissionDeniedError, "permission denied")
+    await refused(auth.authenticate("app", "wrong"), grpc.RpcError, "authentication failed")
+    watch = watches.watch(b"forbidden")
+    first = await anext(watch)
+    assert first.canceled and "permission denied" in first.cancel_reason, f"a forbidden watch began with {first}"
+    await watch.aclose()
 
 
 async def basics(kv, watches):
@@ -67,11 +108,12 @@ async def lease(kv, leases):
     assert (await kv.get(key)).count == 0, "a key outlived its lease"
 
 
-async def end_early(channel, kv):
+async def end_early(channel: grpc.aio.Channel, kv: KVService, token: str | None) -> None:
     """Who gives up waiting for a lock gets the code that says why, and does not stand in the way of the next one."""
     name = PREFIX + b"lock"
     # The library has no calls for locks. The request's first field is the name.
-    lock, request = channel.unary_unary("/v3lockpb.Lock/Lock"), bytes([10, len(name)]) + name
+    lock = partial(channel.unary_unary("/v3lockpb.Lock/Lock"), metadata=[("token", token)] if token else None)
+    request = bytes([10, len(name)]) + name
     await lock(request)
     holder = (await kv.get(name, prefix_range_end(name))).kvs[0].key
 
@@ -84,7 +126,8 @@ async def end_early(channel, kv):
     assert await unwanted.code() == grpc.StatusCode.CANCELLED, await unwanted.details()
 
     await kv.delete(holder)
-    await lock(request, timeout=10)
+    if not FORGIVING:
+        await lock(request, timeout=10)
 
 
 async def large_value(kv):
@@ -116,8 +159,7 @@ async def watches_at_once(kv, watches):
 
 async def steady(endpoints):
     """A watch leaves out nothing that is written while members restart, and a lease that is kept alive outlasts it."""
-    connections = ConnectionManager([endpoint.removeprefix("http://") for endpoint in endpoints])
-    async with connections.get_channel() as channel:
+    async with connect(endpoints) as channel:
         kv, leases = KVService(channel), LeaseService(channel)
         leased, numbered, last = PREFIX + b"leased", PREFIX + b"numbered/", PREFIX + b"numbered/last"
         granted = await leases.grant(ttl=5)
@@ -173,4 +215,5 @@ if sys.argv[1] == "steady":
     print(f"a lease and a watch outlasted {STEADY_SECONDS} seconds")
 else:
     asyncio.run(main(sys.argv[1:]))
-    print(f"basics, deadline, cancellation, {LARGE >> 20} MiB both ways, {MANY} calls and {MANY} watches at once")
+    done = f"basics, deadline, cancellation, {LARGE >> 20} MiB both ways, {MANY} calls and {MANY} watches at once"
+    print(f"{done}, refusals" if is_secure(sys.argv[1:]) else done)

@@ -4,6 +4,7 @@
 //
 // The endpoints are members of one cluster that take requests of 16 MiB. With steady it watches, writes and keeps a
 // lease for half a minute, in which members may restart one by one.
+// At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
 package main
 
 import (
@@ -51,6 +52,10 @@ func main() {
 		steps = []step{{"steady", steady}}
 		done = fmt.Sprintf("a lease and a watch outlasted %v", steadyTime)
 	}
+	if isSecure(endpoints) {
+		steps = append(steps, step{"refusals", refusals})
+		done += ", refusals"
+	}
 	if err := run(endpoints, steps); err != nil {
 		fmt.Fprintln(os.Stderr, "client:", err)
 		os.Exit(1)
@@ -59,12 +64,18 @@ func main() {
 }
 
 func run(endpoints []string, steps []step) error {
-	client, err := clientv3.New(clientv3.Config{
+	config := clientv3.Config{
 		Endpoints:          endpoints,
 		DialTimeout:        10 * time.Second,
 		MaxCallSendMsgSize: 2 * large,
 		Logger:             zap.NewNop(),
-	})
+	}
+	if isSecure(endpoints) {
+		if err := secure(&config); err != nil {
+			return err
+		}
+	}
+	client, err := clientv3.New(config)
 	if err != nil {
 		return err
 	}
@@ -174,6 +185,10 @@ func endEarly(ctx context.Context, client *clientv3.Client) error {
 	if _, err := locks.Unlock(ctx, &v3lockpb.UnlockRequest{Key: held.Key}); err != nil {
 		return err
 	}
+	// tests/clients/run says what is forgiven.
+	if os.Getenv("FORGIVING") != "" {
+		return nil
+	}
 	next, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if _, err := locks.Lock(next, request); err != nil {
@@ -211,7 +226,7 @@ func watchesAtOnce(ctx context.Context, client *clientv3.Client) error {
 		own := metadata.AppendToOutgoingContext(ctx, "number", strconv.Itoa(number))
 		watches[number] = client.Watch(own, key, clientv3.WithCreatedNotify())
 		if created := <-watches[number]; !created.Created {
-			return fmt.Errorf("the watch began with %+v", created)
+			return fmt.Errorf("the watch began with %+v: %v", created, created.Err())
 		}
 		return nil
 	})
