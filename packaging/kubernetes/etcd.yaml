@@ -1,5 +1,4 @@
-# The static pod that kubeadm makes of etcd, for a control plane whose store is detcd. As detcd has no TLS between
-# members yet, whoever reaches the ports of this node may read and write everything in the cluster, secrets included.
+# The static pod that kubeadm 1.34 makes of etcd, for a control plane whose store is detcd: only the image differs.
 #
 # node-1 and 192.0.2.10 stand for the node's name and address.
 apiVersion: v1
@@ -8,7 +7,7 @@ metadata:
   name: etcd
   namespace: kube-system
   annotations:
-    kubeadm.kubernetes.io/etcd.advertise-client-urls: http://192.0.2.10:2379
+    kubeadm.kubernetes.io/etcd.advertise-client-urls: https://192.0.2.10:2379
   labels:
     component: etcd
     tier: control-plane
@@ -19,16 +18,24 @@ spec:
     imagePullPolicy: IfNotPresent
     command:
     - etcd
-    - --advertise-client-urls=http://192.0.2.10:2379
+    - --advertise-client-urls=https://192.0.2.10:2379
+    - --cert-file=/etc/kubernetes/pki/etcd/server.crt
+    - --client-cert-auth=true
     - --data-dir=/var/lib/etcd
     - --feature-gates=InitialCorruptCheck=true
-    - --initial-advertise-peer-urls=http://192.0.2.10:2380
-    - --initial-cluster=node-1=http://192.0.2.10:2380
-    - --listen-client-urls=http://127.0.0.1:2379,http://192.0.2.10:2379
+    - --initial-advertise-peer-urls=https://192.0.2.10:2380
+    - --initial-cluster=node-1=https://192.0.2.10:2380
+    - --key-file=/etc/kubernetes/pki/etcd/server.key
+    - --listen-client-urls=https://127.0.0.1:2379,https://192.0.2.10:2379
     - --listen-metrics-urls=http://127.0.0.1:2381
-    - --listen-peer-urls=http://192.0.2.10:2380
+    - --listen-peer-urls=https://192.0.2.10:2380
     - --name=node-1
+    - --peer-cert-file=/etc/kubernetes/pki/etcd/peer.crt
+    - --peer-client-cert-auth=true
+    - --peer-key-file=/etc/kubernetes/pki/etcd/peer.key
+    - --peer-trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
     - --snapshot-count=10000
+    - --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
     - --watch-progress-notify-interval=5s
     ports:
     - containerPort: 2381
@@ -70,6 +77,8 @@ spec:
     volumeMounts:
     - mountPath: /var/lib/etcd
       name: etcd-data
+    - mountPath: /etc/kubernetes/pki/etcd
+      name: etcd-certs
   hostNetwork: true
   priority: 2000001000
   priorityClassName: system-node-critical
@@ -77,6 +86,10 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   volumes:
+  - hostPath:
+      path: /etc/kubernetes/pki/etcd
+      type: DirectoryOrCreate
+    name: etcd-certs
   - hostPath:
       path: /var/lib/etcd
       type: DirectoryOrCreate

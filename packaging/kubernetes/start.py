@@ -1,4 +1,4 @@
-"""Starts the members of a manifest on this machine, asks their probes, and updates them one after the other:
+"""Starts the members of a StatefulSet on this machine, asks their probes, and updates them one after the other:
 
     unshare --net --mount python3 start.py BINARY MANIFEST DIR
 
@@ -7,105 +7,127 @@ one after its update, and a folder below DIR for its data. The names of pods sta
 ports are this program's own, thanks to `unshare`.
 """
 
-import pathlib
 import re
 import signal
+import ssl
 import subprocess
 import sys
 import time
 import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 
 import yaml
 
-PATIENCE_S = 30
+PATIENCE_S = 60
 NAMESPACE = "default"
 
 
 class Pod:
-    def __init__(self, name, number, spec, service):
-        self.name, self.address = name, f"127.0.0.{number + 2}"
-        self.host = f"{name}.{service}.{NAMESPACE}.svc"
+    """One container, whose volumes and log are below `root`."""
+
+    def __init__(self, name: str, address: str, spec: dict[str, Any], root: Path) -> None:
+        self.name, self.address, self.root = name, address, root
+        self.host = f"{name}.{spec.get('subdomain')}.{NAMESPACE}.svc"
+        self.log = root / f"{name}.log"
         (self.container,) = spec["containers"]
-        self.process = None
+        self.process: subprocess.Popen[bytes] | None = None
 
-    def start(self, binary, data):
+    def start(self, programs: Path) -> None:
         """Runs what the container runs, with the variables that Kubernetes puts in."""
-        with open("/etc/hosts", "a") as hosts:
-            print(self.address, self.host, file=hosts)
         fields = {"metadata.name": self.name, "metadata.namespace": NAMESPACE}
-        variables = {}
+        variables: dict[str, str] = {}
 
-        def expanded(text):
+        def expanded(text: str) -> str:
             return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
 
         for variable in self.container.get("env", []):
             given = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
             variables[variable["name"]] = expanded(given)
-        (mount,) = self.container["volumeMounts"]
         program, *flags = map(expanded, self.container["command"])
-        assert program in ("detcd", "etcd"), program
-        # 0.0.0.0 is all that a pod has; 192.0.2.10 is the node of the manifest.
-        here = {mount["mountPath"]: f"{data}/{self.name}", "0.0.0.0": self.address, "192.0.2.10": self.address}
-        for there, replaced in here.items():
+        here = {mount["mountPath"]: f"{self.root}{mount['mountPath']}" for mount in self.container["volumeMounts"]}
+        for volume in here.values():
+            Path(volume).mkdir(parents=True, exist_ok=True)
+        # 0.0.0.0 is all that a pod has.
+        for there, replaced in (here | {"0.0.0.0": self.address}).items():
             flags = [flag.replace(there, replaced) for flag in flags]
-        with open(f"{data}/{self.name}.log", "a") as log:
-            self.process = subprocess.Popen([binary, *flags], stderr=log)
+        with self.log.open("a") as log:
+            self.process = subprocess.Popen([programs / program, *flags], stderr=log)
 
-    def wait_for(self, probe):
-        """Asks until the answer is 200."""
+    def url(self, probe: str) -> str:
         asked = self.container[probe]["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
-        url = f"http://{asked.get('host', self.address)}:{ports[asked['port']]}{asked['path']}"
+        scheme = asked.get("scheme", "HTTP").lower()
+        return f"{scheme}://{asked.get('host', self.address)}:{ports[asked['port']]}{asked['path']}"
+
+    def wait_for(self, probe: str) -> None:
+        """Asks until the answer is 200. Like the kubelet, it takes any certificate."""
+        url, tls = self.url(probe), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
         end = time.monotonic() + PATIENCE_S
         while True:
             try:
-                with urllib.request.urlopen(url, timeout=5) as answer:
+                with urllib.request.urlopen(url, timeout=5, context=tls) as answer:
                     print(f"{self.name}: {probe} {url} says {answer.read().decode().strip()}")
                     return
             except OSError as error:
                 if time.monotonic() > end or self.process.poll() is not None:
-                    sys.exit(f"{self.name}: {probe} {url}: {error}")
+                    sys.exit(f"{self.log.read_text()[-2000:]}{self.name}: {probe} {url}: {error}")
             time.sleep(0.2)
 
-    def stop(self):
+    def stop(self) -> None:
         self.process.terminate()
         assert self.process.wait(PATIENCE_S) == -signal.SIGTERM, self.process.returncode
 
-    def update(self, binary, data):
-        """Another pod of the same name, with the same data, at another address."""
-        self.stop()
-        hosts = pathlib.Path("/etc/hosts")
-        hosts.write_text(hosts.read_text().replace(f"{self.address} {self.host}\n", ""))
-        self.address = self.address.replace("127.0.0.", "127.0.1.")
-        self.start(binary, data)
+    def close(self) -> None:
+        """Ends it with SIGKILL, if it runs."""
+        if self.process:
+            self.process.kill()
+            self.process.wait()
 
 
-def pods(manifest):
-    for described in yaml.safe_load_all(manifest.read_text()):
-        name, spec = described["metadata"]["name"], described["spec"]
-        if described["kind"] == "Pod":
-            yield Pod(name, 0, spec, "none")
-        if described["kind"] == "StatefulSet":
-            for number in range(spec["replicas"]):
-                yield Pod(f"{name}-{number}", number, spec["template"]["spec"], spec["serviceName"])
+def image(binary: Path, data: Path) -> Path:
+    """Makes a folder in which the program has the names that it has in the image."""
+    programs = data / "bin"
+    programs.mkdir()
+    for name in ("detcd", "etcd"):
+        (programs / name).symlink_to(binary)
+    return programs
 
 
-def main(binary, manifest, data):
-    members = list(pods(pathlib.Path(manifest)))
-    hosts = pathlib.Path(data, "hosts")
+def pods(manifest: Path, data: Path) -> Iterator[Pod]:
+    (described,) = (one for one in yaml.safe_load_all(manifest.read_text()) if one["kind"] == "StatefulSet")
+    spec = described["spec"]["template"]["spec"] | {"subdomain": described["spec"]["serviceName"]}
+    for number in range(described["spec"]["replicas"]):
+        name = f"{described['metadata']['name']}-{number}"
+        yield Pod(name, f"127.0.0.{number + 2}", spec, data / name)
+
+
+def publish(members: list[Pod], hosts: Path) -> None:
+    hosts.write_text("".join(f"{member.address} {member.host}\n" for member in members))
+
+
+def main(binary: Path, manifest: Path, data: Path) -> None:
+    members, programs = list(pods(manifest, data)), image(binary, data)
+    hosts = data / "hosts"
     hosts.touch()
     subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     try:
-        for member in members:
-            member.start(binary, data)
+        for count, member in enumerate(members, 1):
+            publish(members[:count], hosts)
+            member.start(programs)
             # A member lives while the others, and their names, are still to come.
             member.wait_for("livenessProbe")
         for member in members:
             member.wait_for("readinessProbe")
-        # From the last to the first, as Kubernetes does it. The node of a static pod keeps its address.
-        for member in reversed(members if len(members) > 1 else []):
-            member.update(binary, data)
+        # From the last to the first, as Kubernetes does it: the same name and data, at another address.
+        for member in reversed(members):
+            member.stop()
+            member.address = member.address.replace("127.0.0.", "127.0.1.")
+            publish(members, hosts)
+            member.start(programs)
             member.wait_for("readinessProbe")
         for member in members:
             member.wait_for("readinessProbe")
@@ -113,8 +135,8 @@ def main(binary, manifest, data):
             member.stop()
     finally:
         for member in members:
-            if member.process and member.process.poll() is None:
-                member.process.kill()
+            member.close()
 
 
-main(*sys.argv[1:])
+if __name__ == "__main__":
+    main(*(Path(argument).resolve() for argument in sys.argv[1:]))

@@ -1,0 +1,174 @@
+"""Tries the members as the store of a control plane that kubeadm has set up:
+
+    unshare --net python3 control_plane.py BINARY KUBERNETES DIR
+
+KUBERNETES is a folder with kubeadm and kube-apiserver. kubeadm makes certificates and static pods below DIR. Its pod of
+etcd has to be etcd.yaml but for the image, and to pass its probes. Then its kube-apiserver works on three such members,
+whose leader is killed. The node's address is on a loopback that is this program's own, thanks to `unshare`.
+"""
+
+import base64
+import contextlib
+import copy
+import http.client
+import itertools
+import json
+import re
+import ssl
+import subprocess
+import sys
+import time
+import urllib.error
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import yaml
+from start import PATIENCE_S, Pod, image
+
+NODE = "192.0.2.10"
+OBJECTS = f"https://{NODE}:6443/api/v1/namespaces/kube-system/configmaps"
+OBJECTS_OF_A_STEP = 50
+NUMBERS = (1, 2, 3)
+
+
+def set_up(kubeadm: Path, node: Path) -> None:
+    """Has kubeadm write what it writes on a first node, whose root is a folder."""
+    version = subprocess.check_output([kubeadm, "version", "--output=short"], text=True).strip()
+    settings = [
+        {"kind": "ClusterConfiguration", "kubernetesVersion": version},
+        {
+            "kind": "InitConfiguration",
+            "localAPIEndpoint": {"advertiseAddress": NODE},
+            "nodeRegistration": {"name": "node-1", "criSocket": "unix:///none"},
+        },
+    ]
+    node.mkdir()
+    (node / "settings").write_text(yaml.dump_all(one | {"apiVersion": "kubeadm.k8s.io/v1beta4"} for one in settings))
+    for phase in ("certs all", "kubeconfig super-admin", "etcd local", "control-plane apiserver"):
+        subprocess.check_output([kubeadm, "init", "phase", *phase.split(), "--rootfs", node, "--config=/settings"])
+    print(f"kubeadm {version} has made certificates and static pods")
+
+
+def static_pod(node: Path, name: str) -> dict[str, Any]:
+    return yaml.safe_load((node / f"etc/kubernetes/manifests/{name}.yaml").read_text())
+
+
+def with_flags(spec: dict[str, Any], flags: dict[str, str]) -> dict[str, Any]:
+    """A pod in which some flags have other values."""
+    spec = copy.deepcopy(spec)
+    (container,) = spec["containers"]
+    kept = [word for word in container["command"] if word.partition("=")[0] not in flags]
+    container["command"] = kept + [f"{flag}={value}" for flag, value in flags.items()]
+    return spec
+
+
+def one_of_three(spec: dict[str, Any], number: int, node: Path) -> Pod:
+    """The members share the node, so each has its number behind its ports."""
+    spec = json.loads(re.sub(r"\b(2379|2380|2381)\b", rf"\g<1>{number}", json.dumps(spec)))
+    name = f"etcd-{number}"
+    founders = ",".join(f"etcd-{founder}=https://{NODE}:2380{founder}" for founder in NUMBERS)
+    flags = {"--name": name, "--data-dir": f"/var/lib/etcd/{name}", "--initial-cluster": founders}
+    return Pod(name, NODE, with_flags(spec, flags), node)
+
+
+def leads(member: Pod) -> bool:
+    with urllib.request.urlopen(member.url("livenessProbe").replace("/livez", "/metrics"), timeout=5) as metrics:
+        return b"\netcd_server_is_leader 1\n" in metrics.read()
+
+
+class Administrator:
+    """Creates objects through the kube-apiserver, and watches them."""
+
+    def __init__(self, node: Path) -> None:
+        user = yaml.safe_load((node / "etc/kubernetes/super-admin.conf").read_text())["users"][0]["user"]
+        pair = node / "administrator.pem"
+        pair.write_bytes(b"".join(base64.b64decode(user[f"client-{part}-data"]) for part in ("certificate", "key")))
+        self.tls = ssl.create_default_context(cafile=node / "etc/kubernetes/pki/ca.crt")
+        self.tls.load_cert_chain(pair)
+        self.created: list[str] = []
+        revision = self.listed()["metadata"]["resourceVersion"]
+        self.watch = self.ask(f"labelSelector=tried&watch=true&resourceVersion={revision}")
+
+    def ask(self, query: str, body: bytes | None = None) -> http.client.HTTPResponse:
+        request = urllib.request.Request(f"{OBJECTS}?{query}", body, {"Content-Type": "application/json"})
+        return urllib.request.urlopen(request, timeout=PATIENCE_S, context=self.tls)
+
+    def listed(self) -> dict[str, Any]:
+        with self.ask("labelSelector=tried") as answer:
+            return json.load(answer)
+
+    def create(self) -> None:
+        """Tries until the next object is there. An attempt that failed may have made it."""
+        name = f"object-{len(self.created):04}"
+        body = json.dumps({"metadata": {"name": name, "labels": {"tried": "yes"}}}).encode()
+        end = time.monotonic() + PATIENCE_S
+        for attempt in itertools.count():
+            try:
+                self.ask("timeout=2s", body).close()
+                break
+            except urllib.error.HTTPError as error:
+                if error.code == http.HTTPStatus.CONFLICT and attempt > 0:
+                    break
+                assert error.code >= 500 and time.monotonic() < end, f"{name}: {error.read().decode()}"
+                time.sleep(0.1)
+        self.created.append(name)
+
+    def work(self, when: str) -> None:
+        """Creates objects. The one watch tells each of them once and in order, and a list has all there ever were."""
+        begin = time.monotonic()
+        for _ in range(OBJECTS_OF_A_STEP):
+            self.create()
+        for name in self.created[-OBJECTS_OF_A_STEP:]:
+            event = json.loads(self.watch.readline() or sys.exit(f"the watch ended before {name}"))
+            assert event["type"] == "ADDED" and event["object"]["metadata"]["name"] == name, f"for {name}: {event}"
+        listed = [item["metadata"]["name"] for item in self.listed()["items"]]
+        assert listed == self.created, f"the list has {listed}"
+        print(f"{when}: {OBJECTS_OF_A_STEP} objects created, watched and listed in {time.monotonic() - begin:.1f} s")
+
+
+def alone(programs: Path, node: Path) -> None:
+    """kubeadm's pod, as it is."""
+    theirs, ours = static_pod(node, "etcd"), yaml.safe_load(Path(__file__).with_name("etcd.yaml").read_text())
+    theirs["spec"]["containers"][0]["image"] = ours["spec"]["containers"][0]["image"]
+    assert theirs == ours | {"status": {}}, f"etcd.yaml is not what kubeadm makes:\n{yaml.dump(theirs)}"
+    with contextlib.closing(Pod("etcd", NODE, theirs["spec"], node)) as member:
+        member.start(programs)
+        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+            member.wait_for(probe)
+        member.stop()
+
+
+def through_a_death(programs: Path, kubernetes: Path, node: Path) -> None:
+    members = [one_of_three(static_pod(node, "etcd")["spec"], number, node) for number in NUMBERS]
+    flags = {"--etcd-servers": ",".join(f"https://{NODE}:2379{number}" for number in NUMBERS)}
+    server = Pod("kube-apiserver", NODE, with_flags(static_pod(node, "kube-apiserver")["spec"], flags), node)
+    with contextlib.ExitStack() as at_the_end:
+        for member in members:
+            at_the_end.enter_context(contextlib.closing(member)).start(programs)
+        for member in members:
+            member.wait_for("readinessProbe")
+        at_the_end.enter_context(contextlib.closing(server)).start(kubernetes)
+        server.wait_for("readinessProbe")
+        administrator = Administrator(node)
+        administrator.work("with three members")
+        (leader,) = filter(leads, members)
+        leader.close()
+        administrator.work(f"from the moment that the leader {leader.name} is killed")
+        server.wait_for("readinessProbe")
+        leader.start(programs)
+        leader.wait_for("readinessProbe")
+        administrator.work("when it is back")
+
+
+def main(binary: Path, kubernetes: Path, data: Path) -> None:
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    subprocess.run(["ip", "address", "add", NODE, "dev", "lo"], check=True)
+    programs, node = image(binary, data), data / "node"
+    set_up(kubernetes / "kubeadm", node)
+    alone(programs, node)
+    through_a_death(programs, kubernetes, node)
+
+
+if __name__ == "__main__":
+    main(*(Path(argument).resolve() for argument in sys.argv[1:]))
