@@ -152,6 +152,8 @@ marks! {
         EntriesWithoutRoom = "peer: entries were dropped without room for them",
         /// A member would have refused a caller by what it had applied, and knew better when it had caught up.
         RefusalWithdrawn = "auth: a member that lagged let a caller in after it had asked its leader",
+        /// A member let a watcher in by what it had applied, and ended its stream when it had caught up.
+        WatcherWithdrawn = "auth: a member that lagged took a watcher back",
         /// A leader proposed that simple tokens end.
         TokensIdle = "auth: tokens were not used for too long",
         /// A client did not take what its stream had.

@@ -273,8 +273,8 @@ pub fn parse(
         return verify(arguments);
     }
     if arguments.next_if(|first| first == "gateway").is_some() {
-        arguments.next_if(|next| next == "start");
-        return gateway(arguments);
+        // As with etcd, it may stand among the flags; no flag takes it as its value.
+        return gateway(arguments.filter(|argument| argument != "start"));
     }
     if arguments.next_if(|first| first == "restore").is_some() {
         let file = arguments.next_if(|file| !file.starts_with('-'));

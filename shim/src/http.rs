@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
+use axum::routing::{any, get};
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
@@ -37,6 +37,20 @@ pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
     let router =
         Router::new().route("/health", any(healthy)).route("/version", any(version)).route("/metrics", any(measured));
     with_probes(router).fallback(async || answer(StatusCode::NOT_FOUND, "404 page not found\n")).with_state(calls)
+}
+
+/// What only ports for clients have: `/debug/vars`, without what etcd tells there of Go and of its command line.
+pub fn with_variables(router: Router, calls: Arc<Calls>) -> Router {
+    let variables = async move || {
+        let status = calls.status();
+        let raft = json!({
+            "id": format!("{:x}", status.member.0), "lead": format!("{:x}", status.leader.0), "term": status.term.0,
+            "commit": status.commit.0, "applied": status.applied.0, "raftState": format!("State{:?}", status.role),
+        });
+        let all = json!({"file_descriptor_limit": calls.host().files_max(), "raft.status": raft});
+        ([(header::CONTENT_TYPE, "application/json; charset=utf-8")], all.to_string())
+    };
+    router.route("/debug/vars", get(variables))
 }
 
 /// Has a router answer a request.

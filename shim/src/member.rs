@@ -142,7 +142,7 @@ impl Member {
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
         tasks.extend(serve::all(&host, probe_ports, probes, serve::probes(), &stops));
-        let routes = Routes::new(&config, services, plain, refuses, &metrics);
+        let routes = Routes::new(&config, services, http::with_variables(plain, Arc::clone(&calls)), refuses, &metrics);
         let server = Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory);
         tasks.extend(serve::all(&host, client_ports, server, Arc::clone(&connections.0), &stops));
         Ok(Member { host, calls, inbox, published, end, stopping, refusing, connections, client_addresses, tasks })

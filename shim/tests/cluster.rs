@@ -222,6 +222,7 @@ async fn health_and_version_are_served_beside_grpc() {
     let versions = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#.to_string();
     assert_eq!(http(port, "GET", "/version").await, (200, versions));
     assert_eq!(http(port, "PUT", "/version").await.0, 405);
+    assert!(http(port, "GET", "/debug/vars").await.1.contains(r#""raftState":"StateLeader""#));
     assert_eq!(http(port, "GET", "/nothing").await.0, 404);
     stop(member).await;
 }

@@ -39,7 +39,10 @@ impl Member {
                 out.effects.push(Effect::EndStream { stream, status: Status::Stopped });
             }
             StreamOp::Open => self.store.watches.open(stream),
-            StreamOp::Close => self.store.watches.close(stream),
+            StreamOp::Close => {
+                self.store.probation.forget(stream);
+                self.store.watches.close(stream);
+            }
             StreamOp::Credit(bytes) => {
                 self.store.watches.credit(stream, bytes, self.store.state.as_view(), &header, self.own.now, out);
             }
@@ -48,16 +51,19 @@ impl Member {
         }
     }
 
-    /// A watcher is judged once, when it is created (contract, section 1.2).
+    /// A watcher is judged when it is created (contract, section 1.2).
     fn watch(&mut self, stream: StreamId, caller: &Caller, request: WatchRequest, out: &mut Outputs) {
         let (view, header) = (self.store.state.as_view(), self.store.header(&self.own, &self.log));
         self.store.token_clock.shown(view, caller);
         // One with a negative start is refused for that, whoever asks.
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
             && create.start_revision >= 0
-            && let Err(refusal) = view.permits_watcher(caller, create)
+            && self.store.watches.is_open(stream)
         {
-            return self.store.watches.forbid(stream, refusal, view, &header, out);
+            if let Err(refusal) = view.permits_watcher(caller, create) {
+                return self.store.watches.forbid(stream, refusal, view, &header, out);
+            }
+            self.store.probation.begin(stream, caller, create, &mut self.clients.reads);
         }
         self.store.watches.request(stream, request, view, &header, self.own.now, out);
     }

@@ -181,7 +181,7 @@ impl StoreView {
     }
 
     /// Who asks for what a member proposes by itself.
-    pub(crate) fn member_as_caller(&self) -> Caller {
+    pub fn member_as_caller(&self) -> Caller {
         if self.knows_users() { Caller::Member } else { Caller::Nobody }
     }
 

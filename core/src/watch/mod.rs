@@ -300,6 +300,10 @@ impl WatchHub {
         assert!(self.watchers.is_empty(), "a watcher belongs to a stream");
     }
 
+    pub(crate) fn is_open(&self, stream: StreamId) -> bool {
+        self.streams.contains_key(&stream)
+    }
+
     /// Ends a stream from this side.
     pub(crate) fn end(&mut self, stream: StreamId, status: Status, out: &mut Outputs) {
         self.close(stream);

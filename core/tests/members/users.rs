@@ -74,6 +74,33 @@ fn a_member_that_has_not_heard_of_users_opens_no_door() {
 }
 
 #[test]
+fn a_watcher_outlasts_its_permission_only_if_it_had_it() {
+    use detcd_core::StreamOp;
+    use detcd_core::types::StreamId;
+
+    let watch = |cluster: &mut Cluster, at: usize, stream: u64, caller: Caller| {
+        let create = pb::watch_request::RequestUnion::CreateRequest(Default::default());
+        for op in [StreamOp::Open, StreamOp::RequestBy(caller, pb::WatchRequest { request_union: Some(create) })] {
+            cluster.input(at, Input::Stream { stream: StreamId(stream), op });
+        }
+        cluster.run_ms(200);
+    };
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    cluster.run_ms(1_000);
+    let behind = (leader + 1) % 3;
+    watch(&mut cluster, behind, 1, Caller::Nobody);
+    cluster.held[behind] = true;
+    switch_on(&mut cluster, leader);
+    watch(&mut cluster, behind, 2, Caller::Nobody);
+    watch(&mut cluster, behind, 3, Caller::certified("root"));
+    cluster.held[behind] = false;
+    cluster.release(behind, cluster.withheld[behind].len());
+    cluster.run_ms(1_000);
+    assert_eq!(cluster.marks(behind, Mark::WatcherWithdrawn), 1);
+}
+
+#[test]
 fn there_are_no_users_before_all_members_know_them() {
     let mut cluster =
         Cluster::new(3, |config| config.version = if config.node_id == NodeId(3) { 3 } else { CLUSTER_VERSION });

@@ -17,13 +17,17 @@ const ATTEMPTS_MAX: usize = 8;
 /// A change that is written down however it ends, also if its client does not wait for that.
 struct Change<'a> {
     deed: Deed<'a>,
+    /// Its caller may change anything. Others who are no users are told "user name not found".
+    is_root: bool,
     outcome: Option<Result<(), Status>>,
 }
 
 impl Drop for Change<'_> {
     fn drop(&mut self) {
         match self.outcome {
-            Some(Err(why)) if why.refuses_caller() => self.deed.refused(why),
+            Some(Err(why)) if why.refuses_caller() || (why == Status::UserNotFound && !self.is_root) => {
+                self.deed.refused(why)
+            }
             outcome => self.deed.changed(outcome),
         }
     }
@@ -49,7 +53,7 @@ impl Services {
         // Now, as the change may end the caller's own token.
         let user = self.calls.view().auth().identify(&caller);
         let deed = Deed { caller: &user, from: terms.credentials.address(), call: request.name(), what };
-        let mut change = Change { deed, outcome: None };
+        let mut change = Change { deed, is_root: self.calls.view().permits_backup(&user).is_ok(), outcome: None };
         let result = self.insist(&caller, &request).await;
         change.outcome = Some(result.as_ref().map(drop).map_err(|why| *why));
         result
@@ -89,8 +93,8 @@ impl Services {
         caller
     }
 
-    /// The node asks its leader before it calls a token unknown. The answer is of no interest.
-    async fn catch_up(&self, caller: &Caller) {
+    /// Shows the node a token; it asks its leader before it calls one unknown. The answer is of no interest.
+    pub(super) async fn catch_up(&self, caller: &Caller) {
         drop(self.calls.call(caller.clone(), Request::Status(pb::StatusRequest {})).await);
     }
 

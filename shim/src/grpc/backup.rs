@@ -35,7 +35,10 @@ impl Services {
         // What the member had shown before it was started belongs to it.
         let is_whole = self.calls.host().within(self.calls.timeout(), self.calls.caught_up()).await;
         is_whole.ok_or_else(|| status::to_grpc(api::Status::Timeout))?;
-        let caller = self.known_caller(&terms).await;
+        let caller = self.users.caller(&terms.credentials);
+        if matches!(caller, api::Caller::Token(_)) {
+            self.catch_up(&caller).await;
+        }
         let view = self.calls.view();
         let permitted =
             view.permits_backup(&caller).inspect_err(|why| self.note(&terms, "snapshot", String::new, *why));

@@ -80,11 +80,13 @@ async fn hold<C: Conversation>(
     mut caller: oneshot::Sender<Result<C::Answer, Status>>,
 ) {
     let mut ask = conversation.begin();
+    // Who has entered was allowed its key, and its token may have ended since: the member takes the key back itself.
+    let mut owner = Some(terms);
     loop {
         ask = match ask {
             Ask::Done(result) => {
                 if caller.send(result).is_err() {
-                    clean_up(services, terms, conversation.leave(), no_call()).await;
+                    clean_up(services, owner, conversation.leave(), no_call()).await;
                 }
                 return;
             }
@@ -92,8 +94,17 @@ async fn hold<C: Conversation>(
                 let mut call = Box::pin(services.call(terms, request));
                 tokio::select! {
                     biased;
-                    result = &mut call => conversation.answered(result),
-                    () = caller.closed() => return clean_up(services, terms, conversation.leave(), call).await,
+                    result = &mut call => match result {
+                        Err(why) if why.refuses_caller() && owner.is_none() => {
+                            clean_up(services, owner, conversation.leave(), no_call()).await;
+                            return drop(caller.send(Err(why)));
+                        }
+                        result => {
+                            owner = owner.filter(|_| !matches!(result, Ok(Response::Txn(_))));
+                            conversation.answered(result)
+                        }
+                    },
+                    () = caller.closed() => return clean_up(services, owner, conversation.leave(), call).await,
                 }
             }
             Ask::Watch(watchers) => match services.watching(terms, watchers) {
@@ -104,7 +115,7 @@ async fn hold<C: Conversation>(
                         told = watching.next() => told,
                         () = caller.closed() => {
                             drop(watching);
-                            return clean_up(services, terms, conversation.leave(), no_call()).await;
+                            return clean_up(services, owner, conversation.leave(), no_call()).await;
                         }
                     };
                     match told.map(|response| conversation.watched(response)) {
@@ -118,10 +129,10 @@ async fn hold<C: Conversation>(
     }
 }
 
-/// Undoes what a caller left behind; `call` is the call under way.
+/// Undoes what a caller left behind, in its name or the member's; `call` is the call under way.
 async fn clean_up(
     services: &Services,
-    terms: &Terms,
+    owner: Option<&Terms>,
     left: Left,
     call: impl Future<Output = Result<Response, Status>>,
 ) {
@@ -137,8 +148,10 @@ async fn clean_up(
         },
     };
     let undone = async {
-        while let Err(why) = services.call(terms, request.clone()).await
-            && undo_may_succeed_later(why)
+        while let Err(why) = match owner {
+            Some(terms) => services.call(terms, request.clone()).await,
+            None => services.calls.call(services.calls.view().member_as_caller(), request.clone()).await,
+        } && undo_may_succeed_later(why)
         {
             services.calls.host().sleep(UNDO_PAUSE).await;
         }

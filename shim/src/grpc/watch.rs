@@ -1,6 +1,7 @@
 //! Watch streams: requests go to the node, and its responses to the client.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use detcd_core::api;
 use detcd_core::proto::etcdserverpb::WatchRequest;
@@ -12,7 +13,7 @@ use detcd_wire::Messages;
 use detcd_wire::grpc::{Status, decode};
 use futures_util::TryStreamExt as _;
 use futures_util::stream::poll_fn;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, oneshot};
 use tokio_stream::{Stream, StreamExt};
 
 use super::ending::Ending;
@@ -24,8 +25,11 @@ use crate::users::audit;
 
 /// How many requests of one stream may wait for the node.
 const REQUESTS_WAITING_MAX: usize = 16;
-/// How many watchers may be asked for whose responses the client has not taken: more than the node lets wait.
-const UNANSWERED_MAX: usize = 65_536;
+/// Of how many watchers the keys are kept for the audit, while the client has not taken their responses.
+const UNANSWERED_MAX: usize = 64;
+
+/// The keys of watchers, by their places among those of their stream.
+type Unanswered = Arc<Mutex<BTreeMap<u64, String>>>;
 
 impl Services {
     /// Begins a watch stream.
@@ -38,7 +42,8 @@ impl Services {
         let pushes = Pushes::open(&self.calls).map_err(status::to_grpc)?;
         let stream = pushes.stream();
         let (end, ended) = oneshot::channel();
-        let (asked, mut unanswered) = mpsc::channel(UNANSWERED_MAX);
+        let (unanswered, mut answered) = (Unanswered::default(), 0);
+        let asked = Arc::clone(&unanswered);
         let (services, of_requests) = (Arc::clone(&self), terms.clone());
         let requests = self.calls.host().spawn(async move {
             let terms = of_requests;
@@ -52,7 +57,10 @@ impl Services {
         });
         Ok(responses(pushes, ended, requests).inspect_ok(move |message| {
             // Each watcher that is asked for gets one such response, in order.
-            let keys = message.head().created.then(|| unanswered.try_recv().unwrap_or_default());
+            let keys = message.head().created.then(|| {
+                answered += 1;
+                unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&answered).unwrap_or_default()
+            });
             if let Some(keys) = keys
                 && let Some((_, text)) = message.head().cancel_reason.split_once(" desc = ")
                 && let Some(why) = api::Status::of_message(text)
@@ -70,13 +78,14 @@ async fn forward(
     terms: &Terms,
     stream: StreamId,
     mut requests: Messages,
-    asked: mpsc::Sender<String>,
+    asked: Unanswered,
 ) -> Status {
     let calls = &services.calls;
     // They would wait in the node, which has no room for many.
     calls.caught_up().await;
     services.known_caller(terms).await;
     let waiting = Arc::new(Semaphore::new(REQUESTS_WAITING_MAX));
+    let mut watchers = 0;
     loop {
         let request = match requests.next().await {
             Some(request) => request.and_then(decode),
@@ -88,8 +97,11 @@ async fn forward(
         };
         let permit = Arc::clone(&waiting).acquire_owned().await.expect("this semaphore is never closed");
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
-            // Nobody reads it if the client is gone.
-            let _ = asked.send(audit::keys(&create.key, &create.range_end)).await;
+            watchers += 1;
+            let mut asked = asked.lock().unwrap_or_else(PoisonError::into_inner);
+            if asked.len() < UNANSWERED_MAX && calls.published().checks_users() {
+                asked.insert(watchers, audit::keys(&create.key, &create.range_end));
+            }
         }
         let input =
             Input::Stream { stream, op: StreamOp::RequestBy(services.users.caller(&terms.credentials), request) };

@@ -74,7 +74,8 @@ pub struct TlsConfig {
 pub struct Tls {
     host: Host,
     config: TlsConfig,
-    current: Mutex<(Stamps, Loaded)>,
+    /// The files that were looked at last, whether they could be used, and what counts.
+    current: Mutex<(Stamps, bool, Loaded)>,
 }
 
 /// Why there can be no TLS; completes the sentence that names the flag.
@@ -94,17 +95,21 @@ impl Tls {
         if let (Some((hosts, years)), Some(Pair { certificate, key })) = (&config.made_for, &config.shown) {
             own::make(&certificate.path, &key.path, hosts, *years).map_err(|error| certificate.wrong(&error))?;
         }
-        let current = Mutex::new((Stamps::of(&config), Loaded::read(&config)?));
+        let current = Mutex::new((Stamps::of(&config), true, Loaded::read(&config)?));
         Ok(Arc::new(Tls { host, config, current }))
     }
 
     /// What counts now. A look at the files costs a hundredth of a handshake.
     fn current(&self) -> Loaded {
-        let (read, loaded) = &mut *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let (read, were_good, loaded) = &mut *self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = Stamps::of(&self.config);
-        if stamps != *read {
-            *read = stamps;
-            match Loaded::read(&self.config) {
+        let are_new = stamps != *read;
+        // What kept them from being read may have passed, such as a want of descriptors.
+        if are_new || !*were_good {
+            let anew = Loaded::read(&self.config);
+            (*read, *were_good) = (stamps, anew.is_ok());
+            match anew {
+                Err(_) if !are_new => {}
                 Ok(anew) => {
                     tracing::info!("the certificates have changed, and the new ones count");
                     *loaded = anew;

@@ -34,18 +34,31 @@ static OF_THE_SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
 #[derive(Debug)]
 pub struct Authorities {
     certificates: Vec<CertificateDer<'static>>,
-    roots: Arc<RootCertStore>,
-    clients: Arc<dyn ClientCertVerifier>,
+    names: Vec<DistinguishedName>,
 }
 
 impl Authorities {
     /// Those with these certificates.
     pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Authorities, Box<dyn std::error::Error>> {
+        let mut all = RootCertStore::empty();
+        certificates.iter().try_for_each(|authority| all.add(authority.clone()))?;
+        Ok(Authorities { certificates, names: all.subjects() })
+    }
+
+    /// Those who may vouch for others now. webpki would take any, also one that is there for its own sake.
+    fn signers(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.certificates.iter().filter(|der| {
+            parse(der).is_ok_and(|one| {
+                let may_sign = one.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
+                may_sign && (one.is_ca() || one.version() == X509Version::V1) && one.validity().is_valid()
+            })
+        })
+    }
+
+    fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
-        certificates.iter().try_for_each(|authority| roots.add(authority.clone()))?;
-        let roots = Arc::new(roots);
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::new(provider())).build()?;
-        Ok(Authorities { certificates, roots, clients })
+        roots.add_parsable_certificates(self.signers().cloned());
+        roots
     }
 }
 
@@ -84,7 +97,7 @@ fn is_signed(
 impl Verifier {
     /// Whether a certificate counts without a chain.
     fn counts_by_itself(&self, der: &CertificateDer<'_>) -> Result<bool, Error> {
-        let Some(Authorities { certificates, .. }) = &self.authorities else { return Ok(false) };
+        let Some(all) = &self.authorities else { return Ok(false) };
         let shown = parse(der)?;
         let has_signed = |authority: X509Certificate<'_>| {
             authority.subject() == shown.issuer()
@@ -96,7 +109,7 @@ impl Verifier {
                 )
         };
         let is_old_kind = shown.version() == X509Version::V1;
-        match certificates.contains(der) || (is_old_kind && certificates.iter().flat_map(parse).any(has_signed)) {
+        match all.certificates.contains(der) || (is_old_kind && all.signers().flat_map(parse).any(has_signed)) {
             true if !shown.validity().is_valid() => Err(CertificateError::Expired.into()),
             false if is_old_kind => Err(CertificateError::UnknownIssuer.into()),
             counts => Ok(counts),
@@ -160,7 +173,7 @@ impl ClientCertVerifier for Verifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.authorities.as_ref().map_or(&[], |authorities| authorities.clients.root_hint_subjects())
+        self.authorities.as_ref().map_or(&[], |authorities| &authorities.names)
     }
 
     fn verify_client_cert(
@@ -171,7 +184,8 @@ impl ClientCertVerifier for Verifier {
     ) -> Result<ClientCertVerified, Error> {
         let authorities = self.authorities.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         if !self.counts_by_itself(shown)? {
-            authorities.clients.verify_client_cert(shown, chain, now)?;
+            let chains = WebPkiClientVerifier::builder_with_provider(authorities.roots().into(), provider().into());
+            chains.build().map_err(|_| CertificateError::UnknownIssuer)?.verify_client_cert(shown, chain, now)?;
         }
         self.check("client", shown, chain).map(|()| ClientCertVerified::assertion())
     }
@@ -191,8 +205,8 @@ impl ServerCertVerifier for Verifier {
         if !self.takes_any_server {
             let parsed = ParsedCertificate::try_from(shown)?;
             if !self.counts_by_itself(shown)? {
-                let roots = self.authorities.as_ref().map_or_else(|| &*OF_THE_SYSTEM, |authorities| &authorities.roots);
-                verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all)?;
+                let roots = self.authorities.as_ref().map_or_else(|| OF_THE_SYSTEM.clone(), Authorities::roots);
+                verify_server_cert_signed_by_trust_anchor(&parsed, &roots, chain, now, self.algorithms.all)?;
             }
             verify_server_name(&parsed, name)?;
             self.check("server", shown, chain)?;
@@ -201,4 +215,39 @@ impl ServerCertVerifier for Verifier {
     }
 
     signatures!();
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, date_time_ymd};
+
+    use super::*;
+
+    /// Whether a client and a server count that an authority has signed which is changed so.
+    fn count(change: fn(&mut CertificateParams)) -> [bool; 2] {
+        let (mut own, key) = (CertificateParams::default(), || KeyPair::generate().expect("a key"));
+        own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut own);
+        let authority = CertifiedIssuer::self_signed(own, key()).expect("a certificate");
+        let shown = CertificateParams::new(["host".to_string()]).and_then(|one| one.signed_by(&key(), &authority));
+        let verifier = Verifier {
+            authorities: Authorities::new(vec![authority.der().clone()]).ok(),
+            takes_any_server: false,
+            revoked: BTreeSet::new(),
+            hostnames: Vec::new(),
+            common_names: Vec::new(),
+            algorithms: provider().signature_verification_algorithms,
+        };
+        let (shown, name, now) = (shown.expect("signed"), "host".try_into().expect("a name"), UnixTime::now());
+        let client = verifier.verify_client_cert(shown.der(), &[], now);
+        [client.is_ok(), verifier.verify_server_cert(shown.der(), &[], &name, &[], now).is_ok()]
+    }
+
+    #[test]
+    fn only_an_authority_that_may_sign_now_vouches_for_others() {
+        assert_eq!(count(|_| {}), [true; 2]);
+        assert_eq!(count(|own| own.is_ca = IsCa::ExplicitNoCa), [false; 2]);
+        assert_eq!(count(|own| own.key_usages = vec![KeyUsagePurpose::DigitalSignature]), [false; 2]);
+        assert_eq!(count(|own| own.not_after = date_time_ymd(2020, 1, 1)), [false; 2]);
+    }
 }

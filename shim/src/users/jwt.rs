@@ -162,7 +162,10 @@ impl Jwt {
     pub fn caller(&self, token: &[u8]) -> Option<Caller> {
         let (caller, time) = self.checked.or_find(token, || {
             let Claims { username, revision, exp, nbf } = self.check(str::from_utf8(token).ok()?)?;
-            let caller = Caller::User { name: username.into(), auth_revision: revision as u64 };
+            let caller = match revision as u64 {
+                0 => Caller::Nobody,
+                auth_revision => Caller::User { name: username.into(), auth_revision },
+            };
             Some((caller, nbf.unwrap_or(f64::MIN)..exp.unwrap_or(f64::MAX)))
         })?;
         time.contains(&self.now().as_secs_f64()).then_some(caller)

@@ -2,7 +2,8 @@
 //!
 //! Logins wait in three lines, one behind the other: with those from their address for the same name, with those from
 //! their address, and with all. Only the first few of a line stand in the next. So a flood holds up itself, and a
-//! login from elsewhere, or for another name, waits for a few hashes.
+//! login from elsewhere waits for a few hashes; so does one for another name, unless the flood has many names. Unknown
+//! names do not share a line, or the wait would tell which are known.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

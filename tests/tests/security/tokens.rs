@@ -191,3 +191,24 @@ fn others_are_served_and_log_in_during_a_flood_of_logins() {
         assert!(!flood.is_empty(), "nobody has waited for its end");
     });
 }
+
+#[test]
+fn who_loses_its_token_while_it_waits_for_a_lock_leaves_no_key() {
+    let cluster = start(1, &[]);
+    let [root, app] = block_on(async {
+        let channel = channel(&cluster, 0);
+        set_up(&channel).await;
+        [log_in(&channel, "root", PASSWORD).await, log_in(&channel, "app", PASSWORD).await].map(Result::unwrap)
+    });
+    let lock = |token: &str| http(&cluster, "POST /v3/lock/lock", token, r#"{"name":"YXBw"}"#);
+    let keys = || http(&cluster, "POST /v3/kv/range", &root, r#"{"key":"AA==","range_end":"AA=="}"#);
+    let owned = lock(&root);
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| lock(&app));
+        wait_for("the second to enter", || keys().contains(r#""count":"2""#));
+        assert_eq!(block_on(async { change_password(&channel(&cluster, 0), &root, "app").await }), Code::Ok);
+        http(&cluster, "POST /v3/lock/unlock", &root, owned.split_once("\r\n\r\n").expect("a body").1);
+        assert!(waiting.join().expect("it is answered").contains("invalid auth token"));
+    });
+    assert!(keys().contains("200 OK") && !keys().contains("kvs"), "{}", keys());
+}

@@ -47,6 +47,7 @@ impl Clients {
             Waiter::Read { call, request, .. } => self.read_now(own, log, store, call, request, out),
             Waiter::Lease { call, op } => self.lease_op(own, log, store, call, op, out),
             Waiter::Doubted { call, request } => self.doubted.push((call, *request)),
+            Waiter::Watchers => store.probation.move_up(&mut self.reads),
             Waiter::Forwarded { asker, lease: None } => {
                 own.answer_peer(&asker, pb::forward_reply::What::ReadIndex(index.0), out);
             }

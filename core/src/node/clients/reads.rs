@@ -35,6 +35,8 @@ pub(crate) enum Waiter {
         /// What it wants.
         request: Box<crate::contract::Request>,
     },
+    /// New watchers of this member, which are on probation.
+    Watchers,
     /// A request of another member.
     Forwarded {
         /// Who asked.
@@ -118,7 +120,7 @@ impl Reads {
         let round = self.round.take().expect("looked at");
         let waited = |waiter: &Waiter| match waiter {
             Waiter::Read { call, since, .. } if *since < round.term => Some((*call, round.term)),
-            Waiter::Read { .. } | Waiter::Lease { .. } | Waiter::Doubted { .. } | Waiter::Forwarded { .. } => None,
+            _ => None,
         };
         let waited = round.waiters.iter().filter_map(waited).collect();
         self.confirmed.extend(round.waiters.into_iter().map(|waiter| (index, waiter)));
@@ -182,7 +184,7 @@ impl Reads {
         self.waiting = rest;
         let op = |waiter| match waiter {
             Waiter::Lease { call, op } => (call, op),
-            Waiter::Read { .. } | Waiter::Doubted { .. } | Waiter::Forwarded { .. } => unreachable!("partitioned"),
+            _ => unreachable!("partitioned"),
         };
         leases.into_iter().map(op).collect()
     }
@@ -202,6 +204,7 @@ impl Reads {
     pub(crate) fn retain(&mut self, now: Instant, wants: impl Fn(CallId) -> bool) {
         let wanted = |waiter: &Waiter| match waiter {
             Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Doubted { call, .. } => wants(*call),
+            Waiter::Watchers => true,
             Waiter::Forwarded { asker, .. } => now < asker.until,
         };
         self.waiting.retain(wanted);

@@ -495,6 +495,7 @@ impl Snapshots {
         out.notes.push(Note::Configured { index: meta.index, conf: meta.conf_state });
         log.consensus.installed(hard_state);
         let header = store.header(own, log);
+        store.review_watchers(out);
         store.watches.applied(store.state.as_view(), &header, own.now, out);
         self.receiving_begin_announced(own, log, out);
         true

@@ -96,7 +96,11 @@ impl Store {
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
         let judged_at = self.is_noted(command).then(|| self.state.as_view().revision());
+        let standing = self.state.as_view().auth().standing();
         let applied = self.state.apply_for(entry.index, command, asker);
+        if standing != self.state.as_view().auth().standing() {
+            self.review_watchers(out);
+        }
         if let Some(revision) = judged_at {
             let refusal = applied.result.as_ref().err().copied();
             out.notes.push(Note::Judged { index: entry.index, revision, entry: entry.data.clone(), refusal });

@@ -10,6 +10,7 @@ pub(crate) mod comparison;
 pub(crate) mod hashes;
 pub(crate) mod leases;
 pub(crate) mod lineage;
+pub(crate) mod probation;
 pub(crate) mod quota;
 pub(crate) mod sweep;
 pub(crate) mod tokens;
@@ -29,6 +30,7 @@ use crate::node::store::auto_compaction::Compactor;
 use crate::node::store::comparison::Comparison;
 use crate::node::store::hashes::Hashes;
 use crate::node::store::lineage::Lineage;
+use crate::node::store::probation::Probation;
 use crate::node::store::quota::Quota;
 use crate::node::store::sweep::Sweep;
 use crate::node::store::tokens::TokenClock;
@@ -58,6 +60,7 @@ pub(crate) struct Store {
     pub(crate) comparison: Comparison,
     pub(crate) lineage: Lineage,
     pub(crate) token_clock: TokenClock,
+    pub(crate) probation: Probation,
 }
 
 impl Store {
@@ -80,6 +83,7 @@ impl Store {
             comparison: Comparison::new(config, now),
             lineage: Lineage::default(),
             token_clock: TokenClock::default(),
+            probation: Probation::default(),
         }
     }
 

@@ -75,6 +75,11 @@ impl Auth {
         self.changes + 1
     }
 
+    /// Another one when somebody may have lost a permission.
+    pub(crate) fn standing(&self) -> (bool, u64) {
+        (self.is_enabled, self.changes)
+    }
+
     /// Whether there has ever been a user or a role.
     pub(crate) fn is_used(&self) -> bool {
         self.changes > 0

@@ -7,7 +7,8 @@
 //!
 //! * An answer, and an error that tells of the store, needs an epoch in which the caller was allowed it.
 //! * A refusal needs one in which the caller had to be refused with just that.
-//! * A watcher is judged so when it is created, and its events are of keys that its caller could read then.
+//! * A watcher is judged so when it is created, and its events are of keys that its caller could read then. It gets
+//!   nothing that was written after an edit which took its permission before it was asked for.
 //! * A token stands for the user that the member found who was asked, at the revision of users that this one had.
 //! * Edits, and revocations of leases, end in the log as the model says, and members have its revision of users.
 //! * No token ends before it was idle for its time.
@@ -63,6 +64,8 @@ struct Open {
 struct Watcher {
     need: Need,
     caller: Caller,
+    /// The last edit before it was asked for, until it has got an event from there on.
+    begun: Option<usize>,
     /// The epoch that allowed it.
     allowed_in: Option<usize>,
 }
@@ -96,6 +99,12 @@ impl Permissions {
 
     fn epoch_at(&self, applied: LogIndex) -> usize {
         self.epochs.partition_point(|epoch| epoch.index <= applied) - 1
+    }
+
+    /// The epoch since which only tokens have changed.
+    fn last_edit(&self) -> usize {
+        let standing = |epoch: &Epoch| (epoch.model.is_enabled, epoch.model.revision());
+        self.epochs.windows(2).rposition(|pair| standing(&pair[0]) != standing(&pair[1])).map_or(0, |before| before + 1)
     }
 
     /// The epochs from `first` on in which the store had one of these revisions.
@@ -240,7 +249,7 @@ impl Permissions {
     }
 
     fn received(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), String> {
-        let Some(Watcher { need, caller, allowed_in }) = self.watchers.get(&id) else { return Ok(()) };
+        let Some(Watcher { need, caller, begun, allowed_in }) = self.watchers.get(&id) else { return Ok(()) };
         let verdict =
             |epoch: usize, need: Need| self.epochs[epoch].model.verdict(caller, &[need], &|_| Vec::new()).err();
         for kv in response.events.iter().flat_map(|event| &event.kv) {
@@ -252,6 +261,18 @@ impl Permissions {
                     show(&kv.key)
                 ));
             }
+        }
+        let newest = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
+        if let Some(begun) = begun.filter(|begun| newest > Some(self.epochs[*begun].revision)) {
+            if (begun..self.epochs.len()).all(|epoch| verdict(epoch, need.clone()).is_some()) {
+                let (who, index) = (who(caller), self.epochs[begun].index);
+                return Err(format!(
+                    "watcher {} of {who} goes on, though asked for after entry {index} forbade it",
+                    id.0
+                ));
+            }
+            self.watchers.entry(id).and_modify(|watcher| watcher.begun = None);
+            return Ok(());
         }
         if !response.created {
             return Ok(());
@@ -283,7 +304,10 @@ impl Permissions {
             }
             HistoryEvent::WatchOpen { watcher, request, .. } => {
                 let need = Need::Keys(READ, request.key.clone(), request.range_end.clone());
-                self.watchers.insert(*watcher, Watcher { need, caller: Caller::Nobody, allowed_in: None });
+                self.watchers.insert(
+                    *watcher,
+                    Watcher { need, caller: Caller::Nobody, begun: Some(self.last_edit()), allowed_in: None },
+                );
             }
             HistoryEvent::WatchReceive { watcher, response } => return self.received(*watcher, response),
             HistoryEvent::WatchEnd { watcher } => drop(self.watchers.remove(watcher)),

@@ -103,3 +103,21 @@ fn a_watcher_is_created_if_and_only_if_all_its_keys_may_be_read() {
         assert_eq!(checker.received(watcher, response).is_ok(), is_right, "{end:?} {response:?}");
     }
 }
+
+#[test]
+fn a_watcher_outlasts_a_revocation_only_if_it_was_asked_for_before() {
+    for is_before in [true, false] {
+        let (mut checker, watcher) = (checker(), WatcherId(1));
+        let request = pb::WatchCreateRequest { key: "c".into(), ..Default::default() };
+        let open = HistoryEvent::WatchOpen { watcher, client: ClientId(1), request };
+        for opens in [is_before, !is_before] {
+            if opens { checker.take(&open) } else { checker.edit(0, "root", revocation()) }.expect("both may be");
+        }
+        checker.asks(&Caller::certified("app"), Asked::Watcher(watcher));
+        let created = WatchResponse { header: header(1, 1), created: true, ..Default::default() };
+        checker.received(watcher, &created).expect("its member may lag");
+        let kv = Some(KeyValue { key: "c".into(), mod_revision: 2, ..Default::default() });
+        let events = vec![detcd_core::proto::mvccpb::Event { kv, ..Default::default() }];
+        assert_eq!(checker.received(watcher, &WatchResponse { events, ..Default::default() }).is_ok(), is_before);
+    }
+}
