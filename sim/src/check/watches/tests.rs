@@ -344,3 +344,11 @@ fn what_is_compacted_is_forgotten_though_nobody_watches() {
     assert!((told.store.floor() + 1..=last).all(|revision| told.told_at(revision) == Some(revision as Nanos)));
     assert_eq!(told.told_at.len() as Revision, WINDOW_REVISIONS);
 }
+
+#[test]
+fn a_watcher_from_the_first_revision_is_judged() {
+    let gets =
+        |revision| judge_as(Witness::Live, &[&witness(3), &[open(all(1)), created(3), got(3, events(revision))]]);
+    assert_eq!(gets(2), Ok(()));
+    assert!(gets(3).is_err());
+}

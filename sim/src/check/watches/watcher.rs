@@ -175,7 +175,8 @@ impl Watcher {
         self.state = State::Created;
         self.watch_id = response.watch_id;
         self.next = if self.start > 0 { self.start } else { header + 1 };
-        self.judged = self.next > told.store.floor();
+        // Revision 1 has no events.
+        self.judged = self.next.max(2) > told.store.floor();
         for revision in self.next..=told.store.head() {
             for event in told.store.events(revision) {
                 self.expect(revision, event);
