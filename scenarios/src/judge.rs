@@ -28,8 +28,10 @@ impl Judge {
         // Nobody knows what quotas and disks the members had, and whether they compacted by themselves.
         (config.has_quota, config.has_full_disks) = (true, true);
         config.auto_compactions = None;
+        // Nor who was allowed what.
+        config.token_ttl = header.has_users.then_some(0);
         let mut checkers = check::all(&config);
-        checkers.retain(|checker| checker.interest().needs_clients());
+        checkers.retain(|checker| checker.interest().needs_clients() && checker.name() != check::permissions::NAME);
         Judge { members, checkers, now: 0 }
     }
 

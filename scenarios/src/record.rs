@@ -1,15 +1,17 @@
 //! `detcd-sim record`: what the clients of a simulated cluster did and saw, as a file for `detcd-sim check`.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
 use detcd_sim::check::{CheckConfig, Checker, Interest, Violation};
+use detcd_sim::history::{HistoryEvent, OpId};
 use detcd_sim::members::Members;
 use detcd_sim::observe::{Observation, Observed};
 
 use crate::args::RecordArgs;
 use crate::catalogue;
-use crate::history_file::{Header, Line, What, Writer};
+use crate::history_file::{Header, Line, What, Writer, holds};
 use crate::row::Verdict;
 use crate::trial;
 use crate::usage::UsageError;
@@ -17,6 +19,8 @@ use crate::usage::UsageError;
 /// Writes down what it is told; it never objects.
 struct Recorder<'a, W> {
     members: Members,
+    /// Open calls that histories do not hold.
+    left_out: BTreeSet<OpId>,
     writer: Option<Writer<W>>,
     /// What went wrong with the file; nothing is written after it.
     failed: &'a mut Option<io::Error>,
@@ -30,9 +34,10 @@ impl<'a, W: Write> Recorder<'a, W> {
             txn_ops_max: config.txn_ops_max,
             clock_skew_ppm_max: config.clock_skew_ppm_max,
             clock_steps: config.clock_steps,
+            has_users: config.token_ttl.is_some(),
         };
         let writer = Writer::begin(to, &header).map_err(|error| *failed = Some(error)).ok();
-        Recorder { members: config.members.clone(), writer, failed }
+        Recorder { members: config.members.clone(), left_out: BTreeSet::new(), writer, failed }
     }
 
     fn keep(&mut self, done: io::Result<()>) {
@@ -54,6 +59,11 @@ impl<W: Write> Checker for Recorder<'_, W> {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let what = match &seen.what {
+            Observation::History(HistoryEvent::Invoke { op, request, .. }) if !holds(request) => {
+                self.left_out.insert(*op);
+                return Ok(());
+            }
+            Observation::History(HistoryEvent::Return { op, .. }) if self.left_out.remove(op) => return Ok(()),
             Observation::History(event) => What::History((*event).clone()),
             Observation::Crashed { machine } => What::Died(self.members.on(*machine).0),
             Observation::Opened { .. }

@@ -12,15 +12,20 @@ use super::messages::{request_from_json, request_to_json, response_from_json, re
 use super::{FORMAT, Header, Line, VERSION, What};
 
 pub(super) fn header_to_json(header: &Header) -> Value {
-    let Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps } = header;
+    let Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users } = header;
     let witness = match witness {
         Witness::Live => "live",
         Witness::Recorded => "recorded",
     };
-    json!({
+    let mut json = json!({
         "format": FORMAT, "version": VERSION, "members": members, "witness": witness,
         "max_txn_ops": txn_ops_max, "clock_skew_ppm": clock_skew_ppm_max, "clock_steps_ns": clock_steps,
-    })
+    });
+    // Builds without users read all other histories.
+    if *has_users {
+        json["users"] = Value::from(true);
+    }
+    json
 }
 
 pub(super) fn header_from_json(value: &Value) -> Result<Header, Wrong> {
@@ -51,9 +56,10 @@ pub(super) fn header_from_json(value: &Value) -> Result<Header, Wrong> {
         return Err(Wrong::new("a clock that is off by less than 1000000 parts in a million").inside("clock_skew_ppm"));
     }
     let clock_steps = taken.optional("clock_steps_ns")?.unwrap_or(0);
+    let has_users = taken.optional("users")?.unwrap_or(false);
     taken.end()?;
     let txn_ops_max = usize::try_from(txn_ops_max).map_err(|_| Wrong::new("it is too large").inside("max_txn_ops"))?;
-    Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps })
+    Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users })
 }
 
 /// A line in JSON; `None` for a call that histories do not hold.

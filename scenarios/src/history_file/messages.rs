@@ -186,7 +186,7 @@ impl Json for pb::Compare {
 macro_rules! calls {
     ($($variant:ident = $name:literal),* $(,)?) => {
         /// The names of all calls.
-        const CALLS: &[&str] = &[$($name),*];
+        pub(super) const CALLS: &[&str] = &[$($name),*];
 
         /// The request in JSON, if histories hold its call.
         #[allow(unreachable_patterns, reason = "a new call of the table comes here when it is recorded")]

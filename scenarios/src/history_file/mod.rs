@@ -14,6 +14,7 @@ mod tests;
 use std::fmt;
 use std::io::{self, Write};
 
+use detcd_core::api::Request;
 use detcd_sim::check::Witness;
 use detcd_sim::history::{HistoryEvent, Nanos};
 
@@ -39,12 +40,21 @@ pub struct Header {
     pub clock_skew_ppm_max: u64,
     /// How far members' clocks may jump ahead during the history, all jumps taken together.
     pub clock_steps: Nanos,
+    /// Whether a caller may be refused for who it is.
+    pub has_users: bool,
 }
 
 impl Header {
     /// For a real cluster of these members with etcd's defaults and clocks that are right to a tenth of a percent.
     pub fn of_real_cluster(members: Vec<u64>) -> Header {
-        Header { members, witness: Witness::Recorded, txn_ops_max: 128, clock_skew_ppm_max: 1_000, clock_steps: 0 }
+        Header {
+            members,
+            witness: Witness::Recorded,
+            txn_ops_max: 128,
+            clock_skew_ppm_max: 1_000,
+            clock_steps: 0,
+            has_users: false,
+        }
     }
 }
 
@@ -82,6 +92,11 @@ impl fmt::Display for BadLine {
 }
 
 impl std::error::Error for BadLine {}
+
+/// Whether histories hold this call. The others change no key and no lease.
+pub fn holds(request: &Request) -> bool {
+    messages::CALLS.contains(&request.name())
+}
 
 /// Writes a history, line by line.
 #[derive(Debug)]

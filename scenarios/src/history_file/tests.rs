@@ -215,6 +215,7 @@ fn every_kind_of_line() -> Vec<Line> {
 #[test]
 fn every_kind_of_line_comes_back_as_it_was_written() {
     let header = Header {
+        has_users: true,
         members: vec![9_372_538_179_322_589_801, 2],
         witness: Witness::Live,
         txn_ops_max: 12,
