@@ -4,11 +4,11 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
-use detcd_replay::args::{Cli, Command};
+use detcd_replay::args::{Cli, Command, ShrinkArgs};
 use detcd_replay::replay::{Recorded, Replayed, other_build};
 use detcd_replay::trace;
-use detcd_scenarios::trial;
 use detcd_scenarios::usage::{self, UsageError};
+use detcd_scenarios::{interrupt, trial};
 
 /// A simulated world makes and drops small things all the time; this allocator halves what that costs.
 #[global_allocator]
@@ -21,6 +21,7 @@ fn main() -> ExitCode {
     };
     let done = match cli.command {
         Command::Run { file } => run(&file),
+        Command::Shrink(args) => shrink(&args),
         Command::Trace(args) => trace::trace(&args, io::stdout().lock()).map(|report| {
             let ending = trial::ending_of(&report);
             let said = ending.as_ref().map_or("every promise was kept".to_string(), trial::said);
@@ -54,4 +55,24 @@ fn run(file: &Path) -> Result<ExitCode, UsageError> {
             Ok(ExitCode::FAILURE)
         }
     }
+}
+
+fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
+    // In a run, a panic is a verdict; there may be thousands.
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| std::thread::current().name().map_or((), |_| usual(panic))));
+    interrupt::catch();
+    let (shrunk, ending) = detcd_replay::shrink::shrink(args)?;
+    if args.json {
+        tell(&serde_json::to_string(&shrunk).expect("it is JSON"));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let end = if shrunk.finished { "nothing smaller was found" } else { "shrink the result to go on" };
+    tell(&format!("before: {}\nafter:  {}\n{} runs; {end}", shrunk.before, shrunk.after, shrunk.runs));
+    tell(&format!("{}\n  again: {}", trial::said(&ending), trial::replay_command(&shrunk.repro)));
+    match &shrunk.scenario {
+        Some(path) => tell(&format!("  as a test: detcd-sim run {} --seed {}", trial::quoted(path), shrunk.seed)),
+        None => tell("  it needs its crash point, which no scenario can say"),
+    }
+    Ok(ExitCode::SUCCESS)
 }

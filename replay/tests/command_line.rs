@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use detcd_scenarios::failure::Failure;
+use detcd_scenarios::size::Shrunk;
 use detcd_scenarios::{catalogue, must_fail, trial};
 
 /// Every message is lost, so nobody ever leads.
@@ -151,4 +152,52 @@ fn a_trace_shows_the_wanted_events_one_a_line() {
     let window = lines(&["--from-ms", "500", "--to-ms", "900", "--node", "2"]);
     assert!(!window.is_empty() && window.iter().all(|line| line.contains(" ms  m2  ")), "{window:?}");
     assert!(window.iter().all(|line| all.contains(line)));
+}
+
+fn shrunk(args: &[&str]) -> Shrunk {
+    let output = detcd_replay(&[&["shrink", "--json"], args].concat());
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+}
+
+#[test]
+fn shrinking_leaves_the_cause_alone_on_any_number_of_cores() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let busy = HOPELESS.replace("nodes = 3", "nodes = 5\nswarm = true");
+    let source = catalogue::parse("busy.toml", &busy).expect("it is right");
+    let file = trial::make(&source, 5, false, folder.path()).row.repro.expect("it fails");
+    let Shrunk { before, after, finished, repro, scenario, seed, .. } = shrunk(&[&file, "--jobs=1", "--for=10m"]);
+    assert!(finished && before.operations > 100 && before.knobs > 5, "{before}");
+    assert_eq!((after.faults, after.operations, after.knobs), (0, 0, 0));
+    assert!(after.members <= 2, "{after}");
+    assert_eq!(detcd_replay(&["run", &repro]).status.code(), Some(0));
+
+    let test = catalogue::one(&scenario.expect("it has no crash point")).expect("it is a scenario");
+    assert_eq!(test.scenario.phases.converge_within_ms, 2_000, "the bound is as it was");
+    let digest = trial::make(&test, seed, false, &folder.path().join("again")).row.digest;
+    assert_eq!(digest, Failure::read(Path::new(&repro)).expect("it is whole").digest);
+
+    let other = shrunk(&[&file, "--jobs=3", "--for=10m", "--out", path(&folder.path().join("other.json"))]);
+    assert_eq!(fs::read_to_string(other.repro).ok(), fs::read_to_string(&repro).ok());
+    assert_eq!(shrunk(&[&repro]).before, after, "it goes on from a result");
+}
+
+#[test]
+fn shrinking_without_time_gives_the_same_run_and_writes_over_nothing() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = failure_in(folder.path());
+    let Shrunk { finished, repro, .. } = shrunk(&[path(&file), "--for=1ms"]);
+    assert!(!finished);
+    assert!(refused(&["shrink", path(&file)]).contains("--out names another place"));
+    assert!(refused(&["shrink", path(&file), "--out", path(&file)]).contains("--out names another place"));
+    assert!([path(&file), &repro].iter().all(|file| detcd_replay(&["run", file]).status.success()));
+}
+
+#[test]
+fn a_run_that_does_not_fail_so_is_not_shrunk() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut failure = Failure::read(&failure_in(folder.path())).expect("it is whole");
+    failure.verdict.checker = "watches".into();
+    let file = failure.write(folder.path()).expect("there is room");
+    assert!(refused(&["shrink", path(&file)]).contains("does not violate watches"));
+    assert_eq!(fs::read_dir(folder.path()).expect("it is there").count(), 1);
 }

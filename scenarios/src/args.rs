@@ -219,7 +219,11 @@ fn parse_runs(text: &str) -> Result<usize, String> {
     }
 }
 
-fn parse_jobs(text: &str) -> Result<usize, String> {
+/// How many runs go at once.
+///
+/// # Errors
+/// A sentence that says what is allowed.
+pub fn parse_jobs(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(jobs) if (1..=1024).contains(&jobs) => Ok(jobs),
         _ => Err("the number of runs at once is from 1 to 1024".to_string()),

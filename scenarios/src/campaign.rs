@@ -7,6 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::interrupt;
 use crate::seeds::{Seeds, Shard};
 
 /// What a campaign goes through: every scenario on each seed, seed after seed.
@@ -47,7 +48,7 @@ impl Plan {
         let next = AtomicU64::new(self.begin);
         let (sender, results) = mpsc::channel();
         let work = |sender: mpsc::Sender<(u64, T)>| {
-            while self.for_time.is_none_or(|time| began.elapsed() < time) {
+            while self.for_time.is_none_or(|time| began.elapsed() < time) && !interrupt::has_come() {
                 let place = next.fetch_add(1, Ordering::Relaxed);
                 let Some((scenario, seed)) = self.at(place) else { break };
                 let result = run(scenario, seed);

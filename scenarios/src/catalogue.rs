@@ -25,9 +25,10 @@ impl Source {
         Digest::of(self.toml.as_bytes()).to_string()
     }
 
-    /// Whether it is [`MUST_FAIL`]. Only its very text makes the oracle hear the lie.
+    /// Whether it is [`MUST_FAIL`]. Only its very name and reason make the oracle hear the lie.
     pub fn must_fail(&self) -> bool {
-        self.toml == MUST_FAIL_TEXT
+        let Scenario { name, why, .. } = &self.scenario;
+        MUST_FAIL_TEXT.starts_with(&format!("name = {name:?}\nwhy = {why:?}\n"))
     }
 }
 

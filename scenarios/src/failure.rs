@@ -183,7 +183,8 @@ impl Failure {
         Failure::from_text(&text, path)
     }
 
-    fn to_text(&self) -> String {
+    /// The text of its file.
+    pub fn to_text(&self) -> String {
         let body = serde_json::to_value(self).expect("a failure is JSON");
         let envelope = Envelope { format: FORMAT, version: VERSION, checksum: checksum(&body), body: &body };
         let mut text = serde_json::to_string(&envelope).expect("a failure is JSON");

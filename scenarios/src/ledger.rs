@@ -1,30 +1,21 @@
 //! The folder of a campaign: its results so far, from which an interrupted one goes on.
 //!
 //! `results.jsonl` gets each run in one write, in the order of the plan, so the number of its runs is the place of the
-//! next one; a line that was torn when the machine went down is cut. `spent_ms` says how much of `--for` is used up.
+//! next one; a line that was torn when the machine went down is cut.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::Path;
 
 use serde::Serialize;
 
 use crate::results::{Head, Line, Told};
 use crate::usage::UsageError;
 
-/// How often the time that was spent is written down.
-const NOTE_EVERY: Duration = Duration::from_secs(1);
-
 /// The folder of a campaign, while somebody works on it.
 #[derive(Debug)]
 pub struct Ledger {
-    folder: PathBuf,
     results: File,
-    /// The time of the earlier sittings.
-    spent_before: Duration,
-    began: Instant,
-    noted: Instant,
 }
 
 /// What earlier sittings left.
@@ -32,8 +23,6 @@ pub struct Ledger {
 pub struct Past {
     /// The heads and runs, in order.
     pub lines: Vec<Line>,
-    /// The time that was spent on them.
-    pub spent: Duration,
 }
 
 impl Past {
@@ -89,11 +78,7 @@ impl Ledger {
             Line::parse(text).map_err(|what| wrong(&format!("results.jsonl: line {number}: {what}")))
         };
         let lines = lines.iter().zip(1..).map(parse).collect::<Result<Vec<Line>, UsageError>>()?;
-        let spent = fs::read_to_string(folder.join("spent_ms")).ok().and_then(|text| text.trim().parse().ok());
-        let spent = Duration::from_millis(spent.unwrap_or(0));
-        let now = Instant::now();
-        let folder = folder.to_path_buf();
-        Ok((Ledger { folder, results, spent_before: spent, began: now, noted: now }, Past { lines, spent }))
+        Ok((Ledger { results }, Past { lines }))
     }
 
     /// Keeps a line for good.
@@ -103,20 +88,7 @@ impl Ledger {
     pub fn keep(&mut self, line: &impl Serialize) -> io::Result<()> {
         let mut text = serde_json::to_string(line).expect("a line is JSON");
         text.push('\n');
-        self.results.write_all(text.as_bytes())?;
-        if self.noted.elapsed() >= NOTE_EVERY { self.note() } else { Ok(()) }
-    }
-
-    /// Notes the time that was spent so far.
-    ///
-    /// # Errors
-    /// Whatever the file system says.
-    pub fn note(&mut self) -> io::Result<()> {
-        self.noted = Instant::now();
-        let spent = self.spent_before + self.began.elapsed();
-        let half = self.folder.join(".spent_ms");
-        fs::write(&half, format!("{}\n", spent.as_millis()))?;
-        fs::rename(half, self.folder.join("spent_ms"))
+        self.results.write_all(text.as_bytes())
     }
 }
 
@@ -146,10 +118,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let folder = folder.path().join("a/campaign");
         let (mut ledger, past) = Ledger::open(&folder).expect("it is made");
-        assert!(past.lines.is_empty() && past.head().is_none() && past.spent.is_zero());
+        assert!(past.lines.is_empty() && past.head().is_none());
         assert!(Ledger::open(&folder).expect_err("it is taken").0.contains("another process works on it"));
         (1..4).try_for_each(|seed| ledger.keep(&told(seed))).expect("there is room");
-        ledger.note().expect("there is room");
         drop(ledger);
         let path = folder.join("results.jsonl");
         let text = fs::read_to_string(&path).expect("it is there");

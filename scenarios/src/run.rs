@@ -123,7 +123,7 @@ fn plan(args: &RunArgs, scenarios: usize, past: &Past) -> Result<Plan, UsageErro
         scenarios,
         seeds,
         shard: shard.unwrap_or(Shard::WHOLE),
-        for_time: for_time.map(|time| time.saturating_sub(past.spent)),
+        for_time,
         jobs: args.jobs.unwrap_or_else(cores),
         begin: past.runs().count() as u64,
     };
@@ -260,9 +260,7 @@ impl Told {
     fn finish(mut self, at_least: &[AtLeast]) -> Fold {
         self.bar.finish_and_clear();
         let is_campaign = self.ledger.is_some();
-        if let Some(mut ledger) = self.ledger.take() {
-            // A sitting that is not counted only makes the campaign longer.
-            let _ = ledger.note();
+        if is_campaign {
             self.fold.judge_work(at_least);
         }
         self.say(self.fold.text(is_campaign).trim_end());

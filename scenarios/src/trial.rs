@@ -163,15 +163,17 @@ pub fn said(ending: &Ending) -> String {
 
 /// The command that runs a failure file again.
 pub fn replay_command(path: &str) -> String {
-    let plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+:@".contains(c));
-    if plain {
-        format!("detcd-replay run {path}")
-    } else {
-        format!("detcd-replay run '{}'", path.replace('\'', "'\\''"))
-    }
+    format!("detcd-replay run {}", quoted(path))
 }
 
-fn failure_of(source: &Source, report: &RunReport, options: &RunOptions, verdict: Ending) -> Failure {
+/// A path as a shell takes it.
+pub fn quoted(path: &str) -> String {
+    let plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+:@".contains(c));
+    if plain { path.to_string() } else { format!("'{}'", path.replace('\'', "'\\''")) }
+}
+
+/// What is put on file of a run that ended so.
+pub fn failure_of(source: &Source, report: &RunReport, options: &RunOptions, verdict: Ending) -> Failure {
     Failure {
         scenario: report.scenario.clone(),
         scenario_toml: source.toml.clone(),

@@ -246,6 +246,18 @@ fn a_history_with_a_bad_line_is_refused_with_the_line_and_what_would_be_right() 
     assert!(refused(folder.path(), &["record", "brief.toml"]).contains("--seed"));
 }
 
+#[test]
+fn a_run_with_users_and_changing_members_is_recorded_and_judged() {
+    let more = "[users]\n[members]\nchanges_per_minute = 120\n";
+    let (folder, _) = folder_with("more.toml", &format!("{}{more}", BRIEF.replace("2_000", "6_000")));
+    let output = detcd_sim(folder.path(), &["record", "more.toml", "--seed", "3"]);
+    assert_eq!(status(&output), 0, "{}", text(&output.stderr));
+    let history = text(&output.stdout);
+    assert_eq!(checked(folder.path(), &history)["verdict"], "ok");
+    let without = history.replace("\"users\":true", "\"users\":false");
+    assert_eq!(checked(folder.path(), &without)["verdict"], "safety", "then nobody may be refused");
+}
+
 fn status(output: &Output) -> i32 {
     output.status.code().expect("it ended by itself")
 }
@@ -321,18 +333,36 @@ fn a_campaign_does_not_go_on_with_a_scenario_that_was_changed() {
 }
 
 #[test]
-fn the_time_of_all_sittings_together_is_the_campaign_s() {
+fn each_sitting_of_a_campaign_has_the_time_that_it_is_given() {
     let (folder, _) = folder_with("brief.toml", BRIEF);
     let args = ["run", "brief.toml", "--campaign", "c", "--jobs", "1", "--for"];
     assert_eq!(status(&detcd_sim(folder.path(), &[&args[..], &["400ms"]].concat())), 0);
     let before = kept(folder.path(), "c");
     assert!(!before.is_empty());
     assert_eq!(status(&detcd_sim(folder.path(), &[&args[..], &["400ms"]].concat())), 0);
-    assert_eq!(kept(folder.path(), "c"), before, "its time was over");
-    assert_eq!(status(&detcd_sim(folder.path(), &[&args[..], &["900ms"]].concat())), 0);
     let after = kept(folder.path(), "c");
     assert!(after.len() > before.len() && after.starts_with(&before));
     assert!(after.windows(2).all(|pair| pair[0].seed + 1 == pair[1].seed), "seed after seed");
+}
+
+#[test]
+#[cfg(unix)]
+fn ctrl_c_ends_a_run_with_its_summary() {
+    use std::io::{BufRead, BufReader};
+    use std::process::Stdio;
+
+    let (folder, _) = folder_with("brief.toml", BRIEF);
+    let mut program = Command::new(env!("CARGO_BIN_EXE_detcd-sim"));
+    program.args(["run", "brief.toml", "--for", "2m", "--json"]).current_dir(folder.path());
+    let mut child = program.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be run");
+    let mut rows = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+    rows.next().expect("a run is made").expect("text");
+    assert!(Command::new("sh").args(["-c", &format!("kill -INT {}", child.id())]).status().expect("a shell").success());
+    let runs = 1 + rows.count();
+    let output = child.wait_with_output().expect("it ends");
+    let summary = String::from_utf8_lossy(&output.stderr);
+    let total = summary.lines().find_map(|line| line.strip_prefix("total")?.split_whitespace().next()?.parse().ok());
+    assert_eq!((total, output.status.code()), (Some(runs), Some(130)), "{summary}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Everything that a seed decides before the run starts: sizes, configurations, faults, operations.
 
+mod swarm;
+
 use std::time::Duration;
 
 use detcd_core::api::quota;
@@ -11,13 +13,10 @@ use crate::faults::{self, Episode};
 use crate::machine::{MachineId, PerMachine};
 use crate::network::LinkOdds;
 use crate::options::RunOptions;
-use crate::scenario::{
-    ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
-    WorkloadSpec, has_alarms,
-};
+use crate::scenario::{ClockSpec, DiskSpec, KnobSpec, MemberSpec, NetworkSpec, Only, Scenario, Span};
 use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 use crate::workload::users::Users;
-use crate::workload::{self, PlannedOp, Workload, locks};
+use crate::workload::{self, OpKind, PlannedOp, Workload, locks};
 
 const MS: u64 = 1_000_000;
 
@@ -79,27 +78,19 @@ impl Plan {
 
     /// Draws the plan of a seed.
     pub fn draw(scenario: &Scenario, seed: u64, options: &RunOptions) -> Plan {
-        let weather = Weather::new(seed);
+        let weather = Weather::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
+        let Scenario { nodes, network, disk, clock, knobs, workload: load, faults: specs, members, users, .. } =
+            scenario.settled(seed);
+        let (network, disk, clock) = (network.unwrap_or_default(), disk.unwrap_or_default(), clock.unwrap_or_default());
+        let (knobs, load, specs) = (knobs.unwrap_or_default(), &load.unwrap_or_default(), specs.unwrap_or_default());
         let pick = |choice: Choice, span: Span| span.pick(weather.choose(choice, []));
-        let swarm = scenario.swarm;
-        let nodes = pick(Choice::Members, scenario.nodes);
+        let nodes = nodes.min;
         let begin = pick(Choice::Warmup, scenario.phases.warmup_ms) * MS;
         let heal_at = begin + pick(Choice::FaultTime, scenario.phases.faults_ms) * MS;
-
-        let network = scenario.network.clone().unwrap_or_else(|| choose(swarm, || swarm_network(weather)));
-        let disk = scenario.disk.clone().unwrap_or_else(|| choose(swarm, || swarm_disk(weather)));
-        let clock = scenario.clock.clone().unwrap_or_else(|| choose(swarm, || swarm_clock(weather)));
-        let knobs = scenario.knobs.clone().unwrap_or_else(|| choose(swarm, || KnobSpec::of_swarm(weather)));
-        let mut load = scenario.workload.clone();
-        let load = load.get_or_insert_with(|| choose(swarm, || swarm_workload(weather)));
-        let specs = scenario.faults.clone().unwrap_or_else(|| choose(swarm, || faults::swarm(weather, nodes)));
-
-        let members = scenario.members.clone().or_else(|| swarm.then(|| swarm_members(weather)).flatten());
         let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(weather.choose(Choice::Changes, [2])));
 
         let links = link_odds(weather, &network);
-        let mut configs = node_configs(weather, nodes, &knobs, members.as_ref(), joins);
-        let users = scenario.users.clone().or_else(|| swarm.then(|| swarm_users(weather)).flatten());
+        let mut configs = node_configs(weather, Weather::new(seed), nodes, &knobs, members.as_ref(), joins);
         let users = users.map(|spec| Users::draw(weather, &spec));
         let clock_ppm: PerMachine<u64> = (0..nodes + joins).map(|node| clock_rate(weather, &clock, node)).collect();
         let skew_ppm = clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
@@ -121,6 +112,7 @@ impl Plan {
             ops.sort_by_key(|op| (op.at, op.id));
         }
         ops.retain(|op| !options.removed_ops.contains(&op.id));
+        let heal_at = scenario.only.as_ref().map_or(heal_at, |only| narrow(only, &mut ops, &mut faults, heal_at));
         Plan {
             clock_ppm,
             core: core(weather, nodes, joins, scenario.phases.minority_left_behind_permille),
@@ -140,8 +132,22 @@ impl Plan {
     }
 }
 
-fn choose<T: Default>(swarm: bool, draw: impl FnOnce() -> T) -> T {
-    if swarm { draw() } else { T::default() }
+/// Leaves what is to stay, at its new time; when faults end then.
+fn narrow(only: &Only, ops: &mut Vec<PlannedOp>, faults: &mut Vec<Episode>, heal_at: u64) -> u64 {
+    let end = heal_at.min(only.until_ms * MS);
+    let moved = |at: u64| if at == u64::MAX { at } else { at.min(end).saturating_sub(only.from_ms * MS) };
+    ops.retain(|op| op.at < end && only.operations.contains(&op.id));
+    for op in ops {
+        op.at = moved(op.at);
+        if let OpKind::Watch { until } | OpKind::LockSession { until } = &mut op.kind {
+            *until = moved(*until);
+        }
+    }
+    faults.retain(|fault| fault.start < end && only.faults.contains(&fault.id));
+    for fault in faults {
+        (fault.start, fault.end) = (moved(fault.start), moved(fault.end));
+    }
+    moved(end)
 }
 
 fn link_odds(weather: Weather, spec: &NetworkSpec) -> LinkOdds {
@@ -198,6 +204,7 @@ fn core(weather: Weather, nodes: u64, joins: u64, left_behind_permille: u32) -> 
 
 fn node_configs(
     weather: Weather,
+    luck: Weather,
     nodes: u64,
     knobs: &KnobSpec,
     spec: Option<&MemberSpec>,
@@ -210,7 +217,7 @@ fn node_configs(
     let healthy_after = spec.map(|spec| spec.healthy_after_ms.pick(weather.choose(Choice::Changes, [3])));
     (1..=nodes + joins)
         .map(|n| {
-            let seed = weather.draw(Domain::Node, &[n]);
+            let seed = luck.draw(Domain::Node, &[n]);
             let mut config = NodeConfig::with_etcd_defaults(cluster, NodeId(n), members.clone(), seed);
             config.client_urls = vec![format!("http://m{n}.sim:2379")];
             knobs.turn(weather, n, &mut config);
@@ -224,108 +231,6 @@ fn node_configs(
             config
         })
         .collect()
-}
-
-/// In a third of a swarm's runs members come and go.
-fn swarm_members(weather: Weather) -> Option<MemberSpec> {
-    let draw = weather.choose(Choice::SwarmMembers, []);
-    let spec = MemberSpec {
-        changes_per_minute: Span::fixed(4 + below(nth(draw, 1), 60)),
-        joins: Span::new(2, 10),
-        learners_permille: [0, 500, 1_000][usize::try_from(below(nth(draw, 2), 3)).expect("below three")],
-        ..MemberSpec::default()
-    };
-    permille(nth(draw, 0), 333).then_some(spec)
-}
-
-/// A fifth of a swarm's runs has users.
-fn swarm_users(weather: Weather) -> Option<UserSpec> {
-    permille(weather.choose(Choice::SwarmUsers, []), 200).then(UserSpec::default)
-}
-
-fn swarm_network(weather: Weather) -> NetworkSpec {
-    let draw = weather.choose(Choice::SwarmNetwork, []);
-    let lossy = permille(nth(draw, 0), 400);
-    NetworkSpec {
-        delay_min_us: Span::new(20, 2_000),
-        delay_spread_us: Span::new(50, 10_000),
-        tail_permille: Span::new(0, 50),
-        tail_us: Span::new(1_000, 200_000),
-        loss_permille: if lossy { Span::new(1, 80) } else { Span::fixed(0) },
-        duplicate_permille: if permille(nth(draw, 1), 500) { Span::new(1, 100) } else { Span::fixed(0) },
-    }
-}
-
-fn swarm_disk(weather: Weather) -> DiskSpec {
-    let draw = weather.choose(Choice::SwarmDisks, []);
-    let slow = permille(nth(draw, 0), 250);
-    DiskSpec {
-        access_us: Span::new(10, if slow { 5_000 } else { 300 }),
-        sync_us: Span::new(100, if slow { 50_000 } else { 5_000 }),
-        tail_permille: Span::new(0, 30),
-        tail_us: Span::new(1_000, 300_000),
-        crash_keeps_permille: Span::new(0, 900),
-        crash_tears_permille: Span::new(0, 900),
-        pages_permille: 400,
-        // Beyond what a quorum can spare a cluster may be entitled to be stuck, and is judged by whether it was.
-        damaged_members_max: permille(nth(draw, 1), 200).then(|| Span::new(0, NODES_MAX)),
-    }
-}
-
-fn swarm_clock(weather: Weather) -> ClockSpec {
-    let wild = permille(weather.choose(Choice::SwarmClocks, []), 300);
-    ClockSpec { skew_ppm: if wild { Span::new(1_000, 100_000) } else { Span::new(0, 500) } }
-}
-
-fn swarm_workload(weather: Weather) -> WorkloadSpec {
-    let draw = weather.choose(Choice::SwarmClients, []);
-    let mut spec = WorkloadSpec {
-        clients: Span::new(4, 24),
-        ops_per_second: Span::new(60, 160),
-        keys: Span::new(3, 10),
-        value_bytes: Span::new(8, 200),
-        timeout_ms: Span::new(500, 4_000),
-        ..WorkloadSpec::default()
-    };
-    let mix = &mut spec.mix;
-    let weights = [
-        &mut mix.put,
-        &mut mix.get,
-        &mut mix.range,
-        &mut mix.history,
-        &mut mix.serializable,
-        &mut mix.delete,
-        &mut mix.delete_range,
-        &mut mix.compare_and_swap,
-        &mut mix.multi_txn,
-        &mut mix.nested_txn,
-        &mut mix.read_txn,
-        &mut mix.compact,
-        &mut mix.lease,
-        &mut mix.watch,
-    ];
-    for (n, weight) in (0u64..).zip(weights) {
-        // Each kind from absent to three times as often as usual; puts are never absent.
-        let factor = below(nth(draw, n), 4);
-        *weight *= u32::try_from(factor).expect("below four");
-    }
-    spec.mix.put = spec.mix.put.max(8);
-    spec.mix.hash = u32::try_from(below(nth(draw, 50), 3)).expect("below three");
-    if has_alarms(weather) {
-        spec.mix.alarm = 2;
-        // A quota that is reached is of no use if nothing is ever freed.
-        spec.mix.compact = spec.mix.compact.max(2);
-    } else if permille(nth(draw, 100), 400) {
-        spec.locks = Some(LockSpec {
-            workers: Span::new(2, 5),
-            locks: Span::new(1, 2),
-            session_ms: Span::new(1_000, 9_000),
-            hold_ms: Span::new(50, 3_000),
-            pause_permille: [150, 400][usize::try_from(below(nth(draw, 102), 2)).expect("below two")],
-            service_permille: [0, 300, 600, 1_000][usize::try_from(below(nth(draw, 101), 4)).expect("below four")],
-        });
-    }
-    spec
 }
 
 #[cfg(test)]

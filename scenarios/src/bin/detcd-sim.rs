@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use detcd_scenarios::args::{Cli, Command, RunArgs};
+use detcd_scenarios::interrupt::{self, EXIT_INTERRUPTED};
 use detcd_scenarios::row::Verdict;
 use detcd_scenarios::{check, crashpoints, merge, record, run, usage};
 
@@ -24,7 +25,11 @@ fn main() -> ExitCode {
         Command::Record(args) => record::record(&args).map(Verdict::exit_status),
         Command::CrashPoints(args) => crashpoints::crashpoints(&args),
         Command::Merge(args) => merge::merge(&args, io::stdout().lock()),
-        Command::Run(args) => run::run(&args),
+        Command::Run(args) => {
+            interrupt::catch();
+            // What was cut short has not passed.
+            run::run(&args).map(|status| if status == 0 && interrupt::has_come() { EXIT_INTERRUPTED } else { status })
+        }
     };
     done.map_or_else(|error| usage::refuse::<Cli>(&error), ExitCode::from)
 }

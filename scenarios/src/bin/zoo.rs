@@ -8,8 +8,9 @@ use std::process::ExitCode;
 use clap::Parser;
 use detcd_core::digest::Digest;
 use detcd_scenarios::seeds::fresh_seed;
+use detcd_scenarios::size::{Shrunk, Size};
 use detcd_scenarios::usage::{self, UsageError};
-use detcd_scenarios::zoo::hunt::{Catch, Hunt};
+use detcd_scenarios::zoo::hunt::{Catch, Hunt, shrink};
 use detcd_scenarios::zoo::plant::Plant;
 use detcd_scenarios::zoo::state::{Done, key};
 use detcd_scenarios::zoo::table::{CLEAN, Line, head};
@@ -37,6 +38,9 @@ struct Cli {
     /// Go on where the last run stopped: what was done with the same tree, patch and time is told again
     #[arg(long)]
     resume: bool,
+    /// Shrink what is caught, for at most --seconds more, and tell the median sizes
+    #[arg(long)]
+    shrink: bool,
     /// Print one JSON object a bug, a line each
     #[arg(long)]
     json: bool,
@@ -68,7 +72,7 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     let done = Done::begin(&tree.state_file(), cli.resume).map_err(UsageError)?;
     let digest = tree.digest().map_err(UsageError)?;
     let slug_width = plants.iter().map(|plant| plant.slug.len()).max().unwrap_or(0).max(CLEAN.len());
-    let mut zoo = Zoo { cli, tree, digest, done, slug_width, all_ok: true };
+    let mut zoo = Zoo { cli, tree, digest, done, slug_width, all_ok: true, sizes: Default::default() };
     if !cli.json {
         print(&head(slug_width))?;
     }
@@ -76,6 +80,10 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
         zoo.row(Some(plant))?;
     }
     zoo.row(None)?;
+    if let Some((before, after)) = Size::median(&zoo.sizes.0).zip(Size::median(&zoo.sizes.1)) {
+        let medians = format!("medians of {}\n  before: {before}\n  after:  {after}", zoo.sizes.0.len());
+        if cli.json { eprintln!("{medians}") } else { print(&medians)? }
+    }
     Ok(zoo.all_ok)
 }
 
@@ -87,6 +95,8 @@ struct Zoo<'a> {
     done: Done,
     slug_width: usize,
     all_ok: bool,
+    /// Of the runs that were shrunk, before and after.
+    sizes: (Vec<Size>, Vec<Size>),
 }
 
 impl Zoo<'_> {
@@ -95,7 +105,8 @@ impl Zoo<'_> {
         let slug = plant.map_or(CLEAN, |plant| &plant.slug);
         let patch = plant.map_or("", |plant| &plant.patch);
         let key = key(slug, self.digest, patch, &self.cli.scenario, self.cli.seconds);
-        if let Some(line) = self.done.get(&key).cloned() {
+        let suffices = |line: &&Line| !self.cli.shrink || !line.found || line.shrunk.is_some();
+        if let Some(line) = self.done.get(&key).filter(suffices).cloned() {
             return self.tell(&line);
         }
         let what = plant.map_or("", |plant| &plant.what);
@@ -124,15 +135,22 @@ impl Zoo<'_> {
             seed: fresh_seed(),
             jobs: self.cli.jobs,
         };
-        hunt.go(&binaries, &self.tree.failures(slug))
+        let mut catch = hunt.go(&binaries, &self.tree.failures(slug))?;
+        if let Some(file) = catch.caught.as_ref().and_then(|row| row.repro.as_ref()).filter(|_| self.cli.shrink) {
+            catch.shrunk = Some(shrink(&binaries, file, &hunt)?);
+        }
+        Ok(catch)
     }
 
     fn tell(&mut self, line: &Line) -> Result<(), UsageError> {
         self.all_ok &= line.ok;
+        self.sizes.extend(line.shrunk.iter().map(|shrunk| (shrunk.before, shrunk.after)));
         if self.cli.json {
             print(&serde_json::to_string(line).expect("a line is JSON"))
         } else {
-            print(&line.text(self.slug_width))
+            print(&line.text(self.slug_width))?;
+            let Some(Shrunk { before, after, repro, .. }) = &line.shrunk else { return Ok(()) };
+            print(&format!("  before: {before}\n  after:  {after}\n  {repro}"))
         }
     }
 }

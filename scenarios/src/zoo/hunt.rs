@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::row::{Row, Verdict};
+use crate::size::Shrunk;
 use crate::zoo::tree::Binaries;
 
 /// What a hunt came to.
@@ -25,6 +26,8 @@ pub struct Catch {
     pub violations: u64,
     /// Whether the failure file gave the same violation and digests again.
     pub replayed: bool,
+    /// What it was shrunk to, if that was asked for.
+    pub shrunk: Option<Shrunk>,
 }
 
 /// How a hunt goes.
@@ -118,6 +121,20 @@ fn replays(replay: &Path, file: &str) -> bool {
         .stderr(Stdio::null())
         .status();
     status.is_ok_and(|status| status.success())
+}
+
+/// Has a failure shrunk by the build that found it, for at most so long, and runs the result in a fresh process.
+///
+/// # Errors
+/// One line: what went wrong.
+pub fn shrink(binaries: &Binaries, file: &str, hunt: &Hunt) -> Result<Shrunk, String> {
+    let mut replay = Command::new(&binaries.replay);
+    replay.args(["shrink", file, "--json", "--for", &format!("{}s", hunt.seconds)]);
+    replay.args(hunt.jobs.iter().flat_map(|jobs| ["--jobs".to_string(), jobs.to_string()]));
+    let output = replay.output().map_err(|error| format!("cannot run {}: {error}", binaries.replay.display()))?;
+    let said = |_| format!("not shrunk: {}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or(""));
+    let shrunk: Shrunk = serde_json::from_slice(&output.stdout).map_err(said)?;
+    if replays(&binaries.replay, &shrunk.repro) { Ok(shrunk) } else { Err("the shrunk run does not replay".into()) }
 }
 
 fn wall_ms(since: Instant) -> u64 {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::size::Shrunk;
 use crate::zoo::hunt::Catch;
 use crate::zoo::plant::Plant;
 
@@ -35,6 +36,9 @@ pub struct Line {
     pub problem: Option<String>,
     /// The path of the failure file.
     pub repro: Option<String>,
+    /// What it was shrunk to; only with `--shrink`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shrunk: Option<Shrunk>,
 }
 
 impl Line {
@@ -81,6 +85,7 @@ impl Line {
             ok: problem.is_none(),
             problem,
             repro: catch.caught.as_ref().and_then(|row| row.repro.clone()),
+            shrunk: catch.shrunk.clone(),
         }
     }
 

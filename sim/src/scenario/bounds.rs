@@ -26,6 +26,9 @@ impl Scenario {
         if self.nodes.min < 1 || self.nodes.max > NODES_MAX {
             return Err(("nodes", format!("`nodes` takes 1 to {NODES_MAX}")));
         }
+        if self.only.as_ref().is_some_and(|only| only.until_ms <= only.from_ms || only.until_ms > HOUR_MS + DAY_MS) {
+            return Err(("until_ms", format!("`until_ms` takes more than `from_ms`, up to {}", HOUR_MS + DAY_MS)));
+        }
         check(self.phases.fields())?;
         check(self.users.iter().flat_map(UserSpec::fields))?;
         check(self.members.iter().flat_map(MemberSpec::fields))?;

@@ -4,6 +4,7 @@ mod bounds;
 mod error;
 mod fault;
 mod knobs;
+mod only;
 mod section;
 mod span;
 
@@ -13,6 +14,7 @@ pub use fault::{FaultKind, FaultSpec, Place};
 pub(crate) use knobs::CHUNK_BYTES_MIN;
 pub use knobs::KnobSpec;
 pub(crate) use knobs::has_alarms;
+pub use only::Only;
 pub use section::Field;
 pub use span::Span;
 
@@ -73,6 +75,9 @@ pub struct Scenario {
     /// What a run must have reached to count.
     #[serde(default)]
     pub expect: Expect,
+    /// Only a part of what one seed plans.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub only: Option<Only>,
 }
 
 section! {

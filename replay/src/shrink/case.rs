@@ -1,0 +1,175 @@
+//! A run as the shrinker changes it: a scenario with everything written out, and a seed for its luck.
+
+use std::collections::BTreeSet;
+
+use detcd_scenarios::catalogue::{self, Source};
+use detcd_scenarios::size::Size;
+use detcd_sim::Scenario;
+use detcd_sim::plan::Plan;
+use detcd_sim::report::RunReport;
+use detcd_sim::run::{CrashPoint, RunOptions};
+use detcd_sim::scenario::{Expect, KnobSpec, Only};
+use toml::{Table, Value};
+
+use crate::replay::Recorded;
+
+pub(super) const MS: u64 = 1_000_000;
+
+/// A run to try.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Case {
+    /// No swarm, and without `[only]`.
+    pub scenario: Scenario,
+    pub only: Only,
+    pub seed: u64,
+    pub crash: Option<CrashPoint>,
+}
+
+impl Case {
+    /// The same run as the recorded one.
+    pub fn of(recorded: &Recorded) -> Case {
+        Case::drawn(&recorded.source.scenario, recorded.failure.seed, &recorded.options())
+    }
+
+    fn drawn(scenario: &Scenario, seed: u64, options: &RunOptions) -> Case {
+        let plan = Plan::draw(scenario, seed, options);
+        let mut scenario = Scenario { expect: Expect::default(), ..scenario.settled(seed) };
+        let (planned_by, from_ms) = scenario.only.take().map_or((seed, 0), |only| (only.seed, only.from_ms));
+        // A swarm's times may lie behind the end of a short run, which a file may not say.
+        for times in scenario.faults.iter_mut().flatten().flat_map(|fault| &mut fault.at_ms) {
+            times.retain(|at_ms| *at_ms < scenario.phases.faults_ms.max);
+        }
+        let only = Only {
+            seed: planned_by,
+            operations: plan.ops.iter().map(|op| op.id).collect(),
+            faults: plan.faults.iter().map(|fault| fault.id).collect(),
+            from_ms,
+            until_ms: from_ms + plan.heal_at / MS,
+        };
+        Case { scenario, only, seed, crash: options.crash.clone() }
+    }
+
+    /// The same run, which names nothing that it does not plan.
+    pub fn tidied(&self) -> Case {
+        Case::drawn(&self.whole(), self.seed, &self.options())
+    }
+
+    pub fn with(&self, change: impl FnOnce(&mut Case)) -> Case {
+        let mut changed = self.clone();
+        change(&mut changed);
+        changed
+    }
+
+    fn whole(&self) -> Scenario {
+        Scenario { only: Some(self.only.clone()), ..self.scenario.clone() }
+    }
+
+    pub fn options(&self) -> RunOptions {
+        RunOptions { crash: self.crash.clone(), ..RunOptions::default() }
+    }
+
+    pub fn plan(&self) -> Plan {
+        Plan::draw(&self.whole(), self.seed, &self.options())
+    }
+
+    /// Its scenario as it is read from a file; nothing if a file may not say that.
+    pub fn source(&self) -> Option<Source> {
+        catalogue::parse("", &toml::to_string(&self.whole()).ok()?).ok()
+    }
+
+    /// Its scenario for people, without what goes without saying.
+    pub fn text(&self) -> String {
+        let whole = self.whole();
+        let mut table = table_of(&whole);
+        for path in paths(&table) {
+            let less = without(&table, &path);
+            if less.clone().try_into().is_ok_and(|read: Scenario| read == whole) {
+                table = less;
+            }
+        }
+        table.to_string()
+    }
+
+    /// The names of its sections and fields, each section before what it has.
+    pub fn settings(&self) -> Vec<Vec<String>> {
+        paths(&table_of(&self.scenario))
+    }
+
+    /// The run in which one of these is left out, if it can be.
+    pub fn without(&self, path: &[String]) -> Option<Case> {
+        Some(Case { scenario: without(&table_of(&self.scenario), path).try_into().ok()?, ..self.clone() })
+    }
+
+    /// What it has, up to where a run of it ended.
+    pub fn size(&self, report: &RunReport) -> Size {
+        let (plan, end) = (self.plan(), ended_at(report));
+        let ops = || plan.ops.iter().filter(|op| op.at <= end);
+        let knobs = self.scenario.knobs.iter().flat_map(KnobSpec::fields).filter(|knob| knob.span.is_some());
+        Size {
+            faults: (plan.faults.iter().filter(|fault| fault.start <= end).count() + self.crash.iter().len()) as u64,
+            operations: ops().count() as u64,
+            clients: ops().map(|op| op.client).collect::<BTreeSet<_>>().len() as u64,
+            members: plan.founders as u64,
+            knobs: knobs.count() as u64,
+            sim_ms: report.sim_ms,
+            events: report.events,
+        }
+    }
+}
+
+/// Nothing of a run happened later. Of one in which the simulator broke off, that is not known.
+pub(super) fn ended_at(report: &RunReport) -> u64 {
+    if report.events == 0 { u64::MAX } else { (report.sim_ms + 1) * MS }
+}
+
+fn table_of(scenario: &Scenario) -> Table {
+    Table::try_from(scenario).expect("a scenario is TOML")
+}
+
+fn paths(table: &Table) -> Vec<Vec<String>> {
+    let mut all = Vec::new();
+    for (name, value) in table {
+        let inner = value.as_table().filter(|inner| !inner.contains_key("min")).map(paths).unwrap_or_default();
+        all.extend([Vec::new()].into_iter().chain(inner).map(|rest| [vec![name.clone()], rest].concat()));
+    }
+    all
+}
+
+fn without(table: &Table, path: &[String]) -> Table {
+    let mut less = table.clone();
+    match path {
+        [name] => drop(less.remove(name)),
+        [name, rest @ ..] if let Some(Value::Table(inner)) = less.get_mut(name) => *inner = without(inner, rest),
+        _ => {}
+    }
+    less
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_scenario_that_is_written_out_plans_what_its_seed_did() {
+        let short = "name = \"short\"\nwhy = \"To end early.\"\nnodes = 3\nswarm = true\n[phases]\nfaults_ms = 900";
+        let short = catalogue::parse("", short).expect("it is right");
+        for Source { scenario, .. } in catalogue::all().expect("it is right").into_iter().chain([short]) {
+            for seed in (0..if scenario.swarm { 30 } else { 1 }).chain([u64::MAX]) {
+                let options = RunOptions::default();
+                let case = Case::drawn(&scenario, seed, &options);
+                let read = if seed == 0 { catalogue::parse("", &case.text()).ok() } else { case.source() };
+                let read = read.unwrap_or_else(|| panic!("{}:{seed} cannot be written", scenario.name)).scenario;
+                let [was, is] = [&scenario, &read].map(|one| format!("{:?}", Plan::draw(one, seed, &options)));
+                assert!(was == is, "{}:{seed}", scenario.name);
+            }
+        }
+    }
+
+    #[test]
+    fn other_luck_leaves_operations_and_faults_as_they_are() {
+        let case = Case::drawn(&catalogue::one("swarm").expect("there is one").scenario, 3, &RunOptions::default());
+        let (one, other) = (case.plan(), case.with(|case| case.seed = 4).plan());
+        assert!(one.ops == other.ops && one.faults == other.faults);
+        assert_ne!(format!("{:?}", one.nodes), format!("{:?}", other.nodes), "members draw other timeouts");
+    }
+}

@@ -1,0 +1,89 @@
+//! `detcd-replay shrink`: the smallest run that breaks the same promise.
+
+mod case;
+mod passes;
+mod search;
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use detcd_scenarios::catalogue;
+use detcd_scenarios::failure::Ending;
+use detcd_scenarios::size::Shrunk;
+use detcd_scenarios::trial;
+use detcd_scenarios::usage::UsageError;
+use indicatif::{ProgressBar, ProgressStyle};
+
+use self::case::{Case, MS};
+use self::search::Search;
+use crate::args::ShrinkArgs;
+use crate::replay::{Recorded, other_build};
+
+/// Shrinks a failure, and writes the result: what came of it, and how that run ends.
+///
+/// # Errors
+/// The file cannot be used or does not fail with this build, or there is no place for the result.
+pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
+    let recorded = Recorded::read(&args.file)?;
+    let repro = args.out.clone().unwrap_or_else(|| args.file.with_extension("shrunk.json"));
+    let scenario = repro.with_extension("toml");
+    if scenario == repro {
+        return Err(UsageError("--out names the failure file, such as small.json; the scenario goes beside it".into()));
+    }
+    // Before any time is spent.
+    for path in [&repro, &scenario] {
+        write_new(path, "")?;
+        let _ = std::fs::remove_file(path);
+    }
+    let mut search = begin(&recorded, args)?;
+    let before = search.best.size(&search.report);
+    search.shrink();
+    search.bar.finish_and_clear();
+    let (finished, Search { best, report, runs, .. }) = (!search.is_over(), search);
+
+    let ending = trial::ending_of(&report).expect("only a run that fails is kept");
+    let source = catalogue::parse("the shrunk scenario", &format!("{}\n{}", preface(&best, &ending), best.text()))?;
+    write_new(&repro, &trial::failure_of(&source, &report, &best.options(), ending.clone()).to_text())?;
+    let scenario = best.crash.is_none().then_some(scenario);
+    scenario.iter().try_for_each(|path| write_new(path, &source.toml))?;
+    let name = |path: PathBuf| path.display().to_string();
+    let (after, repro, scenario) = (best.size(&report), name(repro), scenario.map(name));
+    Ok((Shrunk { before, after, runs, finished, repro, scenario, seed: best.seed }, ending))
+}
+
+fn begin(recorded: &Recorded, args: &ShrinkArgs) -> Result<Search, UsageError> {
+    let (failure, began) = (&recorded.failure, Instant::now());
+    let report = trial::play(&recorded.source, failure.seed, &recorded.options());
+    let Ending { kind, checker, .. } = &failure.verdict;
+    if !trial::ending_of(&report).is_some_and(|now| (&now.kind, &now.checker) == (kind, checker)) {
+        let why = other_build(failure).map_or(String::new(), |other| format!(": {other}"));
+        return Err(UsageError(format!("{}: this run does not violate {checker} here{why}", args.file.display())));
+    }
+    let bar = ProgressBar::new_spinner();
+    bar.set_style(ProgressStyle::with_template("{spinner} {elapsed}  {msg}").expect("the template is right"));
+    bar.enable_steady_tick(Duration::from_millis(200));
+    let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    Ok(Search { best: Case::of(recorded), report, runs: 0, luck: 0, jobs, began, time: args.for_time, bar })
+}
+
+/// What the numbers of `[only]` stand for, as a comment.
+fn preface(case: &Case, ending: &Ending) -> String {
+    let plan = case.plan();
+    let ops = plan.ops.iter().map(|op| (op.at, format!("operation {}, client {}: {:?}", op.id, op.client, op.kind)));
+    let faults = plan.faults.iter().map(|fault| {
+        let (kind, place) = (fault.kind.name(), format!("{:?}", fault.place).to_lowercase());
+        (fault.start, format!("fault {}: {kind} ({place}) until {} ms", fault.id, fault.end / MS))
+    });
+    let mut steps: Vec<_> = ops.chain(faults).collect();
+    steps.sort();
+    let steps: String = steps.iter().map(|(at, what)| format!("# {:>7} ms  {what}\n", at / MS)).collect();
+    format!("# With seed {}: {}\n#\n{steps}", case.seed, trial::said(ending).replace(char::is_control, " "))
+}
+
+/// Nothing is written over.
+fn write_new(path: &Path, text: &str) -> Result<(), UsageError> {
+    let written = File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| UsageError(format!("{}: {error}; --out names another place", path.display())))
+}

@@ -1,0 +1,120 @@
+//! The ways in which a run gets smaller. Each candidate has less of something and no more of anything, so it ends.
+
+use std::collections::BTreeSet;
+use std::mem::discriminant;
+
+use detcd_sim::scenario::{Only, Span};
+
+use super::case::{MS, ended_at};
+use super::search::Search;
+
+/// Into how many parts a list is cut at most, and with how many other seeds a candidate is tried. What is cheap comes
+/// first, since every run is quicker after it.
+const EFFORTS: [(usize, u64); 7] = [(4, 0), (16, 0), (4, 3), (64, 1), (8, 15), (usize::MAX, 3), (32, 40)];
+
+/// What may be left out of a scenario. Bounds of time are not among it: they are the oracle's.
+const SECTIONS: [&str; 6] = ["clock", "disk", "knobs", "members", "network", "users"];
+
+/// One of the lists of `[only]`.
+type List = fn(&mut Only) -> &mut BTreeSet<u64>;
+
+impl Search {
+    /// Goes on until nothing smaller is found with the greatest effort, or the time is up.
+    pub fn shrink(&mut self) {
+        let mut effort = 0;
+        while let Some(&(parts, luck)) = EFFORTS.get(effort).filter(|_| !self.is_over()) {
+            let before = self.best.clone();
+            self.luck = luck;
+            self.cut_tail();
+            self.fewer_members();
+            self.thin(self.best.plan().faults.iter().map(|fault| fault.id).collect(), |only| &mut only.faults, parts);
+            self.fewer_kinds();
+            self.thin(self.best.plan().ops.iter().map(|op| op.id).collect(), |only| &mut only.operations, parts);
+            self.less_time();
+            if self.best.only == before.only {
+                self.fewer_settings();
+            }
+            effort = if self.best == before { effort + 1 } else { effort.saturating_sub(1) };
+        }
+    }
+
+    /// What was planned for after the violation.
+    fn cut_tail(&mut self) {
+        let (plan, end) = (self.best.plan(), ended_at(&self.report));
+        self.take_first([self.best.with(|case| {
+            case.only.until_ms = case.only.until_ms.min(case.only.from_ms + end / MS + 1_000);
+            case.only.operations = plan.ops.iter().filter(|op| op.at <= end).map(|op| op.id).collect();
+            case.only.faults = plan.faults.iter().filter(|fault| fault.start <= end).map(|fault| fault.id).collect();
+        })]);
+        self.take_first([self.best.with(|case| case.crash = None)]);
+    }
+
+    fn fewer_members(&mut self) {
+        let best = self.best.clone();
+        let least = best.crash.as_ref().map_or(1, |crash| crash.machine.place() as u64 + 1);
+        let sizes = least..best.scenario.nodes.min;
+        self.take_first(sizes.map(|nodes| best.with(|case| case.scenario.nodes = Span::fixed(nodes))));
+    }
+
+    /// All operations of a kind at once.
+    fn fewer_kinds(&mut self) {
+        let (mut ops, mut kinds) = (self.best.plan().ops, Vec::new());
+        while let Some(kind) = ops.first().map(|op| discriminant(&op.kind)) {
+            kinds.push(ops.extract_if(.., |op| discriminant(&op.kind) == kind).map(|op| op.id).collect::<Vec<_>>());
+        }
+        kinds.retain(|ids| ids.len() > 1);
+        kinds.sort_by_key(|ids| std::cmp::Reverse(ids.len()));
+        self.leave_out(&kinds, |only| &mut only.operations);
+    }
+
+    /// Delta debugging: all of a list, then halves, quarters and so on.
+    fn thin(&mut self, mut ids: Vec<u64>, list: List, parts_max: usize) {
+        let mut length = ids.len();
+        while length > 0 && ids.len() / length <= parts_max {
+            self.leave_out(&ids.chunks(length).map(<[u64]>::to_vec).collect::<Vec<_>>(), list);
+            ids.retain(|id| list(&mut self.best.only).contains(id));
+            length = if length == 1 { 0 } else { length.min(ids.len()).div_ceil(2) };
+        }
+    }
+
+    /// Each group that the failure does not need.
+    fn leave_out(&mut self, mut groups: &[Vec<u64>], list: List) {
+        loop {
+            let best = self.best.clone();
+            let less = |ids: &Vec<u64>| best.with(|case| ids.iter().for_each(|id| _ = list(&mut case.only).remove(id)));
+            let Some(place) = self.take_first(groups.iter().map(less)) else { return };
+            groups = &groups[place + 1..];
+        }
+    }
+
+    /// The time before the first thing that is planned, and after the last.
+    fn less_time(&mut self) {
+        let plan = self.best.plan();
+        let starts = || plan.ops.iter().map(|op| op.at / MS).chain(plan.faults.iter().map(|fault| fault.start / MS));
+        let (best, tail) = (self.best.clone(), (plan.heal_at / MS).saturating_sub(starts().max().unwrap_or(0) + 1));
+        let cuts = [tail, tail / 2].into_iter().filter(|ms| *ms >= 200);
+        self.take_first(cuts.map(|ms| best.with(|case| case.only.until_ms -= ms)));
+        // There has to be time for a first election, mostly.
+        let (best, head) = (self.best.clone(), starts().min().unwrap_or(0));
+        let cuts = [1_000, 2_500].into_iter().map(|left| head.saturating_sub(left)).filter(|ms| *ms >= 200);
+        self.take_first(cuts.map(|ms| best.with(|case| case.only.from_ms += ms)));
+    }
+
+    fn fewer_settings(&mut self) {
+        let mut paths = self.best.settings();
+        paths.retain(|path| match &path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["phases", "minority_left_behind_permille"] | ["workload", "locks"] | ["faults"] => true,
+            other => SECTIONS.contains(&other[0]),
+        });
+        loop {
+            let best = self.best.clone();
+            let plainer = paths.iter().map(|path| best.without(path).unwrap_or_else(|| best.clone()));
+            let Some(place) = self.take_first(plainer) else { break };
+            paths.drain(..=place);
+        }
+        let (best, clients) = (self.best.clone(), self.best.size(&self.report).clients);
+        self.take_first((1..clients.min(5)).map(|clients| {
+            best.with(|case| case.scenario.workload.get_or_insert_default().clients = Span::fixed(clients))
+        }));
+    }
+}

@@ -1,0 +1,130 @@
+//! The sections that a swarm draws for each seed.
+
+use crate::faults;
+use crate::scenario::{
+    ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
+    WorkloadSpec, has_alarms,
+};
+use crate::weather::{Choice, Weather, below, nth, permille};
+
+impl Scenario {
+    /// A scenario that is no swarm, has one size, and gives the same run with this seed.
+    pub fn settled(&self, seed: u64) -> Scenario {
+        let weather = Weather::new(self.only.as_ref().map_or(seed, |only| only.seed));
+        let nodes = self.nodes.pick(weather.choose(Choice::Members, []));
+        let mut settled = Scenario { nodes: Span::fixed(nodes), swarm: false, ..self.clone() };
+        if self.swarm {
+            settled.network.get_or_insert_with(|| swarm_network(weather));
+            settled.disk.get_or_insert_with(|| swarm_disk(weather));
+            settled.clock.get_or_insert_with(|| swarm_clock(weather));
+            settled.knobs.get_or_insert_with(|| KnobSpec::of_swarm(weather));
+            settled.workload.get_or_insert_with(|| swarm_workload(weather));
+            settled.faults.get_or_insert_with(|| faults::swarm(weather, nodes));
+            settled.members = settled.members.or_else(|| swarm_members(weather));
+            settled.users = settled.users.or_else(|| swarm_users(weather));
+        }
+        settled
+    }
+}
+
+/// In a third of a swarm's runs members come and go.
+fn swarm_members(weather: Weather) -> Option<MemberSpec> {
+    let draw = weather.choose(Choice::SwarmMembers, []);
+    let spec = MemberSpec {
+        changes_per_minute: Span::fixed(4 + below(nth(draw, 1), 60)),
+        joins: Span::new(2, 10),
+        learners_permille: [0, 500, 1_000][usize::try_from(below(nth(draw, 2), 3)).expect("below three")],
+        ..MemberSpec::default()
+    };
+    permille(nth(draw, 0), 333).then_some(spec)
+}
+
+/// A fifth of a swarm's runs has users.
+fn swarm_users(weather: Weather) -> Option<UserSpec> {
+    permille(weather.choose(Choice::SwarmUsers, []), 200).then(UserSpec::default)
+}
+
+fn swarm_network(weather: Weather) -> NetworkSpec {
+    let draw = weather.choose(Choice::SwarmNetwork, []);
+    let lossy = permille(nth(draw, 0), 400);
+    NetworkSpec {
+        delay_min_us: Span::new(20, 2_000),
+        delay_spread_us: Span::new(50, 10_000),
+        tail_permille: Span::new(0, 50),
+        tail_us: Span::new(1_000, 200_000),
+        loss_permille: if lossy { Span::new(1, 80) } else { Span::fixed(0) },
+        duplicate_permille: if permille(nth(draw, 1), 500) { Span::new(1, 100) } else { Span::fixed(0) },
+    }
+}
+
+fn swarm_disk(weather: Weather) -> DiskSpec {
+    let draw = weather.choose(Choice::SwarmDisks, []);
+    let slow = permille(nth(draw, 0), 250);
+    DiskSpec {
+        access_us: Span::new(10, if slow { 5_000 } else { 300 }),
+        sync_us: Span::new(100, if slow { 50_000 } else { 5_000 }),
+        tail_permille: Span::new(0, 30),
+        tail_us: Span::new(1_000, 300_000),
+        crash_keeps_permille: Span::new(0, 900),
+        crash_tears_permille: Span::new(0, 900),
+        pages_permille: 400,
+        // Beyond what a quorum can spare a cluster may be entitled to be stuck, and is judged by whether it was.
+        damaged_members_max: permille(nth(draw, 1), 200).then(|| Span::new(0, NODES_MAX)),
+    }
+}
+
+fn swarm_clock(weather: Weather) -> ClockSpec {
+    let wild = permille(weather.choose(Choice::SwarmClocks, []), 300);
+    ClockSpec { skew_ppm: if wild { Span::new(1_000, 100_000) } else { Span::new(0, 500) } }
+}
+
+fn swarm_workload(weather: Weather) -> WorkloadSpec {
+    let draw = weather.choose(Choice::SwarmClients, []);
+    let mut spec = WorkloadSpec {
+        clients: Span::new(4, 24),
+        ops_per_second: Span::new(60, 160),
+        keys: Span::new(3, 10),
+        value_bytes: Span::new(8, 200),
+        timeout_ms: Span::new(500, 4_000),
+        ..WorkloadSpec::default()
+    };
+    let mix = &mut spec.mix;
+    let weights = [
+        &mut mix.put,
+        &mut mix.get,
+        &mut mix.range,
+        &mut mix.history,
+        &mut mix.serializable,
+        &mut mix.delete,
+        &mut mix.delete_range,
+        &mut mix.compare_and_swap,
+        &mut mix.multi_txn,
+        &mut mix.nested_txn,
+        &mut mix.read_txn,
+        &mut mix.compact,
+        &mut mix.lease,
+        &mut mix.watch,
+    ];
+    for (n, weight) in (0u64..).zip(weights) {
+        // Each kind from absent to three times as often as usual; puts are never absent.
+        let factor = below(nth(draw, n), 4);
+        *weight *= u32::try_from(factor).expect("below four");
+    }
+    spec.mix.put = spec.mix.put.max(8);
+    spec.mix.hash = u32::try_from(below(nth(draw, 50), 3)).expect("below three");
+    if has_alarms(weather) {
+        spec.mix.alarm = 2;
+        // A quota that is reached is of no use if nothing is ever freed.
+        spec.mix.compact = spec.mix.compact.max(2);
+    } else if permille(nth(draw, 100), 400) {
+        spec.locks = Some(LockSpec {
+            workers: Span::new(2, 5),
+            locks: Span::new(1, 2),
+            session_ms: Span::new(1_000, 9_000),
+            hold_ms: Span::new(50, 3_000),
+            pause_permille: [150, 400][usize::try_from(below(nth(draw, 102), 2)).expect("below two")],
+            service_permille: [0, 300, 600, 1_000][usize::try_from(below(nth(draw, 101), 4)).expect("below four")],
+        });
+    }
+    spec
+}
