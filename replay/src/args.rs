@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use detcd_scenarios::args::{parse_duration, parse_jobs, parse_ms};
+use detcd_sim::facts::KINDS;
 use detcd_sim::machine::MachineId;
+
+use crate::subjects::Subject;
 
 /// Runs a failing seed again, and shows what happened.
 #[derive(Debug, Parser)]
@@ -29,6 +32,18 @@ pub enum Command {
     Trace(TraceArgs),
     /// Looks for the smallest run that breaks the same promise, and writes it as a failure file and a scenario
     Shrink(ShrinkArgs),
+    /// Tells on one page what was promised, which step broke it, and what led there
+    Explain {
+        /// A failure file, best a shrunk one, or SCENARIO:SEED
+        #[arg(value_name = "FILE")]
+        what: String,
+    },
+    /// Finds the last fault or operation without which the run passes, and shows where the two runs part
+    Diff {
+        /// A failure file, best a shrunk one, or SCENARIO:SEED
+        #[arg(value_name = "FILE")]
+        what: String,
+    },
 }
 
 /// What `detcd-replay shrink` takes.
@@ -66,4 +81,41 @@ pub struct TraceArgs {
     /// Only what happened on this machine: m2, or only 2
     #[arg(long, value_name = "M", allow_hyphen_values = true)]
     pub node: Option<MachineId>,
+    /// With --node, keep the lines of clients and watchers
+    #[arg(long, requires = "node")]
+    pub with_clients: bool,
+    /// Only events of these kinds
+    #[arg(long, value_delimiter = ',', value_parser = KINDS.map(|(name, _)| name))]
+    pub kind: Vec<String>,
+    /// Only this operation, and its way through the cluster. This and the next three may be repeated, and add up
+    #[arg(long, value_name = "N")]
+    pub op: Vec<u64>,
+    /// Only this watcher
+    #[arg(long, value_name = "N")]
+    pub watcher: Vec<u64>,
+    /// Only what is asked, written or told of this key
+    #[arg(long)]
+    pub key: Vec<String>,
+    /// Only this lease: in decimal as traces have it, or behind 0x as violations do
+    #[arg(long, value_name = "ID", value_parser = parse_lease, allow_hyphen_values = true)]
+    pub lease: Vec<i64>,
+    /// Print one JSON object an event
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl TraceArgs {
+    /// What the events are to be about; nothing for all.
+    pub fn subjects(&self) -> Vec<Subject> {
+        let mut all: Vec<_> = self.key.iter().map(|key| Subject::Keys(key.clone().into(), Vec::new())).collect();
+        all.extend(self.op.iter().copied().map(Subject::Op));
+        all.extend(self.watcher.iter().copied().map(Subject::Watcher));
+        all.extend(self.lease.iter().copied().map(Subject::Lease));
+        all
+    }
+}
+
+fn parse_lease(text: &str) -> Result<i64, &'static str> {
+    let hexadecimal = |digits| u64::from_str_radix(digits, 16).map(u64::cast_signed);
+    text.strip_prefix("0x").map_or_else(|| text.parse(), hexadecimal).map_err(|_| "a lease is like 255 or 0xff")
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use detcd_replay::args::{Cli, Command, ShrinkArgs};
 use detcd_replay::replay::{Recorded, Replayed, other_build};
-use detcd_replay::trace;
+use detcd_replay::{diff, explain, trace};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::{interrupt, trial};
 
@@ -22,6 +22,11 @@ fn main() -> ExitCode {
     let done = match cli.command {
         Command::Run { file } => run(&file),
         Command::Shrink(args) => shrink(&args),
+        Command::Explain { what } => explain::explain(&what).inspect(|page| tell(page)).map(|_| ExitCode::SUCCESS),
+        Command::Diff { what } => diff::diff(&what).map(|page| {
+            tell(page.as_deref().unwrap_or("it fails without any one of its last faults and operations").trim_end());
+            ExitCode::from(u8::from(page.is_none()))
+        }),
         Command::Trace(args) => trace::trace(&args, io::stdout().lock()).map(|report| {
             let ending = trial::ending_of(&report);
             let said = ending.as_ref().map_or("every promise was kept".to_string(), trial::said);

@@ -1,5 +1,6 @@
 //! `detcd-replay trace`: every event of a run as a line of text.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -7,12 +8,15 @@ use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::seeds::parse_seed;
 use detcd_scenarios::usage::UsageError;
 use detcd_scenarios::{crashpoints, trial};
+use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::{RunReport, TraceLine};
 use detcd_sim::run::RunOptions;
+use serde_json::json;
 
 use crate::args::TraceArgs;
 use crate::replay::Recorded;
+use crate::subjects::{Subject, Subjects};
 
 /// Which events are wanted.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,6 +24,7 @@ struct Window {
     from_ms: Option<u64>,
     to_ms: Option<u64>,
     machine: Option<MachineId>,
+    with_clients: bool,
 }
 
 impl Window {
@@ -27,7 +32,7 @@ impl Window {
         let at_ms = line.at / 1_000_000;
         self.from_ms.is_none_or(|from| at_ms >= from)
             && self.to_ms.is_none_or(|to| at_ms <= to)
-            && (self.machine.is_none() || self.machine == line.machine)
+            && (self.machine.is_none() || self.machine == line.machine || (self.with_clients && line.machine.is_none()))
     }
 }
 
@@ -43,10 +48,17 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<RunReport, UsageError> 
     }
     let (source, seed, options) = what(&args.what)?;
     args.node.map_or(Ok(()), |machine| crashpoints::check_machine(machine, &source))?;
-    let window = Window { from_ms: args.from_ms, to_ms: args.to_ms, machine: args.node };
+    let window =
+        Window { from_ms: args.from_ms, to_ms: args.to_ms, machine: args.node, with_clients: args.with_clients };
     let mut to = io::BufWriter::new(to);
+    let (wanted, mut subjects) = (args.subjects(), Subjects::default());
+    let ways = if args.op.is_empty() { BTreeSet::new() } else { ways(&source, seed, &options, &args.op) };
     let report = trial::play_traced(&source, seed, &options, &mut |line| {
-        if window.shows(line) && write_line(&mut to, line).is_err() {
+        let about = subjects.of(line);
+        let is_about = wanted.is_empty() || wanted.iter().any(|one| about.iter().any(|other| one.meets(other)));
+        let is_of_kind = args.kind.is_empty() || args.kind.iter().any(|kind| kind == line.facts.kind);
+        let is_wanted = window.shows(line) && is_of_kind && (is_about || ways.contains(&line.event));
+        if is_wanted && writeln!(to, "{}", if args.json { json_of(line, &about) } else { text_of(line) }).is_err() {
             // Nobody reads any more, as after `head`.
             std::process::exit(0);
         }
@@ -55,8 +67,29 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<RunReport, UsageError> 
     Ok(report)
 }
 
+/// The events that led to the ends of these operations, since each began.
+fn ways(source: &Source, seed: u64, options: &RunOptions, ops: &[u64]) -> BTreeSet<u64> {
+    let (mut causes, mut begun, mut ways) = (vec![None], BTreeMap::new(), BTreeSet::new());
+    trial::play_traced(source, seed, options, &mut |line| {
+        causes.push(line.facts.cause);
+        for event in &line.facts.history {
+            match event {
+                HistoryEvent::Invoke { op, .. } if ops.contains(&op.0) => drop(begun.insert(*op, line.event)),
+                HistoryEvent::Return { op, .. } if let Some(first) = begun.get(op) => {
+                    let way = std::iter::successors(line.facts.cause, |event| causes[*event as usize]);
+                    ways.extend(way.take_while(|event| event > first));
+                }
+                _ => {}
+            }
+        }
+        // Its arrival, from where it may have travelled with another one.
+        ways.extend(begun.values().filter(|first| line.facts.cause == Some(**first)).map(|_| line.event));
+    });
+    ways
+}
+
 /// A failure file, or SCENARIO:SEED.
-fn what(argument: &str) -> Result<(Source, u64, RunOptions), UsageError> {
+pub(crate) fn what(argument: &str) -> Result<(Source, u64, RunOptions), UsageError> {
     if !Path::new(argument).exists()
         && let Some((scenario, seed)) = argument.rsplit_once(':')
     {
@@ -68,10 +101,36 @@ fn what(argument: &str) -> Result<(Source, u64, RunOptions), UsageError> {
     Ok((recorded.source, recorded.failure.seed, options))
 }
 
-fn write_line(to: &mut impl Write, line: &TraceLine) -> io::Result<()> {
+fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
+    let about = about.iter().map(|subject| match subject {
+        Subject::Op(op) => json!({"op": op}),
+        Subject::Watcher(watcher) => json!({"watcher": watcher}),
+        Subject::Lease(lease) => json!({"lease": lease.to_string()}),
+        Subject::Keys(key, end) => {
+            json!({"key": String::from_utf8_lossy(key), "range_end": String::from_utf8_lossy(end)})
+        }
+    });
+    let (facts, name) = (&line.facts, MachineId::to_string);
+    let status = facts.status.map(|it| {
+        json!({
+            "role": format!("{:?}", it.role), "term": it.term.0, "last": it.last.0, "durable": it.durable.0,
+            "commit": it.commit.0, "applied": it.applied.0,
+        })
+    });
+    let cut: Vec<_> = facts.cut.iter().map(|(from, to)| [from, to].map(name)).collect();
+    let all = json!({
+        "event": line.event, "at_ns": line.at, "member": line.machine.as_ref().map(name), "kind": facts.kind,
+        "cause": facts.cause, "about": about.collect::<Vec<_>>(), "status": status, "cut": cut,
+        "died": facts.died.iter().map(name).collect::<Vec<_>>(), "text": line.text,
+    });
+    all.to_string()
+}
+
+/// An event as people read it.
+pub(crate) fn text_of(line: &TraceLine) -> String {
     let machine = line.machine.map_or("--".to_string(), |machine| machine.to_string());
     let (ms, us) = (line.at / 1_000_000, line.at / 1_000 % 1_000);
-    writeln!(to, "{ms:>8}.{us:03} ms  {machine}  {}", line.text)
+    format!("{ms:>8}.{us:03} ms  {machine}  {}", line.text)
 }
 
 #[cfg(test)]
@@ -85,13 +144,14 @@ mod tests {
             machine,
             node: machine.map(MachineId::place),
             text: "stepped".to_string(),
+            facts: Default::default(),
             digest: Default::default(),
         }
     }
 
     #[test]
     fn a_window_shows_its_edges() {
-        let window = Window { from_ms: Some(5), to_ms: Some(9), machine: None };
+        let window = Window { from_ms: Some(5), to_ms: Some(9), ..Window::default() };
         let shown: Vec<u64> = (0..20).filter(|ms| window.shows(&line(*ms, None))).collect();
         assert_eq!(shown, [5, 6, 7, 8, 9]);
     }
@@ -102,9 +162,8 @@ mod tests {
         let window = Window { machine: Some(m2), ..Window::default() };
         assert!(window.shows(&line(0, Some(m2))));
         assert!(!window.shows(&line(0, Some(m3))) && !window.shows(&line(0, None)));
-        let mut text = Vec::new();
-        write_line(&mut text, &line(12, Some(m2))).expect("memory takes it");
-        assert_eq!(String::from_utf8(text).expect("text"), "      12.007 ms  m2  stepped\n");
+        assert!(Window { with_clients: true, ..window }.shows(&line(0, None)));
+        assert_eq!(text_of(&line(12, Some(m2))), "      12.007 ms  m2  stepped");
     }
 
     #[test]

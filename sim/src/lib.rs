@@ -9,6 +9,7 @@
 pub mod check;
 mod clock;
 pub mod disk;
+pub mod facts;
 pub mod faults;
 pub mod history;
 mod index_key;

@@ -27,6 +27,7 @@ pub struct Queue<E> {
     soon_len: usize,
     later: BinaryHeap<Reverse<Planned>>,
     sequence: u64,
+    taken: u64,
     slots: Vec<Option<E>>,
     free: Vec<u32>,
 }
@@ -40,6 +41,7 @@ impl<E> Default for Queue<E> {
             soon_len: 0,
             later: BinaryHeap::new(),
             sequence: 0,
+            taken: 0,
             slots: Vec::new(),
             free: Vec::new(),
         }
@@ -76,7 +78,13 @@ impl<E> Queue<E> {
         let planned = self.now.pop()?;
         let slot = u32::try_from(planned & ((1 << SLOT_BITS) - 1)).expect("24 bits");
         self.free.push(slot);
+        self.taken = planned as u64 >> SLOT_BITS;
         Some((time(planned), self.slots[slot as usize].take().expect("every slot in order has its event")))
+    }
+
+    /// How many events were ever planned, and which of them was taken last, counted from 1.
+    pub fn counts(&self) -> (u64, u64) {
+        (self.sequence, self.taken)
     }
 
     fn put(&mut self, planned: Planned) {

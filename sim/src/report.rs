@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use detcd_core::digest::Digest;
 
 use crate::check::{Violation, ViolationKind};
+use crate::facts::Facts;
 use crate::machine::MachineId;
 use crate::options::Moment;
 use crate::trail::DigestTrail;
@@ -122,7 +123,7 @@ impl RunReport {
     }
 }
 
-/// One event of a run, for a human.
+/// One event of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceLine {
     /// The number of the event, counted from 1.
@@ -135,6 +136,8 @@ pub struct TraceLine {
     pub node: Option<usize>,
     /// What happened and what came of it, in one line.
     pub text: String,
+    /// The same as data.
+    pub facts: Facts,
     /// The rolling digest after it.
     pub digest: Digest,
 }

@@ -50,6 +50,22 @@ fn watching_a_run_does_not_change_it() {
 }
 
 #[test]
+fn a_message_is_caused_by_the_event_that_sent_it() {
+    let mut lines = Vec::new();
+    let calm = "name = \"calm\"\nwhy = \"To trace.\"\nnodes = 3\n[phases]\nfaults_ms = 500";
+    let calm = Scenario::parse("", calm).expect("it is right");
+    run_traced(&calm, 4, &RunOptions::default(), &mut |line| lines.push(line.clone()));
+    let got: Vec<_> = lines.iter().filter(|line| line.text.starts_with("gets from ")).collect();
+    assert!(got.iter().any(|line| line.text.contains("MsgAppend") && line.text.contains("put={key=")));
+    for line in got {
+        let cause = &lines[line.facts.cause.expect("somebody sent it") as usize - 1];
+        let (from, to) = cause.machine.zip(line.machine).expect("both are members");
+        assert!(line.text.starts_with(&format!("gets from {from}")) && line.facts.kind == "message", "{line:?}");
+        assert!(cause.text.contains(&format!(" to {to}")), "{cause:?}");
+    }
+}
+
+#[test]
 fn a_run_that_leaves_its_trail_is_told_where() {
     let scenario = swarm();
     let first = plain(&scenario, 2);

@@ -57,7 +57,7 @@ fn begin(recorded: &Recorded, args: &ShrinkArgs) -> Result<Search, UsageError> {
     let (failure, began) = (&recorded.failure, Instant::now());
     let report = trial::play(&recorded.source, failure.seed, &recorded.options());
     let Ending { kind, checker, .. } = &failure.verdict;
-    if !trial::ending_of(&report).is_some_and(|now| (&now.kind, &now.checker) == (kind, checker)) {
+    if trial::ending_of(&report).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
         let why = other_build(failure).map_or(String::new(), |other| format!(": {other}"));
         return Err(UsageError(format!("{}: this run does not violate {checker} here{why}", args.file.display())));
     }

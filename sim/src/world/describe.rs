@@ -2,12 +2,19 @@
 
 use std::fmt::Debug;
 
-use detcd_core::api::{Request, Response, Status};
+use detcd_core::api::{Caller, Request, Response, Status};
+use detcd_core::proto::detcdpeer::{Frame, forward_request::What, frame::Body};
+use detcd_core::proto::etcdserverpb::{InternalRaftRequest, WatchResponse};
+use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::NodeId;
 use detcd_core::watch::WatchMessage;
-use detcd_core::{DiskAction, Input, StreamOp};
+use detcd_core::{DiskAction, Input, Note, StreamOp};
+use prost::Message as _;
+use raft::eraftpb;
 
+use super::terse::terse;
 use crate::history::Outcome;
+use crate::machine::MachineId;
 use crate::members::Members;
 
 /// An action on the disk.
@@ -26,7 +33,7 @@ pub(super) fn action(action: &DiskAction) -> String {
 /// An answer to a client.
 pub(super) fn answer(answer: &Result<Response, Status>) -> String {
     match answer {
-        Ok(response) => shorten(format!("{response:?}")),
+        Ok(response) => terse(response),
         Err(status) => format!("{status:?}"),
     }
 }
@@ -34,7 +41,7 @@ pub(super) fn answer(answer: &Result<Response, Status>) -> String {
 /// How an operation ended.
 pub(super) fn outcome(outcome: &Outcome) -> String {
     match outcome {
-        Outcome::Ok(response) => shorten(format!("{response:?}")),
+        Outcome::Ok(response) => terse(response),
         Outcome::Failed(status) => format!("failed, {status:?}"),
         Outcome::Unknown => "nobody knows".into(),
     }
@@ -42,7 +49,7 @@ pub(super) fn outcome(outcome: &Outcome) -> String {
 
 /// A client's request.
 pub(super) fn request(request: &Request) -> String {
-    shorten(format!("{request:?}"))
+    terse(request)
 }
 
 /// A batch of watch responses.
@@ -56,17 +63,20 @@ pub(super) fn batch(batch: &[WatchMessage]) -> String {
 pub(super) fn input(input: &Input, members: &Members) -> String {
     match input {
         Input::Wakeup => "wakes up".into(),
-        Input::Peer { from, frame } => format!("gets {} bytes from {}", frame.len(), members.name(*from)),
+        Input::Peer { from, frame } => format!("gets from {}: {}", members.name(*from), message(frame)),
         Input::Link { peer, up: true } => format!("link to {} is up", members.name(*peer)),
         Input::Link { peer, up: false } => format!("link to {} is down", members.name(*peer)),
         Input::Removed { by } => format!("is told by {} that it was removed", members.name(*by)),
+        Input::CallBy { call, caller, request: asked, .. } if *caller != Caller::Nobody => {
+            format!("gets call {call} by {}: {}", terse(caller), request(asked))
+        }
         Input::Call { call, request: asked, .. } | Input::CallBy { call, request: asked, .. } => {
             format!("gets call {call}: {}", request(asked))
         }
         Input::Cancel { call } => format!("call {call} is cancelled"),
         Input::Stream { stream, op: StreamOp::Open } => format!("stream {stream} opens"),
         Input::Stream { stream, op: StreamOp::Request(asked) | StreamOp::RequestBy(_, asked) } => {
-            format!("stream {stream} asks {}", shorten(format!("{asked:?}")))
+            format!("stream {stream} asks {}", terse(asked))
         }
         Input::Stream { stream, op: StreamOp::Credit(bytes) } => format!("stream {stream} takes {bytes} bytes more"),
         Input::Stream { stream, op: StreamOp::Close } => format!("stream {stream} closes"),
@@ -84,12 +94,75 @@ pub(super) fn with_names(what: &impl Debug, members: &Members) -> String {
     members.ids().fold(format!("{what:?}").replace(&format!("{:?}", NodeId(0)), "nobody"), name)
 }
 
-/// Debug forms of messages are long and full of defaults.
-fn shorten(text: String) -> String {
-    let text = text.replace(", ..Default::default()", "");
-    match text.char_indices().nth(240) {
-        Some((at, _)) => format!("{}…", &text[..at]),
-        None => text,
+/// What a frame between members says.
+fn message(frame: &[u8]) -> String {
+    match Frame::decode(frame).ok().and_then(|frame| frame.body) {
+        Some(Body::Raft(bytes)) if let Ok(mut message) = eraftpb::Message::decode(&bytes[..]) => {
+            let (kind, entries) = (message.msg_type(), std::mem::take(&mut message.entries));
+            let entries = some(&entries, |one| {
+                let what = if one.entry_type == 0 { entry(&one.data) } else { "a change of members".into() };
+                format!("entry {}/{} {what}", one.index, one.term)
+            });
+            let rest = eraftpb::Message { msg_type: 0, from: 0, to: 0, context: Vec::new(), ..message };
+            format!("{kind:?} {} {entries}", terse(&rest)).trim_end().to_string()
+        }
+        Some(Body::Forward(ref asked)) if let Some(What::Propose(batch)) = &asked.what => {
+            format!("proposals in term {}: {}", asked.term, some(&batch.proposals, |one| entry(&one.data)))
+        }
+        other => terse(&other),
+    }
+}
+
+fn entry(data: &[u8]) -> String {
+    terse(&InternalRaftRequest::decode(data).ok().map(|entry| InternalRaftRequest { header: None, ..entry }))
+}
+
+/// The first few, and how many more there are.
+fn some<T>(all: &[T], tell: impl Fn(&T) -> String) -> String {
+    const TOLD_MAX: usize = 8;
+    let more = (all.len() > TOLD_MAX).then(|| format!("and {} more", all.len() - TOLD_MAX));
+    all.iter().take(TOLD_MAX).map(tell).chain(more).collect::<Vec<_>>().join(", ")
+}
+
+/// What was done to keys.
+pub(super) fn events(events: &[Event]) -> String {
+    some(events, |event| match (event.r#type(), event.kv.clone().unwrap_or_default()) {
+        (EventType::Delete, kv) => format!("delete {}", terse(&kv.key)),
+        (EventType::Put, kv) => format!("put {}={}", terse(&kv.key), terse(&kv.value)),
+    })
+}
+
+/// What a watcher gets.
+pub(super) fn watched(response: &WatchResponse) -> String {
+    let revisions: Vec<i64> = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).collect();
+    let rest = terse(&WatchResponse { events: Vec::new(), ..response.clone() });
+    if revisions.is_empty() { rest } else { format!("{rest} revisions {revisions:?}: {}", events(&response.events)) }
+}
+
+/// Who cannot reach whom.
+pub(super) fn cut(links: &[(MachineId, MachineId)]) -> String {
+    let link = |(from, to): &(MachineId, MachineId)| match links.contains(&(*to, *from)) {
+        true => (from < to).then(|| format!("{from}<->{to}")),
+        false => Some(format!("{from}->{to}")),
+    };
+    format!("which cuts {}", links.iter().filter_map(link).collect::<Vec<_>>().join(" "))
+}
+
+/// What happened inside a member. An entry is told by index and term.
+pub(super) fn note(note: &Note, members: &Members) -> String {
+    match note {
+        Note::Appended { index, term, .. } => format!("appends {index}/{term}"),
+        Note::Applied { index, term, .. } => format!("applies {index}/{term}"),
+        Note::Durable { index, term, vote: NodeId(0) } => format!("is durable up to {index}, in term {term}"),
+        Note::Durable { index, term, vote } => {
+            format!("is durable up to {index}, in term {term} with a vote for {}", members.name(*vote))
+        }
+        Note::Role { role, term, .. } => format!("is {role:?} in term {term}"),
+        Note::Voted { term, candidate } => format!("votes for {} in term {term}", members.name(*candidate)),
+        Note::Judged { entry: data, refusal: None, .. } => format!("does {}", entry(data)),
+        Note::Judged { entry: data, refusal: Some(why), .. } => format!("refuses {}: {why:?}", entry(data)),
+        Note::Mark(mark) => format!("({mark})"),
+        other => format!("({})", with_names(other, members)),
     }
 }
 

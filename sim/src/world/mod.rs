@@ -37,6 +37,7 @@ mod session;
 mod stepping;
 mod streams;
 mod tally;
+mod terse;
 mod timeline;
 mod users;
 mod waking;
@@ -157,6 +158,7 @@ impl<'a> World<'a> {
         self.run.at(self.run.plan.heal_at, Event::Heal);
         while self.run.checkers.violation.is_none() && !self.convergence.is_over {
             let Some(event) = self.run.time.pass() else { break };
+            self.run.record.comes(self.run.time.counts(), matches!(event, Event::OpDue { .. }));
             self.happen(event);
             self.run.record.end(self.run.now());
             if self.run.record.events > EVENTS_MAX {

@@ -92,7 +92,8 @@ impl World<'_> {
         self.run.record.number(fault.id);
         self.run.record.say(|| {
             let ms = (fault.end - fault.start) / MS;
-            format!("FAULT {} (number {}) for {ms} ms, strength {}", fault.kind.name(), fault.id, fault.strength)
+            let strength = fault.kind.strengths().map_or(String::new(), |_| format!(", strength {}", fault.strength));
+            format!("FAULT {} (number {}) for {ms} ms{strength}", fault.kind.name(), fault.id)
         });
         if let Some(lurking) = self.nemesis.lurking.get_mut(&index) {
             *lurking = Lurking::Over;

@@ -35,6 +35,8 @@ impl World<'_> {
             return None;
         }
         links.iter().for_each(|(from, to)| self.cluster.network.cut(*from, *to));
+        self.run.record.fact(|facts| facts.cut.clone_from(&links));
+        self.run.record.say(|| super::describe::cut(&links));
         if fault.flap_ns > 0 {
             self.run.at(self.run.now() + flap_ns(&fault, 0), Event::Flap { index });
         }

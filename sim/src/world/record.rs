@@ -6,6 +6,7 @@ use detcd_core::digest::Digest;
 use detcd_core::{DiskAction, Effect, NodeStatus, Note, Role};
 use prost::Message;
 
+use crate::facts::{Facts, kind_of};
 use crate::machine::MachineId;
 use crate::members::Members;
 use crate::report::{Parting, TraceLine};
@@ -24,6 +25,10 @@ pub(super) struct Record<'a> {
     buffer: Vec<u8>,
     machine: Option<MachineId>,
     text: String,
+    facts: Facts,
+    /// The cause of all that was ever planned, and of what happens next.
+    causes: Vec<Option<u64>>,
+    cause: Option<u64>,
 }
 
 impl<'a> Record<'a> {
@@ -38,6 +43,24 @@ impl<'a> Record<'a> {
             buffer: Vec::new(),
             machine: None,
             text: String::new(),
+            facts: Facts::default(),
+            causes: Vec::new(),
+            cause: None,
+        }
+    }
+
+    /// So many things were planned so far, and that one of them comes now. An operation comes by the plan alone.
+    pub fn comes(&mut self, (planned, taken): (u64, u64), is_operation: bool) {
+        if self.sink.is_some() {
+            self.causes.resize(planned as usize + 1, self.cause);
+            self.cause = self.causes[taken as usize].filter(|_| !is_operation);
+        }
+    }
+
+    /// Something about the event, for the views of a run only.
+    pub fn fact(&mut self, add: impl FnOnce(&mut Facts)) {
+        if self.sink.is_some() {
+            add(&mut self.facts);
         }
     }
 
@@ -51,6 +74,7 @@ impl<'a> Record<'a> {
         head[25..].copy_from_slice(&machine.map_or(u64::MAX, |machine| machine.word()).to_le_bytes());
         self.buffer.put_slice(&head);
         self.machine = machine;
+        self.fact(|facts| facts.kind = kind_of(tag));
     }
 
     /// Something about the event.
@@ -66,6 +90,7 @@ impl<'a> Record<'a> {
 
     /// How a member stands after the event.
     pub fn status(&mut self, status: &NodeStatus) {
+        self.fact(|facts| facts.status = Some(*status));
         let leads = u64::from(status.role == Role::Leader);
         let (state_low, state_high) = (status.state.0 as u64, (status.state.0 >> 64) as u64);
         let state_bytes = size_of_val(&status.state.0) as u64;
@@ -99,7 +124,8 @@ impl<'a> Record<'a> {
     /// What a member notes of the event, for a human only.
     pub fn notes(&mut self, notes: &[Note], members: &Members) {
         if self.sink.is_some() {
-            notes.iter().for_each(|note| self.say(|| format!("({})", super::describe::with_names(note, members))));
+            self.facts.notes.extend_from_slice(notes);
+            notes.iter().for_each(|note| self.say(|| super::describe::note(note, members)));
         }
     }
 
@@ -123,7 +149,16 @@ impl<'a> Record<'a> {
         }
         if let Some(sink) = &mut self.sink {
             let (text, node) = (std::mem::take(&mut self.text), self.machine.map(MachineId::place));
-            sink(&TraceLine { event: self.events, at: now, machine: self.machine, node, text, digest: self.digest });
+            let facts = Facts { cause: self.cause.replace(self.events), ..std::mem::take(&mut self.facts) };
+            sink(&TraceLine {
+                event: self.events,
+                at: now,
+                machine: self.machine,
+                node,
+                text,
+                facts,
+                digest: self.digest,
+            });
         }
     }
 

@@ -49,12 +49,19 @@ impl Run<'_> {
 
     /// Tells the observers.
     pub fn observe(&mut self, what: Observation<'_>) {
+        if let Observation::Crashed { machine } = what {
+            self.record.fact(|facts| facts.died.push(machine));
+        }
         self.checkers.tell(&Observed { at: self.time.now(), what });
     }
 
     /// Tells the observers what a client did or saw, or what became of the store.
     pub fn history(&mut self, event: &HistoryEvent) {
         self.tally.rare.learn_history(event);
+        self.record.fact(|facts| facts.history.push(event.clone()));
+        if let HistoryEvent::Revision { revision, events } = event {
+            self.record.say(|| format!("makes revision {revision}: {}", super::describe::events(events)));
+        }
         self.observe(Observation::History(event));
     }
 

@@ -20,6 +20,11 @@ impl Timeline {
         self.queue.push(at, event);
     }
 
+    /// As [`Queue::counts`].
+    pub fn counts(&self) -> (u64, u64) {
+        self.queue.counts()
+    }
+
     /// Lets the time pass until something is to happen.
     pub fn pass(&mut self) -> Option<Event> {
         let (at, event) = self.queue.pop()?;

@@ -74,7 +74,7 @@ impl ClientSide<'_, '_> {
         self.run.begin(11, None);
         self.run.record.number(watcher.0);
         self.run.record.message(&create);
-        self.run.record.say(|| format!("watcher {} opens at {machine}: {create:?}", watcher.0));
+        self.run.record.say(|| format!("watcher {} opens at {machine}: {}", watcher.0, super::terse::terse(&create)));
         self.run.history(&HistoryEvent::WatchOpen { watcher, client, request: create.clone() });
         self.run.observe(Observation::Asks { caller: &state.caller, what: Asked::Watcher(watcher) });
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -144,12 +144,7 @@ impl ClientSide<'_, '_> {
             self.run.begin(14, None);
             self.run.record.number(watcher.0);
             self.run.record.message(&response);
-            self.run.record.say(|| {
-                let kvs = response.events.iter().flat_map(|event| &event.kv);
-                let revisions: Vec<i64> = kvs.map(|kv| kv.mod_revision).collect();
-                let (created, canceled) = (response.created, response.canceled);
-                format!("watcher {} gets revisions {revisions:?} created {created} canceled {canceled}", watcher.0)
-            });
+            self.run.record.say(|| format!("watcher {} gets {}", watcher.0, super::describe::watched(&response)));
             if watch.learn(&response) {
                 self.run.mark(Mark::WatchResumedAcrossCompaction);
             }

@@ -1,0 +1,128 @@
+//! What events are about: operations, watchers, keys and leases.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb::{TxnRequest, request_op};
+use detcd_core::proto::mvccpb::Event;
+use detcd_sim::history::HistoryEvent;
+use detcd_sim::report::TraceLine;
+
+/// Something that an event is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// An operation.
+    Op(u64),
+    /// A watcher.
+    Watcher(u64),
+    /// A key and the end of a range, as requests have them.
+    Keys(Vec<u8>, Vec<u8>),
+    /// A lease.
+    Lease(i64),
+}
+
+impl Subject {
+    /// Whether they are the same, or have a key in common.
+    pub fn meets(&self, other: &Subject) -> bool {
+        let (Subject::Keys(start, end), Subject::Keys(other_start, other_end)) = (self, other) else {
+            return self == other;
+        };
+        let has = |start: &[u8], end: &[u8], key: &[u8]| key == start || (key > start && (end == [0] || key < end));
+        has(start, end, other_start) || has(other_start, other_end, start)
+    }
+}
+
+/// Follows a run, since an answer is about what was asked.
+#[derive(Debug, Default)]
+pub struct Subjects {
+    asked: BTreeMap<Subject, Vec<Subject>>,
+}
+
+impl Subjects {
+    /// Those of the next event.
+    pub fn of(&mut self, line: &TraceLine) -> BTreeSet<Subject> {
+        use detcd_core::Note::{LeaseExpired, LeaseGone, LeaseGranted};
+        let mut all: BTreeSet<Subject> = line.facts.history.iter().flat_map(|event| self.of_history(event)).collect();
+        for note in &line.facts.notes {
+            if let LeaseGranted { lease, .. } | LeaseExpired { lease, .. } | LeaseGone { lease, .. } = note {
+                all.insert(Subject::Lease(lease.0));
+            }
+        }
+        all.remove(&Subject::Lease(0));
+        all
+    }
+
+    fn of_history(&mut self, event: &HistoryEvent) -> Vec<Subject> {
+        let mut begin = |who: Subject, mut about: Vec<Subject>| {
+            about.push(who.clone());
+            self.asked.insert(who, about.clone());
+            about
+        };
+        match event {
+            HistoryEvent::Invoke { op, request, .. } => begin(Subject::Op(op.0), of_request(request)),
+            HistoryEvent::WatchOpen { watcher, request, .. } => {
+                begin(Subject::Watcher(watcher.0), vec![keys(&request.key, &request.range_end)])
+            }
+            HistoryEvent::Return { op, .. } => self.asked.remove(&Subject::Op(op.0)).unwrap_or_default(),
+            HistoryEvent::WatchEnd { watcher } => self.asked.remove(&Subject::Watcher(watcher.0)).unwrap_or_default(),
+            HistoryEvent::WatchReceive { watcher, response } => {
+                of_events(&response.events).chain([Subject::Watcher(watcher.0)]).collect()
+            }
+            HistoryEvent::Revision { events, .. } => of_events(events).collect(),
+            HistoryEvent::Compaction { .. } => Vec::new(),
+        }
+    }
+}
+
+fn keys(key: &[u8], end: &[u8]) -> Subject {
+    Subject::Keys(key.to_vec(), end.to_vec())
+}
+
+fn of_events(events: &[Event]) -> impl Iterator<Item = Subject> {
+    events.iter().flat_map(|event| &event.kv).flat_map(|kv| [keys(&kv.key, &[]), Subject::Lease(kv.lease)])
+}
+
+fn of_request(request: &Request) -> Vec<Subject> {
+    match request {
+        Request::Range(range) => vec![keys(&range.key, &range.range_end)],
+        Request::Put(put) => vec![keys(&put.key, &[]), Subject::Lease(put.lease)],
+        Request::DeleteRange(delete) => vec![keys(&delete.key, &delete.range_end)],
+        Request::Txn(txn) => of_txn(txn),
+        Request::LeaseGrant(grant) => vec![Subject::Lease(grant.id)],
+        Request::LeaseRevoke(revoke) => vec![Subject::Lease(revoke.id)],
+        Request::LeaseKeepAlive(keep) => vec![Subject::Lease(keep.id)],
+        Request::LeaseTimeToLive(asked) => vec![Subject::Lease(asked.id)],
+        _ => Vec::new(),
+    }
+}
+
+fn of_txn(txn: &TxnRequest) -> Vec<Subject> {
+    let parts = txn.success.iter().chain(&txn.failure).flat_map(|op| op.request.clone()).map(|op| match op {
+        request_op::Request::RequestRange(range) => Request::Range(range),
+        request_op::Request::RequestPut(put) => Request::Put(put),
+        request_op::Request::RequestDeleteRange(delete) => Request::DeleteRange(delete),
+        request_op::Request::RequestTxn(nested) => Request::Txn(nested),
+    });
+    let compared = txn.compare.iter().map(|compare| keys(&compare.key, &compare.range_end));
+    compared.chain(parts.flat_map(|part| of_request(&part))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_meet_if_they_have_a_key_in_common() {
+        for (start, end, meets) in [
+            ("b", "", true),
+            ("a", "", false),
+            ("a", "b", false),
+            ("a", "c", true),
+            ("a", "\0", true),
+            ("c", "\0", false),
+        ] {
+            let (range, key) = (keys(start.as_bytes(), end.as_bytes()), keys(b"b", b""));
+            assert_eq!([range.meets(&key), key.meets(&range)], [meets; 2], "{start} {end:?}");
+        }
+    }
+}

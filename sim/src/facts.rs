@@ -1,0 +1,46 @@
+//! An event of a traced run as data. Every view of a run is made from these.
+
+use detcd_core::{NodeStatus, Note};
+
+use crate::history::HistoryEvent;
+use crate::machine::MachineId;
+
+/// The kinds of events, each with the tags by which its events go into the digest.
+pub const KINDS: [(&str, &[u8]); 9] = [
+    ("client", &[7, 10, 20, 26, 27]),
+    ("watch", &[11, 14, 15]),
+    ("call", &[4, 8, 9, 21, 22, 23, 24, 25, 29]),
+    ("stream", &[12, 13]),
+    ("message", &[1, 2, 28]),
+    ("disk", &[3]),
+    ("timer", &[5]),
+    ("start", &[6]),
+    ("fault", &[16, 17, 18, 19]),
+];
+
+/// What an event was, and what came of it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Facts {
+    /// One of [`KINDS`].
+    pub kind: &'static str,
+    /// The event that set it off: that sent the message, asked the disk, or set the timer. None for what was planned.
+    pub cause: Option<u64>,
+    /// What clients did and saw, and the revisions that came about.
+    pub history: Vec<HistoryEvent>,
+    /// What happened inside its member.
+    pub notes: Vec<Note>,
+    /// How that member stands after it.
+    pub status: Option<NodeStatus>,
+    /// Who lost its memory.
+    pub died: Vec<MachineId>,
+    /// The links that a partition cuts, each with its direction.
+    pub cut: Vec<(MachineId, MachineId)>,
+}
+
+/// No message has a floating number.
+impl Eq for Facts {}
+
+/// The kind of the events with this tag.
+pub(crate) fn kind_of(tag: u8) -> &'static str {
+    KINDS.iter().find(|(_, tags)| tags.contains(&tag)).expect("each tag has a kind").0
+}

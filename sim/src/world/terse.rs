@@ -1,0 +1,80 @@
+//! The debug form of a message without what goes without saying: defaults, and the names of its types.
+
+use std::fmt::Debug;
+
+const DEFAULTS: [&str; 7] = ["0", "false", "None", "\"\"", "[]", "{}", ""];
+/// The same in all answers of a run, or of no concern to clients.
+const DULL: [&str; 2] = ["cluster_id", "raft_term"];
+const STRING_MAX: usize = 24;
+const TEXT_MAX: usize = 400;
+
+/// `Put(PutRequest { key: b"a", lease: 0 })` becomes `Put {key="a"}`.
+pub(super) fn terse(what: &impl Debug) -> String {
+    cut(&value(&mut format!("{what:?}").as_str()), TEXT_MAX)
+}
+
+fn cut(text: &str, most: usize) -> String {
+    text.char_indices().nth(most).map_or_else(|| text.to_string(), |(at, _)| format!("{}…", &text[..at]))
+}
+
+/// Takes a value, or a field with its value, from the beginning.
+fn value(rest: &mut &str) -> String {
+    let (word, behind) = rest.split_at(rest.find(|c| "({[\":,]})".contains(c)).unwrap_or(rest.len()));
+    let (word, opening) = (word.trim(), behind.chars().next().filter(|c| "({[\":".contains(*c)));
+    *rest = &behind[opening.iter().len()..];
+    match opening {
+        None => word.trim_matches('.').to_string(),
+        Some('"') => format!("\"{}\"", cut(string(rest), STRING_MAX)),
+        Some('{') => format!("{{{}}}", list(rest)),
+        Some('[') => format!("[{}]", list(rest)),
+        Some('(') if word == "Some" || word.is_empty() => list(rest),
+        Some('(') => format!("{word} {}", list(rest)),
+        Some(_) => match value(rest) {
+            told if DEFAULTS.contains(&told.as_str()) || DULL.contains(&word) => String::new(),
+            told => format!("{word}={told}"),
+        },
+    }
+}
+
+/// Takes values up to a closing bracket, and that.
+fn list(rest: &mut &str) -> String {
+    let mut values = Vec::new();
+    loop {
+        values.extend(Some(value(rest)).filter(|told| !told.is_empty()));
+        let mut chars = rest.trim_start().chars();
+        let next = chars.next();
+        *rest = chars.as_str();
+        if next != Some(',') {
+            return values.join(" ");
+        }
+    }
+}
+
+/// Takes text up to a closing quote, and that.
+fn string<'a>(rest: &mut &'a str) -> &'a str {
+    let mut is_escaped = false;
+    let closes = |c: char| {
+        let closes = c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        closes
+    };
+    let (text, behind) = rest.split_once(closes).unwrap_or((rest, ""));
+    *rest = behind;
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::api::Request;
+    use detcd_core::proto::etcdserverpb as pb;
+
+    use super::*;
+
+    #[test]
+    fn defaults_go_and_what_is_quoted_stays() {
+        let put = pb::PutRequest { key: r#"a: 0, "}\"#.into(), prev_kv: true, ..Default::default() };
+        assert_eq!(terse(&Request::Put(put)), r#"Put {key="a: 0, \"}\\" prev_kv=true}"#);
+        assert_eq!(terse(&Request::Txn(pb::TxnRequest::default())), "Txn {}");
+        assert_eq!(terse(&[Some(0), None]), "[0 None]");
+    }
+}
