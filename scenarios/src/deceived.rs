@@ -21,12 +21,13 @@ impl Deceived {
         Deceived { checker: Serializability::new(config), puts: 0 }
     }
 
-    fn lie(&mut self, event: &HistoryEvent) -> Option<HistoryEvent> {
+    /// What it is told instead, and the true revision.
+    fn lie(&mut self, event: &HistoryEvent) -> Option<(HistoryEvent, i64)> {
         let HistoryEvent::Return { op, outcome: Outcome::Ok(Response::Put(put)) } = event else { return None };
         self.puts += 1;
-        let mut put = put.clone();
+        let (revision, mut put) = (put.header?.revision, put.clone());
         put.header.as_mut().filter(|_| self.puts == LIE_AT)?.revision -= 1;
-        Some(HistoryEvent::Return { op: *op, outcome: Outcome::Ok(Response::Put(put)) })
+        Some((HistoryEvent::Return { op: *op, outcome: Outcome::Ok(Response::Put(put)) }, revision))
     }
 }
 
@@ -41,9 +42,11 @@ impl Checker for Deceived {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         if let Observation::History(event) = &seen.what
-            && let Some(lie) = self.lie(event)
+            && let Some((lie, revision)) = self.lie(event)
         {
-            return self.checker.observe(&Observed { at: seen.at, what: Observation::History(&lie) });
+            let judged = self.checker.observe(&Observed { at: seen.at, what: Observation::History(&lie) });
+            let planted = format!("planted: the answer has revision {revision}, and the checker was told one less");
+            return judged.map_err(|found| Violation { detail: format!("{}; {planted}", found.detail), ..found });
         }
         self.checker.observe(seen)
     }

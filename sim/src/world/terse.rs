@@ -2,7 +2,8 @@
 
 use std::fmt::Debug;
 
-const DEFAULTS: [&str; 7] = ["0", "false", "None", "\"\"", "[]", "{}", ""];
+/// Those of enumerations are among them: of what a range is sorted by, and of the kind of a message.
+const DEFAULTS: [&str; 9] = ["0", "Key", "MsgHup", "false", "None", "\"\"", "[]", "{}", ""];
 /// The same in all answers of a run, or of no concern to clients.
 const DULL: [&str; 2] = ["cluster_id", "raft_term"];
 const STRING_MAX: usize = 24;
