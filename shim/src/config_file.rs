@@ -159,9 +159,10 @@ snapshot-count: 10000
 
     #[test]
     fn what_decides_who_gets_in_counts_in_its_group_too() {
-        let given = read_text("peer-transport-security: {client-cert-auth: true}\nstrange: 1\n");
-        assert_eq!(given.undone[0].name, "peer-client-cert-auth");
-        assert!(Config::new(&given).expect_err("there is no TLS").to_string().starts_with("--peer-client-cert-auth"));
+        let group = "{cert-file: c, key-file: k, trusted-ca-file: a, client-cert-auth: true, allowed-cn: [member]}";
+        let given = read_text(&format!("peer-transport-security: {group}\nstrange: 1\n"));
+        let tls = Config::new(&given).expect("a member").peer_tls;
+        assert!(tls.authorities.is_some() && tls.common_names == ["member"], "{tls:?}");
         assert_eq!(given.unknown_fields, ["strange"]);
     }
 

@@ -146,10 +146,7 @@ fn a_bad_value_gives_one_line_that_names_the_flag_and_what_it_takes() {
         ("--compaction-sleep-interval 10", "--compaction-sleep-interval: takes a time like 10ms or 1h30m, not \"10\""),
         ("--log-level loud", "--log-level: takes debug, info, warn or error, not \"loud\""),
         ("--initial-cluster-state old", "--initial-cluster-state: takes new or existing, not \"old\""),
-        (
-            "--listen-peer-urls https://localhost:1",
-            "--listen-peer-urls: \"https://localhost:1\" must begin with http://",
-        ),
+        ("--listen-peer-urls https://localhost:1", "--peer-cert-file: is needed for TLS"),
         ("--listen-client-urls http://localhost:1", "--advertise-client-urls: is required when --listen-client-urls"),
         ("--initial-cluster a=http://localhost:2380", "--initial-cluster: must name this member, \"default\""),
         ("--initial-cluster http://localhost:2380", "--initial-cluster: takes name=url with commas between"),
@@ -174,9 +171,7 @@ fn the_flags_of_kubeadm_make_a_member() {
     let config = config(line).expect("a member");
     assert!(config.compares_itself);
     assert_eq!(list(&config.listen_metrics_urls), "http://127.0.0.1:2381");
-    for vital in
-        ["--peer-cert-file=server.crt", "--peer-client-cert-auth", "--wal-dir /w", "--discovery-srv example.com"]
-    {
+    for vital in ["--wal-dir /w", "--discovery-srv example.com"] {
         let why = refusal(&format!("{line} {vital}"));
         assert!(why.starts_with(&vital[..vital.find(['=', ' ']).unwrap_or(vital.len())]), "{why}");
     }

@@ -49,7 +49,7 @@ fn flags_of_etcd_that_are_not_done_are_told() {
     let quiet = "--client-cert-auth=false --logger zap --pre-vote --cert-file= --experimental-max-learners 2";
     assert_eq!(undone(quiet, &[("ETCD_ENABLE_PPROF", "false")]), [] as [&str; 0]);
     assert_eq!(given(quiet, &[]).get("max-learners"), Some("2"), "it is no experiment any more");
-    assert_eq!(undone("--enable-pprof --name m1", &[("ETCD_PEER_CERT_FILE", "x")]), ["enable-pprof", "peer-cert-file"]);
+    assert_eq!(undone("--enable-pprof --name m1", &[("ETCD_WAL_DIR", "x")]), ["enable-pprof", "wal-dir"]);
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn flags_that_are_unknown_or_wrong_end_with_their_exit_status() {
     let folder = tempfile::tempdir().expect("a folder");
     let table = [
         (&["--cert-folder", "x"][..], 2, "detcd: unknown flag --cert-folder"),
-        (&["--peer-cert-file", "x"], 1, "detcd: --peer-cert-file: detcd has no TLS between members yet"),
+        (&["--peer-cert-file", "x"], 1, "detcd: --peer-key-file: is needed for TLS"),
         (&["--cert-file", "x"], 1, "detcd: --key-file: is needed for TLS"),
         (&["start"], 2, "detcd: \"start\" is not a flag"),
         (&["-heartbeat-interval"], 1, "detcd: --heartbeat-interval needs a value"),

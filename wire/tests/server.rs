@@ -503,8 +503,9 @@ async fn what_a_stream_keeps_until_it_is_flushed_arrives() {
     let server = Server::new(Echo::default(), MESSAGE_BYTES_MAX, Manners::default(), Memory::new(MEMORY_BYTES_MAX));
     let (mut near, far) = tokio::io::duplex(1 << 16);
     near.write_all(&[&PREFACE[..], &framed(kind::SETTINGS, 0, 0, &[])].concat()).await.expect("there is room");
+    let far = tokio::io::BufWriter::new(far);
     tokio::select! {
-        served = server.serve(tokio::io::BufWriter::new(far), Peer::default(), std::future::pending()) => panic!("{served:?}"),
+        served = server.serve(far, Peer::default(), std::future::pending()) => panic!("{served:?}"),
         heard = tokio::time::timeout(std::time::Duration::from_secs(20), near.read_u8()) => assert!(heard.is_ok()),
     }
 }

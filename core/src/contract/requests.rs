@@ -62,7 +62,8 @@ macro_rules! requests {
             status: Status(StatusRequest => StatusResponse)
                 reads, for users, checked by anything, costs nothing, answered by member tell_status;
             alarm: Alarm(AlarmRequest => AlarmResponse)
-                writes, for root_unless_listing, checked by anything, costs nothing, answered by view alarms or log alarm;
+                writes, for root_unless_listing, checked by anything, costs nothing,
+                answered by view alarms or log alarm;
             defragment: Defragment(DefragmentRequest => DefragmentResponse)
                 reads, for root, checked by anything, costs nothing, answered by member defragment;
             hash: Hash(HashRequest => HashResponse)
@@ -91,9 +92,11 @@ macro_rules! requests {
                 writes, for root, checked by anything, costs nothing, answered by auth RoleAdd;
             role_delete: RoleDelete(AuthRoleDeleteRequest => AuthRoleDeleteResponse)
                 writes, for root, checked by anything, costs nothing, answered by auth RoleDelete;
-            role_grant_permission: RoleGrantPermission(AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse)
+            role_grant_permission:
+                RoleGrantPermission(AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse)
                 writes, for root, checked by anything, costs nothing, answered by auth RoleGrantPermission;
-            role_revoke_permission: RoleRevokePermission(AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse)
+            role_revoke_permission:
+                RoleRevokePermission(AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse)
                 writes, for root, checked by anything, costs nothing, answered by auth RoleRevokePermission;
             login: Login(LoginRequest => LoginResponse)
                 writes, for users, checked by anything, costs nothing, answered by auth Login;

@@ -157,7 +157,8 @@ mod tests {
     #[test]
     fn every_expected_checker_of_the_project_exists() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs");
-        let config = detcd_sim::check::CheckConfig::new(3);
+        let mut config = detcd_sim::check::CheckConfig::new(3);
+        config.token_ttl = Some(1);
         let mut known: Vec<&str> = detcd_sim::check::all(&config).iter().map(|checker| checker.name()).collect();
         known.extend(OF_THE_WORLD);
         for plant in Plant::all(&folder, &[]).expect("they are fine") {

@@ -83,6 +83,7 @@ impl Side {
             revoked: file(given, self.revoked),
             hostnames,
             common_names,
+            is_choosy,
             checks_origin: false,
             suites: Suites::parse(text(given, "cipher-suites")).map_err(|error| wrong("cipher-suites", error))?,
             versions: versions
@@ -128,8 +129,11 @@ impl Config {
     /// Tells the operator where flags about TLS do less than they seem to.
     pub(crate) fn warn_of_tls(&self) {
         for (tls, urls) in [(&self.tls, &self.listen_client_urls), (&self.peer_tls, &self.listen_peer_urls)] {
-            for url in urls.iter().filter(|url| !url.is_tls() && (tls.shown.is_some() || tls.authorities.is_some())) {
-                tracing::warn!(%url, "there are certificates, but this URL has no TLS: it is open to who has none");
+            for url in urls
+                .iter()
+                .filter(|url| !url.is_tls() && (tls.shown.is_some() || tls.authorities.is_some() || tls.is_choosy))
+            {
+                tracing::warn!(%url, "flags speak of certificates, but this URL has no TLS: it is open to who has none");
             }
             if let (Some(Named { flag, .. }), None) = (&tls.revoked, &tls.authorities) {
                 tracing::warn!(flag, "without authorities nobody is asked for a certificate, revoked or not");

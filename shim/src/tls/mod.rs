@@ -60,6 +60,8 @@ pub struct TlsConfig {
     pub hostnames: Vec<String>,
     /// Common names of which it has to have one; none for any.
     pub common_names: Vec<String>,
+    /// Whether a flag says that not everybody is let in.
+    pub is_choosy: bool,
     /// Whether one that names addresses or hosts counts from those alone.
     pub checks_origin: bool,
     /// What may be agreed on.

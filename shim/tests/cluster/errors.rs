@@ -41,6 +41,9 @@ const ELSEWHERE: &[Status] = &[
     Status::NobodyElected,
     Status::NotElected,
     Status::LeaderMissing,
+    // Signed tokens: tests/etcdctl compares them with etcd's.
+    Status::AuthOldRevision,
+    Status::VerifyOnly,
 ];
 
 fn key_put() -> pb::PutRequest {
@@ -121,12 +124,7 @@ async fn every_error_comes_with_its_code_and_its_text() {
     let unknown = pb::MoveLeaderRequest { target_id: 7 };
     told.refused(Status::BadLeaderTransferee, maintenance.move_leader(unknown).await);
 
-    let mut auth = AuthClient::new(channel.clone());
-    let status = auth.auth_status(pb::AuthStatusRequest {}).await.expect("a status").into_inner();
-    assert_eq!((status.enabled, status.auth_revision), (false, 1));
-    let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
-    told.refused(Status::AuthNotEnabled, auth.authenticate(login).await);
-
+    about_users(&mut told).await;
     about_downgrades(&mut told, &mut maintenance).await;
     about_members(&mut told, ClusterClient::new(channel.clone())).await;
 
@@ -139,6 +137,55 @@ async fn every_error_comes_with_its_code_and_its_text() {
     let missing: Vec<&Status> =
         Status::ALL.iter().filter(|status| !told.expected.contains(status) && !ELSEWHERE.contains(status)).collect();
     assert!(missing.is_empty(), "nothing here provokes {missing:?}");
+    stop(member).await;
+}
+
+/// On a member of its own, as nobody may do anything there in the end.
+async fn about_users(told: &mut Told) {
+    let plan = Plan { more: "--bcrypt-cost 4".into(), ..Plan::new(1) };
+    let member = plan.start(0).await;
+    ready(&member).await;
+    let mut auth = AuthClient::new(plan.channel(0).await);
+    let status = auth.auth_status(pb::AuthStatusRequest {}).await.expect("a status").into_inner();
+    assert_eq!((status.enabled, status.auth_revision), (false, 1));
+    let login = |name: &str| pb::AuthenticateRequest { name: name.into(), password: "word".into() };
+    let user = |name: &str| pb::AuthUserAddRequest { name: name.into(), password: "word".into(), ..Default::default() };
+    let role = |name: &str| pb::AuthRoleAddRequest { name: name.into() };
+    let grant = |role: &str| pb::AuthUserGrantRoleRequest { user: "root".into(), role: role.into() };
+    told.refused(Status::AuthNotEnabled, auth.authenticate(login("root")).await);
+    told.refused(Status::RootUserMissing, auth.auth_enable(pb::AuthEnableRequest {}).await);
+    told.refused(Status::UserNotFound, auth.user_grant_role(grant("root")).await);
+    let options = Some(detcd_core::proto::authpb::UserAddOptions { no_password: true });
+    for one in [user("root"), user("app"), pb::AuthUserAddRequest { options, ..user("certified") }] {
+        auth.user_add(one).await.expect("it is new");
+    }
+    told.refused(Status::UserExists, auth.user_add(user("root")).await);
+    let wordy = pb::AuthUserAddRequest { password: "x".repeat(73), ..user("wordy") };
+    told.refused(Status::PasswordTooLong, auth.user_add(wordy).await);
+    told.refused(Status::RootRoleMissing, auth.auth_enable(pb::AuthEnableRequest {}).await);
+    told.refused(Status::RoleEmpty, auth.role_add(role("")).await);
+    told.refused(Status::RoleNotFound, auth.user_grant_role(grant("r")).await);
+    auth.role_add(role("r")).await.expect("it is new");
+    told.refused(Status::RoleExists, auth.role_add(role("r")).await);
+    let revoke = pb::AuthUserRevokeRoleRequest { name: "root".into(), role: "r".into() };
+    told.refused(Status::RoleNotGranted, auth.user_revoke_role(revoke).await);
+    let permit = |perm| pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm };
+    told.refused(Status::PermissionNotGiven, auth.role_grant_permission(permit(None)).await);
+    told.refused(Status::InvalidAuthManagement, auth.role_grant_permission(permit(Some(Default::default()))).await);
+    let forbid = pb::AuthRoleRevokePermissionRequest { role: "r".into(), ..Default::default() };
+    told.refused(Status::PermissionNotGranted, auth.role_revoke_permission(forbid).await);
+
+    auth.user_grant_role(grant("root")).await.expect("that role is always there");
+    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("there is a root");
+    told.refused(Status::AuthFailed, auth.authenticate(login("nobody")).await);
+    told.refused(Status::NoPasswordUser, auth.authenticate(login("certified")).await);
+    told.refused(Status::UserEmpty, auth.role_add(role("s")).await);
+    let token = auth.authenticate(login("app")).await.expect("a token").into_inner().token;
+    for (token, refusal) in [(&token[..], Status::PermissionDenied), (&token[1..], Status::InvalidAuthToken)] {
+        let mut request = tonic::Request::new(role("s"));
+        request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+        told.refused(refusal, auth.role_add(request).await);
+    }
     stop(member).await;
 }
 
