@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::proto::etcdserverpb as pb;
 use crate::types::{ClusterId, NodeId, Revision};
 
 /// A member of the cluster, as another one is told of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Member {
     /// Its id, computed as etcd computes it (contract, section 1.4), or given by the simulator.
     pub id: NodeId,
@@ -32,7 +34,7 @@ pub const QUOTA_BYTES: i64 = 2 << 30;
 pub const SLICE_EVENTS: usize = 4096;
 
 /// When a cluster compacts without being asked (contract, section 4).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum AutoCompaction {
     /// Never.
     Off,
@@ -65,7 +67,7 @@ pub(crate) const USERS_SINCE: u64 = 4;
 pub(crate) const HASHES_ARE_TOLD_SINCE: u64 = 3;
 
 /// The configuration of one node. Every limit is here, so that a simulation can draw each of them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct NodeConfig {
     /// The cluster that a fresh data directory is made for. One with data knows its own.
     pub cluster_id: ClusterId,
@@ -85,6 +87,8 @@ pub struct NodeConfig {
     pub joins: bool,
     /// Whether it asks to be promoted as soon as it may be, if it is a learner.
     pub seeks_promotion: bool,
+    /// Whether its notes have each entry that it applies, for a recorder.
+    pub notes_entries: bool,
     /// The newest version of the cluster that it takes part in: [`CLUSTER_VERSION`], or an older one that it plays.
     pub version: u64,
 
@@ -181,6 +185,7 @@ impl NodeConfig {
             may_found: true,
             joins: false,
             seeks_promotion: false,
+            notes_entries: false,
             version: CLUSTER_VERSION,
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::contract::{ReadRequest, Response, Status};
 use crate::digest::Digest;
 use crate::input::{DiskError, Input};
-use crate::log::ConfState;
+use crate::log::{ConfState, Entry};
 use crate::mark::Mark;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::state_machine::StoreView;
@@ -309,6 +309,8 @@ pub enum Note {
         /// The digest of kind and data.
         entry: Digest,
     },
+    /// This entry is applied next. Only if the configuration asks for these notes.
+    Applying(Entry),
     /// An entry was applied.
     Applied {
         /// Its position.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use detcd_scenarios::args::{parse_duration, parse_jobs, parse_ms};
+use detcd_scenarios::seeds::{SeedRange, parse_seed, parse_seeds};
 use detcd_sim::facts::KINDS;
 use detcd_sim::machine::MachineId;
 
@@ -22,36 +23,116 @@ pub struct Cli {
 /// What `detcd-replay` can do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs a failure again: the same digests and the same violation, or where the two runs part
-    Run {
-        /// A failure file of `detcd-sim run`
-        #[arg(value_name = "FILE")]
-        file: PathBuf,
-    },
+    /// Runs a failure or a recording again: the same digests and the same violation, or where the two runs part
+    Run(Which),
     /// Prints what happened, one line an event
     Trace(TraceArgs),
     /// Looks for the smallest run that breaks the same promise, and writes it as a failure file and a scenario
     Shrink(ShrinkArgs),
     /// Tells on one page what was promised, which step broke it, and what led there
-    Explain {
-        /// A failure file, best a shrunk one, or SCENARIO:SEED
-        #[arg(value_name = "FILE")]
-        what: String,
-    },
-    /// Finds the last fault or operation without which the run passes, and shows where the two runs part
-    Diff {
-        /// A failure file, best a shrunk one, or SCENARIO:SEED
-        #[arg(value_name = "FILE")]
-        what: String,
-    },
+    Explain(ViewArgs),
+    /// Finds the last fault, operation or message without which the run passes, and shows where the two runs part
+    Diff(DiffArgs),
+    /// Writes one page for a browser: the shrunk run, and the full one behind it
+    Report(ReportArgs),
+    /// Goes forwards and backwards through a run in the terminal
+    Tui(ViewArgs),
+    /// Prints how all members stand at a moment
+    State(StateArgs),
+}
+
+/// Which run is meant.
+#[derive(Args, Clone, Debug, Default)]
+pub struct Which {
+    /// A failure file of `detcd-sim run`, SCENARIO:SEED, a folder of `detcd --record`, or a folder of such folders
+    #[arg(value_name = "FILE")]
+    pub what: PathBuf,
+    /// From this virtual time on, the run has other luck
+    #[arg(long, value_name = "MS", value_parser = parse_ms, requires = "weather", allow_hyphen_values = true)]
+    pub from: Option<u64>,
+    /// Which luck: any number. `run` also takes A..B, and counts how many of these futures fail
+    #[arg(long, value_name = "N", value_parser = parse_weathers, requires = "from", allow_hyphen_values = true)]
+    pub weather: Option<SeedRange>,
+    /// The PEM file that opens an encrypted recording
+    #[arg(long, value_name = "FILE")]
+    pub private_key: Option<PathBuf>,
+}
+
+fn parse_weathers(text: &str) -> Result<SeedRange, &'static str> {
+    let one = parse_seed(text).ok().and_then(|start| Some(SeedRange { start, end: start.checked_add(1)? }));
+    one.or(parse_seeds(text).ok()).ok_or("a weather is a number, and 0..100 are a hundred of them")
+}
+
+/// What the views of a whole run take.
+#[derive(Args, Debug)]
+pub struct ViewArgs {
+    /// The run.
+    #[command(flatten)]
+    pub which: Which,
+    /// End here, and not at the violation; the last 300,000 events are shown
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
+    pub to_ms: Option<u64>,
+}
+
+/// What a run may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Lack {
+    /// A fault, or a crash point
+    Fault,
+    /// What a client asks for
+    Operation,
+    /// A message between members
+    Message,
+}
+
+/// What `detcd-replay diff` takes.
+#[derive(Args, Debug)]
+pub struct DiffArgs {
+    /// The run.
+    #[command(flatten)]
+    pub which: Which,
+    /// Leave out only this; by default each in this order
+    #[arg(long, value_name = "WHAT")]
+    pub without: Option<Lack>,
+}
+
+/// What `detcd-replay report` takes.
+#[derive(Args, Debug)]
+pub struct ReportArgs {
+    /// The run.
+    #[command(flatten)]
+    pub view: ViewArgs,
+    /// The page; only an earlier report is written over
+    #[arg(long, value_name = "OUT")]
+    pub html: PathBuf,
+    /// Shrink for so long at most, if no NAME.shrunk.json lies beside NAME.json
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub for_time: Duration,
+    /// Show the run only as it is
+    #[arg(long, conflicts_with = "for_time")]
+    pub no_shrink: bool,
+}
+
+/// What `detcd-replay state` takes.
+#[derive(Args, Debug)]
+pub struct StateArgs {
+    /// The run.
+    #[command(flatten)]
+    pub which: Which,
+    /// The moment: the end of this millisecond
+    #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
+    pub at_ms: u64,
 }
 
 /// What `detcd-replay shrink` takes.
 #[derive(Args, Debug)]
 pub struct ShrinkArgs {
-    /// A failure file, also one that was shrunk before
+    /// A failure file, also one that was shrunk before; or the recording of a member that panicked or halted
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
+    /// The PEM file that opens an encrypted recording, and then the result
+    #[arg(long, value_name = "FILE")]
+    pub private_key: Option<PathBuf>,
     /// The new failure file; FILE with .shrunk.json by default. The scenario goes beside it, as .toml
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
@@ -69,9 +150,9 @@ pub struct ShrinkArgs {
 /// What `detcd-replay trace` takes.
 #[derive(Args, Debug)]
 pub struct TraceArgs {
-    /// A failure file of `detcd-sim run`, or SCENARIO:SEED
-    #[arg(value_name = "FILE")]
-    pub what: String,
+    /// The run.
+    #[command(flatten)]
+    pub which: Which,
     /// Leave out what happened before this virtual time
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub from_ms: Option<u64>,

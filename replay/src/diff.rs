@@ -1,54 +1,81 @@
 //! `detcd-replay diff`: a failing run beside the nearest one that passes.
 
-use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::plan::Plan;
-use detcd_sim::report::TraceLine;
 use detcd_sim::run::RunOptions;
 
-use crate::story::{Story, is_turn, section};
+use crate::args::{DiffArgs, Lack};
+use crate::origin::{Origin, Simulated};
+use crate::story::{Story, matters, section};
 
-/// So many faults are tried, and so many operations.
+/// So many are tried of each: faults, operations, messages.
 const TRIED_MAX: usize = 50;
 const SHOWN_MAX: usize = 16;
 
-/// The page for a failure file, or SCENARIO:SEED; nothing if no run passes that lacks one thing.
+/// The page for a run; nothing if none passes that lacks one thing.
 ///
 /// # Errors
-/// That cannot be used, or does not fail.
-pub fn diff(what: &str) -> Result<Option<String>, UsageError> {
-    let story = Story::of(what)?;
-    let Story { source, seed, lines: failing, ending, .. } = &story;
-    let passes =
-        |(_, options): &(String, RunOptions)| trial::play(source, *seed, options).verdict.violation().is_none();
-    let Some((left_out, options)) = neighbours(&story).into_iter().find(passes) else { return Ok(None) };
-    let mut passing = Vec::new();
-    trial::play_traced(source, *seed, &options, &mut |line| passing.push(line.clone()));
+/// That cannot be played, or does not fail.
+pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
+    let origin = Origin::of(&args.which)?;
+    let run = match &origin {
+        Origin::Simulated(run) => run,
+        Origin::Flight(flight) => return Ok(flight.failing_life()?.diff(args.without, TRIED_MAX)),
+    };
+    let story = Story::of(&origin, None)?;
+    let passes = || UsageError(format!("{}: with this build, that run keeps every promise", story.title));
+    let end = story.ending.as_ref().ok_or_else(passes)?.at_ns;
+    // Faults come first: without the operation that shows a bug, a run passes for a dull reason.
+    let lacks = args.without.map_or(vec![Lack::Fault, Lack::Operation, Lack::Message], |lack| vec![lack]);
+    let mut all = lacks.into_iter().flat_map(|lack| neighbours(run, &story, end, lack));
+    let Some((left_out, options)) = all.find(|(_, options)| run.ending(options).is_none()) else { return Ok(None) };
+    let (failing, mut passing) = (&story.lines, Vec::new());
+    Origin::Simulated(Box::new(Simulated { options, ..(**run).clone() })).play(
+        failing[0].at..u64::MAX,
+        &mut |line| {
+            passing.extend((line.event >= failing[0].event).then(|| line.clone()));
+        },
+    )?;
     let common = failing.iter().zip(&passing).take_while(|(one, other)| one.digest == other.digest).count();
-    let mut page =
-        format!("{}\nWithout {left_out} it passes. The first {common} events are the same.\n", trial::said(ending));
+    let mut page = format!("{}\nWithout {left_out} it passes.", story.said);
+    page.extend(failing[..common].last().map(|line| format!(" The first {} events are the same.", line.event)));
+    page.push('\n');
     for (name, lines) in [("failing", &failing[common..]), ("passing", &passing[common..])] {
-        let matters = |line: &&TraceLine| is_turn(line) || !line.facts.history.is_empty();
-        let then = lines.iter().take(1).chain(lines.iter().skip(1).filter(matters)).take(SHOWN_MAX);
+        let then = lines.iter().take(1).chain(lines.iter().skip(1).filter(|line| matters(line))).take(SHOWN_MAX);
         page += &section(&format!("The {name} run: its next step, then clients, faults and leaders"), then, SHOWN_MAX);
     }
     Ok(Some(page))
 }
 
-/// The runs that lack one thing, the latest first. Faults come before operations: without the operation that shows a
-/// bug, a run passes for a dull reason.
-fn neighbours(Story { source, seed, options, ending, .. }: &Story) -> Vec<(String, RunOptions)> {
-    let (plan, mut all) = (Plan::draw(&source.scenario, *seed, options), Vec::new());
-    all.extend(options.crash.iter().map(|_| ("the crash point".into(), RunOptions { crash: None, ..options.clone() })));
-    for fault in plan.faults.iter().rev().filter(|fault| fault.start <= ending.at_ns).take(TRIED_MAX) {
-        let mut less = options.clone();
-        less.removed_faults.insert(fault.id);
-        all.push((format!("the fault {} (number {})", fault.kind.name(), fault.id), less));
-    }
-    for op in plan.ops.iter().rev().filter(|op| op.at <= ending.at_ns).take(TRIED_MAX) {
-        let mut less = options.clone();
-        less.removed_ops.insert(op.id);
-        all.push((format!("operation {} ({:?})", op.id, op.kind), less));
+/// The runs that lack one thing, the latest first.
+fn neighbours(run: &Simulated, story: &Story, end: u64, lack: Lack) -> Vec<(String, RunOptions)> {
+    let (plan, mut all) = (Plan::draw(&run.source.scenario, run.seed, &run.options), Vec::new());
+    let mut add = |name: String, change: &dyn Fn(&mut RunOptions)| {
+        if all.len() < TRIED_MAX {
+            change(&mut all.push_mut((name, run.options.clone())).1);
+        }
+    };
+    match lack {
+        Lack::Fault => {
+            run.options.crash.iter().for_each(|_| add("the crash point".into(), &|less| less.crash = None));
+            for it in plan.faults.iter().rev().filter(|fault| fault.start <= end) {
+                add(format!("the fault {} (number {})", it.kind.name(), it.id), &|less| {
+                    less.removed_faults.extend([it.id])
+                });
+            }
+        }
+        Lack::Operation => {
+            for op in plan.ops.iter().rev().filter(|op| op.at <= end) {
+                add(format!("operation {} ({:?})", op.id, op.kind), &|less| less.removed_ops.extend([op.id]));
+            }
+        }
+        Lack::Message => {
+            for (line, (from, to)) in
+                story.lines.iter().rev().filter_map(|it| Some((it, it.facts.from.zip(it.machine)?)))
+            {
+                add(format!("a message from {from} to {to}"), &|less| less.lost_message = Some(line.event));
+            }
+        }
     }
     all
 }

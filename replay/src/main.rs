@@ -4,9 +4,10 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
-use detcd_replay::args::{Cli, Command, ShrinkArgs};
+use detcd_replay::args::{Cli, Command, ShrinkArgs, Which};
+use detcd_replay::flight::Flight;
 use detcd_replay::replay::{Recorded, Replayed, other_build};
-use detcd_replay::{diff, explain, trace};
+use detcd_replay::{diff, explain, futures, moments, report, trace, tui};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::{interrupt, trial};
 
@@ -19,17 +20,35 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(told) => return told,
     };
+    // In a run, a panic is a verdict, and there may be thousands. `run` shows where one came from.
+    let is_verdict = |file: &str| !file.starts_with("replay/");
+    if !matches!(&cli.command, Command::Run(Which { from: None, .. })) {
+        let usual = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            panic.location().filter(|place| !is_verdict(place.file())).into_iter().for_each(|_| usual(panic));
+        }));
+    }
+    let told = |page: String| {
+        tell(page.trim_end());
+        ExitCode::SUCCESS
+    };
     let done = match cli.command {
-        Command::Run { file } => run(&file),
+        Command::Run(which) if which.what.is_dir() => {
+            Flight::of(&which).and_then(|it| it.run(&mut tell)).map(|are_same| u8::from(!are_same).into())
+        }
+        Command::Run(Which { what, from: None, private_key: None, .. }) if what.exists() => run(&what),
+        Command::Run(which) => futures::run(&which, tell).map(ExitCode::from),
+        Command::Shrink(args) if args.file.is_dir() || args.private_key.is_some() => shrink_life(args).map(told),
         Command::Shrink(args) => shrink(&args),
-        Command::Explain { what } => explain::explain(&what).inspect(|page| tell(page)).map(|_| ExitCode::SUCCESS),
-        Command::Diff { what } => diff::diff(&what).map(|page| {
-            tell(page.as_deref().unwrap_or("it fails without any one of its last faults and operations").trim_end());
+        Command::Explain(args) => explain::explain(&args).map(told),
+        Command::State(args) => moments::state(&args).map(told),
+        Command::Report(args) => report::report(&args).map(told),
+        Command::Tui(args) => tui::tui(&args).map(|()| ExitCode::SUCCESS),
+        Command::Diff(args) => diff::diff(&args).map(|page| {
+            tell(page.as_deref().unwrap_or("it fails without any one of the last that were tried").trim_end());
             ExitCode::from(u8::from(page.is_none()))
         }),
-        Command::Trace(args) => trace::trace(&args, io::stdout().lock()).map(|report| {
-            let ending = trial::ending_of(&report);
-            let said = ending.as_ref().map_or("every promise was kept".to_string(), trial::said);
+        Command::Trace(args) => trace::trace(&args, io::stdout().lock()).map(|said| {
             let _ = writeln!(io::stderr(), "{said}");
             ExitCode::SUCCESS
         }),
@@ -62,10 +81,25 @@ fn run(file: &Path) -> Result<ExitCode, UsageError> {
     }
 }
 
+fn shrink_life(ShrinkArgs { file, private_key, out, for_time, jobs, json }: ShrinkArgs) -> Result<String, UsageError> {
+    if jobs.is_some_and(|jobs| jobs > 1) {
+        return Err(UsageError("--jobs: a recording is shrunk on one core".into()));
+    }
+    let out = out.unwrap_or_else(|| file.with_extension("shrunk"));
+    let mut life = Flight::of(&Which { what: file, private_key, ..Which::default() })?.failing_life()?;
+    let before = life.inputs();
+    interrupt::catch();
+    life.shrink(for_time, &out)?;
+    let (after, repro) = (life.inputs(), out.to_string_lossy());
+    Ok(match json {
+        true => {
+            serde_json::json!({"before": {"inputs": before}, "after": {"inputs": after}, "repro": repro}).to_string()
+        }
+        false => format!("with {after} of {before} inputs it {}\n  again: {}", life.end, trial::replay_command(&repro)),
+    })
+}
+
 fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
-    // In a run, a panic is a verdict; there may be thousands.
-    let usual = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| std::thread::current().name().map_or((), |_| usual(panic))));
     interrupt::catch();
     let (shrunk, ending) = detcd_replay::shrink::shrink(args)?;
     if args.json {

@@ -1,32 +1,76 @@
-//! A failing run with all its events, for the views that look back and forth in it.
+//! A run with its events, for the views that look back and forth in it.
+
+use std::collections::BTreeSet;
 
 use detcd_core::{Note, Role};
-use detcd_scenarios::catalogue::Source;
 use detcd_scenarios::failure::Ending;
-use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::report::TraceLine;
-use detcd_sim::run::RunOptions;
 
-use crate::trace::{text_of, what};
+use crate::origin::{MS, Origin, window};
+use crate::subjects::{Subject, Subjects};
+use crate::trace::text_of;
+
+/// Of a longer run, the beginning is left out.
+const EVENTS_MAX: usize = 300_000;
 
 /// A run, and how it ended.
 pub(crate) struct Story {
-    pub source: Source,
-    pub seed: u64,
-    pub options: RunOptions,
+    pub title: String,
+    /// One at least.
     pub lines: Vec<TraceLine>,
-    pub ending: Ending,
+    /// What each of them is about.
+    pub about: Vec<BTreeSet<Subject>>,
+    pub ending: Option<Ending>,
+    /// The ending as people read it, also if there is none.
+    pub said: String,
 }
 
 impl Story {
-    /// Of a failure file, or SCENARIO:SEED.
-    pub fn of(argument: &str) -> Result<Story, UsageError> {
-        let ((source, seed, options), mut lines) = (what(argument)?, Vec::new());
-        let report = trial::play_traced(&source, seed, &options, &mut |line| lines.push(line.clone()));
-        let passes = || UsageError(format!("{argument}: with this build, that run keeps every promise"));
-        Ok(Story { ending: trial::ending_of(&report).ok_or_else(passes)?, source, seed, options, lines })
+    /// Up to a moment, or else to the violation.
+    pub fn of(origin: &Origin, to_ms: Option<u64>) -> Result<Story, UsageError> {
+        // A first look finds what is worth words. A recording goes on behind a failure.
+        let (mut times, mut end) = (Vec::new(), window(None, to_ms).end);
+        let ending = origin.play(end..end, &mut |line| times.push(line.at))?;
+        let ending = ending.filter(|it| to_ms.is_none() || (it.at_ns < end && times.last() <= Some(&(it.at_ns + MS))));
+        if let (Origin::Flight(_), Some(ending)) = (origin, &ending) {
+            end = ending.at_ns + 1;
+        }
+        let first = times.partition_point(|at| *at < end).saturating_sub(EVENTS_MAX);
+        let start = *times.get(first).ok_or_else(|| UsageError(format!("{} has no events", origin.title())))?;
+        let (mut kept, mut subjects) = (Vec::new(), Subjects::default());
+        origin.play(start..end, &mut |line| {
+            let about = subjects.of(line);
+            kept.extend((line.at >= start).then(|| (line.clone(), about)));
+        })?;
+        let (lines, about) = kept.into_iter().unzip();
+        let said = match to_ms.filter(|_| ending.is_none()) {
+            Some(ms) => format!("up to {ms} ms"),
+            None => origin.said(ending.as_ref()),
+        };
+        Ok(Story { title: origin.title(), lines, about, ending, said })
     }
+
+    /// The place of the event that set off the one at a place.
+    pub fn cause(&self, place: usize) -> Option<usize> {
+        self.lines[place].facts.cause?.checked_sub(self.lines[0].event).map(|place| place as usize)
+    }
+
+    /// An event, and what led to it since a timer, a client or a fault began that; the latest first.
+    pub fn causes(&self, place: usize) -> impl Iterator<Item = usize> {
+        let cause = |place: &usize| {
+            self.cause(*place).filter(|cause| {
+                let (line, cause) = (&self.lines[*place], &self.lines[*cause]);
+                line.facts.kind != "timer" || line.at - cause.at < MS
+            })
+        };
+        std::iter::successors(Some(place), cause).take(40)
+    }
+}
+
+/// Whether it belongs to the outline of a run: a turn, or something that clients did, saw or could have seen.
+pub(crate) fn matters(line: &TraceLine) -> bool {
+    is_turn(line) || !line.facts.history.is_empty()
 }
 
 /// Whether it changes the cluster: a fault, a death, a new start or leader, a snapshot.

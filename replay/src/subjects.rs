@@ -22,6 +22,17 @@ pub enum Subject {
 }
 
 impl Subject {
+    /// The operation or watcher that begins with this, and then what it asks about.
+    pub(crate) fn asked_in(event: &HistoryEvent) -> Vec<Subject> {
+        match event {
+            HistoryEvent::Invoke { op, request, .. } => [vec![Subject::Op(op.0)], of_request(request)].concat(),
+            HistoryEvent::WatchOpen { watcher, request, .. } => {
+                vec![Subject::Watcher(watcher.0), keys(&request.key, &request.range_end)]
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Whether they are the same, or have a key in common.
     pub fn meets(&self, other: &Subject) -> bool {
         let (Subject::Keys(start, end), Subject::Keys(other_start, other_end)) = (self, other) else {
@@ -53,15 +64,11 @@ impl Subjects {
     }
 
     fn of_history(&mut self, event: &HistoryEvent) -> Vec<Subject> {
-        let mut begin = |who: Subject, mut about: Vec<Subject>| {
-            about.push(who.clone());
-            self.asked.insert(who, about.clone());
-            about
-        };
         match event {
-            HistoryEvent::Invoke { op, request, .. } => begin(Subject::Op(op.0), of_request(request)),
-            HistoryEvent::WatchOpen { watcher, request, .. } => {
-                begin(Subject::Watcher(watcher.0), vec![keys(&request.key, &request.range_end)])
+            HistoryEvent::Invoke { .. } | HistoryEvent::WatchOpen { .. } => {
+                let about = Subject::asked_in(event);
+                self.asked.insert(about[0].clone(), about.clone());
+                about
             }
             HistoryEvent::Return { op, .. } => self.asked.remove(&Subject::Op(op.0)).unwrap_or_default(),
             HistoryEvent::WatchEnd { watcher } => self.asked.remove(&Subject::Watcher(watcher.0)).unwrap_or_default(),

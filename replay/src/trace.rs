@@ -2,20 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::path::Path;
 
-use detcd_scenarios::catalogue::{self, Source};
-use detcd_scenarios::seeds::parse_seed;
+use detcd_core::Note;
+use detcd_scenarios::crashpoints;
 use detcd_scenarios::usage::UsageError;
-use detcd_scenarios::{crashpoints, trial};
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
-use detcd_sim::report::{RunReport, TraceLine};
-use detcd_sim::run::RunOptions;
+use detcd_sim::report::TraceLine;
 use serde_json::json;
 
 use crate::args::TraceArgs;
-use crate::replay::Recorded;
+use crate::origin::{self, Origin};
 use crate::subjects::{Subject, Subjects};
 
 /// Which events are wanted.
@@ -39,21 +36,24 @@ impl Window {
 /// Runs what `args` names again and prints the wanted events to `to`; what the run came to.
 ///
 /// # Errors
-/// The file, the scenario or the seed is wrong; nothing was printed.
-pub fn trace(args: &TraceArgs, to: impl Write) -> Result<RunReport, UsageError> {
+/// The file, the scenario or the seed is wrong.
+pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     if let (Some(from), Some(to)) = (args.from_ms, args.to_ms)
         && from > to
     {
         return Err(UsageError(format!("--from-ms {from} is later than --to-ms {to}")));
     }
-    let (source, seed, options) = what(&args.what)?;
-    args.node.map_or(Ok(()), |machine| crashpoints::check_machine(machine, &source))?;
+    let origin = Origin::of(&args.which)?;
+    args.node.map_or(Ok(()), |machine| match &origin {
+        Origin::Simulated(run) => crashpoints::check_machine(machine, &run.source),
+        Origin::Flight(flight) => flight.check_machine(machine),
+    })?;
     let window =
         Window { from_ms: args.from_ms, to_ms: args.to_ms, machine: args.node, with_clients: args.with_clients };
     let mut to = io::BufWriter::new(to);
     let (wanted, mut subjects) = (args.subjects(), Subjects::default());
-    let ways = if args.op.is_empty() { BTreeSet::new() } else { ways(&source, seed, &options, &args.op) };
-    let report = trial::play_traced(&source, seed, &options, &mut |line| {
+    let ways = if args.op.is_empty() { BTreeSet::new() } else { ways(&origin, &args.op)? };
+    let ending = origin.play(origin::window(args.from_ms, args.to_ms), &mut |line| {
         let about = subjects.of(line);
         let is_about = wanted.is_empty() || wanted.iter().any(|one| about.iter().any(|other| one.meets(other)));
         let is_of_kind = args.kind.is_empty() || args.kind.iter().any(|kind| kind == line.facts.kind);
@@ -64,13 +64,13 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<RunReport, UsageError> 
         }
     });
     let _ = to.flush();
-    Ok(report)
+    Ok(origin.said(ending?.as_ref()))
 }
 
 /// The events that led to the ends of these operations, since each began.
-fn ways(source: &Source, seed: u64, options: &RunOptions, ops: &[u64]) -> BTreeSet<u64> {
+fn ways(origin: &Origin, ops: &[u64]) -> Result<BTreeSet<u64>, UsageError> {
     let (mut causes, mut begun, mut ways) = (vec![None], BTreeMap::new(), BTreeSet::new());
-    trial::play_traced(source, seed, options, &mut |line| {
+    origin.play(u64::MAX..u64::MAX, &mut |line| {
         causes.push(line.facts.cause);
         for event in &line.facts.history {
             match event {
@@ -84,21 +84,8 @@ fn ways(source: &Source, seed: u64, options: &RunOptions, ops: &[u64]) -> BTreeS
         }
         // Its arrival, from where it may have travelled with another one.
         ways.extend(begun.values().filter(|first| line.facts.cause == Some(**first)).map(|_| line.event));
-    });
-    ways
-}
-
-/// A failure file, or SCENARIO:SEED.
-pub(crate) fn what(argument: &str) -> Result<(Source, u64, RunOptions), UsageError> {
-    if !Path::new(argument).exists()
-        && let Some((scenario, seed)) = argument.rsplit_once(':')
-    {
-        let seed = parse_seed(seed).map_err(|why| UsageError(format!("'{argument}': {why}")))?;
-        return Ok((catalogue::one(scenario)?, seed, RunOptions::default()));
-    }
-    let recorded = Recorded::read(Path::new(argument))?;
-    let options = recorded.options();
-    Ok((recorded.source, recorded.failure.seed, options))
+    })?;
+    Ok(ways)
 }
 
 fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
@@ -114,14 +101,20 @@ fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
     let status = facts.status.map(|it| {
         json!({
             "role": format!("{:?}", it.role), "term": it.term.0, "last": it.last.0, "durable": it.durable.0,
-            "commit": it.commit.0, "applied": it.applied.0,
+            "commit": it.commit.0, "applied": it.applied.0, "revision": facts.store[0],
         })
+    });
+    let entries = facts.notes.iter().filter_map(|note| match note {
+        Note::Appended { index, term, .. } => Some(json!({"appended": index.0, "term": term.0})),
+        Note::Applied { index, term, .. } => Some(json!({"applied": index.0, "term": term.0})),
+        _ => None,
     });
     let cut: Vec<_> = facts.cut.iter().map(|(from, to)| [from, to].map(name)).collect();
     let all = json!({
         "event": line.event, "at_ns": line.at, "member": line.machine.as_ref().map(name), "kind": facts.kind,
         "cause": facts.cause, "about": about.collect::<Vec<_>>(), "status": status, "cut": cut,
         "died": facts.died.iter().map(name).collect::<Vec<_>>(), "text": line.text,
+        "from": facts.from.as_ref().map(name), "entries": entries.collect::<Vec<_>>(),
     });
     all.to_string()
 }
@@ -164,13 +157,5 @@ mod tests {
         assert!(!window.shows(&line(0, Some(m3))) && !window.shows(&line(0, None)));
         assert!(Window { with_clients: true, ..window }.shows(&line(0, None)));
         assert_eq!(text_of(&line(12, Some(m2))), "      12.007 ms  m2  stepped");
-    }
-
-    #[test]
-    fn a_scenario_and_a_seed_are_enough() {
-        let (source, seed, _) = what("calm:12").expect("there is one");
-        assert_eq!((source.scenario.name.as_str(), seed), ("calm", 12));
-        assert!(what("calm:x").expect_err("x is no seed").0.contains("a seed is a number"));
-        assert!(what("no-such:1").expect_err("there is none").0.starts_with("no scenario 'no-such'"));
     }
 }

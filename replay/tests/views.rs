@@ -1,4 +1,4 @@
-//! Filters, `explain` and `diff`, on the planted failure: a checker is lied to about the twentieth put.
+//! The views of a run, on the planted failure: a checker is lied to about the twentieth put.
 
 use std::process::Command;
 
@@ -37,7 +37,13 @@ fn an_operation_is_followed_through_the_cluster_and_a_key_through_the_run() {
 #[test]
 fn the_story_has_the_leader_the_last_step_and_the_members() {
     let (page, trace) = (said(&["explain", RUN], 0), said(&["trace", RUN], 0));
-    for part in ["serializability violated", "is Leader in term", trace.lines().last().expect("one"), "m3  Serving"] {
+    for part in [
+        "serializability violated",
+        "is Leader in term",
+        trace.lines().last().expect("one"),
+        "m3  ",
+        "The promise: Each operation",
+    ] {
         assert!(page.contains(part), "{part} in {page}");
     }
     assert!(page.lines().count() < 90);
@@ -51,4 +57,35 @@ fn the_nearest_run_that_passes_lacks_one_thing() {
     let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
     let page = said(&["diff", shrunk["repro"].as_str().expect("a path")], 0);
     assert!(page.contains("Without operation") && page.contains("The passing run"), "{page}");
+}
+
+#[test]
+fn futures_are_counted_and_each_can_be_looked_at() {
+    assert!(
+        said(&["run", RUN, "--from", "500", "--weather", "0..4"], 1).starts_with("4 of 4 futures from 500 ms fail")
+    );
+    let state = |ms, more: &[&str]| said(&[&["state", RUN, "--at-ms", ms], more].concat(), 0);
+    let is_same = |ms| {
+        let [own, other] = [state(ms, &[]), state(ms, &["--from", "1500", "--weather", "7"])];
+        own.split_once(" after ").map(|it| it.1) == other.split_once(" after ").map(|it| it.1)
+    };
+    assert!(is_same("1499") && !is_same("99999"));
+    said(&["run", RUN, "--from", "99999999", "--weather", "1"], 64);
+    said(&["trace", RUN, "--from", "5", "--weather", "0..2"], 64);
+}
+
+#[test]
+fn a_report_replaces_a_report_and_nothing_else() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("page.html");
+    let report = |status| said(&["report", RUN, "--no-shrink", "--html", path.to_str().expect("text")], status);
+    assert_eq!(report(0), report(0));
+    let page = std::fs::read_to_string(&path).expect("it is there");
+    let data = page.split_once("title=\"Full run\">").and_then(|it| it.1.split_once('<')).expect("its data").0;
+    let data: Value = serde_json::from_str(data).expect("JSON");
+    assert_eq!(data["text"].as_array().map(Vec::len), Some(events(&[]).len()));
+    assert!(data["actual"][0][1].as_str().is_some_and(|told| told.contains("is told: Put")), "{}", data["actual"]);
+    std::fs::write(&path, "mine").expect("written");
+    report(64);
+    assert_eq!(std::fs::read(&path).expect("it is there"), b"mine");
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use detcd_sim::machine::MachineId;
 
+use crate::foreign::Origin;
 use crate::marks;
 use crate::seeds::{SeedRange, Shard, parse_seed, parse_seeds, parse_shard};
 use crate::summary::{AMOUNTS, AtLeast};
@@ -33,8 +34,10 @@ pub enum Command {
     Merge(MergeArgs),
     /// Judges the history of a cluster, real or simulated, that was recorded in FILE (scenarios/HISTORY.md)
     Check(CheckArgs),
-    /// Runs SCENARIO on a seed and records what its clients did and saw, as `check` reads it
+    /// Records what clients do and see, as `check` reads it: in SCENARIO on a seed, or at the --endpoints of any etcd
     Record(RecordArgs),
+    /// Prints a history for another tool
+    Export(ExportArgs),
 }
 
 /// What `detcd-sim crashpoints` takes.
@@ -86,26 +89,86 @@ pub struct MergeArgs {
 /// What `detcd-sim check` takes.
 #[derive(Args, Debug)]
 pub struct CheckArgs {
-    /// The history, one JSON object a line; - for standard input
+    /// The history, also packed with gzip or zstd; - for standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
+    /// Who wrote it
+    #[arg(long, value_name = "TOOL", value_enum, default_value_t)]
+    pub from: Origin,
+    /// With --from jepsen or porcupine: the value that all registers have at first; none by default
+    #[arg(long, value_name = "VALUE")]
+    pub initial: Option<String>,
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
+}
+
+/// Whom a history is exported for.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Tool {
+    /// Gets and puts, as the key-value model of its tests reads them
+    Porcupine,
+    /// Transactions in EDN, for its model rw-register
+    Elle,
+    /// Trace events in JSON
+    Perfetto,
+}
+
+/// What `detcd-sim export` takes.
+#[derive(Args, Debug)]
+pub struct ExportArgs {
+    /// For whom
+    pub tool: Tool,
+    /// The history; - for standard input
+    pub file: PathBuf,
 }
 
 /// What `detcd-sim record` takes.
 #[derive(Args, Debug)]
 pub struct RecordArgs {
     /// A name from `detcd-sim list`, or the path of a .toml file
-    #[arg(value_name = "SCENARIO")]
-    pub scenario: String,
+    #[arg(
+        value_name = "SCENARIO",
+        required_unless_present = "endpoints",
+        requires = "seed",
+        conflicts_with = "LiveArgs"
+    )]
+    pub scenario: Option<String>,
     /// The seed
     #[arg(long, value_name = "N", value_parser = parse_seed, allow_hyphen_values = true)]
-    pub seed: u64,
-    /// Write the history there instead of to standard output
+    pub seed: Option<u64>,
+    /// Write the history there; by default to standard output, or with --endpoints to a new history-N.jsonl
     #[arg(long, value_name = "FILE")]
     pub to: Option<PathBuf>,
+    /// A real cluster in the place of the scenario.
+    #[command(flatten)]
+    pub live: LiveArgs,
+}
+
+/// What `detcd-sim record --endpoints` takes beside that.
+#[derive(Args, Clone, Debug)]
+pub struct LiveArgs {
+    /// Load the cluster at these URLs, below a new prefix in /detcd-sim/ that is deleted afterwards; then judge it
+    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    pub endpoints: Vec<String>,
+    /// For so long, or until Ctrl-C
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "20s")]
+    pub for_time: Duration,
+    /// With so many clients, each with up to a hundred operations a second
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub clients: u32,
+    /// The authority of the members' certificates
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Option<PathBuf>,
+    /// The clients' certificate
+    #[arg(long, value_name = "FILE", requires = "key", requires = "cacert")]
+    pub cert: Option<PathBuf>,
+    /// Its key
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
+    /// NAME:PASSWORD, or NAME with the password in the variable ETCDCTL_PASSWORD
+    #[arg(long)]
+    pub user: Option<String>,
 }
 
 /// What `detcd-sim run` takes.

@@ -20,6 +20,11 @@ pub struct Source {
 }
 
 impl Source {
+    /// Whether it is one of those that are built in.
+    pub fn is_of_catalogue(&self) -> bool {
+        self.must_fail() || EMBEDDED.iter().any(|(_, text)| *text == self.toml)
+    }
+
     /// A checksum of its text.
     pub fn checksum(&self) -> String {
         Digest::of(self.toml.as_bytes()).to_string()
@@ -120,7 +125,9 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
         return parse(&format!("{name}.toml"), text);
     }
     if Path::new(argument).extension().is_some_and(|extension| extension == "toml") {
-        let text = fs::read_to_string(argument).map_err(|error| UsageError(format!("{argument}: {error}")))?;
+        let text = fs::File::open(argument)
+            .and_then(crate::input::text)
+            .map_err(|error| UsageError(format!("{argument}: {error}")))?;
         let source = parse(argument, &text)?;
         // Not in `parse`: the scenario of a failure file of another build may name a mark that is gone.
         check_marks(argument, &source).map_err(UsageError)?;

@@ -1,18 +1,29 @@
-//! `detcd-sim check`: the checkers on a history from a file.
+//! `detcd-sim check`: a verdict on a history from a file.
+//!
+//! One with a witness and all numbers goes through the simulator's checkers, line by line. Any other is read once more,
+//! whole, and judged by what it has ([`crate::orders`]).
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
-use std::path::Path;
+use std::fmt;
+use std::io::{self, BufRead, Read, Write};
 
+use bytes::Bytes;
+use detcd_core::api::Response;
 use detcd_sim::check::Violation;
 use detcd_sim::history::{HistoryEvent, Outcome};
 use serde::Serialize;
 
-use crate::history_file::{BadLine, Line, Reader, What};
+use crate::args::CheckArgs;
+use crate::foreign::{Origin, jepsen, robustness};
+use crate::history_file::{BadLine, Gaps, Header, Line, Reader, What};
+use crate::input;
 use crate::judge::Judge;
+use crate::orders::{self, Proof, UNDECIDED, Unjudged};
 use crate::row::Verdict;
 use crate::trial::said_of;
 use crate::usage::UsageError;
+
+/// Nothing was found, and that does not mean much; as of a campaign that did too little.
+pub const EXIT_NOT_JUDGED: u8 = 4;
 
 /// What a history held and came to, as `--json` prints it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -31,46 +42,85 @@ pub struct Checked {
     pub events: u64,
     /// Times that a member died.
     pub deaths: u64,
-    /// How it ended.
+    /// How it ended. One that is ok and has a `detail` was not judged, and is printed as `not-judged`.
     pub verdict: Verdict,
     /// Who noticed, if it did not end well.
     pub checker: Option<String>,
-    /// What happened, in one line.
+    /// What happened, or why there is no verdict, in one line.
     pub detail: Option<String>,
-    /// What a human should read of it.
+    /// Why it was judged key by key, if it was.
+    pub by_key: Option<String>,
+    /// What was not judged, and how many of each.
+    pub unjudged: Unjudged,
+    #[serde(skip)]
+    refused: u64,
+    /// A violation as people read it.
     #[serde(skip)]
     said: String,
 }
 
 impl Checked {
+    /// That of `detcd-sim check`.
+    pub fn exit_status(&self) -> u8 {
+        if self.verdict == Verdict::Ok && self.detail.is_some() { EXIT_NOT_JUDGED } else { self.verdict.exit_status() }
+    }
+
     fn count(&mut self, line: &Line) {
-        match &line.what {
-            What::Died(_) => self.deaths += 1,
-            What::History(HistoryEvent::Invoke { .. }) => self.ops += 1,
-            What::History(HistoryEvent::Return { outcome: Outcome::Ok(_), .. }) => self.acknowledged += 1,
-            What::History(HistoryEvent::Return { outcome: Outcome::Unknown, .. }) => self.unknown += 1,
-            What::History(HistoryEvent::Revision { .. }) => self.revisions += 1,
-            What::History(HistoryEvent::WatchReceive { response, .. }) => self.events += response.events.len() as u64,
-            What::History(_) => {}
+        let What::History(event) = &line.what else { return self.deaths += 1 };
+        match event {
+            HistoryEvent::Invoke { .. } => self.ops += 1,
+            HistoryEvent::Return { outcome: Outcome::Ok(response), .. } => {
+                use Response::{DeleteRange, LeaseGrant, LeaseRevoke, MemberList, Put, Range, Status, Txn};
+                self.acknowledged += 1;
+                match response {
+                    Range(_) | Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_) => {}
+                    MemberList(_) | Status(_) => self.pass_over("answers about members"),
+                    _ if self.by_key.is_some() => self.pass_over("answers about leases and maintenance"),
+                    _ => {}
+                }
+            }
+            HistoryEvent::Return { outcome: Outcome::Unknown, .. } => self.unknown += 1,
+            HistoryEvent::Return { .. } => self.refused += 1,
+            HistoryEvent::Revision { .. } => self.revisions += 1,
+            HistoryEvent::WatchReceive { response, .. } => self.events += response.events.len() as u64,
+            HistoryEvent::WatchOpen { .. } if self.by_key.is_some() => {
+                self.pass_over("watchers, for events whose revision nobody else has");
+            }
+            _ => {}
         }
     }
 
-    fn judged(&mut self, judged: Result<(), Violation>) {
-        match judged {
-            Ok(()) => {
-                self.said = format!(
-                    "ok: {} operations, {} of them acknowledged and {} of unknown outcome; {} revisions, {} watched \
-                     events, {} deaths of members",
-                    self.ops, self.acknowledged, self.unknown, self.revisions, self.events, self.deaths
-                );
-            }
-            Err(violation) => {
-                self.verdict = Verdict::of(violation.kind);
-                self.said = format!("line {}: {}", self.lines, said_of(&violation));
-                self.checker = Some(violation.checker.to_string());
-                self.detail = Some(violation.detail);
-            }
+    fn pass_over(&mut self, what: &'static str) {
+        *self.unjudged.entry(what).or_default() += 1;
+    }
+
+    fn judged(mut self, violation: Option<Violation>) -> Checked {
+        self.unjudged.retain(|_, count| *count > 0);
+        if let Some(violation) = violation {
+            (self.verdict, self.said) = (Verdict::of(violation.kind), said_of(&violation));
+            (self.checker, self.detail) = (Some(violation.checker.to_string()), Some(violation.detail));
+        } else if self.acknowledged + self.refused + self.events == 0 {
+            self.detail = Some("nothing was answered".into());
+        } else if self.unjudged.contains_key(UNDECIDED) {
+            self.detail = Some("the search for an order has given up".into());
         }
+        self
+    }
+}
+
+impl fmt::Display for Checked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Checked { lines, ops, acknowledged, unknown, revisions, events, deaths, said, .. } = self;
+        match (self.verdict, &self.detail) {
+            (Verdict::Ok, None) => f.write_str("ok: ")?,
+            (Verdict::Ok, Some(why)) => write!(f, "not judged: {why}. ")?,
+            _ if *lines == 0 => return f.write_str(said),
+            _ => return write!(f, "line {lines}: {said}"),
+        }
+        write!(f, "{ops} operations, {acknowledged} of them acknowledged and {unknown} of unknown outcome; ")?;
+        write!(f, "{revisions} revisions, {events} watched events, {deaths} deaths of members")?;
+        self.by_key.iter().try_for_each(|why| write!(f, "\n  key by key, since {why}"))?;
+        self.unjudged.iter().try_for_each(|(what, count)| write!(f, "\n  passed over: {what}: {count}"))
     }
 }
 
@@ -78,38 +128,153 @@ impl Checked {
 ///
 /// # Errors
 /// The line that no history has.
-pub fn judge(from: impl BufRead) -> Result<Checked, BadLine> {
-    let mut reader = Reader::begin(from)?;
-    let mut judge = Judge::new(reader.header());
-    let mut checked = Checked::default();
-    let mut judged = Ok(());
-    for line in reader.by_ref() {
-        let line = line?;
+pub fn judge(mut from: impl BufRead) -> Result<Checked, BadLine> {
+    let mut bytes = Vec::new();
+    from.read_to_end(&mut bytes).map_err(unreadable)?;
+    judge_own(|| input::plain(&bytes[..]))
+}
+
+fn unreadable(error: io::Error) -> BadLine {
+    BadLine { line: 1, what: error.to_string() }
+}
+
+fn judge_own<R: BufRead>(anew: impl Fn() -> io::Result<R>) -> Result<Checked, BadLine> {
+    let begin = || Reader::begin(anew().map_err(unreadable)?);
+    let first = with_witness(begin()?)?;
+    if first.by_key.is_none() {
+        return Ok(first);
+    }
+    let (mut reader, mut lines, mut numbers) = (begin()?, Vec::new(), Vec::new());
+    while let Some(line) = reader.next() {
+        lines.push(line?);
+        numbers.push(reader.lines());
+    }
+    let checked = Checked { lines: reader.lines(), by_key: first.by_key, detail: first.detail, ..Checked::default() };
+    Ok(by_key(checked, reader.header(), &lines, &numbers))
+}
+
+/// The verdict, or why it has to be found key by key.
+fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
+    let (mut judge, mut gaps, mut checked) = (Judge::new(reader.header()), Gaps::default(), Checked::default());
+    while let Some(line) = reader.next() {
+        let (line, mut created) = (line?, None);
+        checked.lines = reader.lines();
         checked.count(&line);
-        judged = judge.take(&line);
-        if judged.is_err() {
+        if let What::History(event) = &line.what {
+            if let Some(gap) = gaps.find(event) {
+                return Ok(Checked { by_key: Some(format!("line {} has {gap}", checked.lines)), ..checked });
+            }
+            if checked.revisions == 1 && matches!(event, HistoryEvent::Revision { revision, .. } if *revision != 2) {
+                let what = "revision: a witness begins with 2; leave it out if the cluster was not empty".into();
+                return Err(BadLine { line: checked.lines, what });
+            }
+            created = gaps.created_before(event).map(|event| Line { at: line.at, what: What::History(event) });
+        }
+        created.iter().for_each(|_| checked.pass_over("beginnings of watchers without a created response"));
+        if let Err(violation) = created.iter().chain([&line]).try_for_each(|line| judge.take(line)) {
+            let tells = |line: Line| matches!(line.what, What::History(HistoryEvent::Revision { .. }));
+            if checked.revisions > 0 || gaps.newest <= 1 || reader.by_ref().map_while(Result::ok).any(tells) {
+                return Ok(checked.judged(Some(violation)));
+            }
             break;
         }
     }
     checked.lines = reader.lines();
-    checked.judged(judged.and_then(|()| judge.end()));
-    Ok(checked)
+    let (told, newest) = (checked.revisions as i64 + 1, gaps.newest);
+    if told == 1 && newest > 1 {
+        return Ok(Checked { by_key: Some("there is no witness".into()), ..checked });
+    }
+    let violation = judge.end().err();
+    if violation.is_some() && newest > told {
+        let detail = Some(format!("clients saw revision {newest}, which the cluster has lost, or the recorder"));
+        return Ok(Checked { by_key: Some(format!("the witness ends at revision {told}")), detail, ..checked });
+    }
+    checked.unjudged.extend(judge.passed_over());
+    checked.unjudged.extend(reader.header().has_users.then_some(("operations, for who may do what", checked.ops)));
+    Ok(checked.judged(violation))
 }
 
-/// Judges the history in `file`, or on standard input for `-`, and prints what came of it to `to`.
+fn by_key(mut checked: Checked, header: &Header, lines: &[Line], numbers: &[u64]) -> Checked {
+    lines.iter().for_each(|line| checked.count(line));
+    checked.unjudged.insert("reasons of refusals", checked.refused);
+    let proof = orders::contradiction(lines).err().or_else(|| {
+        let operations = orders::of_history(header, lines, &mut checked.unjudged);
+        orders::disorder(&operations, None, &mut checked.unjudged)
+    });
+    checked.lines = proof.as_ref().and_then(|proof| numbers.get(proof.place)).copied().unwrap_or(checked.lines);
+    checked.judged(proof.map(|Proof { place, checker, detail }| Violation::safety(checker, lines[place].at, detail)))
+}
+
+fn judge_report(mut lines: Vec<Line>) -> Checked {
+    // Operations that only touch may be in any order.
+    let is_call = |line: &Line| matches!(line.what, What::History(HistoryEvent::Invoke { .. }));
+    lines.sort_by_key(|line| (line.at, !is_call(line)));
+    let checked = Checked { by_key: Some("there is no witness".into()), ..Checked::default() };
+    by_key(checked, &Header::of_real_cluster(Vec::new()), &lines, &[])
+}
+
+fn judge_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> Checked {
+    let ([ops, acknowledged, refused, unknown], by_key) = (history.counts, Some("there is no witness".into()));
+    let lines = history.lines.last().copied().unwrap_or(0);
+    let mut checked = Checked { lines, ops, acknowledged, refused, unknown, by_key, ..Checked::default() };
+    if history.strange > 0 {
+        let why = format!("{} operations are none of a register, a mutex or a list", history.strange);
+        return Checked { detail: Some(why), ..checked };
+    }
+    let Some(proof) = orders::disorder(&history.operations, initial, &mut checked.unjudged) else {
+        return checked.judged(None);
+    };
+    let (lines, said) = (history.lines[proof.place], format!("{} violated: {}", proof.checker, proof.detail));
+    Checked { lines, said, ..checked.judged(Some(Violation::safety(proof.checker, 0, proof.detail))) }
+}
+
+/// Judges one file of any origin. `initial` is what the registers of Jepsen and Porcupine have at first.
 ///
 /// # Errors
-/// The file cannot be read, or a line of it is wrong.
-pub fn check(file: &Path, json: bool, mut to: impl Write) -> Result<Verdict, UsageError> {
-    let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", file.display()));
-    let judged = if file == Path::new("-") {
-        judge(io::stdin().lock())
-    } else {
-        judge(BufReader::new(File::open(file).map_err(|error| wrong(&error))?))
+/// What is wrong with it, in one line.
+pub fn judge_from(origin: Origin, from: impl Read, initial: Option<&Bytes>) -> Result<Checked, String> {
+    let text = input::text(from).map_err(|error| error.to_string())?;
+    let dialect = jepsen::Dialect { is_porcupine: origin == Origin::Porcupine, has_initial: initial.is_some() };
+    match origin {
+        Origin::Detcd => judge(text.as_bytes()),
+        Origin::Jepsen | Origin::Porcupine => jepsen::read(&text, dialect).map(|it| judge_jepsen(&it, initial)),
+        Origin::EtcdRobustness => {
+            let mut lines = Vec::new();
+            robustness::read(text.as_bytes(), &mut lines)?;
+            Ok(judge_report(lines))
+        }
+    }
+    .map_err(|bad| bad.to_string())
+}
+
+/// Judges what `args` names and prints what came of it to `to`; the exit status.
+///
+/// # Errors
+/// The file cannot be read, or its recorder has made a mistake.
+pub fn check(args: &CheckArgs, mut to: impl Write) -> Result<u8, UsageError> {
+    let wrong = |what: &dyn fmt::Display| UsageError(format!("{}: {what}", args.file.display()));
+    let (open, initial) = (|| input::open(&args.file).map_err(|error| wrong(&error)), args.initial.clone());
+    let checked = match args.from {
+        Origin::Jepsen | Origin::Porcupine => {
+            let file = open()?;
+            judge_from(args.from, input::anew(&file).map_err(|error| wrong(&error))?, initial.map(Bytes::from).as_ref())
+        }
+        _ if initial.is_some() => return Err(UsageError("--initial is for --from jepsen or porcupine".into())),
+        Origin::EtcdRobustness => robustness::read_folder(&args.file).map(judge_report),
+        Origin::Detcd => {
+            let file = open()?;
+            judge_own(|| input::anew(&file)).map_err(|bad| match bad.line {
+                1 => format!("{bad} (--from reads the histories of other tools)"),
+                _ => format!("{bad} (a mistake of the recorder, not of the cluster)"),
+            })
+        }
     };
-    let checked = judged.map_err(|bad| wrong(&bad))?;
-    let line = if json { serde_json::to_string(&checked).expect("it is JSON") } else { checked.said.clone() };
+    let checked = checked.map_err(|why| wrong(&why))?;
+    let mut json = serde_json::to_string(&checked).expect("it is JSON");
+    if checked.exit_status() == EXIT_NOT_JUDGED {
+        json = json.replacen(r#""verdict":"ok""#, r#""verdict":"not-judged""#, 1);
+    }
     // Without a reader the status has to do.
-    let _ = writeln!(to, "{line}");
-    Ok(checked.verdict)
+    let _ = writeln!(to, "{}", if args.json { json } else { checked.to_string() });
+    Ok(checked.exit_status())
 }

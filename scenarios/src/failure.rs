@@ -13,6 +13,7 @@ use detcd_sim::trail::DigestTrail;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::input;
 use crate::row::Verdict;
 
 /// The name of the format, the first thing in each file.
@@ -179,7 +180,8 @@ impl Failure {
     /// # Errors
     /// What is wrong with it.
     pub fn read(path: &Path) -> Result<Failure, FailureError> {
-        let text = fs::read_to_string(path).map_err(|error| FailureError::Io(path.to_path_buf(), error))?;
+        let text =
+            fs::File::open(path).and_then(input::text).map_err(|error| FailureError::Io(path.to_path_buf(), error))?;
         Failure::from_text(&text, path)
     }
 
@@ -192,7 +194,11 @@ impl Failure {
         text
     }
 
-    fn from_text(text: &str, path: &Path) -> Result<Failure, FailureError> {
+    /// Reads the text of the file at `path`.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn from_text(text: &str, path: &Path) -> Result<Failure, FailureError> {
         let unreadable = |error: serde_json::Error| FailureError::Unreadable(path.to_path_buf(), error.to_string());
         let mut envelope: Value = serde_json::from_str(text).map_err(unreadable)?;
         if envelope["format"] != FORMAT {

@@ -7,6 +7,7 @@ use detcd_sim::members::Members;
 use detcd_sim::observe::{Observation, Observed};
 
 use crate::history_file::{Header, Line, What};
+use crate::lease_times::LeaseTimes;
 
 /// Judges a history line by line. Nothing is said about progress: nobody knows what the network did.
 pub struct Judge {
@@ -32,6 +33,7 @@ impl Judge {
         config.token_ttl = header.has_users.then_some(0);
         let mut checkers = check::all(&config);
         checkers.retain(|checker| checker.interest().needs_clients() && checker.name() != check::permissions::NAME);
+        checkers.push(Box::new(LeaseTimes::new(header)));
         Judge { members, checkers, now: 0 }
     }
 
@@ -55,11 +57,16 @@ impl Judge {
         self.checkers.iter_mut().try_for_each(|checker| checker.observe(&seen))
     }
 
+    /// What could not be judged, and how many of each.
+    pub fn passed_over(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.checkers.iter().filter_map(|checker| checker.passed_over())
+    }
+
     /// The history is over.
     ///
     /// # Errors
     /// The violation that its end proves.
-    pub fn end(mut self) -> Result<(), Violation> {
+    pub fn end(&mut self) -> Result<(), Violation> {
         let now = self.now;
         self.checkers.iter_mut().try_for_each(|checker| checker.finish(now))
     }

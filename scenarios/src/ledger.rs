@@ -4,12 +4,13 @@
 //! next one; a line that was torn when the machine went down is cut.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use serde::Serialize;
 
-use crate::results::{Head, Line, Told};
+use crate::input;
+use crate::results::{Head, Line, Told, is_torn};
 use crate::usage::UsageError;
 
 /// The folder of a campaign, while somebody works on it.
@@ -92,16 +93,20 @@ impl Ledger {
     }
 }
 
-/// The lines of a file; what follows the last whole one is cut off.
+/// The lines of a file, up to the first that no results have. If there is none, what follows the last is cut off.
 fn whole_lines(file: &mut File) -> io::Result<Vec<String>> {
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-    bytes.truncate(whole);
-    file.set_len(whole as u64)?;
+    let (mut from, mut text, mut lines, mut whole) = (io::BufReader::new(&*file), Vec::new(), Vec::new(), 0);
+    while input::line(&mut from, &mut text)? && !is_torn(&text) {
+        let line = std::str::from_utf8(&text).map_err(io::Error::other)?.trim_end();
+        lines.push(line.to_string());
+        if Line::parse(line).is_err() {
+            return Ok(lines);
+        }
+        whole += text.len() as u64;
+    }
+    file.set_len(whole)?;
     file.seek(SeekFrom::End(0))?;
-    let text = String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    Ok(text.lines().map(str::to_string).collect())
+    Ok(lines)
 }
 
 #[cfg(test)]

@@ -10,16 +10,23 @@ pub mod catalogue;
 pub mod check;
 pub mod crashpoints;
 mod deceived;
+pub mod export;
 pub mod failure;
 pub mod fold;
+pub mod foreign;
 pub mod given;
 pub mod history_file;
+pub mod input;
 pub mod interrupt;
 pub mod judge;
+mod lease_times;
 pub mod ledger;
+#[cfg(feature = "endpoints")]
+pub mod live;
 pub mod marks;
 pub mod merge;
 pub mod must_fail;
+pub mod orders;
 pub mod record;
 #[cfg(test)]
 mod reference;

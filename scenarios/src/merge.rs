@@ -1,13 +1,14 @@
 //! `detcd-sim merge`: the results of many campaigns, or of the shards of one, as one summary.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::path::Path;
 
 use crate::args::MergeArgs;
 use crate::fold::Fold;
 use crate::given::Given;
-use crate::results::{Commit, Head, Line};
+use crate::input;
+use crate::results::{Commit, Head, Line, is_torn};
 use crate::usage::UsageError;
 
 /// Folds the results in all files and prints the summary to `to`; the exit status.
@@ -30,14 +31,13 @@ pub fn merge(args: &MergeArgs, mut to: impl Write) -> Result<u8, UsageError> {
 /// Adds the results in one file. The last line may be torn: the campaign may be running still, or was killed.
 fn add_file(fold: &mut Fold, given: &mut Given, path: &Path) -> Result<(), UsageError> {
     let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", path.display()));
-    let mut from = BufReader::new(File::open(path).map_err(|error| wrong(&error))?);
+    let mut from = File::open(path).and_then(input::plain).map_err(|error| wrong(&error))?;
     let mut commit = Commit::default();
     let (mut begun, mut planted): (Option<Box<Head>>, Option<bool>) = (None, None);
     let mut text = Vec::new();
     for number in 1_u64.. {
-        text.clear();
-        from.read_until(b'\n', &mut text).map_err(|error| wrong(&error))?;
-        if !text.ends_with(b"\n") {
+        input::line(&mut from, &mut text).map_err(|error| wrong(&error))?;
+        if is_torn(&text) {
             break;
         }
         let line = std::str::from_utf8(&text).map_err(|error| error.to_string()).and_then(Line::parse);

@@ -79,12 +79,22 @@ impl<W: Write> Checker for Recorder<'_, W> {
     }
 }
 
-/// Runs the scenario and writes the history of its run; how the run ended.
+/// Records what `args` names; the exit status of its verdict.
 ///
 /// # Errors
-/// There is no such scenario, or the file cannot be written.
-pub fn record(args: &RecordArgs) -> Result<Verdict, UsageError> {
-    let source = catalogue::one(&args.scenario)?;
+/// There is no such scenario or cluster, or the file cannot be written.
+pub fn record(args: &RecordArgs) -> Result<u8, UsageError> {
+    match args.scenario.as_ref().zip(args.seed) {
+        Some((scenario, seed)) => simulated(args, scenario, seed).map(Verdict::exit_status),
+        #[cfg(feature = "endpoints")]
+        None => crate::live::record(args, io::stdout()),
+        #[cfg(not(feature = "endpoints"))]
+        None => Err(UsageError("--endpoints: this program was built without the feature `endpoints`".into())),
+    }
+}
+
+fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, UsageError> {
+    let source = catalogue::one(scenario)?;
     let name = args.to.as_ref().map_or("standard output".to_string(), |path| path.display().to_string());
     let refused = |error: io::Error| UsageError(format!("{name}: {error}"));
     let to: Box<dyn Write> = match &args.to {
@@ -93,8 +103,7 @@ pub fn record(args: &RecordArgs) -> Result<Verdict, UsageError> {
     };
     let mut to = BufWriter::new(to);
     let mut failed = None;
-    let report =
-        trial::play_observed(&source, args.seed, |config| Box::new(Recorder::new(&mut to, config, &mut failed)));
+    let report = trial::play_observed(&source, seed, |config| Box::new(Recorder::new(&mut to, config, &mut failed)));
     match failed.map_or_else(|| to.flush(), Err) {
         Ok(()) => {}
         // Whoever reads it may have read enough.

@@ -162,6 +162,11 @@ pub enum Line {
     Run(Box<Told>),
 }
 
+/// Whether this is the end of a file of results: nothing, or what a kill left of a line.
+pub fn is_torn(line: &[u8]) -> bool {
+    !line.ends_with(b"\n") && matches!(line.first(), None | Some(b'{' | 0))
+}
+
 impl Line {
     /// Reads a line: of a campaign's results, or of the output of `run --json`.
     ///

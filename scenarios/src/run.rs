@@ -1,10 +1,12 @@
 //! `detcd-sim list` and `detcd-sim run`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use detcd_sim::scenario::Mix;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::args::{DEFAULT_OUT, RunArgs};
@@ -73,6 +75,12 @@ pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
 /// Goes through the plan; what came of it.
 fn go(args: &RunArgs, sources: &[Source], plan: &Plan, out: &Path, mut told: Told) -> Fold {
     told.say(&opening(plan, sources));
+    for Source { scenario, toml } in sources.iter().filter(|source| !source.is_of_catalogue()) {
+        let added = Mix::added_to(toml).join(", ");
+        if !added.is_empty() && scenario.only.is_none() {
+            told.say(&format!("{}: the mix also has {added}; `others = 0` leaves them out", scenario.name));
+        }
+    }
     let make = |place: usize, seed| trial::make(&sources[place], seed, args.verify_determinism, out);
     plan.go(make, |trial| told.add(&trial));
     told.finish(&args.at_least)
@@ -173,13 +181,15 @@ struct Told {
     fold: Fold,
     commit: Commit,
     ledger: Option<Ledger>,
+    /// For want of what the runs of each scenario did not count.
+    wants: BTreeSet<String>,
 }
 
 impl Told {
     fn new(args: &RunArgs, sources: &[Source], plan: &Plan) -> Told {
         let bar = if io::stderr().is_terminal() { progress(plan) } else { ProgressBar::hidden() };
         let fold = Fold::of(sources.iter().map(|source| source.scenario.name.clone()));
-        Told { json: args.json, bar, fold, commit: Commit::of_this_build(), ledger: None }
+        Told { json: args.json, bar, fold, commit: Commit::of_this_build(), ledger: None, wants: BTreeSet::new() }
     }
 
     /// Takes in what earlier sittings did.
@@ -249,6 +259,12 @@ impl Told {
         // The same mistake on another seed is counted, and not told again.
         if let Some(notice) = trial.notice.as_ref().filter(|_| is_new) {
             self.say(notice);
+        }
+        // So is the same want.
+        let (name, seed) = (&trial.row.scenario, trial.row.seed);
+        let wants = trial.shortfalls.iter().map(|want| format!("{name}{}", want.trim_start_matches(char::is_numeric)));
+        if trial.notice.is_none() && wants.filter(|want| self.wants.insert(want.clone())).count() > 0 {
+            self.say(&format!("{name} (seed {seed}) does not count: it has {}", trial.shortfalls.join(", ")));
         }
         let (runs, failures) = (self.fold.runs(), self.fold.failures());
         self.bar.set_message(format!("{runs} runs, {failures} failed"));

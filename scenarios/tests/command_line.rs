@@ -229,7 +229,7 @@ fn a_recorded_history_is_judged_and_its_spoilt_copies_are_refused_by_the_right_c
 fn a_history_of_7734d58_is_judged_as_then() {
     let answer = checked(tempfile::tempdir().expect("a folder").path(), include_str!("released/history.jsonl"));
     let expected = r#"{"lines":329,"ops":91,"acknowledged":86,"unknown":2,"revisions":41,"events":110,"deaths":2,
-        "verdict":"ok","checker":null,"detail":null}"#;
+        "verdict":"ok","checker":null,"detail":null,"by_key":null,"unjudged":{}}"#;
     assert_eq!(answer, serde_json::from_str::<serde_json::Value>(expected).expect("one object"));
 }
 
@@ -466,4 +466,24 @@ fn the_planted_failure_fails_and_is_in_no_list() {
     assert!(rows(&output).iter().all(|row| row.checker.as_deref() == Some("serializability")));
     let list = detcd_sim(folder.path(), &["list"]);
     assert!(!text(&list.stdout).contains("must-fail"));
+}
+
+#[test]
+fn a_run_that_does_not_count_says_why_once_and_a_mix_what_it_adds() {
+    let (folder, _) =
+        folder_with("brief.toml", &format!("\u{feff}{BRIEF}[workload.mix]\nput = 1\n[expect]\nfaults = 2\n"));
+    let said = detcd_sim(folder.path(), &["run", "brief.toml", "--seeds", "0..3"]).stdout;
+    let said = String::from_utf8(said).expect("text");
+    assert_eq!(said.matches("does not count: it has 0 of 2 faults").count(), 1, "{said}");
+    assert!(said.contains("brief: the mix also has get = 20, range = 8,"), "{said}");
+}
+
+#[test]
+fn a_file_that_only_has_the_name_of_results_stays_as_it_is() {
+    for text in ["mine", "mine\n{ too"] {
+        let (folder, path) = folder_with("results.jsonl", text);
+        assert_eq!(status(&detcd_sim(folder.path(), &["run", "calm", "--seed", "1", "--campaign", "."])), 64);
+        assert_eq!(status(&detcd_sim(folder.path(), &["merge", "results.jsonl"])), 64);
+        assert_eq!(fs::read_to_string(path).expect("it is there"), text);
+    }
 }

@@ -19,6 +19,7 @@ use crate::durations;
 use crate::flags::{self, FLAGS, Given};
 use crate::ids;
 use crate::peers::FRAME_BYTES_MAX;
+use crate::recording::RecordConfig;
 use crate::tls::TlsConfig;
 use crate::urls::Url;
 use crate::users::UsersConfig;
@@ -106,6 +107,8 @@ pub struct Config {
     pub peer_tls: TlsConfig,
     /// How callers are known.
     pub users: UsersConfig,
+    /// Where the member records, if it does.
+    pub record: Option<RecordConfig>,
     /// A simple token that is not used for so long ends.
     pub token_ttl: Duration,
     /// Whether it is counted how long calls take.
@@ -158,6 +161,7 @@ impl Config {
         Ok(Config {
             peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
             users: security::users(given)?,
+            record: record(given)?,
             token_ttl: security::token_ttl(given)?,
             tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
             initial_cluster: founders,
@@ -378,6 +382,15 @@ fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
             _ => Err(wrong(RETENTION, format!("takes a number of revisions with --{MODE}=revision, not {value:?}"))),
         },
         other => Err(wrong(MODE, format!("takes periodic or revision, not {other:?}"))),
+    }
+}
+
+fn record(given: &Given) -> Result<Option<RecordConfig>, ConfigError> {
+    let path = |flag| given.get(flag).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let (key, bytes_max) = (path("record-public-key"), number(given, "record-max-bytes", 1 << 20, u64::MAX)?);
+    match (path("record"), ["record-max-bytes", "record-public-key"].into_iter().find(|flag| path(flag).is_some())) {
+        (None, Some(flag)) => Err(wrong(flag, "takes effect with --record, which names the folder")),
+        (folder, _) => Ok(folder.map(|folder| RecordConfig { folder, bytes_max, key })),
     }
 }
 

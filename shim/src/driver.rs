@@ -17,6 +17,7 @@ use detcd_core::{
     DiskAction, Effect, HaltReason, Input, Instant, Listing, Node, NodeConfig, NodeStatus, Note, Outputs, StoreView,
     StreamOp,
 };
+use detcd_recording::{Beginning, Recorder};
 use tokio::sync::watch;
 
 use crate::inbox::{Answer, Item, Pushed, Waiting};
@@ -126,13 +127,31 @@ pub struct Driver<B> {
     streams: BTreeMap<StreamId, tokio::sync::mpsc::UnboundedSender<Pushed>>,
     outputs: Outputs,
     end: Option<End>,
+    recorder: Option<Recorder>,
 }
 
 impl<B: Body> Driver<B> {
     /// Opens the node on what its data directory holds. What it asks for first is handed out by [`Driver::run`].
     pub fn open(config: NodeConfig, listing: Listing, body: B) -> Driver<B> {
-        let mut outputs = Outputs::default();
-        let node = Node::open(config, listing, body.now(), &mut outputs);
+        Driver::open_recorded(config, listing, body, None)
+    }
+
+    /// The same, and each step is written down if there is a recorder. The body's clock stood at 0 so many nanoseconds
+    /// after 1970.
+    pub fn open_recorded(
+        mut config: NodeConfig,
+        listing: Listing,
+        body: B,
+        recorder: Option<(Recorder, u64)>,
+    ) -> Driver<B> {
+        let (now, mut outputs) = (body.now(), Outputs::default());
+        let recorder = recorder.map(|(mut recorder, epoch_ns)| {
+            config.notes_entries = true;
+            let (config, files) = (config.clone(), listing.files.clone());
+            recorder.opens(Beginning { config, epoch_ns, opened_ns: now.as_nanos(), files, steps: 0 });
+            recorder
+        });
+        let node = Node::open(config, listing, now, &mut outputs);
         Driver {
             published: Arc::new(Published::new(node.view(), node.status())),
             node,
@@ -141,6 +160,7 @@ impl<B: Body> Driver<B> {
             streams: BTreeMap::new(),
             outputs,
             end: None,
+            recorder,
         }
     }
 
@@ -173,6 +193,7 @@ impl<B: Body> Driver<B> {
         self.body.close();
         self.calls.clear();
         self.streams.clear();
+        self.recorder = None;
         end
     }
 
@@ -217,6 +238,9 @@ impl<B: Body> Driver<B> {
         if self.end.is_some() {
             return;
         }
+        if let Some(recorder) = &mut self.recorder {
+            recorder.takes(now, &input);
+        }
         self.node.step(now, input, &mut self.outputs);
         self.perform();
     }
@@ -224,6 +248,9 @@ impl<B: Body> Driver<B> {
     /// Publishes, then hands out the effects of the last step.
     fn perform(&mut self) {
         let (view, status) = (self.node.view(), self.node.status());
+        if let Some(recorder) = &mut self.recorder {
+            recorder.gave(&self.outputs, &status, &view);
+        }
         self.body.stepped(&self.outputs.notes, &status, &view);
         self.published.publish(view, status);
         for effect in self.outputs.effects.drain(..) {

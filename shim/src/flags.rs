@@ -95,6 +95,9 @@ flags! {
     "auth-token", "simple", "simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m with one key or both";
     "auth-token-ttl", "300", "seconds for which a simple token counts after its last use";
     "bcrypt-cost", "10", "how dear it is to try a password, from 4 to 31; each step doubles it";
+    "record", "", "folder in which to record all that the member takes and does, for detcd-replay";
+    "record-max-bytes", "1073741824", "bytes that the recording may take; then its oldest stretch goes";
+    "record-public-key", "", "PEM file with the X25519 key to which the recording is encrypted";
     "enable-grpc-gateway", "true", "whether clients may call with JSON over HTTP";
     "cors", "*", "web pages that may read answers, as http://host:port with commas between; * for all";
     "host-whitelist", "*", "hosts by which clients may call this member over HTTP, with commas between; * for all";

@@ -32,6 +32,7 @@ mod played;
 mod port;
 mod probes;
 mod real_body;
+pub mod recording;
 pub mod restore;
 mod seldom;
 mod serve;

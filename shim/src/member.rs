@@ -10,6 +10,7 @@ use detcd_core::api::{Caller, Request};
 use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role};
+use detcd_recording::Recorder;
 use detcd_wire::{Manners, Server};
 use tokio::sync::{Semaphore, watch};
 
@@ -28,6 +29,7 @@ use crate::peers::{Dialer, Links, Outboxes};
 use crate::port::Port;
 use crate::probes::Probes;
 use crate::real_body::{self, RealBody};
+use crate::recording::RecordConfig;
 use crate::seldom::Seldom;
 use crate::serve::{self, connections, memory};
 use crate::tls::{Tls, TlsConfig, TlsError};
@@ -71,6 +73,9 @@ pub enum StartError {
     /// It is not to go on alone.
     #[error(transparent)]
     Forcing(#[from] ForceError),
+    /// It cannot record as the flags say.
+    #[error("{0}")]
+    Recording(String),
     /// No entropy or no thread.
     #[error("the operating system refuses: {0}")]
     System(#[from] io::Error),
@@ -95,7 +100,7 @@ impl Member {
     /// Binds the ports, opens the data directory and starts the node.
     ///
     /// When this returns, the node may still be loading; clients are served from the moment at which it takes part.
-    /// If it fails, nothing was created unless the data directory itself was the cause.
+    /// If it fails, no data directory was created unless that itself was the cause.
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
         config.warn_of_tls();
         let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
@@ -107,6 +112,7 @@ impl Member {
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
         forcing::check(&config)?;
+        let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
         let joining = Joining::begin(&config, &dialer).await?;
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
         let mut node = config.node_config(host.seed()?);
@@ -119,7 +125,7 @@ impl Member {
         let (timeout, calls_max) = (node.request_timeout(), node.calls_waiting_max);
         let metrics = Metrics::new(node.node_id, config.quota_bytes);
         let outboxes = Outboxes::new(metrics.peers.clone());
-        let (published, end) = start_driver(&host, node, dir, &inbox, outboxes.clone(), metrics.clone())?;
+        let (published, end) = start_driver(&host, node, dir, &inbox, outboxes.clone(), metrics.clone(), recorder)?;
 
         // A member that is still loading, or that will refuse its data, talks to nobody.
         let listens = config.peer_urls_in_use();
@@ -235,7 +241,9 @@ fn start_driver(
     inbox: &Arc<Inbox>,
     peers: Outboxes,
     metrics: Metrics,
+    recorder: Option<Recorder>,
 ) -> Result<Running, StartError> {
+    let epoch_ns = (host.calendar_nanos() as u64).saturating_sub(host.now().as_nanos());
     let listing = dir.listing()?;
     let done: Done = {
         let inbox = Arc::clone(inbox);
@@ -262,7 +270,7 @@ fn start_driver(
     let (opened, published) = std::sync::mpsc::sync_channel(1);
     host.thread("node", move || {
         let life = || {
-            let driver = Driver::open(config, listing, body);
+            let driver = Driver::open_recorded(config, listing, body, recorder.zip(Some(epoch_ns)));
             opened.send(driver.published()).expect("the starter waits for it");
             real_body::run(driver, &end);
         };

@@ -1,9 +1,11 @@
 //! An event of a traced run as data. Every view of a run is made from these.
 
+use detcd_core::types::Revision;
 use detcd_core::{NodeStatus, Note};
 
 use crate::history::HistoryEvent;
 use crate::machine::MachineId;
+use crate::scenario::FaultKind;
 
 /// The kinds of events, each with the tags by which its events go into the digest.
 pub const KINDS: [(&str, &[u8]); 9] = [
@@ -31,6 +33,14 @@ pub struct Facts {
     pub notes: Vec<Note>,
     /// How that member stands after it.
     pub status: Option<NodeStatus>,
+    /// The revision of its store then, and how far that is compacted.
+    pub store: [Revision; 2],
+    /// Who sent the message that arrives.
+    pub from: Option<MachineId>,
+    /// To whom it sent something that was lost at once.
+    pub lost: Vec<MachineId>,
+    /// A fault begins or ends: a number that both events have, its kind, and whether it is on now.
+    pub fault: Option<(usize, FaultKind, bool)>,
     /// Who lost its memory.
     pub died: Vec<MachineId>,
     /// The links that a partition cuts, each with its direction.

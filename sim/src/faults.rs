@@ -1,6 +1,6 @@
 //! Faults as episodes, drawn before the run: what, where, from when to when, how strong.
 
-use crate::scenario::{FaultKind, FaultSpec, Place, Span};
+use crate::scenario::{Cue, FaultKind, FaultSpec, Group, Place, Span};
 use crate::weather::{Choice, Domain, Weather, below, nth};
 
 /// One fault of a run.
@@ -10,8 +10,8 @@ pub struct Episode {
     pub id: u64,
     /// What goes wrong.
     pub kind: FaultKind,
-    /// Where; which member that is, is found out when it starts.
-    pub place: Place,
+    /// The number of the fault that it waits for, if any; then it starts at the earliest as it says here.
+    pub after: Option<u64>,
     /// When it starts, in virtual time.
     pub start: u64,
     /// When it ends.
@@ -26,22 +26,33 @@ pub struct Episode {
     pub draw: u64,
 }
 
+impl Episode {
+    /// The place of its template in the scenario's list.
+    pub fn list(&self) -> usize {
+        (self.id >> 32) as usize
+    }
+}
+
 const MS: u64 = 1_000_000;
 
 /// Draws the episodes of `specs` that start between `from` and `until`, sorted by start. None lasts beyond `until`.
 pub fn draw(weather: Weather, specs: &[FaultSpec], from: u64, until: u64) -> Vec<Episode> {
     let mut episodes = Vec::new();
     for (list, spec) in (0u64..).zip(specs) {
-        for (ordinal, start) in (0u64..).zip(starts(weather, list, spec, from, until)) {
+        let times = match spec.after {
+            Some(_) => following(spec, specs, &episodes, until),
+            None => starts(weather, list, spec, from, until).into_iter().map(|start| (start, None)).collect(),
+        };
+        for (ordinal, (start, after)) in (0u64..).zip(times) {
             let draw = weather.draw(Domain::Fault, &[list, ordinal, 1]);
             let end = start + spec.duration_ms.map_or(0, |span| span.pick(nth(draw, 0))) * MS;
             episodes.push(Episode {
                 id: list << 32 | ordinal,
                 kind: spec.kind,
-                place: spec.place,
+                after,
                 start,
                 end: end.min(until),
-                is_timed: spec.at_ms.is_some(),
+                is_timed: spec.at_ms.is_some() || spec.is_scripted(),
                 strength: spec.strength.map_or(0, |span| span.pick(nth(draw, 1))),
                 flap_ns: spec.flap_ms.map_or(0, |span| span.pick(nth(draw, 3))) * MS,
                 draw: nth(draw, 2),
@@ -50,6 +61,19 @@ pub fn draw(weather: Weather, specs: &[FaultSpec], from: u64, until: u64) -> Vec
     }
     episodes.sort_by_key(|episode| (episode.start, episode.id));
     episodes
+}
+
+/// How long after the moment of another one a fault comes.
+pub(crate) fn delay_ns(spec: &FaultSpec) -> u64 {
+    spec.at_ms.iter().flatten().sum::<u64>() * MS
+}
+
+/// One for each of those that it waits for: its earliest start, and the number of that one.
+fn following(spec: &FaultSpec, specs: &[FaultSpec], earlier: &[Episode], until: u64) -> Vec<(u64, Option<u64>)> {
+    let after = spec.after.as_ref().expect("it follows another one");
+    let others = earlier.iter().filter(|other| specs[other.list()].name.as_ref() == Some(&after.fault));
+    let start = |other: &Episode| delay_ns(spec) + if after.cue == Cue::Starts { other.start } else { other.end };
+    others.map(|other| (start(other), Some(other.id))).filter(|(start, _)| *start < until).collect()
 }
 
 fn starts(weather: Weather, list: u64, spec: &FaultSpec, from: u64, until: u64) -> Vec<u64> {
@@ -90,18 +114,14 @@ fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     // Three members are a ring anyhow, and who stands between two others may be all that a bridge is.
     let choice = if nodes < 4 { 3 } else { 5 };
     let shape = shapes[usize::try_from(below(draw, choice)).expect("a short list")];
-    let place = if below(nth(draw, 0), 4) == 0 { Place::Any } else { Place::Leader };
-    let at = |kind: FaultKind, place: Place, at_ms: &[u64], duration_ms: Span| FaultSpec {
-        kind,
-        place,
-        per_minute: None,
+    let place = if below(nth(draw, 0), 4) == 0 { Group::Any } else { Group::Leader };
+    let at = |kind: FaultKind, place: Group, at_ms: &[u64], duration_ms: Span| FaultSpec {
         at_ms: Some(at_ms.to_vec()),
         duration_ms: Some(duration_ms),
-        strength: None,
-        flap_ms: None,
+        ..FaultSpec::new(kind, Place::one_of(place))
     };
     vec![
-        at(FaultKind::Crash, Place::Leader, &[200, 28_500], Span::new(100, 1_500)),
+        at(FaultKind::Crash, Group::Leader, &[200, 28_500], Span::new(100, 1_500)),
         at(shape, place, &[3_000], Span::fixed(25_200)),
     ]
 }
@@ -113,13 +133,9 @@ fn certain_blow(draw: u64, nodes: u64) -> FaultSpec {
     let choice = if nodes < 3 { 1 } else { 4 };
     let kind = kinds[usize::try_from(below(draw, choice)).expect("below four")];
     FaultSpec {
-        kind,
-        place: Place::Leader,
-        per_minute: None,
         at_ms: Some(vec![1_000 + below(nth(draw, 0), 4_000), 12_000 + below(nth(draw, 1), 4_000)]),
         duration_ms: Some(Span::new(3_000, 6_000)),
-        strength: None,
-        flap_ms: None,
+        ..FaultSpec::new(kind, Place::one_of(Group::Leader))
     }
 }
 
@@ -141,15 +157,14 @@ fn template(kind: FaultKind, draw: u64) -> FaultSpec {
         (true, 1) => (Span::new(2_000, 12_000), Some(Span::new(30, 1_500))),
         _ => (duration_ms, None),
     };
-    let places = [Place::Any, Place::Leader, Place::Follower];
+    let places = [Group::Any, Group::Leader, Group::Follower];
+    let place = places[usize::try_from(below(nth(draw, 0), 3)).expect("below three")].clone();
     FaultSpec {
-        kind,
-        place: places[usize::try_from(below(nth(draw, 0), 3)).expect("below three")],
         per_minute: Some(Span::fixed(2 + below(nth(draw, 1), 9))),
-        at_ms: None,
         duration_ms: (!kind.is_instant()).then_some(duration_ms),
         strength,
         flap_ms,
+        ..FaultSpec::new(kind, Place::one_of(place))
     }
 }
 
@@ -186,8 +201,9 @@ mod tests {
     #[test]
     fn every_swarm_strikes_a_leader_and_has_faults_of_two_kinds() {
         for seed in 0..100 {
-            let episodes = draw(Weather::new(seed), &swarm(Weather::new(seed), 1 + seed % 5), 0, 30_000 * MS);
-            assert!(episodes.iter().filter(|episode| episode.place == Place::Leader).count() >= 2);
+            let specs = swarm(Weather::new(seed), 1 + seed % 5);
+            let episodes = draw(Weather::new(seed), &specs, 0, 30_000 * MS);
+            assert!(episodes.iter().filter(|episode| specs[episode.list()].place.of == [Group::Leader]).count() >= 2);
             assert!(episodes.len() >= 3);
         }
     }

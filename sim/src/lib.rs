@@ -8,6 +8,7 @@
 
 pub mod check;
 mod clock;
+pub mod describe;
 pub mod disk;
 pub mod facts;
 pub mod faults;
@@ -24,6 +25,7 @@ pub mod queue;
 pub mod report;
 pub mod run;
 pub mod scenario;
+mod terse;
 pub mod trail;
 pub mod weather;
 pub mod workload;

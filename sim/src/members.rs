@@ -28,6 +28,11 @@ impl Members {
         Members { ids: ids.into_iter().map(NodeId).collect(), are_known_by_id: true }
     }
 
+    /// Those of a real cluster, which texts call `m1`, `m2` and so on, in this order.
+    pub fn in_order(ids: impl IntoIterator<Item = NodeId>) -> Members {
+        Members { ids: ids.into_iter().collect(), are_known_by_id: false }
+    }
+
     /// How many there are.
     pub fn count(&self) -> usize {
         self.ids.count()

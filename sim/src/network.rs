@@ -41,7 +41,7 @@ impl LinkOdds {
 /// The links between the machines.
 #[derive(Debug)]
 pub struct Network {
-    weather: Weather,
+    pub(crate) weather: Weather,
     odds: LinkOdds,
     machines: usize,
     /// For each link, how many faults cut it now.

@@ -1,6 +1,7 @@
 //! What somebody may ask of a run beside its scenario and its seed.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use detcd_core::digest::Digest;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,21 @@ pub struct RunOptions {
     pub crash: Option<CrashPoint>,
     /// Whether the report lists the fate of every message between members.
     pub record_fates: bool,
+    /// Other luck from some moment on.
+    pub turn: Option<Turn>,
+    /// The message between members is lost whose arrival would be the event with this number.
+    pub lost_message: Option<u64>,
+    /// Only events in this window of virtual time, in nanoseconds, get a text: words take most of a trace's time.
+    pub worded: Option<Range<u64>>,
+}
+
+/// Another future: the same operations and faults, with other delays, losses and outcomes of crashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Turn {
+    /// From when on, in nanoseconds of virtual time.
+    pub at: u64,
+    /// Which one.
+    pub weather: u64,
 }
 
 /// A crash that is to come.

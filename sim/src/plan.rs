@@ -2,6 +2,7 @@
 
 mod swarm;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use detcd_core::api::quota;
@@ -13,7 +14,7 @@ use crate::faults::{self, Episode};
 use crate::machine::{MachineId, PerMachine};
 use crate::network::LinkOdds;
 use crate::options::RunOptions;
-use crate::scenario::{ClockSpec, DiskSpec, KnobSpec, MemberSpec, NetworkSpec, Only, Scenario, Span};
+use crate::scenario::{ClockSpec, Count, DiskSpec, FaultSpec, KnobSpec, MemberSpec, NetworkSpec, Only, Scenario, Span};
 use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 use crate::workload::users::Users;
 use crate::workload::{self, OpKind, PlannedOp, Workload, locks};
@@ -58,6 +59,10 @@ pub struct Plan {
     pub disk: DiskOdds,
     /// What goes wrong, sorted by start.
     pub faults: Vec<Episode>,
+    /// The templates of these.
+    pub templates: Vec<FaultSpec>,
+    /// The names of the machines in each rack.
+    pub racks: BTreeMap<String, Vec<String>>,
     /// What clients do, sorted by start.
     pub ops: Vec<PlannedOp>,
     /// How the clients are.
@@ -74,6 +79,11 @@ impl Plan {
     /// Whether a member has a quota that can be reached in a run.
     pub fn has_quota(&self) -> bool {
         self.nodes.iter().any(|config| (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes))
+    }
+
+    /// How many members a fault strikes at most.
+    pub fn blows_max(&self, fault: &Episode) -> u64 {
+        if self.templates[fault.list()].place.count == Count::One { 1 } else { self.nodes.count() as u64 }
     }
 
     /// Draws the plan of a seed.
@@ -125,6 +135,8 @@ impl Plan {
             nodes: configs,
             links,
             faults,
+            templates: specs,
+            racks: scenario.racks.clone(),
             ops,
             workload,
             heal_at,

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::check::{CheckConfig, Checker};
 use crate::machine::MachineId;
-pub use crate::options::{CrashPoint, Moment, RunOptions};
+pub use crate::options::{CrashPoint, Moment, RunOptions, Turn};
 use crate::report::{RunReport, TraceLine};
 use crate::scenario::Scenario;
 use crate::world::World;

@@ -92,6 +92,11 @@ impl Weather {
         Weather { seed }
     }
 
+    /// One of the others that it might turn into.
+    pub fn other(self, number: u64) -> Weather {
+        Weather { seed: seed::draw(self.seed, &[0, number]) }
+    }
+
     /// The draw of this domain for the place and time that `words`, at most seven, name.
     pub fn draw<const N: usize>(self, domain: Domain, words: &[u64; N]) -> u64 {
         let mut place = [0u64; 8];

@@ -170,6 +170,14 @@ macro_rules! define {
                 match self { $(Request::$variant(request) => request.encode(to).expect("a vector has room"),)+ }
             }
 
+            /// The request of the call with this name, from its encoded message.
+            pub fn decode(name: &str, message: bytes::Bytes) -> Option<Request> {
+                match name {
+                    $(stringify!($name) => pb::$request::decode(message).ok().map(Request::$variant),)+
+                    _ => None,
+                }
+            }
+
             /// Writes the request into the entry that carries it; whether there is such an entry. A transaction that
             /// only reads, or a request to list alarms, is not asked for.
             pub(super) fn enter(self, entry: &mut pb::InternalRaftRequest) -> bool {
@@ -186,6 +194,14 @@ macro_rules! define {
             /// Appends the encoded message.
             pub fn encode(&self, to: &mut Vec<u8>) {
                 match self { $(Response::$variant(response) => response.encode(to).expect("a vector has room"),)+ }
+            }
+
+            /// The response of the call with this name, from its encoded message.
+            pub fn decode(name: &str, message: bytes::Bytes) -> Option<Response> {
+                match name {
+                    $(stringify!($name) => pb::$response::decode(message).ok().map(Response::$variant),)+
+                    _ => None,
+                }
             }
 
             /// The response's header.

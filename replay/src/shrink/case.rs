@@ -11,9 +11,7 @@ use detcd_sim::run::{CrashPoint, RunOptions};
 use detcd_sim::scenario::{Expect, KnobSpec, Only};
 use toml::{Table, Value};
 
-use crate::replay::Recorded;
-
-pub(super) const MS: u64 = 1_000_000;
+use crate::origin::MS;
 
 /// A run to try.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,12 +24,8 @@ pub(super) struct Case {
 }
 
 impl Case {
-    /// The same run as the recorded one.
-    pub fn of(recorded: &Recorded) -> Case {
-        Case::drawn(&recorded.source.scenario, recorded.failure.seed, &recorded.options())
-    }
-
-    fn drawn(scenario: &Scenario, seed: u64, options: &RunOptions) -> Case {
+    /// The same run as that one.
+    pub fn drawn(scenario: &Scenario, seed: u64, options: &RunOptions) -> Case {
         let plan = Plan::draw(scenario, seed, options);
         let mut scenario = Scenario { expect: Expect::default(), ..scenario.settled(seed) };
         let (planned_by, from_ms) = scenario.only.take().map_or((seed, 0), |only| (only.seed, only.from_ms));

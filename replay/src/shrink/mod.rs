@@ -16,9 +16,10 @@ use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use self::case::{Case, MS};
+use self::case::Case;
 use self::search::Search;
 use crate::args::ShrinkArgs;
+use crate::origin::{MS, Simulated};
 use crate::replay::{Recorded, other_build};
 
 /// Shrinks a failure, and writes the result: what came of it, and how that run ends.
@@ -37,7 +38,13 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
         write_new(path, "")?;
         let _ = std::fs::remove_file(path);
     }
-    let mut search = begin(&recorded, args)?;
+    let run = Simulated { source: recorded.source.clone(), seed: recorded.failure.seed, options: recorded.options() };
+    let Ending { kind, checker, .. } = &recorded.failure.verdict;
+    if run.ending(&run.options).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
+        let why = other_build(&recorded.failure).map_or(String::new(), |other| format!(": {other}"));
+        return Err(UsageError(format!("{}: this run does not violate {checker} here{why}", args.file.display())));
+    }
+    let mut search = begin(&run, args.for_time, args.jobs);
     let before = search.best.size(&search.report);
     search.shrink();
     search.bar.finish_and_clear();
@@ -53,19 +60,21 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     Ok((Shrunk { before, after, runs, finished, repro, scenario, seed: best.seed }, ending))
 }
 
-fn begin(recorded: &Recorded, args: &ShrinkArgs) -> Result<Search, UsageError> {
-    let (failure, began) = (&recorded.failure, Instant::now());
-    let report = trial::play(&recorded.source, failure.seed, &recorded.options());
-    let Ending { kind, checker, .. } = &failure.verdict;
-    if trial::ending_of(&report).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
-        let why = other_build(failure).map_or(String::new(), |other| format!(": {other}"));
-        return Err(UsageError(format!("{}: this run does not violate {checker} here{why}", args.file.display())));
-    }
+/// The smallest run that is found in so much time, of one that fails.
+pub(crate) fn smaller(run: &Simulated, time: Duration) -> Option<Simulated> {
+    let mut search = begin(run, time, None);
+    search.shrink();
+    search.bar.finish_and_clear();
+    Some(Simulated { source: search.best.source()?, seed: search.best.seed, options: search.best.options() })
+}
+
+fn begin(Simulated { source, seed, options }: &Simulated, time: Duration, jobs: Option<usize>) -> Search {
+    let (began, report) = (Instant::now(), trial::play(source, *seed, options));
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed}  {msg}").expect("the template is right"));
     bar.enable_steady_tick(Duration::from_millis(200));
-    let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    Ok(Search { best: Case::of(recorded), report, runs: 0, luck: 0, jobs, began, time: args.for_time, bar })
+    let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    Search { best: Case::drawn(&source.scenario, *seed, options), report, runs: 0, luck: 0, jobs, began, time, bar }
 }
 
 /// What the numbers of `[only]` stand for, as a comment.
@@ -73,7 +82,7 @@ fn preface(case: &Case, ending: &Ending) -> String {
     let plan = case.plan();
     let ops = plan.ops.iter().map(|op| (op.at, format!("operation {}, client {}: {:?}", op.id, op.client, op.kind)));
     let faults = plan.faults.iter().map(|fault| {
-        let (kind, place) = (fault.kind.name(), format!("{:?}", fault.place).to_lowercase());
+        let (kind, place) = (fault.kind.name(), String::from(plan.templates[fault.list()].place.clone()));
         (fault.start, format!("fault {}: {kind} ({place}) until {} ms", fault.id, fault.end / MS))
     });
     let mut steps: Vec<_> = ops.chain(faults).collect();

@@ -5,8 +5,9 @@ use std::mem::discriminant;
 
 use detcd_sim::scenario::{Only, Span};
 
-use super::case::{MS, ended_at};
+use super::case::ended_at;
 use super::search::Search;
+use crate::origin::MS;
 
 /// Into how many parts a list is cut at most, and with how many other seeds a candidate is tried. What is cheap comes
 /// first, since every run is quicker after it.

@@ -5,8 +5,7 @@ use std::process::ExitCode;
 
 use detcd_scenarios::args::{Cli, Command, RunArgs};
 use detcd_scenarios::interrupt::{self, EXIT_INTERRUPTED};
-use detcd_scenarios::row::Verdict;
-use detcd_scenarios::{check, crashpoints, merge, record, run, usage};
+use detcd_scenarios::{check, crashpoints, export, merge, record, run, usage};
 
 /// A simulated world makes and drops small things all the time; this allocator halves what that costs.
 #[global_allocator]
@@ -21,8 +20,9 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let done = match cli.command.unwrap_or_else(|| Command::Run(RunArgs::default())) {
         Command::List => run::list(io::stdout().lock()).map(|()| 0),
-        Command::Check(args) => check::check(&args.file, args.json, io::stdout().lock()).map(Verdict::exit_status),
-        Command::Record(args) => record::record(&args).map(Verdict::exit_status),
+        Command::Check(args) => check::check(&args, io::stdout().lock()),
+        Command::Export(args) => export::export(&args, io::stdout().lock()).map(|()| 0),
+        Command::Record(args) => record::record(&args),
         Command::CrashPoints(args) => crashpoints::crashpoints(&args),
         Command::Merge(args) => merge::merge(&args, io::stdout().lock()),
         Command::Run(args) => {

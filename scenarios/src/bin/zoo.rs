@@ -135,6 +135,8 @@ impl Zoo<'_> {
             seed: fresh_seed(),
             jobs: self.cli.jobs,
         };
+        // They belong to the build that was just replaced.
+        let _ = std::fs::remove_dir_all(self.tree.failures(slug));
         let mut catch = hunt.go(&binaries, &self.tree.failures(slug))?;
         if let Some(file) = catch.caught.as_ref().and_then(|row| row.repro.as_ref()).filter(|_| self.cli.shrink) {
             catch.shrunk = Some(shrink(&binaries, file, &hunt)?);

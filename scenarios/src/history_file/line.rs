@@ -181,10 +181,8 @@ impl<'a> Fields<'a> {
             (Some(response), None, None, None) => {
                 response_from_json(response).map(Outcome::Ok).map_err(|wrong| wrong.inside("response"))
             }
-            (None, Some(text), None, None) => status(&text).map(Outcome::Failed).ok_or_else(|| {
-                let what = format!("\"{text}\" is no text of etcd's for a refusal; an \"error\" may be any text");
-                Wrong::new(what).inside("refused")
-            }),
+            // An error of availability claims only that nothing was done.
+            (None, Some(text), None, None) => Ok(Outcome::Failed(status(&text).unwrap_or(Status::NoLeader))),
             (None, None, Some(text), None) => Ok(outcome_of_error(&text)),
             (None, None, None, Some(true)) => Ok(Outcome::Unknown),
             _ => Err(Wrong::new(

@@ -4,6 +4,7 @@
 //! The first line is the [`Header`]; each other line has its time and an event. Reading checks what any history has to
 //! keep to, whatever the cluster did (times in order, answers to what was asked); everything else is for the checkers.
 
+mod gaps;
 mod json;
 mod line;
 mod messages;
@@ -18,6 +19,7 @@ use detcd_core::api::Request;
 use detcd_sim::check::Witness;
 use detcd_sim::history::{HistoryEvent, Nanos};
 
+pub(crate) use gaps::{Gaps, Part, parts};
 pub use line::outcome_of_error;
 pub use read::Reader;
 

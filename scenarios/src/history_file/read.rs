@@ -8,6 +8,10 @@ use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, WatcherId
 
 use super::line;
 use super::{BadLine, Header, Line, What};
+use crate::input;
+
+/// The threads of a recorder read the clock a little before they write: the order of the lines counts.
+const STEP_BACK_MAX: Nanos = 1_000_000;
 
 /// Reads a history, line by line.
 #[derive(Debug)]
@@ -16,7 +20,7 @@ pub struct Reader<R> {
     header: Header,
     /// How many lines were read.
     lines: u64,
-    text: String,
+    text: Vec<u8>,
     order: Order,
 }
 
@@ -26,10 +30,10 @@ impl<R: BufRead> Reader<R> {
     /// # Errors
     /// It is not that of a history.
     pub fn begin(mut from: R) -> Result<Reader<R>, BadLine> {
-        let mut text = String::new();
+        let mut text = Vec::new();
         let bad = |what: String| BadLine { line: 1, what };
-        from.read_line(&mut text).map_err(|error| bad(error.to_string()))?;
-        let value = serde_json::from_str(&text).map_err(|error| bad(no_json(&error)))?;
+        input::line(&mut from, &mut text).map_err(|error| bad(error.to_string()))?;
+        let value = serde_json::from_slice(&text).map_err(|error| bad(no_json(&error)))?;
         let header = line::header_from_json(&value).map_err(|wrong| bad(wrong.to_string()))?;
         Ok(Reader { from, header, lines: 1, text, order: Order::default() })
     }
@@ -46,20 +50,18 @@ impl<R: BufRead> Reader<R> {
 
     fn take(&mut self) -> Result<Option<Line>, String> {
         loop {
-            self.text.clear();
-            let length = self.from.read_line(&mut self.text).map_err(|error| error.to_string())?;
-            if length == 0 {
+            if !input::line(&mut self.from, &mut self.text).map_err(|error| format!("behind it, {error}"))? {
                 return Ok(None);
             }
             self.lines += 1;
-            if !self.text.trim().is_empty() {
+            if !self.text.trim_ascii().is_empty() {
                 break;
             }
         }
-        let value = serde_json::from_str(&self.text).map_err(|error| no_json(&error))?;
+        let value = serde_json::from_slice(&self.text).map_err(|error| no_json(&error))?;
         let line = line::from_json(&value).map_err(|wrong| wrong.to_string())?;
         self.order.take(&line, &self.header)?;
-        Ok(Some(line))
+        Ok(Some(Line { at: self.order.now, ..line }))
     }
 }
 
@@ -69,8 +71,7 @@ impl<R: BufRead> Iterator for Reader<R> {
     fn next(&mut self) -> Option<Result<Line, BadLine>> {
         match self.take() {
             Ok(line) => line.map(Ok),
-            // An error of reading is about the line that could not be read.
-            Err(what) => Some(Err(BadLine { line: self.lines.max(2), what })),
+            Err(what) => Some(Err(BadLine { line: self.lines, what })),
         }
     }
 }
@@ -117,10 +118,10 @@ impl Numbers {
 
 impl Order {
     fn take(&mut self, line: &Line, header: &Header) -> Result<(), String> {
-        if line.at < self.now {
+        if line.at < self.now.saturating_sub(STEP_BACK_MAX) {
             return Err(format!("at_ns: {} comes before {}, the time of an earlier line", line.at, self.now));
         }
-        self.now = line.at;
+        self.now = self.now.max(line.at);
         match &line.what {
             What::Died(member) if !header.members.contains(member) => {
                 Err(format!("member: {member} is not among the members of the first line"))

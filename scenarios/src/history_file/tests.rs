@@ -275,7 +275,7 @@ fn a_line_that_is_wrong_is_told_its_number_and_what_would_be_right() {
         (vec!["{\"at_ns\":1,\"event\":\"dies\"}"], "line 2: event: there is no 'dies'; there are invoke, return"),
         (vec!["{\"at_ns\":1,\"event\":\"died\",\"member\":4}"], "line 2: member: 4 is not among the members"),
         (vec!["{\"at_ns\":1,\"event\":\"died\",\"member\":1,\"why\":2}"], "line 2: there is no field 'why' here"),
-        (vec![put, &put.replace(":5", ":4")], "line 3: at_ns: 4 comes before 5"),
+        (vec![&put.replace(":5", ":1000006"), put], "line 3: at_ns: 5 comes before 1000006"),
         (vec![put, put], "line 3: client: 1 still waits for operation 1"),
         (vec![put, &put.replace("\"client\":1", "\"client\":2")], "line 3: op: 1 was used before"),
         (vec![&put.replace("\"client\":1", "\"client\":-2")], "line 2: client: a number is -2, not a whole number"),
@@ -288,10 +288,6 @@ fn a_line_that_is_wrong_is_told_its_number_and_what_would_be_right() {
         (
             vec![put, "{\"at_ns\":9,\"event\":\"return\",\"op\":1,\"response\":{\"range\":{}}}"],
             "line 3: response: operation 1 is a put, which range does not answer",
-        ),
-        (
-            vec![put, "{\"at_ns\":9,\"event\":\"return\",\"op\":1,\"refused\":\"no\"}"],
-            "line 3: refused: \"no\" is no text of etcd's",
         ),
         (vec!["{\"at_ns\":1,\"event\":\"watch-end\",\"watcher\":3}"], "line 2: watcher: 3 is not open"),
         (

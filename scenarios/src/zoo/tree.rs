@@ -34,7 +34,7 @@ pub struct Tree {
 const LEFT_OUT: [&str; 2] = ["target", ".git"];
 
 /// What a build reads of the workspace, beside the manifests at its root.
-const BUILT_FROM: [&str; 6] = [".cargo", "core", "substitutes", "sim", "scenarios", "replay"];
+const BUILT_FROM: [&str; 7] = [".cargo", "core", "substitutes", "sim", "scenarios", "recording", "replay"];
 
 /// The new text of some files; nothing for those that are removed.
 type Changes = BTreeMap<String, Option<String>>;
@@ -123,7 +123,7 @@ impl Tree {
     fn compile(&self) -> Result<(), String> {
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args(["build", "--quiet", "--profile", "zoo", "--package", "detcd-scenarios", "--bin", "detcd-sim"]);
-        cargo.args(["--package", "detcd-replay", "--bin", "detcd-replay"]);
+        cargo.args(["--package", "detcd-replay", "--bin", "detcd-replay", "--no-default-features"]);
         cargo.arg("--target-dir").arg(self.home.join("target")).current_dir(self.copy()).stdin(Stdio::null());
         // What cargo sets for `cargo zoo` itself would make the build believe that it is another package.
         for (name, _) in env::vars_os() {

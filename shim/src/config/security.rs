@@ -133,7 +133,7 @@ impl Config {
                 .iter()
                 .filter(|url| !url.is_tls() && (tls.shown.is_some() || tls.authorities.is_some() || tls.is_choosy))
             {
-                tracing::warn!(%url, "flags speak of certificates, but this URL has no TLS: it is open to who has none");
+                tracing::warn!(%url, "flags speak of certificates, but this URL has no TLS: anybody may use it");
             }
             if let (Some(Named { flag, .. }), None) = (&tls.revoked, &tls.authorities) {
                 tracing::warn!(flag, "without authorities nobody is asked for a certificate, revoked or not");

@@ -37,6 +37,8 @@ use crate::machine::PerMachine;
 use crate::members::Members;
 use crate::observe::Observed;
 pub use interest::{Interest, Kind};
+pub use model::{KeyRange, has_effect};
+pub use serializability::{header_revision, is_linearizable};
 
 /// Judges a run.
 pub trait Checker {
@@ -58,6 +60,11 @@ pub trait Checker {
     /// The violation that the end proves.
     fn finish(&mut self, _at: Nanos) -> Result<(), Violation> {
         Ok(())
+    }
+
+    /// What it could not judge so far, and how many of them.
+    fn passed_over(&self) -> Option<(&'static str, u64)> {
+        None
     }
 }
 

@@ -96,6 +96,7 @@ impl Told {
 /// Judges revisions.
 #[derive(Debug)]
 pub struct Revisions {
+    is_recorded: bool,
     members: Members,
     seq: u64,
     standing: PerMachine<Option<Standing>>,
@@ -113,6 +114,7 @@ impl Revisions {
     /// A checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Revisions {
         Revisions {
+            is_recorded: config.witness == super::Witness::Recorded,
             members: config.members.clone(),
             seq: 0,
             standing: PerMachine::new(config.members.count(), |_| None),
@@ -181,7 +183,8 @@ impl Revisions {
             HistoryEvent::Return { op, outcome } => {
                 let Some((client, invoked)) = self.open.remove(*op) else { return Ok(()) };
                 let Outcome::Ok(response) = outcome else { return Ok(()) };
-                match header(response).flatten() {
+                // No member has the id 0: who answered was not recorded.
+                match header(response).flatten().filter(|header| header.member_id != 0 || !self.is_recorded) {
                     Some(header) => self.answered(client, invoked, NodeId(header.member_id), header.revision),
                     None => Ok(()),
                 }

@@ -3,7 +3,9 @@
 //! mistake.
 
 use super::section::check;
-use super::{ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec};
+use super::{
+    ClockSpec, DiskSpec, Group, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
+};
 
 /// The field that breaks a rule, and what is allowed.
 pub(super) type Broken = (&'static str, String);
@@ -50,6 +52,47 @@ impl Scenario {
             let end_ms = self.phases.faults_ms.max;
             if fault.at_ms.iter().flatten().any(|at_ms| *at_ms >= end_ms) {
                 return Err(("at_ms", format!("`at_ms` takes times before the end of faults, at {end_ms}")));
+            }
+        }
+        self.check_names()
+    }
+
+    /// A name stands for one thing, and is given before it is used.
+    fn check_names(&self) -> Result<(), Broken> {
+        let machines = self.nodes.max + self.members.as_ref().map_or(0, |members| members.joins.max);
+        let is_name = |name: &str| matches!(Group::parse(name), Some(Group::Named(_)));
+        let exists = |group: &Group| matches!(group, Group::Machine(machine) if machine.number() <= machines);
+        for (name, rack) in &self.racks {
+            if !is_name(name) || !rack.iter().all(|word| Group::parse(word).as_ref().is_some_and(exists)) {
+                return Err(("racks", format!("rack `{name}` takes a name of its own, and some of m1 to m{machines}")));
+            }
+        }
+        let mut names: Vec<&str> = self.racks.keys().map(String::as_str).collect();
+        for fault in self.faults.iter().flatten() {
+            if let Some(after) = fault.after.as_ref().filter(|it| !names[self.racks.len()..].contains(&&*it.fault)) {
+                return Err(("after", format!("no fault above this one has the name `{}`", after.fault)));
+            }
+            match fault.name.as_deref() {
+                Some(name) if !is_name(name) || names.contains(&name) => {
+                    return Err((
+                        "name",
+                        format!("`{name}` is taken, or not of lower case letters, digits and hyphens"),
+                    ));
+                }
+                name => names.extend(name),
+            }
+            for (field, place) in
+                [("place", Some(&fault.place)), ("to", fault.to.as_ref()), ("via", fault.via.as_ref())]
+            {
+                for group in place.iter().flat_map(|place| place.of.iter().chain(&place.but)) {
+                    let word = match group {
+                        Group::Machine(machine) if !exists(group) => machine.to_string(),
+                        Group::Named(name) if !names.contains(&name.as_str()) => name.clone(),
+                        _ => continue,
+                    };
+                    let known = [&["any", "leader", "follower"], &names[..]].concat().join(", ");
+                    return Err((field, format!("there is no `{word}`; there are {known}, and m1 to m{machines}")));
+                }
             }
         }
         Ok(())

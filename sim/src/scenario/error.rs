@@ -24,10 +24,13 @@ impl ScenarioError {
     /// A rule that the field named `field` breaks.
     pub(super) fn of_field(file: &str, text: &str, field: &str, what: String) -> ScenarioError {
         let names_field = |line: &str| {
-            let rest = line.trim_start().strip_prefix(field).unwrap_or("x");
-            rest.trim_start().starts_with('=')
+            let rest = line.trim_start_matches([' ', '\t', '[']).strip_prefix(field).unwrap_or("x");
+            rest.trim_start().starts_with(['=', ']'])
         };
-        let line = text.lines().zip(1..).find(|(line, _)| names_field(line)).map_or(1, |(_, number)| number);
+        // Each fault may have the field: it is rather the one with the word that is quoted.
+        let quoted = what.split('`').nth(1).unwrap_or_default();
+        let lines = text.lines().zip(1..).filter(|(line, _)| names_field(line));
+        let line = lines.min_by_key(|(line, _)| !line.contains(quoted)).map_or(1, |(_, number)| number);
         ScenarioError { file: file.into(), line, what }
     }
 }

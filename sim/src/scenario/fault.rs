@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::Span;
+use super::{After, Count, Group, Place, Span};
 use crate::disk::Damage;
 
 /// One in a hundredth of a second.
@@ -134,19 +134,6 @@ impl FaultKind {
     }
 }
 
-/// Which member a fault strikes; found out when the fault starts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Place {
-    /// Any member.
-    #[default]
-    Any,
-    /// The leader of the newest term, if there is one.
-    Leader,
-    /// A member that does not lead.
-    Follower,
-}
-
 /// A template of faults.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -156,6 +143,18 @@ pub struct FaultSpec {
     /// Where.
     #[serde(default)]
     pub place: Place,
+    /// For kinds that cut links: the other side.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<Place>,
+    /// For a bridge: who reaches both sides.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub via: Option<Place>,
+    /// What later faults call it, and those whom it chose.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// It comes each time that an earlier one has this moment; `at_ms` counts from there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<After>,
     /// How many a minute, on average. Not together with `at_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_minute: Option<Span>,
@@ -175,10 +174,51 @@ pub struct FaultSpec {
 }
 
 impl FaultSpec {
+    /// One that says nothing else yet.
+    pub fn new(kind: FaultKind, place: Place) -> FaultSpec {
+        let (to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms) = Default::default();
+        FaultSpec { kind, place, to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms }
+    }
+
+    /// Whether it says exactly who is on which side, if it cuts links.
+    pub(crate) fn names_sides(&self) -> bool {
+        self.kind.cuts_links() && (self.place.count == Count::All || self.to.is_some() || self.via.is_some())
+    }
+
+    /// Whether it has to do with other faults, or with more than one member.
+    pub(crate) fn is_scripted(&self) -> bool {
+        self.names_sides() || self.place.count != Count::One || self.name.is_some() || self.after.is_some()
+    }
+
+    fn check_places(&self) -> Result<(), (&'static str, String)> {
+        use FaultKind::{Bridge, Delay, Loss, PowerLoss, Ring};
+        let name = self.kind.name();
+        let is_of_all = matches!(self.kind, Ring | PowerLoss | Loss | Delay);
+        if is_of_all && ![Group::Any, Group::Leader, Group::Follower].map(Place::one_of).contains(&self.place) {
+            return Err(("place", format!("fault `{name}` befalls all members, and takes no `place`")));
+        }
+        let takes_to = self.kind.cuts_links() && !is_of_all;
+        for (field, place, takes) in [("to", &self.to, takes_to), ("via", &self.via, self.kind == Bridge)] {
+            match place {
+                Some(_) if !takes => return Err((field, format!("fault `{name}` takes no `{field}`"))),
+                Some(place) if place.count == Count::Each => return Err((field, "only `place` takes `each`".into())),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// The rules that the types do not express: the field that breaks one, and what is allowed.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let name = self.kind.name();
-        if self.per_minute.is_some() == self.at_ms.is_some() {
+        self.check_places()?;
+        if self.after.is_some() && (self.per_minute.is_some() || self.at_ms.as_ref().is_some_and(|at| at.len() != 1)) {
+            return Err((
+                "after",
+                "with `after`, a fault takes no `per_minute`, and one time in `at_ms` at most".into(),
+            ));
+        }
+        if self.after.is_none() && self.per_minute.is_some() == self.at_ms.is_some() {
             return Err(("kind", format!("fault `{name}` takes either `per_minute` or `at_ms`")));
         }
         match (self.kind.is_instant(), &self.duration_ms) {

@@ -5,18 +5,22 @@ mod error;
 mod fault;
 mod knobs;
 mod only;
+mod place;
 mod section;
 mod span;
 
 pub use error::ScenarioError;
-pub use fault::{FaultKind, FaultSpec, Place};
+pub use fault::{FaultKind, FaultSpec};
 #[cfg(test)]
 pub(crate) use knobs::CHUNK_BYTES_MIN;
 pub use knobs::KnobSpec;
 pub(crate) use knobs::has_alarms;
 pub use only::Only;
+pub use place::{After, Count, Cue, Group, Place};
 pub use section::Field;
 pub use span::Span;
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +73,9 @@ pub struct Scenario {
     /// What clients do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload: Option<WorkloadSpec>,
+    /// Machines that belong together, by a name for faults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub racks: BTreeMap<String, Vec<String>>,
     /// What goes wrong.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub faults: Option<Vec<FaultSpec>>,
@@ -195,6 +202,13 @@ section! {
         long_values_permille: u32 = 40, 0..=1_000;
         /// How long a client waits for an answer.
         timeout_ms: Span = Span::fixed(3_000), 1..=HOUR_MS;
+        /// How long each lease of the mix lives. Left out, 1 to 10, and mostly the shorter half.
+        lease_ttl_s: Option<Span> = None, 1..=86_400;
+        /// How many keys each `multi_txn` writes, with reads between them. Left out, two or three.
+        txn_writes: Option<Span> = None, 1..=1_000;
+        /// How long the reader of each watch stream takes for a batch, which it gets one at a time. Left out, half of
+        /// them are quick, and the others take up to 100 or 3000.
+        watch_read_ms: Option<Span> = None, 0..=HOUR_MS;
         /// How often each kind of operation occurs, relative to the others.
         mix: Mix = Mix::default();
         /// Workers that take locks, beside the clients; left out, there are none.
@@ -253,10 +267,13 @@ section! {
         hash: u32 = 1;
         /// Put an alarm on and off again, or list the alarms.
         alarm: u32 = 0;
-        /// Grant a lease, attach keys, keep it alive for a while, then revoke it or let it end.
+        /// Grant a lease, attach keys, keep it alive for a while, ask about it, then revoke it or let it end; now and
+        /// then list leases or members.
         lease: u32 = 3;
         /// Open a watch for a while, resuming elsewhere when it breaks.
         watch: u32 = 3;
+        /// Each kind that is left out, in the place of its default.
+        others: Option<u32> = None;
     }
 }
 
@@ -284,11 +301,33 @@ impl Scenario {
     /// # Errors
     /// The first thing that is wrong, with its line and what is allowed there.
     pub fn parse(file_name: &str, text: &str) -> Result<Scenario, ScenarioError> {
-        let scenario: Scenario =
+        let mut scenario: Scenario =
             toml::from_str(text).map_err(|error| ScenarioError::of_toml(file_name, text, &error))?;
         scenario.check().map_err(|(field, what)| ScenarioError::of_field(file_name, text, field, what))?;
+        if let Some(WorkloadSpec { mix, .. }) = &mut scenario.workload
+            && let Some((others, named)) = mix.others.take().zip(mix_in(text))
+        {
+            let weight = |name: &str| (name.to_string(), named.get(name).cloned().unwrap_or(others.into()));
+            let all: toml::Table = mix.fields().iter().map(|field| weight(field.name)).collect();
+            *mix = Mix { others: None, ..all.try_into().expect("these numbers were read before") };
+        }
         Ok(scenario)
     }
+}
+
+impl Mix {
+    /// What the mix in a scenario's text has without saying so, such as `get = 20`.
+    pub fn added_to(text: &str) -> Vec<String> {
+        let Some(named) = mix_in(text).filter(|named| !named.contains_key("others")) else { return Vec::new() };
+        let unnamed = Mix::default().fields().into_iter().filter(|field| !named.contains_key(field.name));
+        unnamed
+            .filter_map(|field| Some(format!("{} = {}", field.name, field.span.filter(|it| it.min > 0)?.min)))
+            .collect()
+    }
+}
+
+fn mix_in(text: &str) -> Option<toml::Table> {
+    text.parse::<toml::Table>().ok()?.get("workload")?.get("mix")?.as_table().cloned()
 }
 
 #[cfg(test)]

@@ -54,6 +54,12 @@ impl Value for u32 {
     }
 }
 
+impl Value for Option<u32> {
+    fn span(&self) -> Option<Span> {
+        self.as_ref()?.span()
+    }
+}
+
 impl Value for u64 {
     fn span(&self) -> Option<Span> {
         Some(Span::fixed(*self))

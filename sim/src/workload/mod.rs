@@ -109,6 +109,12 @@ pub struct Workload {
     pub long_values_permille: u64,
     /// How long a client waits for an answer.
     pub timeout_ns: u64,
+    /// How long each lease lives, if the scenario says.
+    pub lease_ttl_s: Option<Span>,
+    /// How many keys each larger transaction writes, if it says.
+    pub txn_writes: Option<Span>,
+    /// How long each watch stream takes for a batch, if it says.
+    pub watch_read_ms: Option<Span>,
     /// The mix.
     pub mix: Mix,
     /// How many members there are: the alarms of each are put on and off.
@@ -129,6 +135,9 @@ impl Workload {
             value_bytes: pick(3, spec.value_bytes),
             long_values_permille: spec.long_values_permille.into(),
             timeout_ns: (pick(4, spec.timeout_ms) * MS).min(request_timeout_ns),
+            lease_ttl_s: spec.lease_ttl_s,
+            txn_writes: spec.txn_writes,
+            watch_read_ms: spec.watch_read_ms,
             mix: spec.mix.clone(),
             nodes: config.members.len() as u64,
             locks: spec
@@ -165,7 +174,10 @@ pub fn draw_ops(weather: Weather, workload: &Workload, from: u64, until: u64) ->
         let draw = weather.draw(Domain::Operation, &[n]);
         let at = from + n * slot + below(nth(draw, 0), slot);
         let client = u32::try_from(below(nth(draw, 1), u64::from(workload.clients))).expect("few clients");
-        let kind = kind(&workload.mix, workload.nodes, nth(draw, 2), at, until);
+        let mut kind = kind(&workload.mix, workload.nodes, nth(draw, 2), at, until);
+        if let (OpKind::LeaseGrant { ttl_s, .. }, Some(span)) = (&mut kind, workload.lease_ttl_s) {
+            *ttl_s = span.pick(nth(draw, 4)).cast_signed();
+        }
         let first = PlannedOp { id: n * STEPS, client, at, draw: nth(draw, 3), kind };
         if let OpKind::LeaseGrant { lease, ttl_s } = kind {
             lease_steps(&first, lease, ttl_s, until, &mut ops);

@@ -356,17 +356,20 @@ fn compare_and_swap(op: &PlannedOp, load: &Workload, seen: &Seen) -> pb::TxnRequ
     }
 }
 
-/// Writes two or three hot keys, each once, and reads in between; some only under conditions. Now and then there is
+/// Writes some hot keys, each once, and reads in between; some only under conditions. Now and then there is
 /// something among it that may not be.
 fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::TxnRequest {
     let draw = nth(op.draw, 40 + place);
     let mut success = Vec::new();
     let first = below(nth(draw, 0), load.keys);
-    for n in 0..load.keys.min(2 + below(nth(draw, 1), 2)) {
-        let key = Bytes::from(format!("k{}", (first + n) % load.keys));
+    let writes = load.txn_writes.map_or(load.keys.min(2 + below(nth(draw, 1), 2)), |span| span.pick(nth(draw, 1)));
+    for n in 0..writes {
+        let key = Bytes::from(format!("k{}", (first + n) % load.keys.max(writes)));
+        // The eighth number is that of the odd one.
+        let number = if n < 7 { 8 * place + n } else { 100 + n };
         success.push(op_of(match below(nth(draw, 10 + n), 4) {
             0 => Op::RequestDeleteRange(delete(key, nth(draw, 20 + n))),
-            _ => Op::RequestPut(pb::PutRequest { key, value: value(op.id, 8 * place + n, load), ..Default::default() }),
+            _ => Op::RequestPut(pb::PutRequest { key, value: value(op.id, number, load), ..Default::default() }),
         }));
         if permille(nth(draw, 30 + n), 400) {
             success.push(op_of(Op::RequestRange(range(nth(draw, 40 + n), load))));

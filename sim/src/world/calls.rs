@@ -4,8 +4,8 @@ use detcd_core::api::{Caller, Request, Status};
 
 use super::client::{ATTEMPTS_MAX, Open, Role};
 use super::clients::ClientSide;
-use super::describe;
 use super::event::{Answer, Departure, Event};
+use crate::describe;
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome, says_nothing_was_done};
 use crate::weather::{below, nth, permille};
 use crate::workload::{self, OpKind};

@@ -5,11 +5,12 @@ use std::collections::VecDeque;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::{Node, NodeStatus, Phase, Role};
 
+use super::World;
 use super::client::{self, Client};
 use super::event::Event;
 use super::host::Host;
-use super::{World, describe};
 use crate::check::ViolationKind;
+use crate::describe;
 use crate::history::OpId;
 use crate::machine::MachineId;
 use crate::mark::Mark;
@@ -79,7 +80,9 @@ impl World<'_> {
             for other in self.cluster.machines().filter(|other| *other != left) {
                 self.cluster.network.cut(left, other);
                 self.cluster.network.cut(other, left);
+                self.run.record.fact(|facts| facts.cut.extend([(left, other), (other, left)]));
             }
+            self.run.record.say(|| format!("{left} stays cut off"));
             self.cluster[left].service.cut();
             self.client_side().break_streams_at(left);
         }

@@ -10,10 +10,11 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StreamOp};
 use prost::Message;
 
+use super::World;
 use super::conversation::{Answer, State, Talk, client_of, outcome_of};
 use super::event::{Event, LockAsked, LockTold, Word};
 use super::session::CREDIT_BYTES;
-use super::{World, describe};
+use crate::describe;
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::mark::Mark;

@@ -157,6 +157,8 @@ pub(super) enum Event {
     LockTold { worker: u32, number: u64, from: Departure, told: LockTold },
     FaultStart { index: usize },
     FaultEnd { index: usize },
+    Round { index: usize },
+    Look { index: usize },
     Flap { index: usize },
     Start { machine: MachineId, boot: u32 },
     PowerReturns { machine: MachineId },

@@ -4,10 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use detcd_core::{HaltReason, Input, Node, Outputs};
 
+use super::World;
 use super::roster::Seat;
-use super::{World, describe};
 use crate::check::ViolationKind;
 use crate::clock::Clock;
+use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::Observation;

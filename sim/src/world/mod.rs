@@ -15,7 +15,7 @@ mod conversation;
 mod conversations;
 mod crash_point;
 mod damage;
-mod describe;
+mod effects;
 mod event;
 mod following;
 mod host;
@@ -32,12 +32,12 @@ mod reads;
 mod record;
 mod roster;
 mod run;
+mod script;
 mod serving;
 mod session;
 mod stepping;
 mod streams;
 mod tally;
-mod terse;
 mod timeline;
 mod users;
 mod waking;
@@ -48,7 +48,7 @@ use detcd_core::Outputs;
 
 use crate::check::{self, CheckConfig, Checker, Violation, ViolationKind};
 use crate::machine::MachineId;
-use crate::options::RunOptions;
+use crate::options::{RunOptions, Turn};
 use crate::plan::Plan;
 use crate::report::{RunReport, Verdict};
 use crate::scenario::{Expect, FaultKind, Scenario};
@@ -88,6 +88,10 @@ pub(crate) struct World<'a> {
     convergence: Convergence,
     /// A crash that is to come, or a look at the moments for one.
     sweep: Option<Sweep>,
+    /// Other luck that is to come.
+    turn: Option<Turn>,
+    /// The event whose message is to be lost.
+    lost_message: Option<u64>,
     /// What came of the last step: one list does for all.
     outputs: Outputs,
 }
@@ -107,12 +111,14 @@ impl<'a> World<'a> {
             progress: Progress::default(),
             convergence: Convergence::default(),
             sweep: options.crash.as_ref().map(Sweep::strike),
+            turn: options.turn,
+            lost_message: options.lost_message,
             outputs: Outputs::default(),
             run: Run {
                 plan,
                 weather,
                 time: Timeline::default(),
-                record: Record::new(options.expected.clone(), sink),
+                record: Record::new(options, sink),
                 checkers: Checkers::default(),
                 witness: Witness::default(),
                 tally: Tally::new(options.record_fates),
@@ -149,7 +155,7 @@ impl<'a> World<'a> {
         }
         self.run.plan_op(0);
         for index in 0..self.run.plan.faults.len() {
-            self.run.at(self.run.plan.faults[index].start, Event::FaultStart { index });
+            self.plan_fault(index);
         }
     }
 
@@ -159,6 +165,10 @@ impl<'a> World<'a> {
         while self.run.checkers.violation.is_none() && !self.convergence.is_over {
             let Some(event) = self.run.time.pass() else { break };
             self.run.record.comes(self.run.time.counts(), matches!(event, Event::OpDue { .. }));
+            if let Some(turn) = self.turn.take_if(|turn| turn.at <= self.run.time.now()) {
+                self.run.weather = self.run.weather.other(turn.weather);
+                self.cluster.network.weather = self.run.weather;
+            }
             self.happen(event);
             self.run.record.end(self.run.now());
             if self.run.record.events > EVENTS_MAX {
@@ -218,6 +228,8 @@ impl<'a> World<'a> {
             }
             Event::FaultStart { index } => self.fault_starts(index),
             Event::FaultEnd { index } => self.fault_ends(index),
+            Event::Round { index } => self.round_starts(index),
+            Event::Look { index } => self.look_at_round(index),
             Event::Flap { index } => self.flap(index),
             Event::Start { machine, boot } => self.start(machine, boot),
             Event::PowerReturns { machine } => self.power_returns(machine),
@@ -238,7 +250,8 @@ impl<'a> World<'a> {
         self.run.checkers.finish(self.run.time.now(), counts);
     }
 
-    fn report(self) -> RunReport {
+    fn report(mut self) -> RunReport {
+        (0..self.run.plan.faults.len()).for_each(|index| self.count_fault(index));
         let Run { plan, time, record, checkers, tally, .. } = self.run;
         let mut report = RunReport {
             scenario: self.scenario,
@@ -281,7 +294,7 @@ fn check_config(plan: &Plan) -> CheckConfig {
         auto_compactions: Some(plan.nodes.iter().map(|config| config.auto_compaction).collect()),
         message_life: plan.links.message_life_ns(delay_ns),
         clock_skew_ppm_max: drift.max(skew),
-        clock_steps: steps.map(|fault| fault.strength * 1_000_000).sum(),
+        clock_steps: steps.map(|fault| fault.strength * 1_000_000 * plan.blows_max(fault)).sum(),
         txn_ops_max: plan.nodes.iter().map(|config| config.txn_ops_max).min().unwrap_or(0),
         settle: converge::SETTLE_WITHIN_NS,
         ..CheckConfig::new(plan.nodes.count())

@@ -7,12 +7,13 @@ use super::ambush::Lurking;
 use super::event::Event;
 use super::members::Death;
 use super::partition::Partition;
+use super::script::Script;
 use crate::disk::Failing;
 use crate::faults::Episode;
 use crate::machine::MachineId;
 use crate::network::Network;
 use crate::plan::Plan;
-use crate::scenario::{FaultKind, Place};
+use crate::scenario::FaultKind;
 use crate::weather::{Domain, below, nth, permille};
 
 const MS: u64 = 1_000_000;
@@ -37,12 +38,15 @@ pub(super) enum Struck {
 }
 
 /// The faults that are on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Nemesis {
     /// What each fault of the plan does at present.
     pub struck: Vec<Option<Struck>>,
     /// Those that wait, or have waited, for their moment.
     pub lurking: BTreeMap<usize, Lurking>,
+    pub script: Script,
+    /// Where those are that are on, and what there was to meet before them, unless they met something at once.
+    pub uncounted: BTreeMap<usize, (MachineId, Option<u64>)>,
     /// What all loss and delay faults add up to.
     loss_permille: u64,
     delay_ms: u64,
@@ -51,7 +55,7 @@ pub(super) struct Nemesis {
 impl Nemesis {
     pub fn new(plan: &Plan) -> Nemesis {
         let struck = plan.faults.iter().map(|_| None).collect();
-        Nemesis { struck, lurking: BTreeMap::new(), loss_permille: 0, delay_ms: 0 }
+        Nemesis { struck, ..Nemesis::default() }
     }
 
     /// What all faults that are on do.
@@ -85,9 +89,15 @@ impl World<'_> {
         let found = match self.nemesis.lurking.get(&index) {
             Some(Lurking::Over) => None,
             Some(Lurking::For(machine)) => Some(*machine),
-            None => self.find(fault.place, fault.draw),
+            None => self.find(&fault),
         };
-        let Some(machine) = found else { return };
+        if let Some(machine) = found {
+            self.fault_strikes(machine, index);
+        }
+    }
+
+    pub(super) fn fault_strikes(&mut self, machine: MachineId, index: usize) {
+        let fault = self.run.plan.faults[index];
         self.run.begin(16, Some(machine));
         self.run.record.number(fault.id);
         self.run.record.say(|| {
@@ -100,6 +110,7 @@ impl World<'_> {
         } else if self.lies_in_wait(machine, index) {
             return;
         }
+        let met = (!self.meets_at_once(fault.kind, machine)).then(|| self.met(fault.kind, machine));
         if fault.kind == FaultKind::ClockStep {
             self.cluster.step_clock(&mut self.run, machine, fault.strength * MS);
         } else {
@@ -110,20 +121,12 @@ impl World<'_> {
             self.nemesis.struck[index] = Some(struck);
             self.run.at(self.end_of(&fault), Event::FaultEnd { index });
         }
-        *self.run.tally.faults.entry(fault.kind.name()).or_default() += 1;
-        self.core_changes();
-    }
-
-    /// The member that a fault strikes. Without a leader, any.
-    fn find(&self, place: Place, draw: u64) -> Option<MachineId> {
-        let leader = self.cluster.leader();
-        if place == Place::Leader && leader.is_some() {
-            return leader;
+        self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, true)));
+        self.nemesis.uncounted.insert(index, (machine, met));
+        if fault.kind.is_instant() {
+            self.count_fault(index);
         }
-        let fits = |machine: &MachineId| place != Place::Follower || Some(*machine) != leader;
-        let choice: Vec<MachineId> = self.cluster.machines().filter(fits).collect();
-        let pick = usize::try_from(below(nth(draw, 0), choice.len() as u64)).expect("few members");
-        choice.get(pick).copied()
+        self.core_changes();
     }
 
     /// The fault strikes; none if it changes nothing that would have to be undone.
@@ -224,6 +227,8 @@ impl World<'_> {
         self.run.begin(17, None);
         self.run.record.number(fault.id);
         self.run.record.say(|| format!("fault {} (number {}) ends", fault.kind.name(), fault.id));
+        self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, false)));
+        self.count_fault(index);
         match struck {
             Struck::Links(partition) => partition.unite(&mut self.cluster.network),
             Struck::Down(machines) => machines.iter().for_each(|machine| self.bring_up(*machine)),

@@ -30,13 +30,14 @@ impl World<'_> {
     /// A partition begins; none if it would cut nothing.
     pub(super) fn part(&mut self, machine: MachineId, index: usize) -> Option<Partition> {
         let fault = self.run.plan.faults[index];
-        let links = links_to_cut(self.cluster.hosts.count(), machine, &fault);
+        let named = self.nemesis.script.links.take();
+        let links = named.unwrap_or_else(|| links_to_cut(self.cluster.hosts.count(), machine, &fault));
         if links.is_empty() {
             return None;
         }
         links.iter().for_each(|(from, to)| self.cluster.network.cut(*from, *to));
         self.run.record.fact(|facts| facts.cut.clone_from(&links));
-        self.run.record.say(|| super::describe::cut(&links));
+        self.run.record.say(|| crate::describe::cut(&links));
         if fault.flap_ns > 0 {
             self.run.at(self.run.now() + flap_ns(&fault, 0), Event::Flap { index });
         }
@@ -63,6 +64,7 @@ impl World<'_> {
         self.run.begin(19, None);
         self.run.record.number(fault.id);
         self.run.record.number(u64::from(is_cut));
+        self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, is_cut)));
         self.run.record.say(|| {
             let how = if is_cut { "closes again" } else { "opens" };
             format!("fault {} (number {}) {how}", fault.kind.name(), fault.id)
@@ -114,10 +116,9 @@ fn ring(machines: usize, draw: u64) -> PerMachine<usize> {
 mod tests {
     use super::*;
     use crate::machine::{M1, M2, M3};
-    use crate::scenario::Place;
 
     fn fault(kind: FaultKind, draw: u64) -> Episode {
-        Episode { id: 0, kind, place: Place::Any, start: 0, end: 1, is_timed: false, strength: 0, flap_ns: 0, draw }
+        Episode { id: 0, kind, after: None, start: 0, end: 1, is_timed: false, strength: 0, flap_ns: 0, draw }
     }
 
     #[test]

@@ -10,9 +10,9 @@ use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use detcd_core::types::CallId;
 
 use super::World;
-use super::describe;
 use super::event::{Answer, PendingRead};
 use crate::check::ViolationKind;
+use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::weather::{Domain, below, nth, permille};

@@ -1,5 +1,7 @@
 //! Rolls every event, what came of it, and the state after it into one digest; and tells a human about it on demand.
 
+use std::ops::Range;
+
 use bytes::BufMut;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::digest::Digest;
@@ -9,6 +11,7 @@ use prost::Message;
 use crate::facts::{Facts, kind_of};
 use crate::machine::MachineId;
 use crate::members::Members;
+use crate::options::RunOptions;
 use crate::report::{Parting, TraceLine};
 use crate::trail::DigestTrail;
 
@@ -24,6 +27,9 @@ pub(super) struct Record<'a> {
     sink: Option<Sink<'a>>,
     buffer: Vec<u8>,
     machine: Option<MachineId>,
+    /// When events are put into words, and whether the present one is.
+    worded: Range<u64>,
+    has_words: bool,
     text: String,
     facts: Facts,
     /// The cause of all that was ever planned, and of what happens next.
@@ -32,13 +38,15 @@ pub(super) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    pub fn new(expected: Option<DigestTrail>, sink: Option<Sink<'a>>) -> Record<'a> {
+    pub fn new(options: &RunOptions, sink: Option<Sink<'a>>) -> Record<'a> {
         Record {
             digest: Digest::default(),
             trail: DigestTrail::default(),
             events: 0,
             parting: None,
-            expected,
+            expected: options.expected.clone(),
+            worded: if sink.is_some() { options.worded.clone().unwrap_or(0..u64::MAX) } else { 0..0 },
+            has_words: false,
             sink,
             buffer: Vec::new(),
             machine: None,
@@ -73,7 +81,7 @@ impl<'a> Record<'a> {
         head[24] = tag;
         head[25..].copy_from_slice(&machine.map_or(u64::MAX, |machine| machine.word()).to_le_bytes());
         self.buffer.put_slice(&head);
-        self.machine = machine;
+        (self.machine, self.has_words) = (machine, self.worded.contains(&now));
         self.fact(|facts| facts.kind = kind_of(tag));
     }
 
@@ -105,7 +113,7 @@ impl<'a> Record<'a> {
 
     /// Something about the event, for a human only.
     pub fn say(&mut self, text: impl FnOnce() -> String) {
-        if self.sink.is_some() {
+        if self.has_words {
             self.put_down(text);
         }
     }
@@ -125,7 +133,7 @@ impl<'a> Record<'a> {
     pub fn notes(&mut self, notes: &[Note], members: &Members) {
         if self.sink.is_some() {
             self.facts.notes.extend_from_slice(notes);
-            notes.iter().for_each(|note| self.say(|| super::describe::note(note, members)));
+            notes.iter().for_each(|note| self.say(|| crate::describe::note(note, members)));
         }
     }
 
@@ -192,48 +200,44 @@ impl<'a> Record<'a> {
 
     /// An effect, as part of the event.
     pub fn effect(&mut self, effect: &Effect, members: &Members) {
+        if self.has_words
+            && let Some(text) = crate::describe::effect(effect, members)
+        {
+            self.put_down(|| text);
+        }
         match effect {
-            Effect::Send { to, kind, frame } => {
+            Effect::Send { to, frame, .. } => {
                 self.numbers([1, to.0]);
                 self.bytes(frame);
-                self.say(|| format!("sends {kind} to {}", members.name(*to)));
             }
             Effect::Reply { call, result } => {
                 self.numbers([2, call.0]);
                 self.answer(result);
-                self.say(|| format!("answers call {call}: {}", super::describe::answer(result)));
             }
             Effect::Read { call, view, .. } => {
                 self.numbers([3, call.0, view.applied().0]);
-                self.say(|| format!("lets call {call} read at index {}", view.applied()));
             }
             Effect::Push { stream, batch } => {
                 self.numbers([4, stream.0]);
                 batch.iter().for_each(|response| self.message(response));
-                self.say(|| format!("pushes {} to stream {stream}", super::describe::batch(batch)));
             }
             Effect::Disk { op, action } => {
                 self.numbers([5, op.0]);
                 self.action(action);
-                self.say(|| format!("disk {op}: {}", super::describe::action(action)));
             }
             Effect::EndStream { stream, status } => {
                 self.numbers([6, stream.0]);
                 self.bytes(status.message().as_bytes());
-                self.say(|| format!("ends stream {stream}: {status}"));
             }
             Effect::Discard(_) => self.number(7),
             Effect::Hash(work) => {
                 self.numbers([10, work.id.0]);
-                self.say(|| format!("has hash {} taken up to revision {}", work.id, work.revision));
             }
             Effect::Stopped => {
                 self.number(8);
-                self.say(|| "has stopped".into());
             }
-            Effect::Halt(reason) => {
+            Effect::Halt(_) => {
                 self.number(9);
-                self.say(|| format!("halts: {reason}"));
             }
         }
     }

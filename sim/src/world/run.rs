@@ -60,7 +60,7 @@ impl Run<'_> {
         self.tally.rare.learn_history(event);
         self.record.fact(|facts| facts.history.push(event.clone()));
         if let HistoryEvent::Revision { revision, events } = event {
-            self.record.say(|| format!("makes revision {revision}: {}", super::describe::events(events)));
+            self.record.say(|| format!("makes revision {revision}: {}", crate::describe::events(events)));
         }
         self.observe(Observation::History(event));
     }

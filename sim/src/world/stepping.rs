@@ -5,9 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use detcd_core::types::DiskOp;
 use detcd_core::{DiskAction, DiskReply, Effect, Input, NodeStatus, Outputs, Phase, StoreView};
 
+use super::World;
 use super::event::{Answer, Departure, DiskAnswer, Event, PendingRead};
-use super::{World, describe};
 use crate::check::ViolationKind;
+use crate::describe;
 use crate::disk::Durable;
 use crate::machine::MachineId;
 use crate::observe::{Notes, Observation};
@@ -41,6 +42,7 @@ impl World<'_> {
         let (view, status) = (node.view(), node.status());
         let is_idle = out.notes.is_empty() && host.process.stands(&status, &view);
         self.run.record.status(&status);
+        self.run.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
         let notes = if is_idle { Notes::of_idle_step() } else { Notes::new(&out.notes) };
         if !is_idle {
             self.changed(machine, notes, &status, &view);
@@ -115,6 +117,8 @@ impl World<'_> {
             fates.insert(MessageKey { from, to, ms: self.run.time.now() / 1_000_000, position }, fate);
         }
         if fate.lost || self.cluster.network.is_cut(from, to) {
+            self.run.tally.messages_cut += u64::from(self.cluster.network.is_cut(from, to));
+            self.run.record.fact(|facts| facts.lost.push(to));
             self.run.record.say(|| "which is lost".into());
             return;
         }
@@ -131,8 +135,9 @@ impl World<'_> {
         let arrives = self.cluster[to].is_up()
             && self.cluster[from.machine].process.let_go(&from)
             && !self.cluster.network.is_cut(from.machine, to);
-        if arrives {
+        if arrives && self.lost_message.take_if(|event| *event == self.run.record.events + 1).is_none() {
             self.run.begin(1, Some(to));
+            self.run.record.fact(|facts| facts.from = Some(from.machine));
             // What the frame says was rolled in when it was sent.
             self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
             if self.cluster.roster.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
@@ -178,6 +183,7 @@ impl World<'_> {
             return;
         }
         if let Some(until) = host.drive.stalls(self.run.now()) {
+            host.drive.met.actions += 1;
             let at = until + nth(op.0, self.run.now()) % 1_000_000;
             self.run.at(at, Event::DiskDone { machine, boot, op, reply: result, durable });
             return;

@@ -50,7 +50,9 @@ impl World<'_> {
         let state = &mut self.clients.sessions[session];
         host.service.streams.insert(stream, (session, state.generation));
         state.stream = Some((stream, host.process.boot));
-        let credit = state.first_credit(self.run.now() >= self.run.plan.heal_at);
+        let is_healed = self.run.now() >= self.run.plan.heal_at;
+        let reads_singly = self.run.plan.workload.watch_read_ms.is_some() && !is_healed;
+        let credit = if reads_singly { 1 } else { state.first_credit(is_healed) };
         for op in [StreamOp::Open, StreamOp::Credit(credit), StreamOp::Request(request)] {
             self.stream_op(session, machine, op);
         }

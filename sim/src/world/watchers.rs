@@ -74,7 +74,7 @@ impl ClientSide<'_, '_> {
         self.run.begin(11, None);
         self.run.record.number(watcher.0);
         self.run.record.message(&create);
-        self.run.record.say(|| format!("watcher {} opens at {machine}: {}", watcher.0, super::terse::terse(&create)));
+        self.run.record.say(|| format!("watcher {} opens at {machine}: {}", watcher.0, crate::terse::terse(&create)));
         self.run.history(&HistoryEvent::WatchOpen { watcher, client, request: create.clone() });
         self.run.observe(Observation::Asks { caller: &state.caller, what: Asked::Watcher(watcher) });
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -129,7 +129,11 @@ impl ClientSide<'_, '_> {
         let state = &self.clients.sessions[session];
         if state.generation == generation && state.is_open {
             let is_healed = self.run.now() >= self.run.plan.heal_at;
-            let holds_ns = if is_healed { 0 } else { below(nth(state.draw, self.run.now()), state.holds_credit_ns()) };
+            let holds_ns = match self.run.plan.workload.watch_read_ms {
+                _ if is_healed => 0,
+                Some(span) => span.pick(nth(state.draw, 1)) * 1_000_000,
+                None => below(nth(state.draw, self.run.now()), state.holds_credit_ns()),
+            };
             let delay_ns = holds_ns + self.run.watch_delay_ns(state.client, from.machine, 3);
             let what = StreamIn::Credit(bytes);
             let event = Event::StreamIn { session, generation, machine: from.machine, what };
@@ -144,7 +148,7 @@ impl ClientSide<'_, '_> {
             self.run.begin(14, None);
             self.run.record.number(watcher.0);
             self.run.record.message(&response);
-            self.run.record.say(|| format!("watcher {} gets {}", watcher.0, super::describe::watched(&response)));
+            self.run.record.say(|| format!("watcher {} gets {}", watcher.0, crate::describe::watched(&response)));
             if watch.learn(&response) {
                 self.run.mark(Mark::WatchResumedAcrossCompaction);
             }

@@ -98,6 +98,7 @@ fn judge(run: &RealRun) {
     let mut file = Vec::new();
     run.write(&mut file).expect("memory takes it");
     let checked = check::judge(&file[..]).expect("the file is right");
+    assert_eq!(checked.by_key, None, "members send all numbers, and the witness tells all revisions");
     let wanted = std::env::var_os("DETCD_MEMBERS_HISTORY").map(std::path::PathBuf::from);
     if checked.detail.is_none() && wanted.is_none() {
         return;

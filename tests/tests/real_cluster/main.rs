@@ -5,6 +5,7 @@
 //! makes it a run of at least a minute, 10 kills and 50,000 acknowledged writes, which has to have both. With
 //! `DETCD_REAL_CLUSTER_HISTORY=FILE` the history stays in that file, for `detcd-sim check`.
 
+mod recorded;
 mod spoil;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,6 +147,7 @@ fn no_acknowledged_write_is_lost_by_members_that_are_killed_and_paused() {
     let read: Vec<Line> = reader.map(|line| line.expect("each line is right")).collect();
     assert!(read == run.lines(&run.history), "the file holds another history");
     let checked = check::judge(&file[..]).expect("the file is right");
+    assert_eq!(checked.by_key, None, "members send all numbers, and the witness tells all revisions");
     assert_eq!(checked.deaths, run.kills());
     if let Some(detail) = checked.detail {
         panic!("the recorded history is wrong: {detail}\ndetcd-sim check {}", keep(&file).display());

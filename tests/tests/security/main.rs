@@ -1,6 +1,7 @@
 //! Real members with certificates and users: who gets in, who does not, and what is written down of it.
 
 mod certificates;
+mod recordings;
 mod tokens;
 
 use std::path::Path;

@@ -6,12 +6,13 @@ use crate::expect_none;
 use crate::source::{CRATES, Source, tree};
 
 /// For each crate, the crates of the workspace that it may use.
-const CRATES_MAY_USE: [(&str, &[&str]); 8] = [
+const CRATES_MAY_USE: [(&str, &[&str]); 9] = [
     ("core", &[]),
     ("sim", &["detcd-core"]),
     ("scenarios", &["detcd-core", "detcd-sim"]),
-    ("replay", &["detcd-core", "detcd-sim", "detcd-scenarios"]),
-    ("shim", &["detcd-core", "detcd-wire"]),
+    ("recording", &["detcd-core"]),
+    ("replay", &["detcd-core", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
+    ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),
     ("tests", &["detcd", "detcd-core", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("wire", &[]),
     ("examples", &[]),
@@ -34,7 +35,7 @@ const FLOORS: [&[&str]; 8] = [
 ];
 
 /// The crates whose modules use each other in one direction only.
-const IN_ONE_DIRECTION: [&str; 3] = ["scenarios", "sim", "wire"];
+const IN_ONE_DIRECTION: [&str; 5] = ["recording", "replay", "scenarios", "sim", "wire"];
 
 /// What a module must not know although it is below, and why.
 const MODULES_MUST_NOT_USE: [(&str, &[&str], &str); 3] = [

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The folders of the workspace's crates.
-pub const CRATES: [&str; 8] = ["core", "sim", "scenarios", "replay", "shim", "tests", "wire", "examples"];
+pub const CRATES: [&str; 9] = ["core", "sim", "scenarios", "recording", "replay", "shim", "tests", "wire", "examples"];
 
 /// One file of the tree.
 #[derive(Clone, Debug)]

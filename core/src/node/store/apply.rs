@@ -88,6 +88,9 @@ impl Store {
         command: &Command<'_>,
         out: &mut Outputs,
     ) {
+        if own.config.notes_entries {
+            out.notes.push(Note::Applying(entry.clone()));
+        }
         self.begin_lease_clock(own, entry);
         clients.proposals.applies(entry.term);
         let proposal = own.sequence_of(command);

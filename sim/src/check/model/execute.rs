@@ -60,7 +60,7 @@ pub(crate) fn execute(
 }
 
 /// Whether a response says that something was written, and so that a revision was made.
-pub(crate) fn has_effect(response: &Response) -> bool {
+pub fn has_effect(response: &Response) -> bool {
     match response {
         Response::Put(_) => true,
         Response::DeleteRange(deleted) => deleted.deleted > 0,

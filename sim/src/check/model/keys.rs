@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// A key, or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyRange {
+pub struct KeyRange {
     start: Bytes,
     end: End,
 }
@@ -23,7 +23,7 @@ enum End {
 
 impl KeyRange {
     /// What `key` and `range_end` of a request name.
-    pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
+    pub fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
         let end = match range_end.as_ref() {
             [] => End::Point,
             [0] => End::Open,
@@ -33,17 +33,17 @@ impl KeyRange {
     }
 
     /// The key itself, if the request names a single one.
-    pub(crate) fn point(&self) -> Option<&Bytes> {
+    pub fn point(&self) -> Option<&Bytes> {
         (self.end == End::Point).then_some(&self.start)
     }
 
     /// Whether no key can be in it.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         matches!(&self.end, End::Before(end) if *end <= self.start)
     }
 
     /// Whether `key` is in it.
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Point => key == self.start,
             End::Open => key >= self.start.as_ref(),
@@ -52,7 +52,7 @@ impl KeyRange {
     }
 
     /// The same for an ordered map. An empty range gives bounds that no map refuses.
-    pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let start = Bound::Included(&self.start[..]);
         match &self.end {
             End::Point => (start, Bound::Included(&self.start[..])),

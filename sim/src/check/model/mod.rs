@@ -15,8 +15,9 @@ use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 
 use crate::index_key::IndexKey;
-pub(crate) use execute::{Refused, execute, has_effect};
-pub(crate) use keys::KeyRange;
+pub use execute::has_effect;
+pub(crate) use execute::{Refused, execute};
+pub use keys::KeyRange;
 pub(crate) use validate::defects;
 
 /// The compacted revision of a store that was never compacted; etcd's own sentinel.

@@ -49,7 +49,8 @@ use detcd_core::types::Revision;
 use self::leases::LeaseLives;
 use self::operation::Operation;
 use self::operation::{Known, named};
-pub(super) use self::operation::{header, header_revision, is_linearizable, may_write, summary};
+pub(super) use self::operation::{header, may_write, summary};
+pub use self::operation::{header_revision, is_linearizable};
 use self::ownership::Ownership;
 use super::model::{NEVER_COMPACTED, Refused, Store, defects, execute, has_effect};
 use super::{CheckConfig, Checker, Interest, Violation, Witness};
@@ -463,6 +464,10 @@ impl Checker for Serializability {
             Observation::History(event) => self.take(event).map_err(|detail| Violation::safety(NAME, seen.at, detail)),
             _ => Ok(()),
         }
+    }
+
+    fn passed_over(&self) -> Option<(&'static str, u64)> {
+        Some(("answers and revisions that rest on what was compacted long before", self.unjudged()))
     }
 
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {

@@ -116,7 +116,7 @@ fn is_serializable(txn: &pb::TxnRequest) -> bool {
 
 /// Whether its header has to be new enough for real time. A keepalive's header is that of the member that was asked,
 /// taken before the renewal (contract, section 1.3); lists of leases, status and hashes are local.
-pub(in crate::check) fn is_linearizable(request: &Request) -> bool {
+pub fn is_linearizable(request: &Request) -> bool {
     match request {
         Request::Range(range) => !range.serializable,
         Request::Txn(txn) => !is_serializable(txn),
@@ -125,7 +125,7 @@ pub(in crate::check) fn is_linearizable(request: &Request) -> bool {
 }
 
 /// The revision in a response's header; `None` for the calls that leave it unset. A missing header counts as 0.
-pub(in crate::check) fn header_revision(response: &Response) -> Option<Revision> {
+pub fn header_revision(response: &Response) -> Option<Revision> {
     header(response).map(|header| header.map_or(0, |header| header.revision))
 }
 

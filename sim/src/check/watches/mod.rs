@@ -130,6 +130,8 @@ pub struct Watches {
     of_ranges: BTreeSet<WatcherId>,
     /// Watchers with responses that the witness has not caught up with (recorded histories only).
     waiting: BTreeSet<WatcherId>,
+    /// Those of them that have ended meanwhile.
+    ended: BTreeSet<WatcherId>,
     compactions_open: BTreeMap<OpId, Revision>,
     compacted_certain: Revision,
     unjudged: u64,
@@ -146,6 +148,7 @@ impl Watches {
             by_key: BTreeMap::new(),
             of_ranges: BTreeSet::new(),
             waiting: BTreeSet::new(),
+            ended: BTreeSet::new(),
             compactions_open: BTreeMap::new(),
             compacted_certain: 0,
             unjudged: 0,
@@ -190,7 +193,11 @@ impl Watches {
             }
             HistoryEvent::WatchReceive { watcher, response } => self.receive(*watcher, response),
             HistoryEvent::WatchEnd { watcher } => {
-                self.end(*watcher);
+                if self.waiting.contains(watcher) {
+                    self.ended.insert(*watcher);
+                } else {
+                    self.end(*watcher);
+                }
                 Ok(())
             }
             HistoryEvent::Invoke { .. } => Ok(()),
@@ -222,7 +229,7 @@ impl Watches {
     }
 
     fn receive(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), String> {
-        let Some(watcher) = self.watchers.get_mut(&id) else {
+        let Some(watcher) = self.watchers.get_mut(&id).filter(|_| !self.ended.contains(&id)) else {
             return Err(format!("watcher {} received something after its end", id.0));
         };
         watcher.early.push_back(response.clone());
@@ -252,7 +259,7 @@ impl Watches {
         } else {
             self.waiting.remove(&id);
         }
-        if watcher.is_canceled() {
+        if (!waits && self.ended.remove(&id)) || watcher.is_canceled() {
             self.end(id);
             return Ok(());
         }
@@ -279,8 +286,6 @@ impl Watches {
         }
         self.of_ranges.remove(&id);
         if !watcher.is_canceled() {
-            // What the witness has not caught up with (recorded histories) is given up with the watcher.
-            self.waiting.remove(&id);
             self.watchers.remove(&id);
         }
     }
@@ -334,8 +339,15 @@ impl Checker for Watches {
         }
     }
 
+    fn passed_over(&self) -> Option<(&'static str, u64)> {
+        Some((
+            "watchers of what was compacted long before, or never witnessed",
+            self.unjudged + self.ended.len() as u64,
+        ))
+    }
+
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {
-        if let Some(id) = self.waiting.first() {
+        if let Some(id) = self.waiting.difference(&self.ended).next() {
             let detail = format!("watcher {} was told of a revision that never came to exist", id.0);
             return Err(Violation::safety(NAME, at, detail));
         }

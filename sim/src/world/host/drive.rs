@@ -1,7 +1,7 @@
 //! A machine's disk with its weather: how long it takes for what it does, and how faults have damaged it.
 
-use detcd_core::DiskAction;
 use detcd_core::effect::FileName;
+use detcd_core::{DiskAction, DiskError};
 
 use crate::disk::{Completion, Damage, Disk};
 use crate::machine::MachineId;
@@ -23,6 +23,17 @@ pub(in crate::world) struct Drive {
     /// How many faults take its room.
     pub no_space: u32,
     pub damages: Damages,
+    pub met: Met,
+}
+
+/// How much there was for faults to meet.
+#[derive(Debug, Default)]
+pub(in crate::world) struct Met {
+    pub actions: u64,
+    pub syncs: u64,
+    /// For want of room.
+    pub refusals: u64,
+    pub errors: u64,
 }
 
 /// What a disk lost of what it had promised to keep, and what came of that.
@@ -51,6 +62,7 @@ impl Default for Drive {
             next_sync_until: 0,
             no_space: 0,
             damages: Damages::default(),
+            met: Met::default(),
         }
     }
 }
@@ -67,6 +79,10 @@ impl Drive {
     ) -> (Completion, u64) {
         let is_sync = matches!(action, DiskAction::Sync { .. } | DiskAction::SyncDir { .. });
         let done = self.disk.issue(action, self.no_space == 0);
+        self.met.actions += 1;
+        self.met.syncs += u64::from(is_sync);
+        self.met.refusals += u64::from(matches!(done.reply, Err(DiskError::NoSpace)));
+        self.met.errors += u64::from(matches!(done.reply, Err(DiskError::Io(_))));
         let ms = now / 1_000_000;
         let position = self.position.next(ms);
         let draw = weather.draw(Domain::Disk, &[machine.word(), u64::from(is_sync), ms, position]);

@@ -10,7 +10,7 @@ const STRING_MAX: usize = 24;
 const TEXT_MAX: usize = 400;
 
 /// `Put(PutRequest { key: b"a", lease: 0 })` becomes `Put {key="a"}`.
-pub(super) fn terse(what: &impl Debug) -> String {
+pub(crate) fn terse(what: &impl Debug) -> String {
     cut(&value(&mut format!("{what:?}").as_str()), TEXT_MAX)
 }
 

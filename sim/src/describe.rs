@@ -8,17 +8,17 @@ use detcd_core::proto::etcdserverpb::{InternalRaftRequest, WatchResponse};
 use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::NodeId;
 use detcd_core::watch::WatchMessage;
-use detcd_core::{DiskAction, Input, Note, StreamOp};
+use detcd_core::{DiskAction, Effect, Input, Note, StreamOp};
 use prost::Message as _;
 use raft::eraftpb;
 
-use super::terse::terse;
 use crate::history::Outcome;
 use crate::machine::MachineId;
 use crate::members::Members;
+use crate::terse::terse;
 
 /// An action on the disk.
-pub(super) fn action(action: &DiskAction) -> String {
+pub(crate) fn action(action: &DiskAction) -> String {
     match action {
         DiskAction::Allocate { file, size_bytes } => format!("allocate {file} to {size_bytes}"),
         DiskAction::Append { file, offset, bytes } => format!("write {} bytes to {file} at {offset}", bytes.len()),
@@ -31,7 +31,7 @@ pub(super) fn action(action: &DiskAction) -> String {
 }
 
 /// An answer to a client.
-pub(super) fn answer(answer: &Result<Response, Status>) -> String {
+pub(crate) fn answer(answer: &Result<Response, Status>) -> String {
     match answer {
         Ok(response) => terse(response),
         Err(status) => format!("{status:?}"),
@@ -39,7 +39,7 @@ pub(super) fn answer(answer: &Result<Response, Status>) -> String {
 }
 
 /// How an operation ended.
-pub(super) fn outcome(outcome: &Outcome) -> String {
+pub fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Ok(response) => terse(response),
         Outcome::Failed(status) => format!("failed, {status:?}"),
@@ -48,19 +48,19 @@ pub(super) fn outcome(outcome: &Outcome) -> String {
 }
 
 /// A client's request.
-pub(super) fn request(request: &Request) -> String {
+pub fn request(request: &Request) -> String {
     terse(request)
 }
 
 /// A batch of watch responses.
-pub(super) fn batch(batch: &[WatchMessage]) -> String {
+pub(crate) fn batch(batch: &[WatchMessage]) -> String {
     let events: usize = batch.iter().map(|message| message.events().len()).sum();
     let revision = batch.iter().flat_map(|message| &message.head().header).map(|header| header.revision).max();
     format!("{} responses with {events} events up to revision {}", batch.len(), revision.unwrap_or(0))
 }
 
 /// An input of a node.
-pub(super) fn input(input: &Input, members: &Members) -> String {
+pub fn input(input: &Input, members: &Members) -> String {
     match input {
         Input::Wakeup => "wakes up".into(),
         Input::Peer { from, frame } => format!("gets from {}: {}", members.name(*from), message(frame)),
@@ -88,8 +88,24 @@ pub(super) fn input(input: &Input, members: &Members) -> String {
     }
 }
 
+/// What a member asks of its driver; nothing for what is of no concern.
+pub fn effect(effect: &Effect, members: &Members) -> Option<String> {
+    Some(match effect {
+        Effect::Send { to, kind, .. } => format!("sends {kind} to {}", members.name(*to)),
+        Effect::Reply { call, result } => format!("answers call {call}: {}", answer(result)),
+        Effect::Read { call, view, .. } => format!("lets call {call} read at index {}", view.applied()),
+        Effect::Push { stream, batch: pushed } => format!("pushes {} to stream {stream}", batch(pushed)),
+        Effect::Disk { op, action: asked } => format!("disk {op}: {}", action(asked)),
+        Effect::EndStream { stream, status } => format!("ends stream {stream}: {status}"),
+        Effect::Hash(work) => format!("has hash {} taken up to revision {}", work.id, work.revision),
+        Effect::Stopped => "has stopped".into(),
+        Effect::Halt(reason) => format!("halts: {reason}"),
+        Effect::Discard(_) => return None,
+    })
+}
+
 /// The debug form of something that has members' ids, with their names in place of them.
-pub(super) fn with_names(what: &impl Debug, members: &Members) -> String {
+pub(crate) fn with_names(what: &impl Debug, members: &Members) -> String {
     let name = |text: String, member: NodeId| text.replace(&format!("{member:?}"), &members.name(member).to_string());
     members.ids().fold(format!("{what:?}").replace(&format!("{:?}", NodeId(0)), "nobody"), name)
 }
@@ -113,7 +129,8 @@ fn message(frame: &[u8]) -> String {
     }
 }
 
-fn entry(data: &[u8]) -> String {
+/// What an entry asks for.
+pub fn entry(data: &[u8]) -> String {
     terse(&InternalRaftRequest::decode(data).ok().map(|entry| InternalRaftRequest { header: None, ..entry }))
 }
 
@@ -125,7 +142,7 @@ fn some<T>(all: &[T], tell: impl Fn(&T) -> String) -> String {
 }
 
 /// What was done to keys.
-pub(super) fn events(events: &[Event]) -> String {
+pub fn events(events: &[Event]) -> String {
     some(events, |event| match (event.r#type(), event.kv.clone().unwrap_or_default()) {
         (EventType::Delete, kv) => format!("delete {}", terse(&kv.key)),
         (EventType::Put, kv) => format!("put {}={}", terse(&kv.key), terse(&kv.value)),
@@ -133,14 +150,14 @@ pub(super) fn events(events: &[Event]) -> String {
 }
 
 /// What a watcher gets.
-pub(super) fn watched(response: &WatchResponse) -> String {
+pub fn watched(response: &WatchResponse) -> String {
     let revisions: Vec<i64> = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).collect();
     let rest = terse(&WatchResponse { events: Vec::new(), ..response.clone() });
     if revisions.is_empty() { rest } else { format!("{rest} revisions {revisions:?}: {}", events(&response.events)) }
 }
 
 /// Who cannot reach whom.
-pub(super) fn cut(links: &[(MachineId, MachineId)]) -> String {
+pub fn cut(links: &[(MachineId, MachineId)]) -> String {
     let link = |(from, to): &(MachineId, MachineId)| match links.contains(&(*to, *from)) {
         true => (from < to).then(|| format!("{from}<->{to}")),
         false => Some(format!("{from}->{to}")),
@@ -149,9 +166,10 @@ pub(super) fn cut(links: &[(MachineId, MachineId)]) -> String {
 }
 
 /// What happened inside a member. An entry is told by index and term.
-pub(super) fn note(note: &Note, members: &Members) -> String {
+pub fn note(note: &Note, members: &Members) -> String {
     match note {
         Note::Appended { index, term, .. } => format!("appends {index}/{term}"),
+        Note::Applying(next) => format!("takes {}", entry(&next.data)),
         Note::Applied { index, term, .. } => format!("applies {index}/{term}"),
         Note::Durable { index, term, vote: NodeId(0) } => format!("is durable up to {index}, in term {term}"),
         Note::Durable { index, term, vote } => {
@@ -167,7 +185,7 @@ pub(super) fn note(note: &Note, members: &Members) -> String {
 }
 
 /// What a panic said.
-pub(super) fn panic(payload: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn panic(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_string());
     let text = text.or_else(|| payload.downcast_ref::<String>().cloned());
     let text = text.unwrap_or_else(|| "something that is no text".into());

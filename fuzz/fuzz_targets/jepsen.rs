@@ -1,0 +1,10 @@
+//! A history of Jepsen's or Porcupine's.
+
+#![no_main]
+
+use detcd_scenarios::check::judge_from;
+use detcd_scenarios::foreign::Origin;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let _ = judge_from(Origin::Porcupine, data, None);
+});

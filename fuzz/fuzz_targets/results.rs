@@ -1,0 +1,12 @@
+//! The results of a campaign.
+
+#![no_main]
+
+use detcd_scenarios::args::MergeArgs;
+use detcd_scenarios::merge::merge;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, data).expect("there is room");
+    let _ = merge(&MergeArgs { files: vec![file.path().into()], at_least: Vec::new(), json: false }, std::io::sink());
+});

@@ -1,0 +1,9 @@
+//! A scenario.
+
+#![no_main]
+
+use detcd_scenarios::catalogue::parse;
+
+libfuzzer_sys::fuzz_target!(|text: &str| {
+    let _ = parse("", text);
+});

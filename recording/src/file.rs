@@ -1,0 +1,122 @@
+//! A stretch as a file.
+//!
+//! ```text
+//! stretch := "detcd-recording 1\n" | block with what opens the others, empty if they are clear | block...
+//! block   := length u32 | crc32c of the length u32 | crc32c of the bytes u32 | bytes        little-endian
+//! ```
+//!
+//! A file may end within a block: its member was killed, or still writes.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use crc32c::crc32c;
+
+use crate::keys::{Opener, PrivateKey, PublicKey, Sealer};
+
+const FORMAT: &str = "detcd-recording ";
+const FIRST_LINE: &str = "detcd-recording 1\n";
+const HEAD_BYTES: u64 = 12;
+/// What a block takes beside its records: its head, and a seal.
+pub(crate) const FRAMING_MAX: u64 = HEAD_BYTES + 16;
+
+pub(crate) fn name(number: u64) -> String {
+    format!("{number:010}.stretch")
+}
+
+/// The stretches in a folder with their numbers, the oldest first.
+///
+/// # Errors
+/// The folder cannot be read.
+pub fn stretches(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let mut all = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        let number = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok());
+        all.extend(number.filter(|number| path.ends_with(name(*number))).map(|number| (number, path)));
+    }
+    all.sort();
+    Ok(all)
+}
+
+pub(crate) struct Writer {
+    file: File,
+    sealer: Option<Sealer>,
+    pub bytes: u64,
+}
+
+impl Writer {
+    pub fn create(path: &Path, key: Option<&PublicKey>) -> io::Result<Writer> {
+        let sealing = key.map(|key| key.sealer().ok_or_else(|| io::Error::other("nothing is secret with this key")));
+        let (told, sealer) = sealing.transpose()?.unzip();
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        file.write_all(FIRST_LINE.as_bytes())?;
+        let mut writer = Writer { file, sealer: None, bytes: FIRST_LINE.len() as u64 };
+        writer.block(&told.unwrap_or_default())?;
+        Ok(Writer { sealer, ..writer })
+    }
+
+    pub fn block(&mut self, clear: &[u8]) -> io::Result<()> {
+        let sealed = self.sealer.as_mut().map(|sealer| sealer.seal(clear, &[])).transpose();
+        let sealed = sealed.map_err(|error| io::Error::other(error.to_string()))?;
+        let bytes = sealed.as_deref().unwrap_or(clear);
+        let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+        let head = [length, crc32c(&length.to_le_bytes()), crc32c(bytes)];
+        self.file.write_all(head.map(u32::to_le_bytes).as_flattened())?;
+        self.bytes += HEAD_BYTES + u64::from(length);
+        self.file.write_all(bytes)
+    }
+}
+
+pub(crate) struct Reader {
+    pub path: PathBuf,
+    file: BufReader<File>,
+    offset: u64,
+    opener: Option<Opener>,
+}
+
+impl Reader {
+    /// Errors are one line without the path.
+    pub fn open(path: &Path, key: Option<&PrivateKey>) -> Result<Reader, String> {
+        let (mut file, mut line) = (BufReader::new(File::open(path).map_err(|error| error.to_string())?), Vec::new());
+        (&mut file).take(40).read_until(b'\n', &mut line).map_err(|error| error.to_string())?;
+        if !FIRST_LINE.as_bytes().starts_with(&line) {
+            return Err(match String::from_utf8_lossy(&line).trim_end().strip_prefix(FORMAT) {
+                Some(other) => format!("a recording of version {}; this build reads version 1", other.escape_debug()),
+                None => "not a recording of detcd".into(),
+            });
+        }
+        let mut reader = Reader { path: path.into(), file, offset: line.len() as u64, opener: None };
+        if let Some(told) = reader.block()?.filter(|told| !told.is_empty()) {
+            let key = key.ok_or("it is encrypted; --private-key names the file that opens it")?;
+            reader.opener = Some(key.opener(&told).ok_or("its first block is damaged")?);
+        }
+        Ok(reader)
+    }
+
+    /// The next one; nothing at the end.
+    pub fn block(&mut self) -> Result<Option<Bytes>, String> {
+        let damaged = Err(format!("it is damaged at offset {}", self.offset));
+        let Some(head) = self.exactly(HEAD_BYTES)? else { return Ok(None) };
+        let word = |place: usize| u32::from_le_bytes(head.as_chunks().0[place]);
+        if word(1) != crc32c(&head[..4]) {
+            return damaged;
+        }
+        let Some(bytes) = self.exactly(word(0).into())? else { return Ok(None) };
+        match &mut self.opener {
+            _ if word(2) != crc32c(&bytes) => damaged,
+            Some(opener) => Ok(Some(opener.open(&bytes, &[]).map_err(|_| "this key does not open it")?.into())),
+            None => Ok(Some(bytes.into())),
+        }
+    }
+
+    fn exactly(&mut self, length: u64) -> Result<Option<Vec<u8>>, String> {
+        let mut bytes = Vec::new();
+        (&mut self.file).take(length).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+        self.offset += length;
+        Ok((bytes.len() as u64 == length).then_some(bytes))
+    }
+}

@@ -1,0 +1,183 @@
+//! Writing down. The node's thread only fills blocks; another one encrypts and writes them, and the checkpoints.
+//!
+//! A member that serves never waits for its recording. If that falls behind, steps are left out until it has caught
+//! up, and a new stretch begins.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use detcd_core::types::Term;
+use detcd_core::{Input, Instant, NodeStatus, Note, Outputs, StoreView};
+
+use crate::folder::Folder;
+use crate::keys::PublicKey;
+use crate::outcome;
+use crate::record::{self, Beginning};
+use crate::watchers::Watchers;
+
+const BLOCK_BYTES: usize = 128 << 10;
+/// A block goes with the first step after this time, so that a kill takes little.
+const BLOCK_TIME: Duration = Duration::from_millis(50);
+const WAITING_BYTES_MAX: usize = 128 << 20;
+/// How long the disk is waited for by a member that loads its data, or that has ended.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Where and how to record.
+pub struct Settings {
+    /// The folder, which is made if need be.
+    pub folder: PathBuf,
+    /// How much it holds. A stretch ends when its steps take a quarter of that.
+    pub bytes_max: u64,
+    /// What it is encrypted to.
+    pub key: Option<PublicKey>,
+    /// Is told in one line if the recording has a gap, or ends before the member does.
+    pub warn: fn(&str),
+}
+
+enum Work {
+    NextStretch,
+    Block(Vec<u8>),
+    Checkpoint(StoreView, Term),
+    /// It is dropped when all that came before is written.
+    Tell(mpsc::Sender<()>),
+}
+
+/// Writes down one life of a member. What it has is written when it is dropped, also in a panic.
+pub struct Recorder {
+    beginning: Option<Beginning>,
+    watchers: Watchers,
+    told: Option<NodeStatus>,
+    now: Instant,
+    block: Vec<u8>,
+    block_due: Instant,
+    stretch_bytes: u64,
+    stretch_bytes_max: u64,
+    is_behind: bool,
+    waiting_bytes: Arc<AtomicUsize>,
+    work: mpsc::Sender<Work>,
+    warn: fn(&str),
+}
+
+impl Recorder {
+    /// Begins a stretch behind those that the folder has.
+    ///
+    /// # Errors
+    /// Nothing can be written there, or somebody else records there.
+    pub fn new(Settings { folder, bytes_max, key, warn }: Settings) -> io::Result<Recorder> {
+        let mut folder = Folder::open(folder, key, bytes_max)?;
+        let ((work, to_do), waiting_bytes) = (mpsc::channel(), Arc::new(AtomicUsize::new(0)));
+        let waiting = Arc::clone(&waiting_bytes);
+        std::thread::Builder::new().name("recorder".into()).spawn(move || {
+            let done = to_do.iter().try_for_each(|work| match work {
+                Work::NextStretch => folder.next_stretch(),
+                Work::Block(it) => folder.block(&it).map(|()| _ = waiting.fetch_sub(it.len(), Ordering::Relaxed)),
+                Work::Checkpoint(view, term) => folder.checkpoint(view, term),
+                Work::Tell(_who_waits) => Ok(()),
+            });
+            done.unwrap_or_else(|error| warn(&format!("the recording ends here, and the member goes on: {error}")));
+        })?;
+        Ok(Recorder {
+            beginning: None,
+            watchers: Watchers::default(),
+            told: None,
+            now: Instant::default(),
+            block: Vec::new(),
+            block_due: Instant::default(),
+            stretch_bytes: 0,
+            stretch_bytes_max: bytes_max / 4,
+            is_behind: false,
+            waiting_bytes,
+            work,
+            warn,
+        })
+    }
+
+    /// The node is about to be opened, with a configuration that has `notes_entries`.
+    pub fn opens(&mut self, beginning: Beginning) {
+        assert!(beginning.config.notes_entries, "a checkpoint is of no use without the entries behind it");
+        record::put_beginning(&mut self.block, &beginning, &self.watchers);
+        self.beginning = Some(beginning);
+    }
+
+    /// It is about to take an input.
+    pub fn takes(&mut self, now: Instant, input: &Input) {
+        self.now = now;
+        self.watchers.takes(input);
+        if !self.is_behind {
+            record::put_input(&mut self.block, now, input);
+        }
+    }
+
+    /// What came of that, or of the opening.
+    pub fn gave(&mut self, out: &Outputs, status: &NodeStatus, view: &StoreView) {
+        self.beginning.as_mut().expect("it was opened").steps += 1;
+        out.effects.iter().for_each(|effect| self.watchers.does(effect));
+        let has_state = status.phase.takes_part() && view.applied().0 > 0;
+        if self.is_behind {
+            if has_state && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
+                self.next_stretch(view, status.term);
+            }
+            return;
+        }
+        record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.told));
+        let is_replaced = out.notes.iter().any(|note| matches!(note, Note::Installed { .. }));
+        if has_state && (is_replaced || self.stretch_bytes >= self.stretch_bytes_max) {
+            self.next_stretch(view, status.term);
+        } else if self.block.len() >= BLOCK_BYTES || self.now >= self.block_due {
+            self.send_block();
+            if !has_state && self.lags() {
+                self.flush();
+            }
+            if self.lags() {
+                self.is_behind = true;
+                (self.warn)("the recording's disk is too slow: steps are left out, and it goes on at a checkpoint");
+            }
+        }
+    }
+
+    /// Waits until all is written, for some seconds at most.
+    pub fn flush(&mut self) {
+        self.send_block();
+        let (tell, told) = mpsc::channel();
+        self.send(Work::Tell(tell));
+        let _ = told.recv_timeout(PATIENCE);
+    }
+
+    fn lags(&self) -> bool {
+        self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX
+    }
+
+    fn next_stretch(&mut self, view: &StoreView, term: Term) {
+        self.send_block();
+        (self.is_behind, self.told) = (false, None);
+        self.send(Work::NextStretch);
+        record::put_beginning(&mut self.block, self.beginning.as_ref().expect("it was opened"), &self.watchers);
+        self.send_block();
+        self.send(Work::Checkpoint(view.clone(), term));
+        self.stretch_bytes = 0;
+    }
+
+    fn send_block(&mut self) {
+        let bytes = self.block.len();
+        if bytes > 0 {
+            let block = std::mem::replace(&mut self.block, Vec::with_capacity(2 * bytes.min(BLOCK_BYTES)));
+            (self.block_due, self.stretch_bytes) = (self.now + BLOCK_TIME, self.stretch_bytes + bytes as u64);
+            self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+            self.send(Work::Block(block));
+        }
+    }
+
+    /// A writer that has ended never catches up.
+    fn send(&mut self, work: Work) {
+        self.is_behind |= self.work.send(work).is_err();
+    }
+}
+
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}

@@ -1,0 +1,101 @@
+//! A replay that begins at a checkpoint: the store with its leases, what is read of it, and what watchers get.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::{ReadRequest, Request};
+use detcd_core::log::Entry;
+use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use detcd_core::proto::mvccpb::Event;
+use detcd_core::state_machine::{Command, LeaseChange, StateMachine};
+use detcd_core::types::{CallId, Revision};
+use detcd_core::{Effect, Input, Note, Outputs, StoreView};
+
+use crate::outcome::{Done, Outcome};
+use crate::watchers::Watchers;
+
+/// A member without its consensus.
+pub(crate) struct Store {
+    pub state: StateMachine,
+    reads: BTreeMap<CallId, ReadRequest>,
+}
+
+impl Store {
+    pub fn new(state: StateMachine) -> Store {
+        Store { state, reads: BTreeMap::new() }
+    }
+
+    /// Does again what the member did, as far as that goes. The error says what is not as it was.
+    pub fn step(&mut self, input: &Input, was: &Outcome, watchers: &mut Watchers) -> Result<Outputs, String> {
+        match input.clone() {
+            Input::CallBy { call, request: Request::Range(it), .. } => self.reads.insert(call, ReadRequest::Range(it)),
+            Input::CallBy { call, request: Request::Txn(it), .. } => self.reads.insert(call, ReadRequest::Txn(it)),
+            Input::Cancel { call } => self.reads.remove(&call),
+            _ => None,
+        };
+        // A snapshot comes as the checkpoint of the next stretch.
+        let is_replaced = was.done.contains(&Done::Installed);
+        let (mut out, mut views) = (Outputs::default(), vec![self.state.view()]);
+        for done in was.done.iter().filter(|_| !is_replaced) {
+            match done {
+                Done::Applied(entry) => {
+                    self.apply(entry, &mut out)?;
+                    views.push(self.state.view());
+                }
+                Done::Replied(call, result) => {
+                    self.reads.remove(call);
+                    out.effects.push(Effect::Reply { call: *call, result: (**result).clone() });
+                }
+                Done::Read(call, index) => {
+                    let view = views.iter().find(|view| view.applied() == *index).cloned();
+                    let read =
+                        |(request, view)| Effect::Read { call: *call, request, view, header: Default::default() };
+                    out.effects.extend(self.reads.remove(call).zip(view).map(read));
+                }
+                Done::Pushed(stream, head, count, revisions) => {
+                    let asked = watchers.request(*stream, head.watch_id).filter(|_| *count > 0);
+                    let events = asked.map(|asked| events(asked, *revisions, &views)).unwrap_or_default();
+                    // A fragment has a part of its revisions.
+                    if events.len() as u64 != *count && !asked.is_some_and(|asked| asked.fragment) {
+                        return Err(format!("stream {stream} got {count} events, and now gets {}", events.len()));
+                    }
+                    watchers.tells(*stream, head);
+                    let batch = vec![WatchResponse { events, ..head.clone() }.into()];
+                    out.effects.push(Effect::Push { stream: *stream, batch });
+                }
+                Done::Ended(stream) => watchers.ends(*stream),
+                Done::Installed | Done::Sent(..) | Done::Disk(..) | Done::Over(_) => {}
+            }
+        }
+        match was.status.filter(|status| status.phase.takes_part() && !is_replaced) {
+            Some(was) if was.state != self.state.digest() => Err(format!(
+                "after entry {} its state was {}, and now is {}",
+                was.applied,
+                was.state,
+                self.state.digest()
+            )),
+            _ => Ok(out),
+        }
+    }
+
+    fn apply(&mut self, &Entry { term, index, kind, ref data }: &Entry, out: &mut Outputs) -> Result<(), String> {
+        let command = Command::decode(kind, data).ok().filter(Command::is_known);
+        let applied = self.state.apply(index, &command.ok_or(format!("this build does not know entry {index}"))?);
+        out.notes.push(Note::Applied { index, term, state: self.state.digest() });
+        out.notes.extend(applied.leases.into_iter().filter_map(|change| match change {
+            LeaseChange::Granted { id, .. } => Some(Note::LeaseGranted { lease: id, index }),
+            LeaseChange::Gone { id } => Some(Note::LeaseGone { lease: id, index }),
+            LeaseChange::Checkpointed { .. } => None,
+        }));
+        Ok(())
+    }
+}
+
+/// What a watcher gets of some revisions. A later state of the same step may have compacted them.
+fn events(asked: &WatchCreateRequest, [first, last]: [Revision; 2], views: &[StoreView]) -> Vec<Event> {
+    let Some(view) = views.iter().find(|view| view.revision() >= last) else { return Vec::new() };
+    let start: &[u8] = if asked.key.is_empty() { &[0] } else { &asked.key };
+    let has = |key: &[u8]| key == start || (key > start && (asked.range_end[..] == [0] || key < &asked.range_end[..]));
+    // Filters have the numbers of the types of events that they leave out.
+    let wanted = |event: &Event| !asked.filters.contains(&event.r#type) && event.kv.iter().any(|kv| has(&kv.key));
+    view.events_between(first, last).filter(wanted).collect()
+}

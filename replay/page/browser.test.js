@@ -1,0 +1,62 @@
+// A report in a real browser; `check` runs this.
+
+import assert from "node:assert/strict";
+import { env } from "node:process";
+import { after, afterEach, test } from "node:test";
+import { pathToFileURL } from "node:url";
+
+import { chromium } from "playwright-core";
+
+const browser = await chromium.launch({ executablePath: env.CHROMIUM });
+const page = await browser.newPage({ viewport: { width: 1440, height: 1100 } });
+const [url, complaints] = [pathToFileURL(env.REPORT).href, []];
+page.on("pageerror", (error) => complaints.push(error));
+page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
+page.on("request", (request) => request.url() !== url && complaints.push(request.url()));
+await page.goto(url);
+afterEach(() => assert.deepEqual(complaints, []));
+after(() => browser.close());
+
+const picture = () => page.$eval("canvas", (canvas) => canvas.toDataURL());
+const selected = () => page.textContent("#event h2");
+const events = async () => +(await page.textContent("#count")).split(" of ")[1];
+
+test("the shrunk run comes first, with the violation, and the full one behind it", async () => {
+  assert.match(await page.textContent("h1"), /violated at/);
+  assert.equal(await page.textContent("[aria-pressed=true]"), "Shrunk run");
+  assert.ok((await page.textContent("#expected p")) && (await page.textContent("#actual p")));
+  assert.ok(await page.locator(".row.way").count());
+  const few = await events();
+  await page.click("text=Full run");
+  assert.ok((await events()) > few);
+});
+
+test("the lanes are drawn, and zoom in and out again", async () => {
+  const whole = await picture();
+  await page.click("#in");
+  assert.ok((await picture()) !== whole);
+  await page.click("#whole");
+  assert.ok((await picture()) === whole);
+});
+
+test("a click selects, and keys go back and forth", async () => {
+  const last = await selected();
+  await page.click("canvas");
+  const middle = await selected();
+  assert.notEqual(middle, last);
+  await page.keyboard.press("ArrowLeft");
+  assert.notEqual(await selected(), middle);
+  await page.keyboard.press("ArrowRight");
+  assert.equal(await selected(), middle);
+  await page.click("#violation");
+  assert.equal(await selected(), last);
+});
+
+test("search finds an election, and the members show what it changed", async () => {
+  await page.fill("#search", "IS LEADER in term");
+  await page.click(".row");
+  assert.match(await page.textContent("#event"), /is Leader in term/);
+  assert.match(await page.textContent("#members .changed"), /Leader$/);
+  await page.fill("#search", "<nothing has this>");
+  assert.equal(await page.locator(".row").count(), 0);
+});

@@ -1,0 +1,95 @@
+// Which run is shown, which of its events are listed, and which one is selected.
+
+/** @import { Run } from "./run.js" */
+import { Lanes } from "./lanes.js";
+import { byId, make, showList, showMoment, showVerdict } from "./panes.js";
+
+const search = /** @type {HTMLInputElement} */ (byId("search"));
+const [filter, member] = /** @type {HTMLSelectElement[]} */ ([byId("filter"), byId("member")]);
+
+/** @type {(run: Run) => number[]} */
+const wanted = (run) => {
+  const sought = search.value.trim().toLowerCase();
+  filter.disabled = sought !== "";
+  const all = sought || filter.value === "all" ? [...run.at.keys()] : filter.value === "way" ? run.way : run.outline;
+  const isTheirs = (/** @type {number} */ event) => member.value === "" || run.lane[event] === +member.value;
+  return all.filter((event) => isTheirs(event) && run.text[event].toLowerCase().includes(sought));
+};
+
+/** @param {Run} run */
+function showRun(run) {
+  const last = run.at.length - 1;
+  let [selected, listed] = [last, run.outline];
+  const select = (event = selected) => {
+    selected = Math.min(Math.max(event, 0), last);
+    lanes.select(selected);
+    showMoment(run, selected);
+    showList(run, listed, selected, true);
+  };
+  const list = () => {
+    listed = wanted(run);
+    byId("count").textContent = `${listed.length} of ${last + 1}`;
+    showList(run, listed, selected, true);
+  };
+  const lanes = new Lanes(/** @type {HTMLCanvasElement} */ (byId("lanes")), run, select);
+  byId("in").onclick = () => lanes.zoom(0.5);
+  byId("out").onclick = () => lanes.zoom(2);
+  byId("whole").onclick = () => lanes.show(0, Infinity);
+  byId("violation").onclick = () => {
+    let first = last;
+    while (run.way.includes(run.cause[first] ?? -1)) first = run.cause[first] ?? first;
+    lanes.show(Infinity, Math.max(run.at[last] - run.at[first], 1000) * 1.3);
+    select(last);
+  };
+  byId("events").onscroll = () => showList(run, listed, selected, false);
+  search.oninput = filter.onchange = member.onchange = list;
+  window.onresize = matchMedia("(prefers-color-scheme: dark)").onchange = () => select();
+  document.onclick = ({ target }) => {
+    const event = target instanceof Element && target.closest("[data-event]")?.getAttribute("data-event");
+    if (event) select(+event);
+  };
+  document.onkeydown = (press) => {
+    const next = listed.find((event) => event > selected);
+    /** @type {Record<string, () => void>} */
+    const keys = {
+      ArrowDown: () => select(next),
+      ArrowUp: () => select(listed.findLast((event) => event < selected)),
+      ...(press.target === search
+        ? { Enter: () => select(next ?? listed[0]) }
+        : { ArrowLeft: () => select(selected - 1), ArrowRight: () => select(selected + 1), "/": () => search.focus() }),
+    };
+    if (!keys[press.key] || press.altKey || press.metaKey || press.target instanceof HTMLSelectElement) return;
+    press.preventDefault();
+    keys[press.key]();
+  };
+  member.replaceChildren(new Option("Everybody", ""), ...run.members.map((it, lane) => new Option(it.name, `${lane}`)));
+  showVerdict(run);
+  list();
+  lanes.span = Infinity;
+  select();
+}
+
+const legend = {
+  way: "way to the violation",
+  message: "message (zoom in)",
+  cut: "× lost",
+  unsynced: "log not durable",
+  disk: "disk at work",
+  answered: "answered",
+  refused: "refused",
+  unknown: "no answer",
+};
+for (const [colour, means] of Object.entries(legend)) {
+  byId("legend").appendChild(make("i", "")).style.background = `var(--${colour})`;
+  byId("legend").append(means);
+}
+// A run is read only when it is shown.
+const tabs = [...document.querySelectorAll("script[title]")].map((data) => {
+  const tab = byId("runs").appendChild(make("button", "", data.getAttribute("title") ?? ""));
+  tab.onclick = () => {
+    for (const other of byId("runs").children) other.setAttribute("aria-pressed", `${other === tab}`);
+    showRun(JSON.parse(data.textContent ?? ""));
+  };
+  return tab;
+});
+tabs[0].click();

@@ -1,0 +1,102 @@
+// The parts of the page that are text. Whatever has `data-event` selects that event when it is clicked.
+
+/** @import { Run } from "./run.js" */
+import { cellsAfter, leading, when, where } from "./run.js";
+
+const [ROW, KEYS_MAX] = [20, 100];
+
+/** @type {(id: string) => HTMLElement} */
+export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** @type {(tag: string, className: string, ...children: (Node | string)[]) => HTMLElement} */
+export const make = (tag, className, ...children) => {
+  const element = Object.assign(document.createElement(tag), { className });
+  element.append(...children);
+  return element;
+};
+
+/** @type {(event: number, element: HTMLElement) => HTMLElement} */
+const leadingTo = (event, element) => {
+  element.dataset.event = `${event}`;
+  return element;
+};
+
+/** @type {(run: Run, event: number, text: string, word?: string) => HTMLElement} */
+const link = (run, event, text, word = "") =>
+  leadingTo(event, make("button", "link", make("span", "faint", `${word}${when(run, event)} `), text));
+
+/** @param {Run} run */
+export function showVerdict(run) {
+  const { ending } = run;
+  const verdict = ending ? `${ending.checker} violated at ${(ending.at_ns / 1e6).toFixed(3)} ms` : run.said;
+  document.title = byId("verdict").textContent = verdict;
+  byId("title").textContent = `${run.title}, ${run.first > 1 ? "the last " : ""}${run.at.length} events`;
+  byId("sides").hidden = byId("violation").hidden = !ending;
+  byId("expected").replaceChildren(make("p", "", run.promise), ...run.expected.map((row) => link(run, ...row)));
+  byId("actual").replaceChildren(make("p", "", ending?.detail ?? ""), ...run.actual.map((row) => link(run, ...row)));
+}
+
+/**
+ * Only the rows in sight are there.
+ * @param {Run} run @param {number[]} listed @param {number} selected @param {boolean} follows
+ */
+export function showList(run, listed, selected, follows) {
+  const [pane, rows] = [byId("events"), byId("rows")];
+  Object.assign(rows.style, { height: `${listed.length * ROW}px`, paddingTop: "0" });
+  const top = leading(listed, (event) => event < selected) * ROW;
+  if (follows && (top < pane.scrollTop || top + ROW > pane.scrollTop + pane.clientHeight)) {
+    pane.scrollTop = top - pane.clientHeight / 2;
+  }
+  const first = Math.floor(pane.scrollTop / ROW);
+  const row = (/** @type {number} */ event) => {
+    const classes = `row${event === selected ? " chosen" : ""}${run.way.includes(event) ? " way" : ""}`;
+    const time = make("span", "faint", when(run, event).padStart(13));
+    return leadingTo(event, make("div", classes, time, `  ${where(run, event)}  ${run.text[event].slice(0, 400)}`));
+  };
+  rows.style.paddingTop = `${first * ROW}px`;
+  rows.replaceChildren(...listed.slice(first, first + pane.clientHeight / ROW + 2).map(row));
+}
+
+/** @param {Run} run @param {number} event */
+export function showMoment(run, event) {
+  /** @type {(word: string) => (other: number | null) => HTMLElement | string} */
+  const kin = (word) => (other) =>
+    other === null ? "" : link(run, other, `${where(run, other)} ${run.text[other]}`, word);
+  const effects = [];
+  for (let at = event; (at = run.cause.indexOf(event, at + 1)) >= 0; ) effects.push(at);
+  const place = run.lane[event] === null ? "" : ` on ${where(run, event)}`;
+  byId("event").replaceChildren(
+    make("h2", "", `Event ${run.first + event} at ${when(run, event)}${place}`),
+    make("ul", "", ...run.text[event].split("; ").map((part) => make("li", "", part))),
+    kin("cause ")(run.cause[event]),
+    ...effects.slice(0, 8).map(kin("effect ")),
+  );
+  const rows = run.members.map((member) => {
+    const [was, is] = [cellsAfter(member, event - 1), cellsAfter(member, event)];
+    const cells = is.map((cell, at) =>
+      cell === was[at] ? make("td", "", cell) : make("td", "changed", was[at] ? `${was[at]}→${cell}` : cell),
+    );
+    return make("tr", "", make("th", "", member.name), ...cells);
+  });
+  byId("members").replaceChildren(make("tr", "", ...["", ...run.columns].map((it) => make("th", "", it))), ...rows);
+  const on = run.faults.filter(({ from, to }) => from <= event && event < (to ?? Infinity));
+  byId("faults").textContent = `Faults: ${on.map((fault) => fault.label).join("; ") || "none"}`;
+  showKeys(run, event);
+}
+
+/**
+ * What was written last comes first.
+ * @param {Run} run @param {number} event
+ */
+function showKeys({ writes }, event) {
+  const [seen, rows] = [new Set(), /** @type {HTMLElement[]} */ ([])];
+  for (let place = leading(writes, ([at]) => at <= event) - 1; place >= 0 && rows.length < KEYS_MAX; place--) {
+    const [at, [key, has]] = writes[place];
+    if (!seen.has(key) && (has || at === event)) {
+      const text = has ? `${key} = ${has}` : `${key} is deleted`;
+      rows.push(leadingTo(at, make("button", at === event ? "link changed" : "link", text)));
+    }
+    seen.add(key);
+  }
+  byId("keys").replaceChildren(...rows, rows.length === KEYS_MAX ? "…" : rows.length ? "" : "none");
+}

@@ -1,0 +1,51 @@
+// A run as `report.rs` writes it. Events are known by their places in it, members by their lanes.
+
+/**
+ * @typedef {{from: number, to: number | null, label: string, kind: string, cut?: [number, number][]}} Span
+ * @typedef {{name: string, changes: [number, string][]}} Member  With its cells after each event that changed them.
+ * @typedef {object} Run
+ * @property {string} title
+ * @property {string} said
+ * @property {{checker: string, kind: string, detail: string, at_ns: number} | null} ending
+ * @property {number} first  The number of its first event.
+ * @property {string} promise
+ * @property {[number, string][]} expected
+ * @property {[number, string][]} actual
+ * @property {number[]} way
+ * @property {number[]} outline
+ * @property {number[]} at  In microseconds. This and the next four have something for each event.
+ * @property {(number | null)[]} lane
+ * @property {string[]} kind
+ * @property {(number | null)[]} cause
+ * @property {string[]} text
+ * @property {string[]} columns
+ * @property {Member[]} members
+ * @property {Span[]} faults
+ * @property {Span[]} operations
+ * @property {[number, number][]} lost  Events that sent something in vain, and to whom.
+ * @property {[number, [string, string | null]][]} writes
+ */
+
+/**
+ * How many at the beginning of a sorted list are so.
+ * @type {<T>(all: T[], isSo: (one: T) => boolean) => number}
+ */
+export const leading = (all, isSo) => {
+  let [low, high] = [0, all.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (isSo(all[middle])) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+};
+
+/** @type {(member: Member, event: number) => string[]} */
+export const cellsAfter = ({ changes }, event) =>
+  changes[leading(changes, ([at]) => at <= event) - 1]?.[1].split(" ") ?? [];
+
+/** @type {(run: Run, event: number) => string} */
+export const when = (run, event) => `${(run.at[event] / 1000).toFixed(3)} ms`;
+
+/** @type {(run: Run, event: number) => string} */
+export const where = (run, event) => run.members[run.lane[event] ?? -1]?.name ?? "--";

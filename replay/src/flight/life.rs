@@ -1,0 +1,104 @@
+//! `shrink` and `diff` for a recorded life that ends in a panic or a halt. The other members and the disk cannot be
+//! asked again, so inputs are only left out, and the rest stay as they were.
+
+use std::path::Path;
+use std::time::Duration;
+
+use detcd_core::{Effect, Input, Instant, Outputs};
+use detcd_recording::{Beginning, PublicKey, Recorder, Settings, caught};
+use detcd_scenarios::interrupt;
+use detcd_scenarios::usage::UsageError;
+use detcd_sim::describe;
+use detcd_sim::members::Members;
+
+use crate::args::Lack;
+
+type Taken = (Instant, Input);
+
+/// One life of a member.
+pub struct Life {
+    pub(super) beginning: Beginning,
+    pub(super) inputs: Vec<Taken>,
+    /// What the member said last.
+    pub end: String,
+    pub(super) names: Members,
+    pub(super) key: Option<PublicKey>,
+}
+
+fn lack_of(input: &Input) -> Option<Lack> {
+    match input {
+        Input::DiskDone { result: Err(_), .. } | Input::Link { up: false, .. } => Some(Lack::Fault),
+        Input::Call { .. } | Input::CallBy { .. } | Input::Stream { .. } => Some(Lack::Operation),
+        Input::Peer { .. } => Some(Lack::Message),
+        _ => None,
+    }
+}
+
+impl Life {
+    /// How many inputs it has.
+    pub fn inputs(&self) -> usize {
+        self.inputs.len()
+    }
+
+    /// How it ends without some of them, if badly.
+    fn end_without(&self, gone: std::ops::Range<usize>, mut recorder: Option<&mut Recorder>) -> Option<String> {
+        let mut inputs = self.inputs[..gone.start].iter().chain(&self.inputs[gone.end..]);
+        let halt = caught(|| {
+            let mut out = Outputs::default();
+            let mut node = self.beginning.open(&mut out);
+            loop {
+                recorder.iter_mut().for_each(|recorder| recorder.gave(&out, &node.status(), &node.view()));
+                if let Some(Effect::Halt(why)) = out.effects.iter().find(|effect| matches!(effect, Effect::Halt(_))) {
+                    return Some(format!("halted: {why}"));
+                }
+                let (now, input) = inputs.next()?;
+                recorder.iter_mut().for_each(|recorder| recorder.takes(*now, input));
+                out.clear();
+                node.step(*now, input.clone(), &mut out);
+            }
+        });
+        halt.unwrap_or_else(|words| Some(format!("panicked: {words}")))
+    }
+
+    /// Leaves out halves, quarters and so on, while it ends with the same words, and records the rest anew.
+    ///
+    /// # Errors
+    /// The folder is there already, or cannot be written.
+    pub fn shrink(&mut self, time: Duration, folder: &Path) -> Result<(), UsageError> {
+        let wrong =
+            |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}; --out names another", folder.display()));
+        if folder.symlink_metadata().is_ok() {
+            return Err(wrong(&"it exists"));
+        }
+        let (key, warn) = (self.key.clone(), |what: &str| eprintln!("{what}"));
+        let settings = Settings { folder: folder.into(), bytes_max: u64::MAX, key, warn };
+        let mut recorder = Recorder::new(settings).map_err(|error| wrong(&error))?;
+        let (began, mut length) = (std::time::Instant::now(), self.inputs.len());
+        while length > 0 {
+            // From the end, since a disk must not answer what was not asked.
+            let mut end = self.inputs.len().saturating_sub(1);
+            while end > 0 && began.elapsed() < time && !interrupt::has_come() {
+                let part = end.saturating_sub(length)..end;
+                end = part.start;
+                if self.end_without(part.clone(), None).as_ref() == Some(&self.end) {
+                    self.inputs.drain(part);
+                }
+            }
+            length /= 2;
+        }
+        recorder.opens(self.beginning.clone());
+        self.end_without(0..0, Some(&mut recorder));
+        Ok(())
+    }
+
+    /// The last input before the fatal one without which the member goes on.
+    pub(crate) fn diff(&self, lack: Option<Lack>, tried_max: usize) -> Option<String> {
+        let last = self.inputs.len().checked_sub(1)?;
+        let may_go = |at: &usize| lack_of(&self.inputs[*at].1).is_some_and(|its| lack.is_none_or(|lack| lack == its));
+        let at =
+            (0..last).rev().filter(may_go).take(tried_max).find(|at| self.end_without(*at..at + 1, None).is_none())?;
+        let [needed, fatal] =
+            [at, last].map(|at| format!("step {}: {}", at + 2, describe::input(&self.inputs[at].1, &self.names)));
+        Some(format!("The member {}\n  in {fatal}\nIt goes on without\n  {needed}", self.end))
+    }
+}

@@ -1,0 +1,191 @@
+//! The steps of recorded members as events like the simulator's. Calls and watchers are seen where the member has them,
+//! not where its clients do.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::{Response, Status, read};
+use detcd_core::types::{CallId, DiskOp, NodeId, Revision, StreamId};
+use detcd_core::{Effect, Input, Note, Role};
+use detcd_recording::{Done, Happening, Step, Watchers, fingerprint};
+use detcd_sim::describe;
+use detcd_sim::facts::Facts;
+use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId, says_nothing_was_done};
+use detcd_sim::machine::MachineId;
+use detcd_sim::members::Members;
+use detcd_sim::report::TraceLine;
+
+/// So many frames are waited for: their receiver may have no recording.
+const SENT_MAX: usize = 100_000;
+
+/// What all members have in common.
+pub(super) struct Telling {
+    members: Members,
+    events: u64,
+    /// The last number of an operation or a watcher.
+    number: u64,
+    told: Revision,
+    /// The events that sent frames, by receiver and fingerprint.
+    sent: BTreeMap<(NodeId, u64), u64>,
+}
+
+/// What one member has open.
+pub(super) struct Lane {
+    pub machine: MachineId,
+    role: Role,
+    revision: Option<Revision>,
+    disk: BTreeMap<DiskOp, u64>,
+    calls: BTreeMap<CallId, OpId>,
+    watchers: BTreeMap<(StreamId, i64), WatcherId>,
+}
+
+impl Lane {
+    pub fn new(machine: MachineId) -> Lane {
+        let (role, revision, disk, calls, watchers) = Default::default();
+        Lane { machine, role, revision, disk, calls, watchers }
+    }
+
+    /// That was the last event of a life.
+    pub fn dies(&mut self, line: &mut TraceLine) {
+        let Lane { calls, machine, .. } = std::mem::replace(self, Lane::new(self.machine));
+        line.facts.history.extend(calls.into_values().map(|op| HistoryEvent::Return { op, outcome: Outcome::Unknown }));
+        line.facts.died.push(machine);
+        line.text.push_str("; the last step that is recorded of this life");
+    }
+
+    fn answer(&mut self, call: CallId, result: Result<Response, Status>) -> Option<HistoryEvent> {
+        let failed = |status| if says_nothing_was_done(status) { Outcome::Failed(status) } else { Outcome::Unknown };
+        Some(HistoryEvent::Return { op: self.calls.remove(&call)?, outcome: result.map_or_else(failed, Outcome::Ok) })
+    }
+}
+
+impl Telling {
+    pub fn new(members: Members) -> Telling {
+        Telling { members, events: 0, number: 0, told: 1, sent: BTreeMap::new() }
+    }
+
+    pub fn line(&mut self, lane: &mut Lane, step: &Step, watchers: &Watchers, at: u64, has_words: bool) -> TraceLine {
+        self.events += 1;
+        let (status, store) = (step.status, [step.view.revision(), step.view.compacted()]);
+        let mut facts = Facts { status: Some(status), store, notes: step.out.notes.clone(), ..Facts::default() };
+        facts.kind =
+            if let Happening::Input(input) = &step.what { self.input(lane, input, &mut facts) } else { "start" };
+        if std::mem::replace(&mut lane.role, status.role) != status.role && step.since.steps > 0 {
+            facts.notes.push(Note::Role { role: status.role, term: status.term, leader: status.leader });
+        }
+        for done in &step.was.done {
+            match done {
+                Done::Sent(to, frame) => self.sent.extend([((*to, *frame), self.events)]),
+                Done::Disk(op, _) => lane.disk.extend([(*op, self.events)]),
+                Done::Installed => lane.revision = None,
+                _ => {}
+            }
+        }
+        if self.sent.len() > SENT_MAX {
+            self.sent.retain(|_, event| self.events - *event < 1_000);
+        }
+        let first = lane.revision.map_or(Revision::MAX, |had| had.max(self.told) + 1);
+        for revision in first..=store[0] {
+            let events = step.view.events_between(revision, revision).collect();
+            facts.history.push(HistoryEvent::Revision { revision, events });
+            self.told = revision;
+        }
+        lane.revision = (status.phase.takes_part() && status.applied == step.view.applied()).then_some(store[0]);
+        step.out.effects.iter().for_each(|effect| self.effect(lane, effect, watchers, &mut facts.history));
+        let text = if has_words { self.words(step, &facts) } else { String::new() };
+        let (machine, node) = (Some(lane.machine), Some(lane.machine.place()));
+        TraceLine { event: self.events, at, machine, node, text, facts, digest: status.state }
+    }
+
+    /// The kind of its event.
+    fn input(&mut self, lane: &mut Lane, input: &Input, facts: &mut Facts) -> &'static str {
+        match input {
+            Input::Peer { from, frame } => {
+                facts.from = self.members.machine_of(*from);
+                facts.cause = self.sent.remove(&(self.members.on(lane.machine), fingerprint(frame)));
+                "message"
+            }
+            Input::Call { call, request, .. } | Input::CallBy { call, request, .. } => {
+                self.number += 1;
+                let (op, client) = (OpId(self.number), ClientId(0));
+                lane.calls.insert(*call, op);
+                facts.history.push(HistoryEvent::Invoke { op, client, request: request.clone() });
+                "call"
+            }
+            Input::Cancel { call } => {
+                facts.history.extend(lane.answer(*call, Err(Status::Stopped)));
+                "call"
+            }
+            Input::DiskDone { op, .. } => {
+                facts.cause = lane.disk.remove(op);
+                "disk"
+            }
+            Input::Link { .. } | Input::Removed { .. } => "message",
+            Input::Stream { .. } => "stream",
+            Input::Hashed { .. } => "call",
+            Input::Wakeup => "timer",
+            Input::HandOn | Input::Stop => "fault",
+        }
+    }
+
+    fn effect(&mut self, lane: &mut Lane, effect: &Effect, watchers: &Watchers, history: &mut Vec<HistoryEvent>) {
+        match effect {
+            Effect::Reply { call, result } => history.extend(lane.answer(*call, result.clone())),
+            Effect::Read { call, request, view, header } => {
+                history.extend(lane.answer(*call, read::execute(view, request, *header)));
+            }
+            Effect::Push { stream, batch } => {
+                for response in batch.iter().map(|message| message.clone().into_response()) {
+                    let id = (*stream, response.watch_id);
+                    if (response.created || !lane.watchers.contains_key(&id))
+                        && let Some(request) = watchers.request(id.0, id.1).cloned()
+                    {
+                        self.number += 1;
+                        lane.watchers.insert(id, WatcherId(self.number));
+                        history.push(HistoryEvent::WatchOpen {
+                            watcher: lane.watchers[&id],
+                            client: ClientId(0),
+                            request,
+                        });
+                    }
+                    history
+                        .extend(lane.watchers.get(&id).map(|it| HistoryEvent::WatchReceive { watcher: *it, response }));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn words(&self, step: &Step, facts: &Facts) -> String {
+        let mut words = vec![match &step.what {
+            Happening::Start => format!("starts on {} files", step.since.files.len()),
+            Happening::Input(input) => describe::input(input, &self.members),
+        }];
+        words.extend(facts.notes.iter().map(|note| describe::note(note, &self.members)));
+        let effects = step.out.effects.iter().filter(|it| !matches!(it, Effect::Reply { .. } | Effect::Push { .. }));
+        words.extend(effects.filter_map(|effect| describe::effect(effect, &self.members)));
+        words.extend(step.was.done.iter().filter(|_| step.since.steps > 0).filter_map(|done| match done {
+            Done::Sent(to, _) => Some(format!("sends to {}", self.members.name(*to))),
+            Done::Disk(op, _) => Some(format!("disk {op} begins")),
+            Done::Installed => Some("takes over a snapshot".into()),
+            Done::Over(why) => Some(why.as_ref().map_or("has stopped".into(), |why| format!("halts: {why}"))),
+            _ => None,
+        }));
+        words.extend(facts.history.iter().filter_map(|event| {
+            Some(match event {
+                HistoryEvent::Invoke { op, .. } => format!("operation {} begins", op.0),
+                HistoryEvent::Return { op, outcome } => {
+                    format!("operation {} ends: {}", op.0, describe::outcome(outcome))
+                }
+                HistoryEvent::Revision { revision, events } => {
+                    format!("makes revision {revision}: {}", describe::events(events))
+                }
+                HistoryEvent::WatchReceive { watcher, response } => {
+                    format!("watcher {} gets {}", watcher.0, describe::watched(response))
+                }
+                _ => return None,
+            })
+        }));
+        words.extend(step.panic.as_ref().map(|what| format!("PANIC: {what}")));
+        words.join("; ")
+    }
+}

@@ -1,0 +1,41 @@
+//! `detcd-replay run --from MS --weather A..B`: how close a run was to failing at a moment, or to passing.
+
+use std::collections::BTreeMap;
+
+use detcd_scenarios::trial;
+use detcd_scenarios::usage::UsageError;
+use detcd_sim::run::{RunOptions, Turn};
+
+use crate::args::Which;
+use crate::origin::Simulated;
+
+/// Runs each future, on all cores, and tells the first failure for each checker; the exit status of the worst.
+///
+/// # Errors
+/// The run cannot be played, or ends before that moment.
+pub fn run(which: &Which, tell: fn(&str)) -> Result<u8, UsageError> {
+    let run = Simulated::of(which)?;
+    let own = trial::play(&run.source, run.seed, &RunOptions { turn: None, ..run.options.clone() });
+    let Some(((from_ms, weathers), turn)) = which.from.zip(which.weather).zip(run.options.turn) else {
+        let ending = trial::ending_of(&own);
+        tell(&ending.as_ref().map_or("every promise was kept".into(), trial::said));
+        return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
+    };
+    if from_ms > own.sim_ms {
+        return Err(UsageError(format!("--from {from_ms}: the run ends at {} ms", own.sim_ms)));
+    }
+    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+    let ending = |weather| run.ending(&RunOptions { turn: Some(Turn { weather, ..turn }), ..run.options.clone() });
+    let part = |job| (weathers.start..weathers.end).skip(job).step_by(jobs).filter_map(|it| Some((it, ending(it)?)));
+    let failed: BTreeMap<_, _> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..jobs).map(|job| scope.spawn(move || part(job).collect::<Vec<_>>())).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("a panic is a verdict")).collect()
+    });
+    tell(&format!("{} of {} futures from {from_ms} ms fail", failed.len(), weathers.end - weathers.start));
+    let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(weather, it)| (&it.checker, (weather, it))).collect();
+    firsts.values().for_each(|(weather, ending)| tell(&format!("  weather {weather}: {}", trial::said(ending))));
+    if let Some(weather) = (weathers.start..weathers.end).find(|weather| !failed.contains_key(weather)) {
+        tell(&format!("  weather {weather}: every promise was kept"));
+    }
+    Ok(failed.values().map(|ending| ending.kind).max().unwrap_or_default().exit_status())
+}

@@ -1,0 +1,157 @@
+//! How members, faults and keys stand at any moment of a run; and `detcd-replay state`, which prints one.
+
+use std::collections::BTreeMap;
+
+use detcd_core::proto::mvccpb::{Event, event::EventType};
+use detcd_core::types::Revision;
+use detcd_core::{NodeStatus, Phase};
+use detcd_scenarios::usage::UsageError;
+use detcd_sim::describe;
+use detcd_sim::history::HistoryEvent;
+use detcd_sim::machine::MachineId;
+use detcd_sim::report::TraceLine;
+use detcd_sim::scenario::FaultKind;
+
+use crate::args::StateArgs;
+use crate::origin::{MS, Origin, window};
+
+/// What is told of a member. `last` to `applied` are places in its log.
+pub(crate) const COLUMNS: [&str; 9] =
+    ["role", "term", "last", "durable", "commit", "applied", "revision", "compacted", "digest"];
+
+/// A member with the revision of its store and how far that is compacted; nothing if it is down.
+pub(crate) type Standing = Option<(NodeStatus, [Revision; 2])>;
+
+/// A fault from one event to another, by their places.
+#[derive(Clone, Debug)]
+pub(crate) struct Span {
+    pub from: usize,
+    pub to: Option<usize>,
+    pub label: String,
+    pub cut: Vec<(MachineId, MachineId)>,
+}
+
+/// What changed in a run, each with the place of its event.
+#[derive(Debug, Default)]
+pub(crate) struct Moments {
+    pub members: BTreeMap<MachineId, Vec<(usize, Standing)>>,
+    pub faults: Vec<Span>,
+    pub writes: Vec<(usize, Event)>,
+    /// The last span of each fault.
+    spans: BTreeMap<usize, usize>,
+    events: usize,
+}
+
+/// As [`COLUMNS`] names them.
+pub(crate) fn cells(standing: &Standing) -> Vec<String> {
+    let Some((it, store)) = standing else { return vec!["Down".into()] };
+    let role = match it.phase {
+        Phase::Loading { .. } => return vec!["Loading".into()],
+        Phase::Halted => return vec!["Halted".into()],
+        Phase::Repairing => "Repairing".into(),
+        _ => format!("{:?}", it.role),
+    };
+    let numbers = [it.term.0, it.last.0, it.durable.0, it.commit.0, it.applied.0].map(|number| number.to_string());
+    [&[role][..], &numbers, &store.map(|it| it.to_string()), &[format!("{:06x}", it.state.0 >> 104)]].concat()
+}
+
+/// A key as an event leaves it: its name, and what it has unless it is gone.
+pub(crate) fn written(event: &Event) -> (String, Option<String>) {
+    let kv = event.kv.clone().unwrap_or_default();
+    let (value, more) = (kv.value[..kv.value.len().min(24)].escape_ascii(), if kv.value.len() > 24 { "…" } else { "" });
+    let lease = if kv.lease == 0 { String::new() } else { format!(", lease {}", kv.lease) };
+    let has = format!("\"{value}{more}\" of revision {}{lease}", kv.mod_revision);
+    (kv.key.escape_ascii().to_string(), (event.r#type() == EventType::Put).then_some(has))
+}
+
+impl Moments {
+    pub fn of(lines: &[TraceLine]) -> Moments {
+        let mut moments = Moments::default();
+        lines.iter().for_each(|line| moments.take(line));
+        moments
+    }
+
+    fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) {
+        let alive = line.machine.zip(facts.status.map(|status| Some((status, facts.store))));
+        for (machine, standing) in alive.into_iter().chain(facts.died.iter().map(|machine| (*machine, None))) {
+            let changes = self.members.entry(machine).or_default();
+            if changes.last().is_none_or(|(_, before)| *before != standing) {
+                changes.push((self.events, standing));
+            }
+        }
+        for event in &facts.history {
+            if let HistoryEvent::Revision { events, .. } = event {
+                self.writes.extend(events.iter().map(|event| (self.events, event.clone())));
+            }
+        }
+        self.take_fault(line);
+        self.events += 1;
+    }
+
+    fn take_fault(&mut self, TraceLine { facts, machine, .. }: &TraceLine) {
+        let span = |label| Span { from: self.events, to: None, label, cut: facts.cut.clone() };
+        let cutting = |name: &str| span(format!("{name}, {}", describe::cut(&facts.cut)));
+        let Some((number, kind, is_on)) = facts.fault else {
+            return self.faults.extend((!facts.cut.is_empty()).then(|| cutting("left behind")));
+        };
+        let span = match (self.spans.get(&number), machine) {
+            (Some(last), _) if !is_on => {
+                self.faults[*last].to.get_or_insert(self.events);
+                return;
+            }
+            (Some(last), _) => Span { from: self.events, to: None, ..self.faults[*last].clone() },
+            // It began before the first event that is shown.
+            (None, None) => return,
+            _ if kind.cuts_links() => cutting(kind.name()),
+            _ if matches!(kind, FaultKind::Loss | FaultKind::Delay | FaultKind::PowerLoss) => span(kind.name().into()),
+            (None, Some(at)) => {
+                Span { to: kind.is_instant().then_some(self.events), ..span(format!("{} {at}", kind.name())) }
+            }
+        };
+        self.spans.insert(number, self.faults.len());
+        self.faults.push(span);
+    }
+
+    /// How a member stands before the event at a place.
+    pub fn before(&self, machine: MachineId, place: usize) -> Option<&Standing> {
+        let changes = self.members.get(&machine)?;
+        changes[..changes.partition_point(|(at, _)| *at < place)].last().map(|(_, standing)| standing)
+    }
+
+    /// The members after an event, and the faults that are on. What that event changed may be told as `7→8`.
+    pub fn table(&self, place: usize, tells_changes: bool) -> Vec<String> {
+        let mut rows = vec![[&[""][..], &COLUMNS].concat().into_iter().map(String::from).collect::<Vec<_>>()];
+        for machine in self.members.keys() {
+            let [was, is] = [place, place + 1].map(|place| self.before(*machine, place).map(cells).unwrap_or_default());
+            let cell = |(column, is): (usize, String)| match was.get(column) {
+                Some(was) if tells_changes && *was != is => format!("{was}→{is}"),
+                _ => is,
+            };
+            rows.push([machine.to_string()].into_iter().chain(is.into_iter().enumerate().map(cell)).collect());
+        }
+        let width = |column: usize| rows.iter().flat_map(|row| row.get(column)).map(|it| it.chars().count()).max();
+        let padded = |(column, cell): (usize, &String)| format!("  {cell:<0$}", width(column).unwrap_or(0));
+        let rows = rows.iter().map(|row| row.iter().enumerate().map(padded).collect::<String>().trim_end().to_string());
+        let on = self.faults.iter().filter(|span| span.from <= place && span.to.is_none_or(|to| to > place));
+        let on = on.map(|span| span.label.as_str()).collect::<Vec<_>>().join("; ");
+        rows.chain([format!("  faults: {}", if on.is_empty() { "none" } else { &on })]).collect()
+    }
+}
+
+/// Members, faults and keys at a moment.
+///
+/// # Errors
+/// The run cannot be played.
+pub fn state(args: &StateArgs) -> Result<String, UsageError> {
+    let (origin, end) = (Origin::of(&args.which)?, window(None, Some(args.at_ms)).end);
+    let (mut moments, mut last_ms) = (Moments::default(), 0);
+    origin.play(end..end, &mut |line| {
+        last_ms = line.at / MS;
+        moments.take(line);
+    })?;
+    let mut page = vec![format!("{} after event {}, at {last_ms} ms", origin.title(), moments.events)];
+    page.extend(moments.table(moments.events, false));
+    let keys: BTreeMap<_, _> = moments.writes.iter().map(|(_, event)| written(event)).collect();
+    page.extend(keys.into_iter().filter_map(|(key, has)| Some(format!("  {key} = {}", has?))));
+    Ok(page.join("\n"))
+}

@@ -1,0 +1,251 @@
+//! `detcd-replay tui`: forwards and backwards through a run in a terminal.
+
+use std::io::{self, Write as _};
+
+use console::{Key, Term, style, truncate_str};
+use detcd_scenarios::usage::UsageError;
+
+use crate::args::ViewArgs;
+use crate::evidence::Evidence;
+use crate::moments::{Moments, cells};
+use crate::origin::{MS, Origin};
+use crate::story::{Story, matters};
+use crate::trace::text_of;
+
+const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  e expected  q quit";
+const FILTERS: [&str; 3] = ["outline", "all events", "the way"];
+const DETAIL_ROWS: usize = 4;
+
+struct Screen {
+    story: Story,
+    evidence: Evidence,
+    moments: Moments,
+    /// That of the selected event.
+    place: usize,
+    filter: usize,
+    /// The lanes show the whole run, halved so often.
+    zoom: u32,
+    shows_evidence: bool,
+    /// The key that asked for a text, and what is typed so far.
+    typing: Option<(char, String)>,
+    sought: String,
+    remark: Option<String>,
+}
+
+/// The terminal's other screen, as long as this lives.
+struct Taken(Term);
+
+impl Drop for Taken {
+    fn drop(&mut self) {
+        let _ = write!(self.0, "\x1b[?25h\x1b[?1049l");
+    }
+}
+
+/// Shows a run until the user has seen enough.
+///
+/// # Errors
+/// It cannot be played, or there is no terminal.
+pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
+    let (origin, term) = (Origin::of(&args.which)?, Term::stdout());
+    if !term.is_term() {
+        return Err(UsageError("tui needs a terminal; `trace` and `explain` print text".into()));
+    }
+    let mut screen = Screen::new(Story::of(&origin, args.to_ms)?);
+    let mut show = |Taken(term): &mut Taken| -> io::Result<()> {
+        write!(term, "\x1b[?1049h\x1b[?25l")?;
+        loop {
+            let (height, width) = term.size();
+            let rows = screen.rows(height.into(), width.into()).join("\r\n\x1b[2K");
+            term.write_all(format!("\x1b[H\x1b[2K{rows}").as_bytes())?;
+            if !screen.press(term.read_key_raw()?) {
+                return Ok(());
+            }
+        }
+    };
+    show(&mut Taken(term)).map_err(|error| UsageError(format!("the terminal: {error}")))
+}
+
+fn wrapped(text: &str, width: usize) -> Vec<String> {
+    text.chars().collect::<Vec<_>>().chunks(width.max(1)).map(String::from_iter).collect()
+}
+
+impl Screen {
+    fn new(story: Story) -> Screen {
+        let (evidence, moments, place) = (Evidence::of(&story), Moments::of(&story.lines), story.lines.len() - 1);
+        let (filter, zoom, shows_evidence, typing, sought, remark) = Default::default();
+        Screen { story, evidence, moments, place, filter, zoom, shows_evidence, typing, sought, remark }
+    }
+
+    /// The events that the filter lets through, from the selected one on in one direction.
+    fn listed(&self, is_forwards: bool) -> impl Iterator<Item = usize> {
+        let is_listed =
+            |at: &usize| self.evidence.way.contains(at) || [matters(&self.story.lines[*at]), true, false][self.filter];
+        self.onwards(is_forwards).filter(is_listed)
+    }
+
+    fn onwards(&self, is_forwards: bool) -> impl Iterator<Item = usize> {
+        let next = move |at: &usize| if is_forwards { Some(at + 1) } else { at.checked_sub(1) };
+        std::iter::successors(next(&self.place), next).take_while(|at| *at < self.story.lines.len())
+    }
+
+    fn events_until(&self, at: u64) -> usize {
+        self.story.lines.partition_point(|line| line.at <= at)
+    }
+
+    /// The time that the lanes begin with, and how much they show.
+    fn window(&self) -> (u64, u64) {
+        let [first, now, last] = [0, self.place, self.story.lines.len() - 1].map(|at| self.story.lines[at].at);
+        let span = (last - first) >> self.zoom;
+        (now.saturating_sub(span / 2).clamp(first, last - span), span + 1)
+    }
+
+    fn find(&mut self, is_forwards: bool) -> Option<usize> {
+        let has = |at: &usize| self.story.lines[*at].text.to_lowercase().contains(&self.sought);
+        let around = || self.onwards(!is_forwards).filter(has).last().or(Some(self.place).filter(has));
+        let found = self.onwards(is_forwards).find(has).or_else(around);
+        self.remark = found.is_none().then(|| format!("no event has \"{}\"", self.sought));
+        found
+    }
+
+    /// Whether the user stays.
+    fn press(&mut self, key: Key) -> bool {
+        let (now, stride, last) = (self.story.lines[self.place].at, self.window().1 / 50, self.story.lines.len() - 1);
+        let mut to = None;
+        self.remark = None;
+        match (self.typing.take(), key) {
+            (_, Key::CtrlC) | (None, Key::Char('q')) => return false,
+            (Some(('t', ms)), Key::Enter) => {
+                to = ms.parse().ok().map(|ms: u64| self.events_until(ms.saturating_mul(MS)).saturating_sub(1));
+            }
+            (Some((_, text)), Key::Enter) => {
+                self.sought = text.to_lowercase();
+                to = self.find(true);
+            }
+            (Some((asked, text)), Key::Char(letter)) => self.typing = Some((asked, format!("{text}{letter}"))),
+            (Some((asked, mut text)), Key::Backspace) => self.typing = text.pop().map(|_| (asked, text)),
+            (Some(_), _) => {}
+            (_, Key::Char(asked @ ('/' | 't'))) => self.typing = Some((asked, String::new())),
+            (_, Key::ArrowDown | Key::Char('j')) => to = self.listed(true).next(),
+            (_, Key::ArrowUp | Key::Char('k')) => to = self.listed(false).next(),
+            (_, key @ (Key::PageDown | Key::PageUp)) => to = self.listed(key == Key::PageDown).take(20).last(),
+            (_, Key::ArrowRight | Key::Char('l')) => to = Some(self.events_until(now + stride).min(last)),
+            (_, Key::ArrowLeft | Key::Char('h')) => {
+                to = self.events_until(now.saturating_sub(stride + 1)).checked_sub(1)
+            }
+            (_, Key::Home | Key::Char('g')) => to = Some(0),
+            (_, Key::End | Key::Char('G')) => to = Some(last),
+            (_, Key::Char('c')) => to = self.story.cause(self.place),
+            (_, Key::Char(next @ ('n' | 'N'))) => to = self.find(next == 'n'),
+            (_, Key::Char('f')) => self.filter = (self.filter + 1) % FILTERS.len(),
+            (_, Key::Char('e')) => self.shows_evidence = !self.shows_evidence,
+            (_, Key::Char('+')) => self.zoom = (self.zoom + 1).min(24),
+            (_, Key::Char('-')) => self.zoom = self.zoom.saturating_sub(1),
+            _ => {}
+        }
+        self.place = to.unwrap_or(self.place);
+        true
+    }
+
+    /// A letter for each member and piece of time: the first of its role, in red if a link of it is cut.
+    fn lanes(&self, width: usize) -> Vec<String> {
+        let ((from, span), pieces) = (self.window(), width.saturating_sub(5).max(1) as u64);
+        let selected = (self.story.lines[self.place].at - from) * pieces / span;
+        let letter = |machine, piece: u64| {
+            let events = self.events_until(from + span * (piece + 1) / pieces);
+            let mut on =
+                self.moments.faults.iter().filter(|it| it.from < events && it.to.is_none_or(|to| to >= events));
+            let letter = match self.moments.before(machine, events).map(cells).unwrap_or_default().first() {
+                Some(role) if role == "Leader" => style('L').green(),
+                Some(role) if role == "Follower" => style('-').blue(),
+                Some(role) if role != "Down" => style(char::from(role.as_bytes()[0].to_ascii_lowercase())).yellow(),
+                _ => style(' '),
+            };
+            let is_cut = on.any(|it| it.cut.iter().any(|link| link.0 == machine || link.1 == machine));
+            let letter = if is_cut { letter.red() } else { letter };
+            if piece == selected { letter.reverse() } else { letter }.to_string()
+        };
+        let lane = |it| format!("{:>4} {}", format!("{it}"), (0..pieces).map(|at| letter(it, at)).collect::<String>());
+        self.moments.members.keys().copied().map(lane).collect()
+    }
+
+    fn list(&self, height: usize, width: usize) -> Vec<String> {
+        if self.shows_evidence {
+            let Evidence { promise, expected, actual, .. } = &self.evidence;
+            let sides = [(format!("Expected: {promise}"), expected), (format!("Actual: {}", self.story.said), actual)];
+            let side = |(head, rows): (String, &Vec<(usize, String)>)| {
+                [wrapped(&head, width), rows.iter().map(|row| format!("  {}", row.1)).collect()].concat()
+            };
+            return sides.map(side).concat();
+        }
+        let after: Vec<usize> = self.listed(true).take(height).collect();
+        let before: Vec<usize> = self.listed(false).take(height - 1 - after.len().min(height / 2)).collect();
+        let row = |at: usize| {
+            let mark = if at == self.place {
+                '>'
+            } else if self.evidence.way.contains(&at) {
+                '*'
+            } else {
+                ' '
+            };
+            let row = style(format!("{mark}{}", text_of(&self.story.lines[at])));
+            match mark {
+                '>' => row.reverse(),
+                '*' => row.red(),
+                _ => row,
+            }
+            .to_string()
+        };
+        before.into_iter().rev().chain([self.place]).chain(after).map(row).collect()
+    }
+
+    fn rows(&self, height: usize, width: usize) -> Vec<String> {
+        let ((from, span), line) = (self.window(), &self.story.lines[self.place]);
+        let rule = |text: String| style(format!("{:─<width$}", format!("── {text} "))).dim().to_string();
+        let mut rows = vec![style(format!("{}: {}", self.story.title, self.story.said)).bold().to_string()];
+        let table = self.moments.table(self.place, true);
+        if height >= 2 * table.len() + DETAIL_ROWS + 6 {
+            rows.extend(self.lanes(width));
+        }
+        rows.extend(table);
+        rows.push(rule(format!("{}; lanes from {} to {} ms", FILTERS[self.filter], from / MS, (from + span) / MS)));
+        let end = height.saturating_sub(DETAIL_ROWS + 2).max(rows.len() + 1);
+        rows.extend(self.list(end - rows.len(), width));
+        if !self.shows_evidence {
+            rows.resize(end, String::new());
+            rows.push(rule(format!("event {}", line.event)));
+            rows.extend(wrapped(&line.text, width));
+        }
+        rows.resize(height.saturating_sub(1), String::new());
+        let typed =
+            self.typing.as_ref().map(|(key, text)| format!("{}: {text}", if *key == 't' { "ms" } else { "find" }));
+        rows.push(typed.or(self.remark.clone()).unwrap_or(KEYS.into()));
+        rows.iter().map(|row| truncate_str(row, width, "").into_owned()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Which;
+
+    #[test]
+    fn keys_lead_back_and_forth_and_each_screen_fits_its_terminal() {
+        let origin = Origin::of(&Which { what: "must-fail:1".into(), ..Which::default() }).expect("there is one");
+        let mut screen = Screen::new(Story::of(&origin, None).expect("it runs"));
+        let mut after = |keys: &str| {
+            for key in keys.chars() {
+                assert!(screen.press(if key == '\n' { Key::Enter } else { Key::Char(key) }));
+                for (height, width) in [(1, 1), (9, 20), (24, 80)] {
+                    let rows = screen.rows(height, width);
+                    assert!(rows.len() == height && rows.iter().all(|row| console::measure_text_width(row) <= width));
+                }
+            }
+            screen.rows(40, 200).join("\n")
+        };
+        let end = after("");
+        assert!(after("kkk") != end && after("jjj") == end && after("+hhc-fffgklG") == end);
+        assert!(after("/IS LEADER\n").contains("Candidate→Leader"));
+        assert!(after("/quux\n").contains("no event has") && !after("t5\n").contains("  Leader"));
+        assert!(after("e").contains("Expected: Each operation") && !screen.press(Key::Char('q')));
+    }
+}

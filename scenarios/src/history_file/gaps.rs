@@ -1,0 +1,139 @@
+//! What a recorder left out. A missing field has its default, unless no cluster can have sent that.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op, response_op::Response as Answer};
+use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
+use detcd_core::types::Revision;
+use detcd_sim::check::header_revision;
+use detcd_sim::history::{HistoryEvent, OpId, Outcome, WatcherId};
+
+/// One read or write of an operation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part<'a> {
+    Range(&'a pb::RangeRequest, Option<&'a pb::RangeResponse>),
+    Put(&'a pb::PutRequest, Option<&'a pb::PutResponse>),
+    Delete(&'a pb::DeleteRangeRequest, Option<&'a pb::DeleteRangeResponse>),
+}
+
+impl<'a> Part<'a> {
+    /// The keys in its answer.
+    pub fn shown(self) -> &'a [KeyValue] {
+        match self {
+            Part::Range(_, Some(told)) => &told.kvs,
+            Part::Put(_, Some(told)) => told.prev_kv.as_slice(),
+            Part::Delete(_, Some(told)) => &told.prev_kvs,
+            _ => &[],
+        }
+    }
+}
+
+/// What an operation did or may have done, in order, each with whether that is certain.
+pub(crate) fn parts<'a>(request: &'a Request, response: Option<&'a Response>) -> Vec<(Part<'a>, bool)> {
+    macro_rules! told {
+        ($from:expr, $Variant:path) => {
+            if let Some($Variant(told)) = $from { Some(told) } else { None }
+        };
+    }
+    fn of_txn<'a>(txn: &'a pb::TxnRequest, told: Option<&'a pb::TxnResponse>) -> Vec<(Part<'a>, bool)> {
+        let branches = [(true, &txn.success), (false, &txn.failure)].into_iter();
+        let taken = branches.filter(|(succeeds, _)| told.is_none_or(|told| told.succeeded == *succeeds));
+        let one = |(place, op): (usize, &'a pb::RequestOp)| {
+            let answer = told.and_then(|told| told.responses.get(place)?.response.as_ref());
+            let part = match &op.request {
+                Some(Op::RequestRange(it)) => Part::Range(it, told!(answer, Answer::ResponseRange)),
+                Some(Op::RequestPut(it)) => Part::Put(it, told!(answer, Answer::ResponsePut)),
+                Some(Op::RequestDeleteRange(it)) => Part::Delete(it, told!(answer, Answer::ResponseDeleteRange)),
+                Some(Op::RequestTxn(it)) => return of_txn(it, told!(answer, Answer::ResponseTxn)),
+                None => return Vec::new(),
+            };
+            vec![(part, told.is_some())]
+        };
+        taken.flat_map(|(_, ops)| ops.iter().enumerate()).flat_map(one).collect()
+    }
+    let part = match request {
+        Request::Range(it) => Part::Range(it, told!(response, Response::Range)),
+        Request::Put(it) => Part::Put(it, told!(response, Response::Put)),
+        Request::DeleteRange(it) => Part::Delete(it, told!(response, Response::DeleteRange)),
+        Request::Txn(it) => return of_txn(it, told!(response, Response::Txn)),
+        _ => return Vec::new(),
+    };
+    vec![(part, response.is_some())]
+}
+
+/// Follows a history, to tell what its lines lack.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps {
+    open: BTreeMap<OpId, Request>,
+    /// Watchers that have received nothing yet.
+    uncreated: BTreeMap<WatcherId, Revision>,
+    /// The newest revision that a client was told of.
+    pub newest: Revision,
+}
+
+fn lacks_numbers(kv: &KeyValue) -> bool {
+    kv.key.is_empty() || kv.create_revision == 0 || kv.mod_revision == 0 || kv.version == 0
+}
+
+fn gap_in(events: &[Event]) -> Option<&'static str> {
+    let lacks = |event: &Event| match event.r#type() {
+        EventType::Put => event.kv.as_ref().is_none_or(lacks_numbers),
+        EventType::Delete => event.kv.as_ref().is_none_or(|kv| kv.mod_revision == 0),
+    };
+    let lacks = events.iter().any(|event| lacks(event) || event.prev_kv.as_ref().is_some_and(lacks_numbers));
+    lacks.then_some("an event without its revisions or version")
+}
+
+impl Gaps {
+    /// What the next line has that no cluster sends.
+    pub fn find(&mut self, event: &HistoryEvent) -> Option<&'static str> {
+        match event {
+            HistoryEvent::Invoke { op, request, .. } => self.open.insert(*op, request.clone()).and(None),
+            HistoryEvent::Return { op, outcome } => {
+                let (request, Outcome::Ok(response)) = (self.open.remove(op)?, outcome) else { return None };
+                let gap = |(part, _): (Part<'_>, bool)| match part {
+                    _ if part.shown().iter().any(lacks_numbers) => Some("a key without its revisions or version"),
+                    Part::Range(_, Some(told)) if told.count == 0 && !told.kvs.is_empty() => Some("no count"),
+                    Part::Range(_, None) | Part::Put(_, None) | Part::Delete(_, None) => {
+                        matches!(response, Response::Txn(txn) if txn.responses.is_empty()).then_some("no responses")
+                    }
+                    Part::Range(_, Some(pb::RangeResponse { header, .. }))
+                    | Part::Put(_, Some(pb::PutResponse { header, .. }))
+                    | Part::Delete(_, Some(pb::DeleteRangeResponse { header, .. })) => {
+                        header.is_none_or(|header| header.revision == 0).then_some("a response without its header")
+                    }
+                };
+                self.header(header_revision(response)?).or(parts(&request, Some(response)).into_iter().find_map(gap))
+            }
+            // etcd's response for a compaction has no revision.
+            HistoryEvent::WatchReceive { response, .. } if !response.canceled => {
+                self.header(response.header.map_or(0, |header| header.revision)).or(gap_in(&response.events))
+            }
+            HistoryEvent::Revision { events, .. } => gap_in(events),
+            _ => None,
+        }
+    }
+
+    fn header(&mut self, revision: Revision) -> Option<&'static str> {
+        self.newest = self.newest.max(revision);
+        (revision == 0).then_some("no header with a revision")
+    }
+
+    /// The created response that has to have come before the next line, if it was left out: client libraries keep it to
+    /// themselves. It claims as little as can be.
+    pub fn created_before(&mut self, event: &HistoryEvent) -> Option<HistoryEvent> {
+        if let HistoryEvent::WatchOpen { watcher, request, .. } = event {
+            self.uncreated.insert(*watcher, request.watch_id);
+        }
+        let HistoryEvent::WatchReceive { watcher, response } = event else { return None };
+        let asked_id = self.uncreated.remove(watcher).filter(|_| !response.created)?;
+        let first = response.events.first().and_then(|event| event.kv.as_ref());
+        let told = response.header.filter(|_| !response.canceled).map_or(1, |header| header.revision);
+        let revision = first.map_or(told, |kv| kv.mod_revision.saturating_sub(1));
+        let header = Some(pb::ResponseHeader { revision, ..Default::default() });
+        let watch_id = if response.watch_id < 0 { asked_id } else { response.watch_id };
+        let response = pb::WatchResponse { header, watch_id, created: true, ..Default::default() };
+        Some(HistoryEvent::WatchReceive { watcher: *watcher, response })
+    }
+}

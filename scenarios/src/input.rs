@@ -1,0 +1,122 @@
+//! Files as people have them: packed with gzip or zstd, in UTF-16, or behind a byte order mark.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek as _};
+use std::path::Path;
+
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use flate2::bufread::MultiGzDecoder;
+use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
+
+/// No line is longer, and no file that is read as one text.
+const TEXT_BYTES_MAX: u64 = 128 << 20;
+
+/// Opens a file, or standard input for `-`, so that it can be read more than once.
+///
+/// # Errors
+/// Whatever the file system says.
+pub fn open(path: &Path) -> io::Result<File> {
+    let from: Box<dyn Read> = match path == Path::new("-") {
+        true => Box::new(io::stdin().lock()),
+        false if path.is_file() => return File::open(path),
+        false => Box::new(File::open(path)?),
+    };
+    let (mut from, mut copy, mut text) = (plain(from)?, io::BufWriter::new(tempfile::tempfile()?), Vec::new());
+    while line(&mut from, &mut text)? {
+        io::Write::write_all(&mut copy, &text)?;
+    }
+    Ok(copy.into_inner()?)
+}
+
+/// The text of such a file, from its beginning.
+///
+/// # Errors
+/// As [`plain`].
+pub fn anew(mut file: &File) -> io::Result<impl BufRead> {
+    file.rewind()?;
+    plain(file)
+}
+
+/// The text in some bytes, as UTF-8.
+///
+/// # Errors
+/// They cannot be read.
+pub fn plain<'a>(from: impl Read + 'a) -> io::Result<impl BufRead + 'a> {
+    let mut from = BufReader::new(from);
+    let unpacked: Box<dyn Read> = match from.fill_buf()? {
+        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(from)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(Frames(Some(frame(from)?))),
+        _ => Box::new(from),
+    };
+    Ok(BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(unpacked)))
+}
+
+/// Reads the next line in the place of the last; whether there was one.
+///
+/// # Errors
+/// It cannot be read, or has no end in sight.
+pub fn line(from: &mut impl BufRead, text: &mut Vec<u8>) -> io::Result<bool> {
+    text.clear();
+    Ok(bounded(from.take(TEXT_BYTES_MAX).read_until(b'\n', text)?)? > 0)
+}
+
+/// All the text in some bytes.
+///
+/// # Errors
+/// They cannot be read, are no text, or too much.
+pub fn text(from: impl Read) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    bounded(plain(from)?.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?)?;
+    String::from_utf8(bytes).map_err(|_| io::Error::other("it is not text in UTF-8 or UTF-16"))
+}
+
+fn bounded(length: usize) -> io::Result<usize> {
+    let too_long = || io::Error::other(format!("it is too long: {} MiB or more", TEXT_BYTES_MAX >> 20));
+    if (length as u64) < TEXT_BYTES_MAX { Ok(length) } else { Err(too_long()) }
+}
+
+fn frame<R: Read>(from: R) -> io::Result<StreamingDecoder<R, FrameDecoder>> {
+    StreamingDecoder::new(from).map_err(io::Error::other)
+}
+
+/// All frames of zstd, each against its checksum: the library reads one, and only tells the sums.
+struct Frames<R: Read>(Option<StreamingDecoder<R, FrameDecoder>>);
+
+impl<R: BufRead> Read for Frames<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        while let Some(present) = self.0.as_mut().filter(|_| !to.is_empty()) {
+            if let length @ 1.. = present.read(to)? {
+                return Ok(length);
+            }
+            let (mut rest, done) = self.0.take().expect("it was there").into_parts();
+            if done.get_checksum_from_data().is_some_and(|sum| Some(sum) != done.get_calculated_checksum()) {
+                return Err(io::Error::other("zstd's checksum does not fit"));
+            }
+            if !rest.fill_buf()?.is_empty() {
+                self.0 = Some(frame(rest)?);
+            }
+        }
+        Ok(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+
+    use super::*;
+
+    #[test]
+    fn each_form_gives_the_same_text_and_none_that_is_cut_gives_any() {
+        let marked = "\u{feff}größer\n";
+        let wide = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<u8>>();
+        let (little, mut gzip) = (wide(u16::to_le_bytes), Vec::new());
+        flate2::read::GzEncoder::new(&little[..], Default::default()).read_to_end(&mut gzip).expect("room");
+        let zstd = ["grö", "ßer\n"].map(|part| compress_to_vec(part.as_bytes(), CompressionLevel::Fastest)).concat();
+        assert!([&gzip, &zstd].iter().all(|packed| text(&packed[..packed.len() - 5]).is_err()));
+        for form in [marked.into(), little, wide(u16::to_be_bytes), gzip, zstd] {
+            assert_eq!(text(&form[..]).expect("it is whole"), "größer\n");
+        }
+        assert!(text(io::repeat(0)).is_err_and(|error| error.to_string().contains("too long")));
+    }
+}

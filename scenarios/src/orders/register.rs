@@ -1,0 +1,135 @@
+//! One key, and what operations do to it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bytes::Bytes;
+use detcd_core::types::Revision;
+
+/// What may be so of a key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fact {
+    There,
+    Value(Bytes),
+    Modified(Revision),
+}
+
+/// What an operation finds of a key, or does to it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Step {
+    /// Whether something is so.
+    Finds(Fact, bool),
+    /// What is left out stays. The revision is 0 if nobody knows it.
+    Put {
+        value: Option<Bytes>,
+        lease: Option<i64>,
+        revision: Revision,
+    },
+    Append(Bytes),
+    Delete,
+    /// The key goes if it has this lease.
+    EndLease(i64),
+}
+
+/// A key that is there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Held {
+    pub value: Bytes,
+    pub lease: i64,
+    pub revision: Revision,
+}
+
+/// The values that anybody saw or asked about. All others are alike, which spares the search most of its states.
+pub(super) struct Values {
+    seen: BTreeSet<Bytes>,
+    /// What stands for those others: no value that was seen begins with it.
+    pub unseen: Bytes,
+}
+
+impl Values {
+    pub fn of<'a>(steps: impl Iterator<Item = &'a Step>) -> Values {
+        let value =
+            |step: &Step| if let Step::Finds(Fact::Value(value), _) = step { Some(value.clone()) } else { None };
+        let mut values = Values { seen: steps.filter_map(value).collect(), unseen: Bytes::new() };
+        let mut candidates = (1..).map(|length| vec![0xff; length]);
+        values.unseen = candidates.find(|value| values.beginning(value).is_none()).expect("values end").into();
+        values
+    }
+
+    fn beginning(&self, value: &[u8]) -> Option<Bytes> {
+        let from = (std::ops::Bound::Included(value), std::ops::Bound::Unbounded);
+        let next = self.seen.range::<[u8], _>(from).next().filter(|seen| seen.starts_with(value));
+        next.map(|seen| seen.slice(..value.len()))
+    }
+
+    pub fn standing_for(&self, value: &[u8]) -> Bytes {
+        self.beginning(value).unwrap_or_else(|| self.unseen.clone())
+    }
+}
+
+impl Step {
+    pub fn put(value: Bytes) -> Step {
+        Step::Put { value: Some(value), lease: Some(0), revision: 0 }
+    }
+
+    /// It reads a value, or finds none.
+    pub fn reads(value: Option<Bytes>) -> Step {
+        value.map_or(Step::Finds(Fact::There, false), |value| Step::Finds(Fact::Value(value), true))
+    }
+
+    pub fn is_read(&self) -> bool {
+        matches!(self, Step::Finds(..))
+    }
+
+    /// Whether what was there before is of no concern to it.
+    pub(super) fn is_blind(&self) -> bool {
+        matches!(self, Step::Delete | Step::Put { value: Some(_), lease: Some(_), .. })
+    }
+
+    /// The key after it; nothing if it cannot happen.
+    pub(super) fn on(&self, key: Option<Held>, values: &Values) -> Option<Option<Held>> {
+        Some(match self {
+            Step::Finds(fact, is_so) => {
+                let holds = |held: &Held| match fact {
+                    Fact::There => true,
+                    Fact::Value(value) => held.value == value,
+                    Fact::Modified(_) if held.revision == 0 => *is_so,
+                    Fact::Modified(revision) => held.revision == *revision,
+                };
+                (key.as_ref().is_some_and(holds) == *is_so).then_some(key)?
+            }
+            Step::Put { value, lease, revision } => Some(Held {
+                lease: lease.or(key.as_ref().map(|held| held.lease))?,
+                value: value.clone().or(key.map(|held| held.value))?,
+                revision: *revision,
+            }),
+            Step::Append(more) => {
+                let held = key.unwrap_or_default();
+                Some(Held { value: values.standing_for(&[&held.value[..], more].concat()), ..held })
+            }
+            Step::Delete => None,
+            Step::EndLease(lease) => key.filter(|held| held.lease != *lease),
+        })
+    }
+}
+
+/// A value in quotes; of a long one both ends.
+pub(super) fn shown(value: &[u8]) -> String {
+    match value.len() {
+        0..=48 => format!("\"{}\"", value.escape_ascii()),
+        length => format!("\"{}…{}\"", value[..20].escape_ascii(), value[length - 20..].escape_ascii()),
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let finds = |is_so: bool| if is_so { "finds" } else { "does not find" };
+        match self {
+            Step::Finds(Fact::There, is_so) => write!(f, "{} the key", finds(*is_so)),
+            Step::Finds(Fact::Value(value), is_so) => write!(f, "{} {}", finds(*is_so), shown(value)),
+            Step::Finds(Fact::Modified(revision), is_so) => write!(f, "{} revision {revision}", finds(*is_so)),
+            Step::Put { .. } | Step::Append(_) => f.write_str("writes"),
+            Step::Delete | Step::EndLease(_) => f.write_str("deletes"),
+        }
+    }
+}

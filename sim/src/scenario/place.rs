@@ -1,0 +1,170 @@
+//! The words for whom a fault strikes, and after what.
+//!
+//! ```text
+//! place := ["all" | "each"] groups ["but" groups]        without "all" or "each": one of them
+//! groups := group {"," group}
+//! group := "any" | "leader" | "follower" | "m2" | the name of a rack | the name of a fault
+//! after := the name of a fault, then "starts", "ends" or "is back"
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::machine::MachineId;
+
+/// Some members; which ones is found out when a fault starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Group {
+    /// All of them.
+    Any,
+    /// The leader of the newest term, if there is one.
+    Leader,
+    /// Those that do not lead.
+    Follower,
+    /// The one on this machine.
+    Machine(MachineId),
+    /// Those of a rack, or those whom a fault chose last.
+    Named(String),
+}
+
+/// How many of some members are meant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Count {
+    /// One, which is drawn.
+    One,
+    /// All at once.
+    All,
+    /// One after the other, each when the last is back.
+    Each,
+}
+
+/// Whom a fault strikes.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Place {
+    /// How many.
+    pub count: Count,
+    /// Of whom.
+    pub of: Vec<Group>,
+    /// Without whom.
+    pub but: Vec<Group>,
+}
+
+impl Place {
+    /// One member of a group.
+    pub fn one_of(group: Group) -> Place {
+        Place { count: Count::One, of: vec![group], but: Vec::new() }
+    }
+}
+
+impl Default for Place {
+    fn default() -> Place {
+        Place::one_of(Group::Any)
+    }
+}
+
+impl Group {
+    pub(super) fn parse(word: &str) -> Option<Group> {
+        let is_letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        Some(match word {
+            "any" | "member" | "members" => Group::Any,
+            "leader" => Group::Leader,
+            "follower" | "followers" => Group::Follower,
+            "" | "all" | "each" | "but" => return None,
+            _ if let Ok(machine) = word.parse() => Group::Machine(machine),
+            _ if word.chars().all(is_letter) => Group::Named(word.into()),
+            _ => return None,
+        })
+    }
+
+    fn word(&self) -> String {
+        match self {
+            Group::Any => "any".into(),
+            Group::Leader => "leader".into(),
+            Group::Follower => "follower".into(),
+            Group::Machine(machine) => machine.to_string(),
+            Group::Named(name) => name.clone(),
+        }
+    }
+}
+
+impl TryFrom<String> for Place {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Place, Self::Error> {
+        const FORM: &str = "a place is like `leader`, `m2`, `any but m1, m3`, `all followers` or `each member`";
+        let words: Vec<&str> = text.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+        let (count, words) = match &words[..] {
+            ["all", rest @ ..] => (Count::All, rest),
+            ["each", rest @ ..] => (Count::Each, rest),
+            words => (Count::One, words),
+        };
+        let groups = |words: &[&str]| words.iter().map(|word| Group::parse(word)).collect::<Option<Vec<_>>>();
+        let mut lists = words.splitn(2, |word| *word == "but");
+        let of = lists.next().map(|of| if of.is_empty() && count != Count::One { &["any"] } else { of });
+        let [of, but] = [of, lists.next()].map(|list| list.map(|list| groups(list).filter(|all| !all.is_empty())));
+        Ok(Place { count, of: of.flatten().ok_or(FORM)?, but: but.unwrap_or(Some(Vec::new())).ok_or(FORM)? })
+    }
+}
+
+impl From<Place> for String {
+    fn from(Place { count, of, but }: Place) -> String {
+        let [of, but] = [of, but].map(|groups| groups.iter().map(Group::word).collect::<Vec<_>>().join(", "));
+        let count = ["", "all ", "each "][count as usize];
+        format!("{count}{of}{}{but}", if but.is_empty() { "" } else { " but " })
+    }
+}
+
+/// A moment of a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cue {
+    /// It strikes.
+    Starts,
+    /// It is over.
+    Ends,
+    /// Whom it struck follows a leader again, and has applied what was committed when it ended.
+    IsBack,
+}
+
+const CUES: [(Cue, &str); 3] = [(Cue::Starts, "starts"), (Cue::Ends, "ends"), (Cue::IsBack, "is back")];
+
+/// What a fault waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct After {
+    /// The name of another one.
+    pub fault: String,
+    /// Its moment.
+    pub cue: Cue,
+}
+
+impl TryFrom<String> for After {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<After, Self::Error> {
+        let (fault, words) = text.split_once(' ').unwrap_or_default();
+        let cue = CUES.iter().find(|(_, said)| *said == words.trim()).map(|(cue, _)| *cue);
+        Ok(After { fault: fault.into(), cue: cue.ok_or("`after` takes `NAME starts`, `NAME ends` or `NAME is back`")? })
+    }
+}
+
+impl From<After> for String {
+    fn from(After { fault, cue }: After) -> String {
+        format!("{fault} {}", CUES[cue as usize].1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_is_written_so_that_it_reads_the_same() {
+        for text in ["leader", "m2,m3", "each", "all but leader, east", "each follower but first"] {
+            let place = Place::try_from(text.to_string()).expect(text);
+            assert_eq!(Place::try_from(String::from(place.clone())), Ok(place));
+        }
+        for text in ["", "but m1", "any but", "m1 all", "Leader", "any but m1 but m2"] {
+            assert!(Place::try_from(text.to_string()).is_err(), "{text}");
+        }
+    }
+}
