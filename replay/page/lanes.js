@@ -185,6 +185,7 @@ export class Lanes {
       const y = this.top + lane * LANE;
       this.text(name, 0, y + 8, "ink");
       for (const [label, below] of Object.entries({ role: 8, log: 23, disk: 35 })) this.text(label, 44, y + below);
+      if (run.faults.some(({ cut }) => cut?.length)) this.text("links", 44, y + 46);
     });
   }
 
@@ -226,7 +227,8 @@ export class Lanes {
       const [unreached, unheard] = names.map((all) => all.sort().join(" "));
       const oneWay = unreached ? `does not reach ${unreached}` : `does not hear ${unheard}`;
       const label = unreached === unheard ? `cut off from ${unheard}` : oneWay;
-      if (unreached || unheard) this.bar([this.x(from), this.x(to), y + 39, 12], "fault", label, "cut");
+      const box = [this.x(Math.max(from, changes[0][0])), this.x(to), y + 39, 12];
+      if ((unreached || unheard) && box[0] <= box[1]) this.bar(box, "fault", label, `× ${unreached || unheard}`, "×");
     }
   }
 

@@ -23,14 +23,16 @@ const leadingTo = (event, element) => {
 
 /** @type {(run: Run, event: number, text: string, word?: string) => HTMLElement} */
 const link = (run, event, text, word = "") =>
-  leadingTo(event, make("button", "link", make("span", "faint", `${word}${when(run, event)} `), text));
+  leadingTo(event, make("button", "link", make("span", "faint", `${word}${when(run, event)} `), text.slice(0, 320)));
 
 /** @param {Run} run */
 export function showVerdict(run) {
   const { ending } = run;
-  const verdict = ending ? `${ending.checker} violated at ${(ending.at_ns / 1e6).toFixed(3)} ms` : run.said;
+  const verdict = ending ? `${ending.checker} violated at ${Math.floor(ending.at_ns / 1000) / 1000} ms` : run.said;
   document.title = byId("verdict").textContent = verdict;
   byId("title").textContent = `${run.title}, ${run.first > 1 ? "the last " : ""}${run.at.length} events`;
+  byId("about").hidden = !run.scenario;
+  byId("scenario").textContent = run.scenario;
   byId("sides").hidden = byId("violation").hidden = !ending;
   byId("expected").replaceChildren(make("p", "", run.promise), ...run.expected.map((row) => link(run, ...row)));
   byId("actual").replaceChildren(make("p", "", ending?.detail ?? ""), ...run.actual.map((row) => link(run, ...row)));

@@ -7,7 +7,7 @@ use detcd_sim::describe;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::report::TraceLine;
 
-use crate::story::Story;
+use crate::story::{Story, is_turn};
 use crate::subjects::Subject;
 
 const ROWS_MAX: usize = 6;
@@ -15,7 +15,7 @@ const ROWS_MAX: usize = 6;
 /// What each checker stands for.
 const PROMISES: [(&str, &str); 22] = [
     ("alarms", "While an alarm is on, what it forbids is refused; otherwise it is not."),
-    ("compactions", "History is compacted only as far as somebody asked, or the flags say."),
+    ("compactions", "History is compacted only as far as a client asked, or the leader by its own flags."),
     ("convergence", "When the faults are over, the members serve again and come to the same state."),
     ("determinism", "One seed gives one run."),
     ("durability", "What is committed is durable on a quorum, and a member that starts again has what it had synced."),
@@ -24,7 +24,7 @@ const PROMISES: [(&str, &str); 22] = [
     ("kernel", "A run comes to its end."),
     ("leases", "A lease lives for its TTL from each renewal that its owner was told of. Then it ends, with its keys."),
     ("lives", "A member that starts again shows its clients no less than it did before."),
-    ("locks", "A lock has one owner at a time, in the order of asking, and none whose lease is gone."),
+    ("locks", "A lock has one owner at a time, in order, on a living lease. Observers are told of each change."),
     ("log-matching", "Logs that have the same entry agree up to it, and each leader has all that was committed."),
     ("members", "Members change one at a time, and all agree on who they are."),
     ("no-halt", "A member starts on whatever a crash leaves. It halts if its disk fails, and only then."),
@@ -62,15 +62,34 @@ impl Evidence {
         let promise = promise.map_or("The simulator itself makes no mistake.", |(_, promise)| promise);
         let mut evidence = Evidence { promise, named: named_in(&ending.detail), ..Evidence::default() };
         evidence.gather(story);
+        if evidence.actual.is_empty() {
+            evidence.gather_by_others(story, &ending.detail);
+        }
         // What did not happen has no last step.
         let ends = evidence.actual.last().map(|row| row.0).into_iter();
         let ends = ends.chain((ending.kind != Verdict::Liveness).then_some(last));
         let rows = evidence.expected.iter().chain(&evidence.actual).map(|row| row.0);
         evidence.way = ends.flat_map(|end| story.causes(end)).chain(rows).collect();
+        // Of a disk's steps that only lead to its next one, there are dozens at each start.
+        evidence.way.retain(|at| *at == last || story.lines[*at].facts.kind != "disk" || is_telling(&story.lines[*at]));
         let is_asked = |cause: usize| evidence.expected.iter().any(|row| row.0 == cause);
         let arrives = |place: &usize| matches!(story.lines[*place].facts.kind, "call" | "stream");
         evidence.way.extend((0..=last).filter(arrives).filter(|place| story.cause(*place).is_some_and(is_asked)));
         evidence
+    }
+
+    /// The call of a service in which it showed; or else how the members that it names came to be what they are.
+    fn gather_by_others(&mut self, story: &Story, detail: &str) {
+        let conversation = story.lines.last().and_then(|line| line.facts.conversation);
+        let is_named = |name: String| detail.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
+        let row = |(place, line): (usize, &TraceLine)| match (conversation, line.machine) {
+            (Some(_), _) => (line.facts.conversation == conversation).then(|| (place, line.text.clone())),
+            (None, at) => at
+                .filter(|at| is_turn(line) && is_named(at.to_string()))
+                .map(|at| (place, format!("{at} {}", line.text))),
+        };
+        self.actual = story.lines.iter().enumerate().rev().filter_map(row).take(ROWS_MAX).collect();
+        self.actual.reverse();
     }
 
     fn gather(&mut self, story: &Story) {
@@ -110,6 +129,10 @@ impl Evidence {
         }
         self.expected.sort_by_key(|row| row.0);
     }
+}
+
+fn is_telling(line: &TraceLine) -> bool {
+    line.facts.notes.iter().any(|note| !matches!(note, detcd_core::Note::Mark(_)))
 }
 
 /// The operations, watchers and leases in the words of a checker.

@@ -124,7 +124,7 @@ fn data(story: &Story) -> String {
     let Evidence { promise, expected, actual, way, .. } = &evidence;
     let all = json!({
         "title": story.title, "said": story.said, "ending": story.ending, "first": lines[0].event,
-        "promise": promise, "expected": expected, "actual": actual, "way": way,
+        "promise": promise, "expected": expected, "actual": actual, "way": way, "scenario": story.scenario,
         "at": column(&|at| (lines[at].at / 1_000).into()),
         "lane": column(&|at| lines[at].machine.as_ref().and_then(lane).into()),
         "kind": column(&|at| lines[at].facts.kind.into()),

@@ -17,6 +17,8 @@ const EVENTS_MAX: usize = 300_000;
 /// A run, and how it ended.
 pub(crate) struct Story {
     pub title: String,
+    /// The text of its scenario, if it has one.
+    pub scenario: String,
     /// One at least.
     pub lines: Vec<TraceLine>,
     /// What each of them is about.
@@ -48,7 +50,8 @@ impl Story {
             Some(ms) => format!("up to {ms} ms"),
             None => origin.said(ending.as_ref()),
         };
-        Ok(Story { title: origin.title(), lines, about, ending, said })
+        let scenario = if let Origin::Simulated(run) = origin { run.source.toml.clone() } else { String::new() };
+        Ok(Story { title: origin.title(), scenario, lines, about, ending, said })
     }
 
     /// The place of the event that set off the one at a place.
@@ -70,7 +73,7 @@ impl Story {
 
 /// Whether it belongs to the outline of a run: a turn, or something that clients did, saw or could have seen.
 pub(crate) fn matters(line: &TraceLine) -> bool {
-    is_turn(line) || !line.facts.history.is_empty()
+    is_turn(line) || !line.facts.history.is_empty() || line.facts.conversation.is_some()
 }
 
 /// Whether it changes the cluster: a fault, a death, a new start or leader, a snapshot.

@@ -64,12 +64,10 @@ fn futures_are_counted_and_each_can_be_looked_at() {
     assert!(
         said(&["run", RUN, "--from", "500", "--weather", "0..4"], 1).starts_with("4 of 4 futures from 500 ms fail")
     );
-    let state = |ms, more: &[&str]| said(&[&["state", RUN, "--at-ms", ms], more].concat(), 0);
-    let is_same = |ms| {
-        let [own, other] = [state(ms, &[]), state(ms, &["--from", "1500", "--weather", "7"])];
-        own.split_once(" after ").map(|it| it.1) == other.split_once(" after ").map(|it| it.1)
-    };
-    assert!(is_same("1499") && !is_same("99999"));
+    let is_same = |ms| events(&["--to-ms", ms]) == events(&["--to-ms", ms, "--from", "1500", "--weather", "7"]);
+    assert!(is_same("1499") && !is_same("1700"));
+    let state = said(&["state", RUN, "--at-ms", "1700"], 0);
+    assert!(state.contains(&format!("after event {},", events(&["--to-ms", "1700"]).len())), "{state}");
     said(&["run", RUN, "--from", "99999999", "--weather", "1"], 64);
     said(&["trace", RUN, "--from", "5", "--weather", "0..2"], 64);
 }

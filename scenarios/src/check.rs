@@ -164,7 +164,11 @@ fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
             if let Some(gap) = gaps.find(event) {
                 return Ok(Checked { by_key: Some(format!("line {} has {gap}", checked.lines)), ..checked });
             }
-            if checked.revisions == 1 && matches!(event, HistoryEvent::Revision { revision, .. } if *revision != 2) {
+            // No operation of this history can have led there.
+            let reach = 2..=2 + checked.ops as i64;
+            if checked.revisions == 1
+                && matches!(event, HistoryEvent::Revision { revision, .. } if !reach.contains(revision))
+            {
                 let what = "revision: a witness begins with 2; leave it out if the cluster was not empty".into();
                 return Err(BadLine { line: checked.lines, what });
             }

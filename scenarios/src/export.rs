@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
 
 use bytes::Bytes;
+use detcd_core::digest::Digest;
 use detcd_sim::describe;
 use detcd_sim::history::HistoryEvent;
 use serde_json::json;
@@ -56,8 +57,11 @@ fn edn(operations: Vec<Exported>) -> Vec<String> {
     BTreeSet::from_iter(ends).into_iter().map(line).collect()
 }
 
-/// Bytes as a string that needs no escapes.
+/// Bytes as a string that needs no escapes. A digest stands for many: Porcupine's tests read only short lines.
 fn quoted(bytes: &[u8]) -> String {
+    if bytes.len() > 256 {
+        return format!("\"%%{}\"", Digest::of(bytes));
+    }
     let letter = |byte: &u8| match byte {
         b' '..=b'~' if !b"\"\\%".contains(byte) => char::from(*byte).to_string(),
         _ => format!("%{byte:02x}"),

@@ -43,7 +43,7 @@ pub fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Ok(response) => terse(response),
         Outcome::Failed(status) => format!("failed, {status:?}"),
-        Outcome::Unknown => "nobody knows".into(),
+        Outcome::Unknown => "no answer, it may or may not be done".into(),
     }
 }
 
@@ -78,7 +78,9 @@ pub fn input(input: &Input, members: &Members) -> String {
         Input::Stream { stream, op: StreamOp::Request(asked) | StreamOp::RequestBy(_, asked) } => {
             format!("stream {stream} asks {}", terse(asked))
         }
-        Input::Stream { stream, op: StreamOp::Credit(bytes) } => format!("stream {stream} takes {bytes} bytes more"),
+        Input::Stream { stream, op: StreamOp::Credit(bytes) } => {
+            format!("stream {stream} has room for {bytes} bytes more")
+        }
         Input::Stream { stream, op: StreamOp::Close } => format!("stream {stream} closes"),
         Input::DiskDone { op, result: Ok(_) } => format!("disk {op} is done"),
         Input::DiskDone { op, result: Err(error) } => format!("disk {op} failed: {error:?}"),
@@ -179,6 +181,15 @@ pub fn note(note: &Note, members: &Members) -> String {
         Note::Voted { term, candidate } => format!("votes for {} in term {term}", members.name(*candidate)),
         Note::Judged { entry: data, refusal: None, .. } => format!("does {}", entry(data)),
         Note::Judged { entry: data, refusal: Some(why), .. } => format!("refuses {}: {why:?}", entry(data)),
+        Note::Phase(phase) => format!("is {phase:?}").split(" {").take(1).collect(),
+        Note::Configured { index, conf } => {
+            let [voters, learners] = [&conf.voters, &conf.learners].map(|all| with_names(all, members));
+            format!("has voters {voters} and learners {learners} as of entry {index}").replace(" and learners []", "")
+        }
+        Note::CompactionProposed { revision, .. } => format!("proposes by itself to compact revision {revision}"),
+        Note::Installing { index, term } => format!("begins to take over the snapshot of {index}/{term}"),
+        Note::Installed { index, term, .. } => format!("has taken over the snapshot of {index}/{term}"),
+        Note::Damaged(what) => format!("finds that {what}"),
         Note::Mark(mark) => format!("({mark})"),
         other => format!("({})", with_names(other, members)),
     }

@@ -41,6 +41,8 @@ pub struct Facts {
     pub lost: Vec<MachineId>,
     /// A fault begins or ends: a number that both events have, its kind, and whether it is on now.
     pub fault: Option<(usize, FaultKind, bool)>,
+    /// The call of the lock or election service that is made or answered, or asks for a watcher.
+    pub conversation: Option<u64>,
     /// Who lost its memory.
     pub died: Vec<MachineId>,
     /// The links that a partition cuts, each with its direction.

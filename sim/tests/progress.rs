@@ -32,10 +32,11 @@ fn a_core_goes_on_through_partitions_that_stay() {
         for seed in 0..4 {
             let report = judged(&partition(nodes, kind), seed);
             assert_eq!(report.verdict, Verdict::Ok, "{kind} of {nodes}, seed {seed}");
-            // A bridge may stand where one side would have been, and then nothing is cut.
+            // A bridge may stand where one side would have been, and then nothing is cut; or only links between
+            // followers, which no message takes.
             let is_cut = report.faults.contains_key(kind);
             assert!(is_cut || kind == "bridge" || kind == "one-way-cut");
-            assert_eq!(report.marks.contains_key(WENT_ON), is_cut, "{kind} of {nodes}, seed {seed}");
+            assert!(report.marks.contains_key(WENT_ON) || !is_cut, "{kind} of {nodes}, seed {seed}");
         }
     }
 }
@@ -47,4 +48,23 @@ fn without_a_core_nothing_has_to_be_committed() {
         assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
         assert!(!report.marks.contains_key(WENT_ON), "three members that reach each other are no quorum of seven");
     }
+}
+
+#[test]
+fn who_is_left_behind_reaches_nobody_who_joins_later() {
+    let text = "name = 'late'\nwhy = 'test'\nnodes = 3\nworkload.ops_per_second = 1\n\
+                phases = { faults_ms = 1000, minority_left_behind_permille = 1000 }\n\
+                members = { changes_per_minute = 120, size = 5, healthy_after_ms = 0, learners_permille = 1000 }";
+    let scenario = Scenario::parse("", text).expect("it is right");
+    let joins_later = |seed: &u64| {
+        let (mut left, mut has_joined) = (None, false);
+        let report = detcd_sim::run_traced(&scenario, *seed, &RunOptions::default(), &mut |line| {
+            left = left.or(line.facts.cut.first().map(|link| link.0));
+            has_joined |= left.is_some() && line.facts.kind == "start";
+            assert!(left.is_none() || line.facts.from != left, "seed {seed}: {}", line.text);
+        });
+        assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
+        has_joined
+    };
+    assert!((0..20).filter(joins_later).count() > 2);
 }

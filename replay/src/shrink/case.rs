@@ -153,7 +153,12 @@ mod tests {
                 let case = Case::drawn(&scenario, seed, &options);
                 let read = if seed == 0 { catalogue::parse("", &case.text()).ok() } else { case.source() };
                 let read = read.unwrap_or_else(|| panic!("{}:{seed} cannot be written", scenario.name)).scenario;
-                let [was, is] = [&scenario, &read].map(|one| format!("{:?}", Plan::draw(one, seed, &options)));
+                let [was, is] = [&scenario, &read].map(|one| {
+                    let mut plan = Plan::draw(one, seed, &options);
+                    // Those behind the end are left out; the others are in its faults.
+                    plan.templates.iter_mut().for_each(|template| template.at_ms = None);
+                    format!("{plan:?}")
+                });
                 assert!(was == is, "{}:{seed}", scenario.name);
             }
         }

@@ -65,7 +65,11 @@ pub(crate) fn smaller(run: &Simulated, time: Duration) -> Option<Simulated> {
     let mut search = begin(run, time, None);
     search.shrink();
     search.bar.finish_and_clear();
-    Some(Simulated { source: search.best.source()?, seed: search.best.seed, options: search.best.options() })
+    Some(Simulated {
+        source: catalogue::parse("", &search.best.text()).ok()?,
+        seed: search.best.seed,
+        options: search.best.options(),
+    })
 }
 
 fn begin(Simulated { source, seed, options }: &Simulated, time: Duration, jobs: Option<usize>) -> Search {

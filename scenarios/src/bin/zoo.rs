@@ -29,6 +29,9 @@ struct Cli {
     /// The scenario whose seeds are run
     #[arg(long, value_name = "SCENARIO", default_value = "swarm")]
     scenario: String,
+    /// Begin each hunt with this seed; a fresh one by default
+    #[arg(long, value_name = "N", conflicts_with = "resume")]
+    seed: Option<u64>,
     /// Run this many seeds at once; as many as there are cores by default
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     jobs: Option<u64>,
@@ -132,7 +135,7 @@ impl Zoo<'_> {
             scenario: self.cli.scenario.clone(),
             seconds: self.cli.seconds,
             until_first: plant.is_some(),
-            seed: fresh_seed(),
+            seed: self.cli.seed.unwrap_or_else(fresh_seed),
             jobs: self.cli.jobs,
         };
         // They belong to the build that was just replaced.

@@ -61,9 +61,12 @@ fn header(told: &Value) -> Option<pb::ResponseHeader> {
 }
 
 fn kv(it: &Value) -> KeyValue {
-    let value = match number(&it["Value"]["Hash"]) {
-        0 => text(&it["Value"]["Value"]),
-        hash => format!("the value with hash {hash}").into(),
+    // Long values stand as their FNV-1a, but not in what a transaction puts.
+    let fnv = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(16_777_619);
+    let value = match (number(&it["Value"]["Hash"]), text(&it["Value"]["Value"])) {
+        (0, value) if value.len() < 20 => value,
+        (0, value) => format!("the value with hash {}", value.iter().fold(2_166_136_261, fnv)).into(),
+        (hash, _) => format!("the value with hash {hash}").into(),
     };
     let mod_revision = number(&it["ModRevision"]).max(number(&it["Revision"]));
     KeyValue { key: text(&it["Key"]), value, mod_revision, ..Default::default() }
@@ -158,4 +161,15 @@ fn watch(it: &Value, watcher: u64) -> Option<Vec<(u64, HistoryEvent)>> {
         told.push((it["Time"].as_u64()?, HistoryEvent::WatchReceive { watcher, response }));
     }
     Some(told)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn a_long_value_is_the_same_as_its_hash() {
+        let whole = super::kv(&json!({"Value": {"Value": "twenty letters, just"}}));
+        assert_eq!(whole, super::kv(&json!({"Value": {"Hash": 1_887_560_367_u32}})));
+    }
 }

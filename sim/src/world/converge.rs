@@ -68,16 +68,18 @@ impl World<'_> {
     /// Faults have ended; who is not of the core stays cut off.
     pub(super) fn heal(&mut self) {
         self.run.begin(18, None);
-        self.run.record.say(|| "HEALED: from here on the core has to converge".into());
-        // Who was damaged may refuse to start yet, or have no vote until others have repaired it.
-        let is_whole = |host: &Host| !host.refuses() && !host.drive.damages.may_lack;
+        self.run.record.say(|| "HEALED: no fault comes any more, and the members have to converge".into());
+        // Who was damaged may refuse to start yet, or have no vote until others have repaired it. Nor has one
+        // that was added and never started, before a leader has sent it something.
+        let is_whole = |host: &Host| !host.refuses() && !host.drive.damages.may_lack && host.process.boot > 0;
         if !self.cluster.is_quorum(|machine| self.run.plan.core[machine] && is_whole(&self.cluster[machine])) {
             self.run.plan.core.iter_mut().for_each(|has_to| *has_to = true);
         }
         let left_behind: Vec<MachineId> =
             self.cluster.machines().filter(|machine| !self.run.plan.core[*machine]).collect();
         for left in left_behind {
-            for other in self.cluster.machines().filter(|other| *other != left) {
+            // Also from those that join later, through whom it might go on leading a part of the core.
+            for other in MachineId::first(self.cluster.hosts.count()).filter(|other| *other != left) {
                 self.cluster.network.cut(left, other);
                 self.cluster.network.cut(other, left);
                 self.run.record.fact(|facts| facts.cut.extend([(left, other), (other, left)]));

@@ -218,6 +218,10 @@ impl World<'_> {
             StreamOp::Credit(bytes) => self.run.record.number(*bytes),
             StreamOp::Open | StreamOp::Close => {}
         }
+        if let Some(&number) = self.cluster[machine].service.conversations.streams.get(&stream) {
+            self.run.record.say(|| format!("for conversation {number}"));
+            self.run.record.fact(|facts| facts.conversation = matches!(op, StreamOp::RequestBy(..)).then_some(number));
+        }
         self.step(machine, Input::Stream { stream, op });
     }
 

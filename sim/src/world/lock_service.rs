@@ -17,6 +17,7 @@ use super::lock_worker::{Asked, Keeps, Stage, Turn};
 use crate::history::OpId;
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
+use crate::terse::terse;
 use crate::weather::nth;
 use crate::workload::locks::Mutex;
 
@@ -88,7 +89,8 @@ impl ClientSide<'_, '_> {
         self.run.begin(26, None);
         self.run.record.number(number);
         self.run.record.number(machine.word());
-        self.run.record.say(|| format!("c{client} asks {machine} in conversation {number}: {asked:?}"));
+        self.run.record.say(|| format!("c{client} asks {machine} in conversation {number}: {}", terse(&asked)));
+        self.run.record.fact(|facts| facts.conversation = Some(number));
         if self.cluster[machine].service.is_reachable() {
             let word = Word::Begins { worker, asked: Box::new(asked) };
             self.run.at(arrives_at, Event::Conversation { machine, number, word });
@@ -127,7 +129,8 @@ impl ClientSide<'_, '_> {
         }
         self.run.begin(27, None);
         self.run.record.number(number);
-        self.run.record.say(|| format!("conversation {number} tells: {told:?}"));
+        self.run.record.say(|| format!("conversation {number} tells: {}", terse(&told)));
+        self.run.record.fact(|facts| facts.conversation = Some(number));
         if let Some(told) = self.told_as_observer(worker, told) {
             self.lock_service_ended(worker, told);
         }

@@ -113,7 +113,7 @@ impl Leading {
         };
         let missed = self.states.iter().filter_map(|state| state.leader.as_ref()).find(is_between);
         match missed.filter(|_| compacted <= before.1) {
-            Some(missed) => Err(format!("it is told of {}, and never was of {}", describe(kv), describe(missed))),
+            Some(missed) => Err(format!("it is told of {}, and was never told of {}", describe(kv), describe(missed))),
             None => Ok(()),
         }
     }
@@ -180,7 +180,7 @@ fn parts_of(response: &LeaderResponse) -> Result<(Revision, &KeyValue), String> 
 }
 
 fn describe(kv: &KeyValue) -> String {
-    format!("{} of revision {}, written at {}", show(&kv.key), kv.create_revision, kv.mod_revision)
+    format!("{} (created in revision {}, written in {})", show(&kv.key), kv.create_revision, kv.mod_revision)
 }
 
 #[cfg(test)]
@@ -286,9 +286,9 @@ mod tests {
         assert_eq!(observed(0, &all[3..]), Ok(()), "even for the next leader");
         let [first, _, third, next] = all.clone();
         let missed = |compacted| observed(compacted, &[first.clone(), third.clone()]);
-        assert!(missed(2).expect_err("4").contains("never was of \"a\" of revision 2, written at 4"));
+        assert!(missed(2).expect_err("4").contains("was never told of \"a\" (created in revision 2, written in 4)"));
         assert_eq!(missed(3), Ok(()), "its watcher was overtaken by a compaction");
-        assert!(observed(0, &[first, next]).expect_err("4 and 5").contains("never was of"));
+        assert!(observed(0, &[first, next]).expect_err("4 and 5").contains("was never told of"));
     }
 
     #[test]

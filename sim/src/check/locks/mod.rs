@@ -186,7 +186,7 @@ impl Locks {
                     (LooksOn::Observes, Some(leader)) => leading.observed(*worker, leader, self.compacted),
                     (LooksOn::Asks, _) | (_, None) => leading.answered(seen.at, *worker, *leader),
                 };
-                told.map_err(|why| format!("client {} looks on {}: {why}", worker.0, show(&mutex.prefix)))
+                told.map_err(|why| format!("client {} observes {}: {why}", worker.0, show(&mutex.prefix)))
             }
             _ => Ok(()),
         }
@@ -197,7 +197,7 @@ impl Locks {
         let Observation::Lock(LockEvent::StillObserves { mutex, worker }) = &seen.what else { return Ok(()) };
         let lock = self.locks.entry(mutex.prefix.clone()).or_default();
         lock.leading.knows(seen.at, *worker, self.settle).map_err(|why| {
-            let detail = format!("client {} looks on {}: {why}", worker.0, show(&mutex.prefix));
+            let detail = format!("client {} observes {}: {why}", worker.0, show(&mutex.prefix));
             Violation::liveness(NAME, seen.at, detail)
         })
     }
