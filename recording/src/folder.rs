@@ -51,10 +51,13 @@ impl Folder {
     }
 
     pub fn block(&mut self, records: &[u8]) -> io::Result<()> {
-        let Some(room) = self.bytes_max.checked_sub(self.writer.bytes + records.len() as u64 + file::FRAMING_MAX)
-        else {
+        let needed = self.writer.bytes + records.len() as u64 + file::FRAMING_MAX;
+        // So the last stretch that had room stays, however often a member starts that has none.
+        if needed > self.bytes_max / 2 {
+            fs::remove_file(self.path.join(file::name(self.number)))?;
             return Err(io::Error::other("the member's data leaves no room for steps; raise --record-max-bytes"));
-        };
+        }
+        let room = self.bytes_max - needed;
         while self.older.iter().map(|(_, bytes)| bytes).sum::<u64>() > room {
             match fs::remove_file(self.older.pop_front().expect("some have bytes").0) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

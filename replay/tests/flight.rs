@@ -96,13 +96,15 @@ fn a_full_recording_loses_its_beginning_and_goes_on_from_a_checkpoint() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path();
     record(&here.join("whole"), u64::MAX, inputs(600), |_| ());
-    record(&here.join("full"), 100_000, inputs(600), |_| ());
+    record(&here.join("full"), 160_000, inputs(600), |_| ());
     let files = stretches(&here.join("full")).expect("it is there");
-    assert!(files.iter().map(|(_, path)| path.metadata().expect("it is there").len()).sum::<u64>() <= 100_000);
+    assert!(files.iter().map(|(_, path)| path.metadata().expect("it is there").len()).sum::<u64>() <= 160_000);
     let whole = expect(here, "run whole", 0, "from 1 start;");
     expect(here, "run full", 0, &format!("without consensus;{}", whole.split_once(';').expect("a digest").1));
     expect(here, "trace full --key k1", 0, r#"revisions [600]: put "k1"="v598""#);
     expect(here, "trace full --key k1", 0, r#"version=200 value="v598""#);
+    record(&here.join("small"), 20_000, inputs(600), |_| ());
+    expect(here, "trace small", 0, "makes revision");
     expect(here, "shrink full", 64, "no life from a start");
 }
 
@@ -117,7 +119,7 @@ fn a_step_that_comes_to_something_else_is_named_with_and_without_consensus() {
             }
         }
     };
-    for (bytes_max, how) in [(u64::MAX, "it did Applied"), (100_000, "its state was")] {
+    for (bytes_max, how) in [(u64::MAX, "it did Applied"), (160_000, "its state was")] {
         let folder = tempfile::tempdir().expect("a folder");
         record(folder.path(), bytes_max, inputs(600), meddle);
         expect(folder.path(), "run .", 1, how);
@@ -141,5 +143,17 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
     ] {
         fs::write(&path, bytes).expect("written");
         expect(folder.path(), "run .", status, part);
+    }
+}
+
+/// A real member wrote it, in the first version of the format. Once the core behaves otherwise, the replay parts.
+#[test]
+fn a_recording_of_an_earlier_build_is_read() {
+    let files = stretches(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded-by-an-earlier-build"));
+    let mut player = detcd_recording::Player::new(files.expect("it is there").into_iter().map(|it| it.1), None);
+    let steps: Result<Vec<_>, _> = std::iter::from_fn(|| player.step().transpose()).collect();
+    match steps {
+        Ok(steps) => assert!(steps.iter().any(|step| step.view.get(&"hello".into()).is_some())),
+        Err(stop) => assert!(matches!(stop, detcd_recording::Stop::Parted(_)), "{stop:?}"),
     }
 }

@@ -190,7 +190,7 @@ fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
     }
     let violation = judge.end().err();
     if violation.is_some() && newest > told {
-        let detail = Some(format!("clients saw revision {newest}, which the cluster has lost, or the recorder"));
+        let detail = Some(format!("nothing tells of revision {newest}: it was lost or not recorded, or others wrote"));
         return Ok(Checked { by_key: Some(format!("the witness ends at revision {told}")), detail, ..checked });
     }
     checked.unjudged.extend(judge.passed_over());
@@ -200,6 +200,7 @@ fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
 
 fn by_key(mut checked: Checked, header: &Header, lines: &[Line], numbers: &[u64]) -> Checked {
     lines.iter().for_each(|line| checked.count(line));
+    checked.unjudged.insert("answers, for their versions, counts and order of keys", checked.acknowledged);
     checked.unjudged.insert("reasons of refusals", checked.refused);
     let proof = orders::contradiction(lines).err().or_else(|| {
         let operations = orders::of_history(header, lines, &mut checked.unjudged);

@@ -72,6 +72,8 @@ fn values_alone_are_judged_and_nothing_is_not() {
     expect(&[written(), put(3, "c", "no route".into()), get(4, "c")], 1, "which nobody had written");
     expect(&[put(1, "a", at(3)), put(2, "b", at(3))], 1, "3 was seen before it began");
     expect(&[put(1, "a", at(2)), witness(event(2, "a")), put(2, "b", at(3))], 4, "the witness ends at revision 2");
+    let stray = call(3, "range", json!({"key": "j"}), json!({"kvs": [{"key": "k", "value": "b"}]}));
+    expect(&[written(), stray], 1, "without having asked for it");
     expect(&[put(1, "a", Value::Null)], 4, "not judged: nothing was answered");
 }
 
@@ -122,6 +124,7 @@ fn jepsens_registers_mutexes_and_lists_are_judged() {
         (format!("{written}1 :invoke :cas [1 2]\n1 :info :cas :timed-out\n0 :invoke :read nil\n0 :ok :read 2"), [0, 0]),
         (format!("{written}1 :invoke :cas [1 2]\n1 :fail :cas [1 2]"), [0, 1]),
         (edn(&[":f :write :value [:x 1]", ":f :read :value [:y nil]", ":f :cas :value [:x [1 2]]"]), [0, 0]),
+        (edn(&[":f :put :key 1 :value [1 2]", ":f :get :key 1 :value [9 2]"]), [1, 1]),
         (edn(&[":f :acquire", ":f :acquire"]), [1, 1]),
         (edn(&[appended, ":f :txn :value [[:r 1 [2 3]]]"]), [0, 0]),
         (edn(&[appended, ":f :txn :value [[:r 1 [2]]]"]), [1, 1]),

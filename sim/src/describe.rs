@@ -114,8 +114,9 @@ pub(crate) fn with_names(what: &impl Debug, members: &Members) -> String {
 
 /// What a frame between members says.
 fn message(frame: &[u8]) -> String {
+    let mut message = eraftpb::Message::default();
     match Frame::decode(frame).ok().and_then(|frame| frame.body) {
-        Some(Body::Raft(bytes)) if let Ok(mut message) = eraftpb::Message::decode(&bytes[..]) => {
+        Some(Body::Raft(bytes)) if protobuf::Message::merge_from_bytes(&mut message, &bytes).is_ok() => {
             let (kind, entries) = (message.msg_type(), std::mem::take(&mut message.entries));
             let entries = some(&entries, |one| {
                 let what = if one.entry_type == 0 { entry(&one.data) } else { "a change of members".into() };

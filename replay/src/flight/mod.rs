@@ -115,13 +115,14 @@ impl Flight {
         let mut are_same = true;
         for recording in &self.recordings {
             let (mut player, mut steps, mut starts) = (self.player(recording), [0; 2], 0);
-            let (mut state, mut failures) = (None, String::new());
+            let (mut state, mut failures, mut until_s) = (None, String::new(), 0);
             let parting = loop {
                 match player.step() {
                     Ok(Some(step)) => {
                         steps[usize::from(step.since.steps > 0)] += 1;
                         starts += u64::from(matches!(step.what, Happening::Start));
                         state = step.status.phase.takes_part().then_some(step.status).or(state);
+                        until_s = calendar_ns(&step) / 1_000_000_000;
                         let at_ms = calendar_ns(&step).saturating_sub(self.began_ns) / 1_000_000;
                         failures.extend(failure(&step).map(|(_, what)| format!("\n  at {at_ms} ms it {what}")));
                     }
@@ -134,6 +135,7 @@ impl Flight {
             let mut said = format!("reproduced: {}: {} steps from {starts}", recording.folder.display(), steps[0]);
             said.extend((steps[1] > 0).then(|| format!(", {} from a checkpoint, without consensus", steps[1])));
             said.extend(state.map(|it| format!("; after entry {} digest {}", it.applied, it.state)));
+            said += &format!("; it ends at Unix time {until_s}");
             are_same &= parting.is_none();
             tell(&parting.map_or(said + &failures, |how| format!("not reproduced: {how}")));
         }

@@ -165,7 +165,9 @@ impl Dialect {
         }
         // Independent keys are `[key value]`, and the value of Jepsen's test of etcd is `[version value]`.
         let pair = |value| list(value).filter(|it| it.len() == 2 && (word(f) != "cas" || list(&it[1]).is_some()));
-        let (key, value) = pair(value).filter(|_| *key == Edn::Nil).map_or((key, value), |it| (&it[0], &it[1]));
+        let Some([key, value]) = pair(value).filter(|_| *key == Edn::Nil) else {
+            return self.on_key(key, word(f), value, is_ok);
+        };
         self.on_key(key, word(f), pair(value).map_or(value, |it| &it[1]), is_ok)
     }
 

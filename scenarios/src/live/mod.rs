@@ -143,7 +143,8 @@ impl Session {
     /// Reads all once more and deletes it, and waits for the witness; whether the cluster answered.
     async fn tidy(&self) -> bool {
         let until = Instant::now() + 10 * PATIENCE;
-        for turn in (0..).take_while(|_| Instant::now() < until) {
+        let may_try = |turn: &usize| *turn < self.cluster.endpoints.len() || !interrupt::has_come();
+        for turn in (0..).take_while(|turn| Instant::now() < until && may_try(turn)) {
             if let Ok(connection) = &mut self.cluster.connect(turn).await
                 && let Outcome::Ok(_) = self.call(connection, self.number(), Request::Range(self.prefix.range())).await
                 && let Outcome::Ok(Response::DeleteRange(told)) =

@@ -90,6 +90,7 @@ impl Claims {
         }
         self.newest = self.newest.max(revision);
         for (part, _) in call.parts().into_iter().filter(|(_, is_certain)| *is_certain) {
+            is_possible(part, revision)?;
             part.shown().iter().try_for_each(|kv| self.told(kv.mod_revision, EventType::Put, &kv.key, &kv.value))?;
             match part {
                 Part::Put(put, _) => self.told(revision, EventType::Put, &put.key, &put.value)?,
@@ -126,6 +127,25 @@ impl Claims {
         }
         Ok(())
     }
+}
+
+/// Whether any store can give that answer at that revision.
+fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), String> {
+    let (range, most) = match part {
+        Part::Range(it, _) => (KeyRange::new(&it.key, &it.range_end), it.limit),
+        Part::Delete(it, _) => (KeyRange::new(&it.key, &it.range_end), 0),
+        Part::Put(it, _) => (KeyRange::new(&it.key, &Bytes::new()), 0),
+    };
+    let mut seen = BTreeSet::new();
+    for kv in part.shown().iter().filter(|kv| !kv.key.is_empty()) {
+        if !range.contains(&kv.key) || !seen.insert(&kv.key) || (1..seen.len() as i64).contains(&most) {
+            return Err(format!("it has {} twice, or without having asked for it", shown(&kv.key)));
+        }
+        if ![kv.create_revision, kv.mod_revision, revision].into_iter().filter(|it| *it != 0).is_sorted() {
+            return Err(format!("it has {} as written before its creation, or after the answer", shown(&kv.key)));
+        }
+    }
+    Ok(())
 }
 
 struct Watcher<'a> {

@@ -1,6 +1,7 @@
 //! A fault counts if it has met something: a message, an operation of a disk, a member that was up.
 
 use super::World;
+use super::nemesis::Struck;
 use crate::machine::MachineId;
 use crate::scenario::FaultKind;
 
@@ -10,13 +11,21 @@ impl World<'_> {
         use FaultKind as Kind;
         let (host, drive) = (&self.cluster[machine], &self.cluster[machine].drive);
         match kind {
-            Kind::Isolate | Kind::Split | Kind::Bridge | Kind::Ring | Kind::OneWayCut => self.run.tally.messages_cut,
+            // They are told by each message.
+            _ if kind.cuts_links() => 0,
             Kind::Loss | Kind::Delay => self.run.tally.messages,
             Kind::SlowDisk | Kind::DiskStall => drive.met.actions,
             Kind::SyncStall => drive.met.syncs,
             Kind::NoSpace => drive.met.refusals,
             Kind::WriteError | Kind::SyncError => drive.met.errors,
             _ => host.process.boot.into(),
+        }
+    }
+
+    /// The partitions that cut its link have met something.
+    pub(super) fn message_is_lost(&mut self, from: MachineId, to: MachineId) {
+        for (index, (_, met)) in &mut self.nemesis.uncounted {
+            met.take_if(|_| matches!(&self.nemesis.struck[*index], Some(Struck::Links(it)) if it.cuts(from, to)));
         }
     }
 

@@ -18,6 +18,10 @@ pub(super) struct Partition {
 }
 
 impl Partition {
+    pub fn cuts(&self, from: MachineId, to: MachineId) -> bool {
+        self.is_cut && self.links.contains(&(from, to))
+    }
+
     /// It is over.
     pub fn unite(&self, network: &mut Network) {
         if self.is_cut {

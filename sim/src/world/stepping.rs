@@ -117,7 +117,7 @@ impl World<'_> {
             fates.insert(MessageKey { from, to, ms: self.run.time.now() / 1_000_000, position }, fate);
         }
         if fate.lost || self.cluster.network.is_cut(from, to) {
-            self.run.tally.messages_cut += u64::from(self.cluster.network.is_cut(from, to));
+            self.message_is_lost(from, to);
             self.run.record.fact(|facts| facts.lost.push(to));
             self.run.record.say(|| "which is lost".into());
             return;

@@ -15,8 +15,6 @@ pub(super) struct Tally {
     pub leader_changes: u64,
     pub ops_acknowledged: u64,
     pub messages: u64,
-    /// Those of them that were sent into a partition.
-    pub messages_cut: u64,
     /// How many faults of each kind struck.
     pub faults: BTreeMap<&'static str, u64>,
     pub rare: RarePlaces,
