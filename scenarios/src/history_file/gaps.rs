@@ -66,8 +66,8 @@ pub(crate) fn parts<'a>(request: &'a Request, response: Option<&'a Response>) ->
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
     open: BTreeMap<OpId, Request>,
-    /// Watchers that have received nothing yet.
-    uncreated: BTreeMap<WatcherId, Revision>,
+    /// Watchers that have received nothing yet, with the id and the start revision that they asked for.
+    uncreated: BTreeMap<WatcherId, (i64, Revision)>,
     /// The newest revision that a client was told of.
     pub newest: Revision,
 }
@@ -106,6 +106,13 @@ impl Gaps {
                 };
                 self.header(header_revision(response)?).or(parts(&request, Some(response)).into_iter().find_map(gap))
             }
+            // The revision of a created response counts only for a watcher that starts there.
+            HistoryEvent::WatchReceive { watcher, response }
+                if response.created && self.uncreated.get(watcher).is_some_and(|(_, start)| *start > 0) =>
+            {
+                self.header(response.header.map_or(0, |header| header.revision));
+                None
+            }
             // etcd's response for a compaction has no revision.
             HistoryEvent::WatchReceive { response, .. } if !response.canceled => {
                 self.header(response.header.map_or(0, |header| header.revision)).or(gap_in(&response.events))
@@ -124,10 +131,10 @@ impl Gaps {
     /// themselves. It claims as little as can be.
     pub fn created_before(&mut self, event: &HistoryEvent) -> Option<HistoryEvent> {
         if let HistoryEvent::WatchOpen { watcher, request, .. } = event {
-            self.uncreated.insert(*watcher, request.watch_id);
+            self.uncreated.insert(*watcher, (request.watch_id, request.start_revision));
         }
         let HistoryEvent::WatchReceive { watcher, response } = event else { return None };
-        let asked_id = self.uncreated.remove(watcher).filter(|_| !response.created)?;
+        let (asked_id, _) = self.uncreated.remove(watcher).filter(|_| !response.created)?;
         let first = response.events.first().and_then(|event| event.kv.as_ref());
         let told = response.header.filter(|_| !response.canceled).map_or(1, |header| header.revision);
         let revision = first.map_or(told, |kv| kv.mod_revision.saturating_sub(1));

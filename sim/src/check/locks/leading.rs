@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(told(at(6)), (Ok(()), Ok(())), "it may have been so");
         let (observed, answered) = told(at(6) + 2 * MS);
         for error in [observed.expect_err("b leads"), answered.expect_err("b leads")] {
-            assert!(error.contains("written at 5, which was over 2 ms before it asked"), "{error}");
+            assert!(error.contains("written in 5), which was over 2 ms before it asked"), "{error}");
         }
     }
 

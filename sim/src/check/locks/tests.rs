@@ -342,7 +342,9 @@ fn who_looks_on_is_judged_by_the_revisions_of_the_lock() {
     let worker = ClientId(9);
     let kv = KeyValue { key: mutex(B).key, create_revision: 3, mod_revision: 3, ..Default::default() };
     let told = LeaderResponse { header: header(1, 3), kv: Some(kv) };
-    for (how, why) in [(LooksOn::Asks, "where \"held/01/a\" of revision 2"), (LooksOn::Observes, "who never led")] {
+    for (how, why) in
+        [(LooksOn::Asks, "where \"held/01/a\" (created in revision 2"), (LooksOn::Observes, "who never led")]
+    {
         let led = LockEvent::ToldLeader { mutex: &mutex(A), worker, how, leader: Some(&told) };
         let mut run = two_queue();
         assert!(run.tell(Observation::Lock(led)).says().contains(why), "{}", run.says());
