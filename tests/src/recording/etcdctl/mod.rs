@@ -4,10 +4,11 @@ mod command;
 mod json;
 mod watch;
 
+use std::io::read_to_string;
 use std::path::PathBuf;
-use std::process::Stdio;
-use std::sync::Arc;
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use detcd_core::api::Response;
@@ -20,6 +21,9 @@ use crate::launch;
 
 /// After an operation without an answer.
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// `etcdctl txn` ignores `--command-timeout`: it would wait for ever for a member that has left.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// One client: a loop on a thread of its own.
 pub(super) struct Etcdctl {
@@ -72,15 +76,31 @@ impl Etcdctl {
         // One that ended before it read says why at its end.
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
-        let output = child.wait_with_output().expect("our own child");
-        if output.status.success() {
-            let text = String::from_utf8(output.stdout).expect("it prints text");
-            let response = response(step, &text).unwrap_or_else(|| panic!("{step:?} was answered with {text:?}"));
-            return Outcome::Ok(response);
+        match printed(child, PATIENCE) {
+            Ok(text) => {
+                Outcome::Ok(response(step, &text).unwrap_or_else(|| panic!("{step:?} was answered with {text:?}")))
+            }
+            // The last line is the error; before it its client library may complain.
+            Err(text) => {
+                text.lines().find_map(|line| line.strip_prefix("Error: ")).map_or(Outcome::Unknown, outcome_of_error)
+            }
         }
-        // The last line is the error; before it its client library may complain.
-        let text = String::from_utf8_lossy(&output.stderr);
-        text.lines().find_map(|line| line.strip_prefix("Error: ")).map_or(Outcome::Unknown, outcome_of_error)
+    }
+}
+
+/// What a process prints if it ends well, and else its complaints. It is killed if it takes too long.
+fn printed(mut child: Child, patience: Duration) -> Result<String, String> {
+    let (out, err) = child.stdout.take().zip(child.stderr.take()).expect("they are piped");
+    let (tell, told) = mpsc::channel();
+    std::thread::spawn(move || tell.send(read_to_string(out)));
+    let complaints = std::thread::spawn(move || read_to_string(err));
+    let text = told.recv_timeout(patience).unwrap_or_else(|_| {
+        child.kill().expect("our own child");
+        told.recv().expect("the pipe ends with the process")
+    });
+    match child.wait().expect("our own child").success() {
+        true => Ok(text.expect("it prints text")),
+        false => Err(complaints.join().expect("it only reads").expect("it prints text")),
     }
 }
 
@@ -94,4 +114,21 @@ fn response(step: &Step, text: &str) -> Option<Response> {
         Step::Swap { .. } => Response::Txn(json::txn(&told)?),
         Step::Grant { .. } | Step::KeepAlive { .. } | Step::Revoke { .. } | Step::Compact { .. } => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_does_not_end_is_ended() {
+        let of = |script, patience| {
+            let mut command = std::process::Command::new("sh");
+            command.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped());
+            printed(launch::spawn(command).expect("there is a shell"), patience)
+        };
+        assert_eq!(of("echo yes; echo no >&2", PATIENCE), Ok("yes\n".into()));
+        assert_eq!(of("echo yes; echo no >&2; exit 1", PATIENCE), Err("no\n".into()));
+        assert_eq!(of("exec sleep 60", PAUSE), Err(String::new()));
+    }
 }
