@@ -41,11 +41,12 @@ fn the_story_has_the_leader_the_last_step_and_the_members() {
         "serializability violated",
         "is Leader in term",
         trace.lines().last().expect("one"),
-        "m3  ",
         "The promise: Each operation",
     ] {
         assert!(page.contains(part), "{part} in {page}");
     }
+    let members: Vec<&str> = page.split_once("The members then").expect("a table").1.split_whitespace().collect();
+    assert!(members.windows(2).any(|cells| matches!(cells, ["m3", "Follower" | "Leader"])), "{page}");
     assert!(page.lines().count() < 90);
 }
 

@@ -4,13 +4,16 @@ use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, run};
 
 const WENT_ON: &str = "partition: a core went on throughout a long one";
 
-fn judged(text: &str, seed: u64) -> RunReport {
+fn scenario(text: &str) -> Scenario {
     let knobs = "[knobs]\nelection_timeout_ms = 300\nheartbeat_interval_ms = 50\n[workload]\ntimeout_ms = 500\n";
     let text = format!("name = \"test\"\nwhy = \"test\"\n{knobs}{text}");
     let (start, rest) = text.split_at(text.find("nodes").expect("given"));
     let (nodes, rest) = rest.split_at(rest.find('\n').expect("a line"));
-    let scenario = Scenario::parse("test.toml", &format!("{nodes}\n{start}{rest}")).expect("a good scenario");
-    run(&scenario, seed, &RunOptions::default())
+    Scenario::parse("test.toml", &format!("{nodes}\n{start}{rest}")).expect("a good scenario")
+}
+
+fn judged(text: &str, seed: u64) -> RunReport {
+    run(&scenario(text), seed, &RunOptions::default())
 }
 
 fn partition(nodes: u64, kind: &str) -> String {
@@ -30,13 +33,17 @@ fn a_core_that_commits_nothing_is_a_liveness_violation() {
 fn a_core_goes_on_through_partitions_that_stay() {
     for (nodes, kind) in [(5, "isolate"), (5, "bridge"), (5, "ring"), (4, "ring"), (5, "one-way-cut")] {
         for seed in 0..4 {
-            let report = judged(&partition(nodes, kind), seed);
+            let (options, mut is_cut) = (RunOptions { worded: Some(0..0), ..RunOptions::default() }, false);
+            let report = detcd_sim::run_traced(&scenario(&partition(nodes, kind)), seed, &options, &mut |line| {
+                is_cut |= line.facts.fault.is_some() && !line.facts.cut.is_empty();
+            });
             assert_eq!(report.verdict, Verdict::Ok, "{kind} of {nodes}, seed {seed}");
             // A bridge may stand where one side would have been, and then nothing is cut; or only links between
             // followers, which no message takes.
-            let is_cut = report.faults.contains_key(kind);
-            assert!(is_cut || kind == "bridge" || kind == "one-way-cut");
-            assert!(report.marks.contains_key(WENT_ON) || !is_cut, "{kind} of {nodes}, seed {seed}");
+            let counts = report.faults.contains_key(kind);
+            assert!(is_cut || !counts);
+            assert!(counts || kind == "bridge" || kind == "one-way-cut");
+            assert_eq!(report.marks.contains_key(WENT_ON), is_cut, "{kind} of {nodes}, seed {seed}");
         }
     }
 }
