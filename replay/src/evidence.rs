@@ -94,9 +94,9 @@ impl Evidence {
 
     fn gather(&mut self, story: &Story) {
         let (mut theirs, mut keys, mut revisions) = (self.named.clone(), Vec::new(), Vec::new());
-        let history = |(place, line): (usize, &TraceLine)| std::iter::repeat(place).zip(line.facts.history.clone());
-        for (place, event) in story.lines.iter().enumerate().flat_map(history) {
-            let about = Subject::asked_in(&event);
+        let history = story.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
+        for (place, event) in history {
+            let about = Subject::asked_in(event);
             let is_theirs = about.iter().any(|one| self.named.contains(one));
             if is_theirs {
                 theirs.extend(about.first().cloned());
@@ -104,16 +104,16 @@ impl Evidence {
             }
             match event {
                 HistoryEvent::Invoke { op, request, .. } if is_theirs => {
-                    self.expected.push((place, format!("operation {} asks: {}", op.0, describe::request(&request))));
+                    self.expected.push((place, format!("operation {} asks: {}", op.0, describe::request(request))));
                 }
                 HistoryEvent::WatchOpen { .. } if is_theirs => {
                     self.expected.push((place, story.lines[place].text.clone()))
                 }
                 HistoryEvent::Return { op, outcome } if theirs.contains(&Subject::Op(op.0)) => {
-                    self.actual.push((place, format!("operation {} is told: {}", op.0, describe::outcome(&outcome))));
+                    self.actual.push((place, format!("operation {} is told: {}", op.0, describe::outcome(outcome))));
                 }
                 HistoryEvent::WatchReceive { watcher, response } if theirs.contains(&Subject::Watcher(watcher.0)) => {
-                    self.actual.push((place, format!("watcher {} gets: {}", watcher.0, describe::watched(&response))));
+                    self.actual.push((place, format!("watcher {} gets: {}", watcher.0, describe::watched(response))));
                 }
                 HistoryEvent::Revision { revision, events } => revisions.push((place, revision, events)),
                 _ => {}

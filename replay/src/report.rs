@@ -41,7 +41,8 @@ pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
     check_place(&args.html).map_err(unwritten)?;
     let mut stories = vec![(origin.name(), Story::of(&origin, args.view.to_ms)?)];
     if let Origin::Simulated(run) = &origin
-        && let Some(other) = companion(run, args).map(|other| Origin::Simulated(Box::new(other)))
+        && let Some(ending) = &stories[0].1.ending
+        && let Some(other) = companion(run, &ending.checker, args).map(|other| Origin::Simulated(Box::new(other)))
     {
         stories.insert(usize::from(other.name() != SHRUNK), (other.name(), Story::of(&other, None)?));
     }
@@ -92,11 +93,13 @@ fn write(path: &Path, page: &str, is_private: bool) -> io::Result<()> {
 }
 
 /// The shrunk run of a full one that fails, or the other way round.
-fn companion(run: &Simulated, args: &ReportArgs) -> Option<Simulated> {
-    let is_wanted = !args.no_shrink && args.view.to_ms.is_none() && run.options.turn.is_none();
-    let checker = |run: &Simulated| run.ending(&run.options).map(|ending| ending.checker);
-    let (own, path) = (is_wanted.then(|| checker(run))??, &args.view.which.what);
-    let beside = |what| Simulated::of(&Which { what, ..Which::default() }).ok().filter(|it| checker(it) == Some(own));
+fn companion(run: &Simulated, checker: &str, args: &ReportArgs) -> Option<Simulated> {
+    if args.no_shrink || args.view.to_ms.is_some() || run.options.turn.is_some() {
+        return None;
+    }
+    let path = &args.view.which.what;
+    let fails_alike = |it: &Simulated| it.ending(&it.options).is_some_and(|ending| ending.checker == checker);
+    let beside = |what| Simulated::of(&Which { what, ..Which::default() }).ok().filter(fails_alike);
     if run.source.scenario.only.is_some() {
         return beside(format!("{}.json", path.to_str()?.strip_suffix(".shrunk.json")?).into());
     }

@@ -26,9 +26,7 @@ struct Window {
 
 impl Window {
     fn shows(&self, line: &TraceLine) -> bool {
-        let at_ms = line.at / 1_000_000;
-        self.from_ms.is_none_or(|from| at_ms >= from)
-            && self.to_ms.is_none_or(|to| at_ms <= to)
+        origin::window(self.from_ms, self.to_ms).contains(&line.at)
             && (self.machine.is_none() || self.machine == line.machine || (self.with_clients && line.machine.is_none()))
     }
 }

@@ -103,7 +103,7 @@ impl LeaseTimes {
     }
 
     fn promise(&mut self, id: i64, from: Nanos, ttl_s: i64) -> &mut Lease {
-        let shortest = leases::scale(ttl_s, 1_000_000, 1_000_000 + self.skew_ppm).saturating_sub(self.steps);
+        let shortest = leases::shortest_life(ttl_s, self.skew_ppm, self.steps);
         let lease = self.lease(id);
         lease.promised = lease.promised.max(from.saturating_add(shortest));
         lease

@@ -75,10 +75,6 @@ impl Ledger {
             Err(TryLockError::Error(error)) => return Err(wrong(&error)),
         }
         let lines = whole_lines(&mut results).map_err(|error| wrong(&error))?;
-        let parse = |(text, number): (&String, u64)| {
-            Line::parse(text).map_err(|what| wrong(&format!("results.jsonl: line {number}: {what}")))
-        };
-        let lines = lines.iter().zip(1..).map(parse).collect::<Result<Vec<Line>, UsageError>>()?;
         Ok((Ledger { results }, Past { lines }))
     }
 
@@ -93,15 +89,13 @@ impl Ledger {
     }
 }
 
-/// The lines of a file, up to the first that no results have. If there is none, what follows the last is cut off.
-fn whole_lines(file: &mut File) -> io::Result<Vec<String>> {
+/// The lines of a file. What follows the last is cut off, but only once all have proved to be results.
+fn whole_lines(file: &mut File) -> io::Result<Vec<Line>> {
     let (mut from, mut text, mut lines, mut whole) = (io::BufReader::new(&*file), Vec::new(), Vec::new(), 0);
     while input::line(&mut from, &mut text)? && !is_torn(&text) {
         let line = std::str::from_utf8(&text).map_err(io::Error::other)?.trim_end();
-        lines.push(line.to_string());
-        if Line::parse(line).is_err() {
-            return Ok(lines);
-        }
+        let wrong = |what| io::Error::other(format!("results.jsonl: line {}: {what}", lines.len() + 1));
+        lines.push(Line::parse(line).map_err(wrong)?);
         whole += text.len() as u64;
     }
     file.set_len(whole)?;

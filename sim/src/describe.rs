@@ -133,7 +133,7 @@ fn message(frame: &[u8]) -> String {
 }
 
 /// What an entry asks for.
-pub fn entry(data: &[u8]) -> String {
+fn entry(data: &[u8]) -> String {
     terse(&InternalRaftRequest::decode(data).ok().map(|entry| InternalRaftRequest { header: None, ..entry }))
 }
 

@@ -40,11 +40,12 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     }
     let run = Simulated { source: recorded.source.clone(), seed: recorded.failure.seed, options: recorded.options() };
     let Ending { kind, checker, .. } = &recorded.failure.verdict;
-    if run.ending(&run.options).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
+    let mut search = begin(&run, args.for_time, args.jobs);
+    if trial::ending_of(&search.report).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
+        search.bar.finish_and_clear();
         let why = other_build(&recorded.failure).map_or(String::new(), |other| format!(": {other}"));
         return Err(UsageError(format!("{}: this run does not violate {checker} here{why}", args.file.display())));
     }
-    let mut search = begin(&run, args.for_time, args.jobs);
     let before = search.best.size(&search.report);
     search.shrink();
     search.bar.finish_and_clear();

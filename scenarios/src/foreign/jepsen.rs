@@ -90,7 +90,11 @@ fn entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), String
         return log_entries(text, take);
     }
     let (mut line, mut counted) = (1, 0);
-    while !(if inside.is_some() { rest.strip_prefix([']', ')']).map_or("x", skipped) } else { rest }).is_empty() {
+    let is_over = |rest: &str| match inside {
+        Some(_) => rest.strip_prefix([']', ')']).is_some_and(|behind| skipped(behind).is_empty()),
+        None => rest.is_empty(),
+    };
+    while !is_over(rest) {
         line += text[counted..text.len() - rest.len()].matches('\n').count() as u64;
         counted = text.len() - rest.len();
         let bad = |what| BadLine { line, what };
@@ -113,7 +117,11 @@ fn log_entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), St
         let Some(at) = TYPES.iter().filter_map(|kind| text.find(&format!(":{kind}"))).min() else { continue };
         let Some(Ok(process)) = text[..at].split_whitespace().next_back().map(str::parse) else { continue };
         let mut rest = &text[at..];
-        let mut next = || edn::read(rest).ok().filter(|it| is_flat(&it.0, 6)).map(|(it, behind)| (it, rest = behind).0);
+        let mut next = || {
+            let (read, behind) = edn::read(rest).ok().filter(|it| is_flat(&it.0, 6))?;
+            rest = behind;
+            Some(read)
+        };
         let entry = (|| Some([Edn::Int(process), next()?, next()?, next()?, Edn::Nil]))();
         let taken = entry.ok_or("its :f or its value is missing".into()).and_then(|entry| take(line, entry));
         found = Ok(taken.map_err(|what| BadLine { line, what })?);

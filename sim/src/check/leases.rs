@@ -141,9 +141,8 @@ impl Leases {
         }
     }
 
-    /// The TTL by the fastest legal clock, if that makes all its jumps meanwhile.
     fn shortest(&self, ttl_s: i64) -> Nanos {
-        scale(ttl_s, PPM, PPM + self.skew_ppm).saturating_sub(self.clock_steps)
+        shortest_life(ttl_s, self.skew_ppm, self.clock_steps)
     }
 
     /// The TTL by the slowest legal clock.
@@ -416,8 +415,13 @@ impl Leases {
     }
 }
 
+/// The TTL by the fastest legal clock, if that makes all its jumps meanwhile.
+pub fn shortest_life(ttl_s: i64, skew_ppm: u64, clock_steps: Nanos) -> Nanos {
+    scale(ttl_s, PPM, PPM + skew_ppm).saturating_sub(clock_steps)
+}
+
 /// So many seconds, times a fraction.
-pub fn scale(ttl_s: i64, numerator: u64, denominator: u64) -> Nanos {
+fn scale(ttl_s: i64, numerator: u64, denominator: u64) -> Nanos {
     let nanos = u128::from(u64::try_from(ttl_s).unwrap_or(0)) * u128::from(NANOS_PER_S);
     u64::try_from(nanos * u128::from(numerator) / u128::from(denominator)).unwrap_or(u64::MAX)
 }

@@ -137,7 +137,8 @@ impl World<'_> {
 
     /// The last blows of a round are over; it goes on when their members are back.
     pub(super) fn look_at_round(&mut self, index: usize) {
-        let (id, mut round) = (self.fault(index).0.id, self.nemesis.script.rounds.remove(&index).expect("it began"));
+        let id = self.run.plan.faults[index].id;
+        let mut round = self.nemesis.script.rounds.remove(&index).expect("it began");
         if round.owed.is_none() && round.waiting.is_empty() {
             self.cue(id, Cue::Ends);
         }

@@ -40,7 +40,7 @@ use detcd_core::types::{LogIndex, Revision};
 
 use self::leading::Leading;
 use self::resigning::resigned;
-use super::leases::scale;
+use super::leases::shortest_life;
 use super::model::show;
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
@@ -50,7 +50,7 @@ use crate::workload::locks::{LooksOn, Mutex};
 /// The checker's name.
 pub const NAME: &str = "locks";
 
-const PPM: u64 = 1_000_000;
+const NANOS_PER_MS: u64 = 1_000_000;
 /// How many ends of leases, and of keys below a lock, are remembered: as many as may be news to somebody.
 const ENDED_MAX: usize = 10_000;
 
@@ -140,9 +140,8 @@ impl Locks {
         }
     }
 
-    /// The TTL by the fastest legal clock, if that makes all its jumps meanwhile.
     fn shortest(&self, ttl_s: i64) -> Nanos {
-        scale(ttl_s, PPM, PPM + self.skew_ppm).saturating_sub(self.clock_steps)
+        shortest_life(ttl_s, self.skew_ppm, self.clock_steps)
     }
 
     fn judge(&mut self, seen: &Observed<'_>) -> Result<(), String> {
@@ -319,7 +318,7 @@ impl Locks {
         let lock = self.locks.entry(mutex.prefix.clone()).or_default();
         let told = format!("client {} was told that it owns {}", worker.0, show(&mutex.prefix));
         if let Some(gone) = lease.gone.filter(|gone| *gone < asked) {
-            let ms = (asked - gone) / PPM;
+            let ms = (asked - gone) / NANOS_PER_MS;
             return Err(format!(
                 "{told} by a request that it made {ms} ms after its lease {:x} had ended",
                 mutex.lease
@@ -337,7 +336,7 @@ impl Locks {
         let is_other = |other: &&Owner| (&other.key, other.created) != (&owner.key, owner.created);
         let mut others = lock.owners.iter().filter(|other| is_other(other) && may_own(other));
         if let Some(other) = others.find(|other| other.created < created || at < lease.earliest) {
-            let ms = (leases[&other.lease].earliest - at) / PPM;
+            let ms = (leases[&other.lease].earliest - at) / NANOS_PER_MS;
             let (client, other) = (other.worker.0, other.created);
             let since = format!("client {client} has owned it by revision {other}");
             return Err(format!("{told} by revision {created}, while {since}, and can for {ms} ms more"));
@@ -378,7 +377,7 @@ impl Lock {
         match ended {
             Some(ended) if ended >= asked => Ok(()),
             Some(ended) => {
-                let ms = (asked - ended) / PPM;
+                let ms = (asked - ended) / NANOS_PER_MS;
                 Err(format!("whose key of revision {} had been gone for {ms} ms when it asked", owner.created))
             }
             None => Err(format!("whose key was never created at revision {}", owner.created)),
