@@ -51,15 +51,15 @@ impl Member {
         }
     }
 
-    /// A watcher is judged when it is created (contract, section 1.2).
+    /// A watcher is judged when it is created (contract, section 1.2). Nothing else on a stream is a use of its token.
     fn watch(&mut self, stream: StreamId, caller: &Caller, request: WatchRequest, out: &mut Outputs) {
         let (view, header) = (self.store.state.as_view(), self.store.header(&self.own, &self.log));
-        self.store.token_clock.shown(view, caller);
         // One with a negative start is refused for that, whoever asks.
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
             && create.start_revision >= 0
             && self.store.watches.is_open(stream)
         {
+            self.store.token_clock.shown(view, caller);
             if let Err(refusal) = view.permits_watcher(caller, create) {
                 return self.store.watches.forbid(stream, refusal, view, &header, out);
             }

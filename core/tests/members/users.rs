@@ -1,7 +1,9 @@
 //! Users in whole clusters (contract, section 1.6). The simulator judges permissions; here is what it cannot see.
 
+use detcd_core::StreamOp;
 use detcd_core::api::Caller;
 use detcd_core::config::CLUSTER_VERSION;
+use detcd_core::types::StreamId;
 
 use super::*;
 
@@ -34,6 +36,31 @@ fn a_token_that_is_used_at_one_member_stays_good_at_all_and_ends_when_it_is_not(
     cluster.kill(leader);
     cluster.run_ms(20_000);
     assert_eq!(cluster.ask(follower, get("key")), Err(Status::InvalidAuthToken), "a new leader gives no new time");
+}
+
+#[test]
+fn only_a_new_watcher_is_a_use_of_the_token_of_its_stream() {
+    use pb::watch_request::RequestUnion::{CancelRequest, CreateRequest, ProgressRequest};
+
+    for (request, is_a_use) in [
+        (CreateRequest(Default::default()), true),
+        (ProgressRequest(Default::default()), false),
+        (CancelRequest(Default::default()), false),
+    ] {
+        let mut cluster = Cluster::new(1, |config| config.token_ttl = Duration::from_secs(30));
+        cluster.leader();
+        switch_on(&mut cluster, 0);
+        cluster.ask(0, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+        cluster.caller = Caller::Token("hash".into());
+        let (stream, request) = (StreamId(1), pb::WatchRequest { request_union: Some(request) });
+        cluster.input(0, Input::Stream { stream, op: StreamOp::Open });
+        for _ in 0..5 {
+            let op = StreamOp::RequestBy(cluster.caller.clone(), request.clone());
+            cluster.input(0, Input::Stream { stream, op });
+            cluster.run_ms(10_000);
+        }
+        assert_eq!(cluster.ask(0, get("key")).err(), (!is_a_use).then_some(Status::InvalidAuthToken), "{request:?}");
+    }
 }
 
 #[test]
@@ -75,9 +102,6 @@ fn a_member_that_has_not_heard_of_users_opens_no_door() {
 
 #[test]
 fn a_watcher_outlasts_its_permission_only_if_it_had_it() {
-    use detcd_core::StreamOp;
-    use detcd_core::types::StreamId;
-
     let watch = |cluster: &mut Cluster, at: usize, stream: u64, caller: Caller| {
         let create = pb::watch_request::RequestUnion::CreateRequest(Default::default());
         for op in [StreamOp::Open, StreamOp::RequestBy(caller, pb::WatchRequest { request_union: Some(create) })] {
