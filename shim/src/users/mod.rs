@@ -15,10 +15,9 @@ use detcd_core::types::LogIndex;
 use detcd_wire::Peer;
 use sha2::{Digest, Sha256};
 
-pub use self::jwt::{JwtConfig, JwtError};
+pub use self::jwt::{Jwt, JwtConfig, JwtError};
 pub(crate) use self::passwords::Password;
 
-use self::jwt::Jwt;
 use self::passwords::Passwords;
 use self::remembered::Remembered;
 use crate::host::Host;
