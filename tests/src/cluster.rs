@@ -369,9 +369,14 @@ impl Cluster {
     /// Whether the members know each other, with their data directories. They tell that as soon as all have met: then
     /// the cluster has a version after the first.
     pub fn has_met(&self) -> bool {
-        let version = |line: &str| line.split_once("\"version\":")?.1.trim_end_matches('}').parse::<u64>().ok();
-        let is_listed = |line: &str| line.contains("this member is listed in a cluster") && version(line) > Some(1);
-        self.members.iter().all(|member| member.log().lines().any(is_listed))
+        self.versions().all(|version| version > 1)
+    }
+
+    /// The newest version of the cluster that each member has told of; 1 for those that tell of none.
+    pub fn versions(&self) -> impl Iterator<Item = u64> {
+        let version = |line: &str| line.split_once("\"version\":")?.1.trim_end_matches('}').parse().ok();
+        let tells = |line: &&str| line.contains("this member is listed in a cluster");
+        self.members.iter().map(move |member| member.log().lines().filter(tells).filter_map(version).max().unwrap_or(1))
     }
 
     /// The members, in order.

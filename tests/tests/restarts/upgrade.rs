@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use detcd_core::config::CLUSTER_VERSION;
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{etcd, launch};
 use etcd_client::Client;
@@ -30,21 +31,25 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
     let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
     // Members of 7734d58 are ready before they are listed with their addresses.
     std::thread::sleep(Duration::from_secs(1));
+    let (earlier, newest) = (cluster.versions().max().expect("three members"), CLUSTER_VERSION);
     let report = under_load(&mut cluster, "an upgrade", |cluster| {
         cluster.set_program(launch::detcd());
         for at in 0..3 {
             cluster.terminate(at).expect("it stops");
             cluster.restart(at).expect("it has its data");
-            assert!(at == 2 || !cluster.has_met());
+            assert!(at == 2 || cluster.versions().all(|version| version <= earlier), "not all know a newer one");
             std::thread::sleep(Duration::from_secs(5));
         }
     });
     let Some(report) = report else { return };
     println!("{} writes, {} events, ended: {}", report["writes"], report["events"], report["ends"]);
     assert!(count(&report, "events") >= count(&report, "writes") || !report["ends"].is_null(), "{report}");
-    wait_for("the newer version", || cluster.has_met());
+    wait_for("the newer version", || cluster.versions().all(|version| version == newest));
     let all = block_on(hashes(&cluster.endpoints()));
     assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
+    if earlier == newest {
+        return;
+    }
 
     // An earlier program refuses the data of a later one, and leaves it as it is.
     cluster.set_program(released);
