@@ -138,7 +138,6 @@ pub(crate) fn take(mut from: Bytes) -> Option<Outcome> {
 }
 
 fn take_done(kind: u64, from: &mut Bytes) -> Option<Done> {
-    let status = |text: String| Status::ALL.iter().copied().find(|status| status.message() == text);
     Some(match kind {
         1 => Done::Applied(Entry {
             term: Term(from.number()?),
@@ -150,7 +149,7 @@ fn take_done(kind: u64, from: &mut Bytes) -> Option<Done> {
         3 => Done::Sent(NodeId(from.number()?), from.number()?),
         4 => Done::Disk(DiskOp(from.number()?), from.number()?),
         5 => Done::Replied(CallId(from.number()?), Box::new(Ok(Response::decode(&from.text()?, from.blob()?)?))),
-        6 => Done::Replied(CallId(from.number()?), Box::new(Err(status(from.text()?)?))),
+        6 => Done::Replied(CallId(from.number()?), Box::new(Err(Status::of_message(&from.text()?)?))),
         7 => Done::Read(CallId(from.number()?), LogIndex(from.number()?)),
         8 => {
             let (stream, head, count) = (StreamId(from.number()?), from.message()?, from.number()?);

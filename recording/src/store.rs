@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use detcd_core::api::{ReadRequest, Request};
 use detcd_core::log::Entry;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::state_machine::{Command, LeaseChange, StateMachine};
 use detcd_core::types::{CallId, Revision};
-use detcd_core::{Effect, Input, Note, Outputs, StoreView};
+use detcd_core::{Effect, Input, KeyRange, Note, Outputs, StoreView};
 
 use crate::outcome::{Done, Outcome};
 use crate::watchers::Watchers;
@@ -93,9 +94,10 @@ impl Store {
 /// What a watcher gets of some revisions. A later state of the same step may have compacted them.
 fn events(asked: &WatchCreateRequest, [first, last]: [Revision; 2], views: &[StoreView]) -> Vec<Event> {
     let Some(view) = views.iter().find(|view| view.revision() >= last) else { return Vec::new() };
-    let start: &[u8] = if asked.key.is_empty() { &[0] } else { &asked.key };
-    let has = |key: &[u8]| key == start || (key > start && (asked.range_end[..] == [0] || key < &asked.range_end[..]));
+    let start = if asked.key.is_empty() { Bytes::from_static(&[0]) } else { asked.key.clone() };
+    let range = KeyRange::new(&start, &asked.range_end);
     // Filters have the numbers of the types of events that they leave out.
-    let wanted = |event: &Event| !asked.filters.contains(&event.r#type) && event.kv.iter().any(|kv| has(&kv.key));
+    let wanted =
+        |event: &Event| !asked.filters.contains(&event.r#type) && event.kv.iter().any(|kv| range.contains(&kv.key));
     view.events_between(first, last).filter(wanted).collect()
 }

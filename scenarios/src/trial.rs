@@ -190,8 +190,7 @@ pub fn failure_of(source: &Source, report: &RunReport, options: &RunOptions, ver
 }
 
 fn broken_off(source: &Source, seed: u64, panic: &(dyn std::any::Any + Send)) -> RunReport {
-    let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    let detail = text.unwrap_or("a panic without words").lines().collect::<Vec<_>>().join(" ");
+    let detail = detcd_sim::describe::panic(panic);
     let violation = Violation { kind: ViolationKind::Crash, checker: "simulator", at: 0, detail };
     RunReport {
         scenario: source.scenario.name.clone(),

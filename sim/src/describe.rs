@@ -197,7 +197,7 @@ pub fn note(note: &Note, members: &Members) -> String {
 }
 
 /// What a panic said.
-pub(crate) fn panic(payload: &(dyn std::any::Any + Send)) -> String {
+pub fn panic(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_string());
     let text = text.or_else(|| payload.downcast_ref::<String>().cloned());
     let text = text.unwrap_or_else(|| "something that is no text".into());

@@ -182,7 +182,9 @@ impl<'a> Fields<'a> {
                 response_from_json(response).map(Outcome::Ok).map_err(|wrong| wrong.inside("response"))
             }
             // An error of availability claims only that nothing was done.
-            (None, Some(text), None, None) => Ok(Outcome::Failed(status(&text).unwrap_or(Status::NoLeader))),
+            (None, Some(text), None, None) => {
+                Ok(Outcome::Failed(Status::of_message(&text).unwrap_or(Status::NoLeader)))
+            }
             (None, None, Some(text), None) => Ok(outcome_of_error(&text)),
             (None, None, None, Some(true)) => Ok(Outcome::Unknown),
             _ => Err(Wrong::new(
@@ -197,16 +199,12 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn status(text: &str) -> Option<Status> {
-    Status::ALL.iter().copied().find(|status| status.message() == text)
-}
-
 /// What an error with this text says of the operation that got it. It claims that nothing was done only if it is a
 /// refusal of etcd's with a code that says so. Whatever has to do with availability may hide a write that happens yet.
 /// A member of etcd's that finds its quota exceeded while it applies a write has done it, and answers `NoSpace` all the
 /// same (`quotaApplierV3` there); detcd's refuse before, but a history may be of either.
 pub fn outcome_of_error(text: &str) -> Outcome {
-    match status(text) {
+    match Status::of_message(text) {
         Some(Status::NoSpace) => Outcome::Unknown,
         Some(status) if says_nothing_was_done(status) && status.code() != Code::Unknown => Outcome::Failed(status),
         _ => Outcome::Unknown,
