@@ -44,7 +44,8 @@ impl Services {
             // Only in the moment in which users are switched on is it refused, and that is not worth a copy of each.
             return self.calls.call(caller, request).await.inspect_err(|why| self.note(terms, call, String::new, *why));
         }
-        let result = self.insist(&caller, &request).await;
+        // In a box, or each call of a cluster without users would carry its room.
+        let result = Box::pin(self.insist(&caller, &request)).await;
         result.inspect_err(|why| self.note(terms, call, || audit::subject(&request), *why))
     }
 
