@@ -6,7 +6,7 @@
 //! its step, and effects are handed over in their order, each at once.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -78,12 +78,18 @@ pub struct Published {
     view: Mutex<StoreView>,
     status: watch::Sender<NodeStatus>,
     checks_users: AtomicBool,
+    watchers: AtomicUsize,
 }
 
 impl Published {
     pub(crate) fn new(view: StoreView, status: NodeStatus) -> Published {
         let checks_users = AtomicBool::new(view.auth().is_enabled());
-        Published { checks_users, view: Mutex::new(view), status: watch::Sender::new(status) }
+        Published {
+            checks_users,
+            watchers: AtomicUsize::new(0),
+            view: Mutex::new(view),
+            status: watch::Sender::new(status),
+        }
     }
 
     /// The store as of the last step.
@@ -94,6 +100,11 @@ impl Published {
     /// Whether users are checked there. Each call asks that, and need not wait for the view.
     pub(crate) fn checks_users(&self) -> bool {
         self.checks_users.load(Ordering::Relaxed)
+    }
+
+    /// How many watchers the node serves.
+    pub(crate) fn watchers(&self) -> usize {
+        self.watchers.load(Ordering::Relaxed)
     }
 
     /// Follows the node's status. It is always the newest; a change is told when more than its indexes
@@ -253,6 +264,7 @@ impl<B: Body> Driver<B> {
         }
         self.body.stepped(&self.outputs.notes, &status, &view);
         self.published.publish(view, status);
+        self.published.watchers.store(self.node.watcher_count(), Ordering::Relaxed);
         for effect in self.outputs.effects.drain(..) {
             match effect {
                 Effect::Send { to, kind: _, frame } => self.body.send(to, frame),

@@ -275,6 +275,7 @@ async fn metrics_have_etcds_names_and_move_when_they_should() {
         ("etcd_server_is_leader", 1.0),
         ("etcd_server_leader_changes_seen_total", 1.0),
         ("etcd_server_quota_backend_bytes", f64::from(1 << 30) * 2.0),
+        ("etcd_debugging_mvcc_watcher_total", 0.0),
         (put_ok, 0.0),
     ] {
         assert_eq!(value(&before, name), expected, "{name}");
@@ -356,6 +357,7 @@ async fn a_watch_stream_brings_every_event_in_order_and_ends_with_the_member() {
     let mut watch = WatchClient::new(channel.clone()).watch(stream).await.expect("a stream").into_inner();
     let created = watch.message().await.expect("no error").expect("a response");
     assert!(created.created);
+    assert!(http(plan.client_ports[0], "GET", "/metrics").await.1.contains("\netcd_debugging_mvcc_watcher_total 1\n"));
     // Far more than the credit of a stream, while nobody reads.
     const EVENTS: usize = 60;
     let mut client = KvClient::new(channel);

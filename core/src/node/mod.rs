@@ -121,6 +121,14 @@ impl Node {
         }
     }
 
+    /// How many watchers the member serves.
+    pub fn watcher_count(&self) -> usize {
+        match &self.life {
+            Life::Serving(member) => member.store.watches.watcher_count(),
+            Life::Opening(_) | Life::Over => 0,
+        }
+    }
+
     fn step_opening(&mut self, input: Input, out: &mut Outputs) {
         let Life::Opening(opening) = std::mem::replace(&mut self.life, Life::Over) else {
             unreachable!("only called while opening");

@@ -149,6 +149,11 @@ impl WatchHub {
         self
     }
 
+    /// How many watchers there are, in O(1).
+    pub fn watcher_count(&self) -> usize {
+        self.watchers.len()
+    }
+
     /// How many watchers there are, and how many of them lag behind the store.
     pub fn watchers(&self) -> (usize, usize) {
         let lagging = self.streams.values().map(|stream| stream.lagging.len()).sum();

@@ -50,6 +50,7 @@ struct Standing {
     compacted: IntGauge,
     auth_revision: IntGauge,
     watch_streams: IntGauge,
+    watchers: IntGauge,
 }
 
 fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
@@ -91,6 +92,7 @@ impl Metrics {
             compacted: new("etcd_debugging_mvcc_compact_revision", "The last revision that was compacted away."),
             auth_revision: new("etcd_debugging_auth_revision", "The revision of users and roles."),
             watch_streams: new("etcd_debugging_mvcc_watch_stream_total", "Open watch streams."),
+            watchers: new("etcd_debugging_mvcc_watcher_total", "Watchers on them."),
         };
         standing.quota.set(quota_bytes);
         fact(&registry, "etcd_server_id", "The member's id.", "server_id", &member.to_string());
@@ -156,6 +158,7 @@ impl Metrics {
             (&standing.compacted, view.compacted()),
             (&standing.auth_revision, view.auth().revision().cast_signed()),
             (&standing.watch_streams, calls.streams_open().try_into().unwrap_or(i64::MAX)),
+            (&standing.watchers, calls.published().watchers().try_into().unwrap_or(i64::MAX)),
         ] {
             gauge.set(value);
         }
