@@ -51,11 +51,18 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
         return;
     }
 
-    // An earlier program refuses the data of a later one, and leaves it as it is.
+    // An earlier program takes no part any more, and leaves the data whole (docs/operating.md). The first one cannot
+    // read it; later ones are not listened to.
     cluster.set_program(released);
     cluster.terminate(0).expect("it stops");
     cluster.launch(0).expect("it starts");
-    assert!(!cluster.wait_exit(0, WITHIN).expect("it refuses").success());
+    if earlier == 1 {
+        assert!(!cluster.wait_exit(0, WITHIN).expect("it refuses").success());
+    } else {
+        let is_refused = |log: String| log.contains("it is older than the version of the cluster");
+        wait_for("the leader to refuse it", || cluster.members()[1..].iter().any(|other| is_refused(other.log())));
+        cluster.kill(0);
+    }
     cluster.set_program(launch::detcd());
     cluster.restart(0).expect("it has its data");
     let all = block_on(hashes(&cluster.endpoints()));
