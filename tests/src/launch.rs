@@ -120,8 +120,8 @@ fn build(package: &str, names: &[&str], folder: &Path) {
     let profile = folder.file_name().and_then(|name| name.to_str()).expect("a profile has a name");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
     let built = Command::new(cargo)
-        // With this package beside them, they take the libraries that are built for it already.
-        .args(["build", "--quiet", "--package", "detcd-tests", "--package", package])
+        // With any test beside them, they take the libraries that `cargo test --workspace` has built.
+        .args(["build", "--quiet", "--workspace", "--test", "tidy"])
         .args(names.iter().flat_map(|name| ["--bin", name]))
         .args(["--profile", if profile == "debug" { "dev" } else { profile }, "--target-dir"])
         .arg(folder.parent().expect("a profile's folder lies in the target folder"))
