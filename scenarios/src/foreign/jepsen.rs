@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clojure_reader::edn::{self, Edn};
 
 use crate::history_file::BadLine;
-use crate::orders::{Fact, Operation, Step};
+use crate::orders::{Fact, Operation, Step, Steps};
 
 /// A history, whose places are its lines.
 #[derive(Debug, Default)]
@@ -32,7 +32,6 @@ const TYPES: [&str; 4] = ["invoke", "ok", "fail", "info"];
 
 /// `:process`, `:type`, `:f`, `:value` and `:key`.
 type Entry<'a> = [Edn<'a>; 5];
-type Steps = Vec<(Bytes, Step)>;
 
 pub(crate) fn read(text: &str, dialect: Dialect) -> Result<History, BadLine> {
     let (mut history, mut open) = (History::default(), BTreeMap::new());

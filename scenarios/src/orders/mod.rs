@@ -15,6 +15,9 @@ use bytes::Bytes;
 pub(crate) use self::claims::contradiction;
 pub(crate) use self::of_history::of_history;
 pub(crate) use self::register::{Fact, Step};
+
+/// What is done to keys, in order.
+pub(crate) type Steps = Vec<(Bytes, Step)>;
 use self::search::{Call, Found};
 
 /// What was not judged, and how many of each.

@@ -11,7 +11,7 @@ use detcd_core::types::Revision;
 use detcd_sim::check::{KeyRange, header_revision, is_linearizable};
 use detcd_sim::history::{HistoryEvent, Outcome};
 
-use super::{Fact, Operation, Step, Unjudged};
+use super::{Fact, Operation, Step, Steps, Unjudged};
 use crate::history_file::{Header, Line, Part, What, parts};
 use crate::lease_times::LeaseTimes;
 
@@ -57,8 +57,6 @@ pub(super) fn asked(lines: &[Line]) -> BTreeMap<u64, Asked<'_>> {
     }
     all
 }
-
-type Steps = Vec<(Bytes, Step)>;
 
 /// The operations of a history, and the ends that its leases may have had.
 pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Unjudged) -> Vec<Operation> {
