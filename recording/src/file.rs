@@ -5,7 +5,7 @@
 //! block   := length u32 | crc32c of the length u32 | crc32c of the bytes u32 | bytes        little-endian
 //! ```
 //!
-//! A file may end within a block: its member was killed, or still writes.
+//! A file may end within a block: its member was killed, or still writes. Or with zeros: it lost power.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -20,6 +20,7 @@ use crate::keys::{Opener, PrivateKey, PublicKey, Sealer};
 const FORMAT: &str = "detcd-recording ";
 const FIRST_LINE: &str = "detcd-recording 1\n";
 const HEAD_BYTES: u64 = 12;
+const SECTOR_BYTES: u64 = 512;
 /// What a block takes beside its records: its head, and a seal.
 pub(crate) const FRAMING_MAX: u64 = HEAD_BYTES + 16;
 
@@ -99,17 +100,28 @@ impl Reader {
 
     /// The next one; nothing at the end.
     pub fn block(&mut self) -> Result<Option<Bytes>, String> {
-        let damaged = Err(format!("it is damaged at offset {}", self.offset));
+        let start = self.offset;
         let Some(head) = self.exactly(HEAD_BYTES)? else { return Ok(None) };
         let word = |place: usize| u32::from_le_bytes(head.as_chunks().0[place]);
         if word(1) != crc32c(&head[..4]) {
-            return damaged;
+            return self.torn(start, &head);
         }
         let Some(bytes) = self.exactly(word(0).into())? else { return Ok(None) };
         match &mut self.opener {
-            _ if word(2) != crc32c(&bytes) => damaged,
+            _ if word(2) != crc32c(&bytes) => self.torn(start, &[head, bytes].concat()),
             Some(opener) => Ok(Some(opener.open(&bytes, &[]).map_err(|_| "this key does not open it")?.into())),
             None => Ok(Some(bytes.into())),
+        }
+    }
+
+    /// The block at `start` is not right. That is the end if there are only zeros from its beginning on, or from that
+    /// of a sector which has a part of what was `read` last.
+    fn torn(&mut self, start: u64, read: &[u8]) -> Result<Option<Bytes>, String> {
+        let zeros_from = self.offset - read.iter().rev().take_while(|byte| **byte == 0).count() as u64;
+        let is_unwritten = zeros_from == start || zeros_from.next_multiple_of(SECTOR_BYTES) < self.offset;
+        match is_unwritten && (&mut self.file).bytes().all(|byte| matches!(byte, Ok(0))) {
+            true => Ok(None),
+            false => Err(format!("it is damaged at offset {start}")),
         }
     }
 

@@ -1,9 +1,12 @@
 //! The folder of a recording while it is written: new stretches come, and the oldest go when it is full.
+//!
+//! A member that fails at each start would soon push out what made it so. So the file `served` has the number of the
+//! last stretch in which it was ready for clients, and failed starts make room for each other first.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 
 use detcd_core::StoreView;
@@ -16,6 +19,7 @@ use crate::keys::PublicKey;
 use crate::record;
 
 const CHUNK_BYTES: usize = 256 << 10;
+const SERVED: &str = "served";
 
 pub(crate) struct Folder {
     path: PathBuf,
@@ -23,8 +27,9 @@ pub(crate) struct Folder {
     bytes_max: u64,
     /// Held as long as this one writes.
     _lock: File,
-    /// The stretches before the present one, with their sizes.
-    older: VecDeque<(PathBuf, u64)>,
+    /// The sizes of the stretches before the present one, by their numbers.
+    older: BTreeMap<u64, u64>,
+    served: Option<u64>,
     number: u64,
     writer: Writer,
 }
@@ -37,14 +42,33 @@ impl Folder {
         lock.try_lock().map_err(|_| io::Error::other("it is in use; each member records into a folder of its own"))?;
         let there = file::stretches(&path)?;
         let number = there.last().map_or(1, |(number, _)| number.saturating_add(1));
-        let sized = |(_, path): (u64, PathBuf)| fs::metadata(&path).map(|it| (path, it.len()));
+        let sized = |(number, path): (u64, PathBuf)| fs::metadata(path).map(|it| (number, it.len()));
         let older = there.into_iter().map(sized).collect::<io::Result<_>>()?;
         let writer = Writer::create(&path.join(file::name(number)), key.as_ref())?;
-        Ok(Folder { path, key, bytes_max, _lock: lock, older, number, writer })
+        let served = fs::read_to_string(path.join(SERVED)).ok().and_then(|text| text.parse().ok());
+        Ok(Folder { path, key, bytes_max, _lock: lock, older, served, number, writer })
+    }
+
+    /// The member is ready for clients.
+    pub fn serves(&mut self) -> io::Result<()> {
+        self.served = Some(self.number);
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(self.path.join(SERVED))?;
+        write!(file, "{}", self.number)
+    }
+
+    /// Failed starts but the first, then the oldest, and at last the one that served.
+    fn next_to_go(&self) -> Option<u64> {
+        let rank = |number: &u64| match self.served.and_then(|served| number.checked_sub(served)) {
+            Some(2..) => 0,
+            None | Some(1) => 1,
+            Some(0) => 2,
+        };
+        self.older.keys().copied().min_by_key(rank)
     }
 
     pub fn next_stretch(&mut self) -> io::Result<()> {
-        self.older.push_back((self.path.join(file::name(self.number)), self.writer.bytes));
+        self.older.insert(self.number, self.writer.bytes);
         self.number += 1;
         self.writer = Writer::create(&self.path.join(file::name(self.number)), self.key.as_ref())?;
         Ok(())
@@ -58,8 +82,10 @@ impl Folder {
             return Err(io::Error::other("the member's data leaves no room for steps; raise --record-max-bytes"));
         }
         let room = self.bytes_max - needed;
-        while self.older.iter().map(|(_, bytes)| bytes).sum::<u64>() > room {
-            match fs::remove_file(self.older.pop_front().expect("some have bytes").0) {
+        while self.older.values().sum::<u64>() > room {
+            let number = self.next_to_go().expect("some have bytes");
+            self.older.remove(&number);
+            match fs::remove_file(self.path.join(file::name(number))) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -78,5 +104,27 @@ impl Folder {
             self.block(&block)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_starts_leave_what_led_to_them() {
+        let path = tempfile::tempdir().expect("a folder");
+        let after = |lives: &[bool], bytes: usize| {
+            for serves in lives {
+                let mut folder = Folder::open(path.path().into(), None, 4_500).expect("it is free");
+                serves.then(|| folder.serves()).transpose().expect("there is room");
+                folder.block(&vec![1; bytes]).expect("there is room");
+            }
+            file::stretches(path.path()).expect("it is there").into_iter().map(|it| it.0).collect::<Vec<_>>()
+        };
+        assert_eq!(after(&[true; 5], 1_000), [2, 3, 4, 5]);
+        assert_eq!(after(&[false; 10], 1_000), [4, 5, 6, 15]);
+        assert_eq!(after(&[true], 2_000), [6, 15, 16]);
+        assert_eq!(after(&[false; 3], 2_000), [16, 19]);
     }
 }

@@ -24,6 +24,6 @@ pub use file::stretches;
 pub use keys::{PrivateKey, PublicKey};
 pub use outcome::{Done, Outcome, fingerprint};
 pub use player::{Happening, Player, Step, Stop, caught};
-pub use record::Beginning;
+pub use record::{Beginning, SOURCE};
 pub use recorder::{Recorder, Settings};
 pub use watchers::Watchers;

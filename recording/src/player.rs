@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,6 +30,8 @@ pub enum Happening {
 pub struct Step {
     /// Of the member's life, or of what is recorded of it without a gap: then it has `steps`, and there is no node.
     pub since: Arc<Beginning>,
+    /// So many steps of this life are not recorded since the last step that was played.
+    pub missing: u64,
     /// When, on the member's clock.
     pub now: Instant,
     /// What happened.
@@ -71,6 +73,7 @@ pub struct Player {
     block: Bytes,
     since: Option<Arc<Beginning>>,
     steps: u64,
+    missing: u64,
     member: Member,
     watchers: Watchers,
     told: Option<NodeStatus>,
@@ -89,6 +92,14 @@ pub fn caught<T>(step: impl FnOnce() -> T) -> Result<T, String> {
 }
 
 impl Beginning {
+    /// That of a stretch, if it can be read.
+    pub fn of(stretch: &Path, key: Option<&PrivateKey>) -> Option<Beginning> {
+        match record::take(&mut Reader::open(stretch, key).ok()?.block().ok()??)? {
+            Record::Beginning(beginning, _) => Some(*beginning),
+            _ => None,
+        }
+    }
+
     /// Opens the node as it was opened then.
     pub fn open(&self, out: &mut Outputs) -> Node {
         Node::open(self.config.clone(), Listing { files: self.files.clone() }, Instant::from_nanos(self.opened_ns), out)
@@ -105,6 +116,7 @@ impl Player {
             block: Bytes::new(),
             since: None,
             steps: 0,
+            missing: 0,
             member: Member::Gone,
             watchers: Watchers::default(),
             told: None,
@@ -142,6 +154,10 @@ impl Player {
     fn begin(&mut self, beginning: Beginning, watchers: Watchers) {
         let is_same_life = self.since.as_ref().is_some_and(|since| since.epoch_ns == beginning.epoch_ns);
         let goes_on = is_same_life && beginning.steps == self.steps;
+        if self.since.is_some() {
+            self.missing =
+                self.missing.saturating_add(beginning.steps.saturating_sub(if is_same_life { self.steps } else { 0 }));
+        }
         if !(goes_on && matches!(self.member, Member::Whole(_))) {
             self.member = Member::Loading(Box::default());
         }
@@ -172,7 +188,8 @@ impl Player {
         let since = self.since.clone().ok_or_else(|| self.disorder())?;
         (self.steps, self.status) = (self.steps.saturating_add(1), was.status.unwrap_or(self.status));
         let (out, view) = Default::default();
-        let mut step = Step { since, now, what, was, out, status: self.status, view, panic: None };
+        let missing = std::mem::take(&mut self.missing);
+        let mut step = Step { since, missing, now, what, was, out, status: self.status, view, panic: None };
         step.panic = match (caught(|| self.again(&mut step, then.as_ref())), then) {
             (Ok(Err(stop)), _) => return Err(stop),
             (Ok(Ok(())), Some(_)) => return Ok(step),

@@ -8,6 +8,9 @@ use crate::codec::{Put, Take};
 use crate::inputs;
 use crate::watchers::Watchers;
 
+/// A digest of the sources of this build's core.
+pub const SOURCE: &str = env!("DETCD_SOURCE");
+
 /// What a stretch begins with.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Beginning {
@@ -21,6 +24,9 @@ pub struct Beginning {
     pub files: Vec<(String, u64)>,
     /// How many steps it has made; the opening is the first.
     pub steps: u64,
+    /// The [`SOURCE`] of the build that recorded; empty if it did not say.
+    #[serde(default)]
+    pub source: String,
 }
 
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use detcd_core::types::Term;
-use detcd_core::{Input, Instant, NodeStatus, Note, Outputs, StoreView};
+use detcd_core::{Input, Instant, NodeStatus, Note, Outputs, Phase, Readiness, StoreView};
 
 use crate::folder::Folder;
 use crate::keys::PublicKey;
@@ -39,6 +39,7 @@ pub struct Settings {
 
 enum Work {
     NextStretch,
+    Serves,
     Block(Vec<u8>),
     Checkpoint(StoreView, Term),
     /// It is dropped when all that came before is written.
@@ -56,6 +57,8 @@ pub struct Recorder {
     stretch_bytes: u64,
     stretch_bytes_max: u64,
     is_behind: bool,
+    /// In this stretch.
+    has_served: bool,
     waiting_bytes: Arc<AtomicUsize>,
     work: mpsc::Sender<Work>,
     warn: fn(&str),
@@ -73,6 +76,7 @@ impl Recorder {
         std::thread::Builder::new().name("recorder".into()).spawn(move || {
             let done = to_do.iter().try_for_each(|work| match work {
                 Work::NextStretch => folder.next_stretch(),
+                Work::Serves => folder.serves(),
                 Work::Block(it) => folder.block(&it).map(|()| _ = waiting.fetch_sub(it.len(), Ordering::Relaxed)),
                 Work::Checkpoint(view, term) => folder.checkpoint(view, term),
                 Work::Tell(_who_waits) => Ok(()),
@@ -89,6 +93,7 @@ impl Recorder {
             stretch_bytes: 0,
             stretch_bytes_max: bytes_max / 4,
             is_behind: false,
+            has_served: false,
             waiting_bytes,
             work,
             warn,
@@ -122,6 +127,14 @@ impl Recorder {
             }
             return;
         }
+        let was_loading = self.told.is_some_and(|told| matches!(told.phase, Phase::Loading { .. }));
+        if was_loading && self.stretch_bytes + self.block.len() as u64 > self.stretch_bytes_max {
+            (self.block, self.is_behind) = (Vec::new(), true);
+            return (self.warn)("this start takes over a quarter of --record-max-bytes: a checkpoint stands for it");
+        }
+        if status.readiness == Readiness::Ready && !std::mem::replace(&mut self.has_served, true) {
+            self.send(Work::Serves);
+        }
         record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.told));
         let is_replaced = out.notes.iter().any(|note| matches!(note, Note::Installed { .. }));
         if has_state && (is_replaced || self.stretch_bytes >= self.stretch_bytes_max) {
@@ -152,7 +165,7 @@ impl Recorder {
 
     fn next_stretch(&mut self, view: &StoreView, term: Term) {
         self.send_block();
-        (self.is_behind, self.told) = (false, None);
+        (self.is_behind, self.has_served, self.told) = (false, false, None);
         self.send(Work::NextStretch);
         record::put_beginning(&mut self.block, self.beginning.as_ref().expect("it was opened"), &self.watchers);
         self.send_block();

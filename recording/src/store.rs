@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use detcd_core::api::{ReadRequest, Request};
+use detcd_core::api::{Caller, ReadRequest, Request};
 use detcd_core::log::Entry;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::Event;
@@ -27,17 +27,21 @@ impl Store {
 
     /// Does again what the member did, as far as that goes. The error says what is not as it was.
     pub fn step(&mut self, input: &Input, was: &Outcome, watchers: &mut Watchers) -> Result<Outputs, String> {
-        match input.clone() {
-            Input::CallBy { call, request: Request::Range(it), .. } => self.reads.insert(call, ReadRequest::Range(it)),
-            Input::CallBy { call, request: Request::Txn(it), .. } => self.reads.insert(call, ReadRequest::Txn(it)),
-            Input::Cancel { call } => self.reads.remove(&call),
-            _ => None,
-        };
+        match input {
+            Input::CallBy { call, caller, request, .. } => {
+                self.reads.extend(read_of(caller, request).map(|read| (*call, read)));
+            }
+            Input::Cancel { call } => drop(self.reads.remove(call)),
+            _ => {}
+        }
         // A snapshot comes as the checkpoint of the next stretch.
         let is_replaced = was.done.contains(&Done::Installed);
         let (mut out, mut views) = (Outputs::default(), vec![self.state.view()]);
-        for done in was.done.iter().filter(|_| !is_replaced) {
+        // The revision of each event in the fragments so far; those of a response follow each other.
+        let mut told: Vec<Revision> = Vec::new();
+        for done in &was.done {
             match done {
+                Done::Applied(_) | Done::Pushed(_, _, 1.., _) if is_replaced => {}
                 Done::Applied(entry) => {
                     self.apply(entry, &mut out)?;
                     views.push(self.state.view());
@@ -54,9 +58,16 @@ impl Store {
                 }
                 Done::Pushed(stream, head, count, revisions) => {
                     let asked = watchers.request(*stream, head.watch_id).filter(|_| *count > 0);
-                    let events = asked.map(|asked| events(asked, *revisions, &views)).unwrap_or_default();
-                    // A fragment has a part of its revisions.
-                    if events.len() as u64 != *count && !asked.is_some_and(|asked| asked.fragment) {
+                    let mut events = asked.map(|asked| events(asked, *revisions, &views)).unwrap_or_default();
+                    told.retain(|revision| *revision == revisions[0]);
+                    events.drain(..told.len().min(events.len()));
+                    if head.fragment {
+                        events.truncate(usize::try_from(*count).unwrap_or(usize::MAX));
+                        told.extend(events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision));
+                    } else {
+                        told.clear();
+                    }
+                    if events.len() as u64 != *count {
                         return Err(format!("stream {stream} got {count} events, and now gets {}", events.len()));
                     }
                     watchers.tells(*stream, head);
@@ -89,6 +100,26 @@ impl Store {
         }));
         Ok(())
     }
+}
+
+/// What is read for a request, if the store alone says that. Leases are listed by their ids.
+fn read_of(caller: &Caller, request: &Request) -> Option<ReadRequest> {
+    Some(match request.clone() {
+        Request::Range(it) => ReadRequest::Range(it),
+        Request::Txn(it) => ReadRequest::Txn(it),
+        Request::LeaseLeases(_) => ReadRequest::LeaseLeases { by_deadline: Default::default(), caller: caller.clone() },
+        Request::MemberList(_) => ReadRequest::MemberList,
+        Request::Alarm(it) => ReadRequest::Alarm(it),
+        Request::Hash(_) => ReadRequest::Hash,
+        Request::HashKv(it) => ReadRequest::HashKv(it),
+        Request::Downgrade(_) => ReadRequest::Downgrade,
+        Request::AuthStatus(_) => ReadRequest::AuthStatus,
+        Request::UserGet(it) => ReadRequest::UserGet(it),
+        Request::UserList(_) => ReadRequest::UserList,
+        Request::RoleGet(it) => ReadRequest::RoleGet(it),
+        Request::RoleList(_) => ReadRequest::RoleList,
+        _ => return None,
+    })
 }
 
 /// What a watcher gets of some revisions. A later state of the same step may have compacted them.

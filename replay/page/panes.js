@@ -31,6 +31,8 @@ export function showVerdict(run) {
   const verdict = ending ? `${ending.checker} violated at ${Math.floor(ending.at_ns / 1000) / 1000} ms` : run.said;
   document.title = byId("verdict").textContent = verdict;
   byId("title").textContent = `${run.title}, ${run.first > 1 ? "the last " : ""}${run.at.length} events`;
+  byId("warning").hidden = !run.warning;
+  byId("warning").textContent = `Warning: ${run.warning}`;
   byId("about").hidden = !run.scenario;
   byId("scenario").textContent = run.scenario;
   byId("sides").hidden = byId("violation").hidden = !ending;

@@ -6,6 +6,7 @@
  * @typedef {object} Run
  * @property {string} title
  * @property {string} said
+ * @property {string | null} warning
  * @property {string} scenario
  * @property {{checker: string, kind: string, detail: string, at_ns: number} | null} ending
  * @property {number} first  The number of its first event.

@@ -107,6 +107,7 @@ pub struct ReportArgs {
     pub html: PathBuf,
     /// Shrink for so long at most, if no NAME.shrunk.json lies beside NAME.json
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    #[arg(conflicts_with_all = ["to_ms", "from"])]
     pub for_time: Duration,
     /// Show the run only as it is
     #[arg(long, conflicts_with = "for_time")]
@@ -177,7 +178,7 @@ pub struct TraceArgs {
     /// Only what is asked, written or told of this key
     #[arg(long)]
     pub key: Vec<String>,
-    /// Only this lease: in decimal as traces have it, or behind 0x as violations do
+    /// Only this lease: in decimal as traces have it, or as etcdctl and violations do, with 0x before it
     #[arg(long, value_name = "ID", value_parser = parse_lease, allow_hyphen_values = true)]
     pub lease: Vec<i64>,
     /// Print one JSON object an event
@@ -198,5 +199,7 @@ impl TraceArgs {
 
 fn parse_lease(text: &str) -> Result<i64, &'static str> {
     let hexadecimal = |digits| u64::from_str_radix(digits, 16).map(u64::cast_signed);
-    text.strip_prefix("0x").map_or_else(|| text.parse(), hexadecimal).map_err(|_| "a lease is like 255 or 0xff")
+    text.strip_prefix("0x")
+        .map_or_else(|| text.parse(), hexadecimal)
+        .map_err(|_| "a lease is like 255; put 0x before one that etcdctl prints")
 }

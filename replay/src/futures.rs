@@ -7,7 +7,7 @@ use detcd_scenarios::usage::UsageError;
 use detcd_sim::run::{RunOptions, Turn};
 
 use crate::args::Which;
-use crate::origin::Simulated;
+use crate::origin::{Simulated, warn};
 
 /// Runs each future, on all cores, and tells the first failure for each checker; the exit status of the worst.
 ///
@@ -15,15 +15,12 @@ use crate::origin::Simulated;
 /// The run cannot be played, or ends before that moment.
 pub fn run(which: &Which, tell: fn(&str)) -> Result<u8, UsageError> {
     let run = Simulated::of(which)?;
-    let own = trial::play(&run.source, run.seed, &RunOptions { turn: None, ..run.options.clone() });
+    warn(run.warning.clone());
     let Some(((from_ms, weathers), turn)) = which.from.zip(which.weather).zip(run.options.turn) else {
-        let ending = trial::ending_of(&own);
+        let ending = run.ending(&run.options);
         tell(&ending.as_ref().map_or("every promise was kept".into(), trial::said));
         return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
     };
-    if from_ms > own.sim_ms {
-        return Err(UsageError(format!("--from {from_ms}: the run ends at {} ms", own.sim_ms)));
-    }
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let ending = |weather| run.ending(&RunOptions { turn: Some(Turn { weather, ..turn }), ..run.options.clone() });
     let part = |job| (weathers.start..weathers.end).skip(job).step_by(jobs).filter_map(|it| Some((it, ending(it)?)));

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use detcd_replay::args::{Cli, Command, ShrinkArgs, Which};
-use detcd_replay::flight::Flight;
+use detcd_replay::flight::{Flight, SHRUNK};
+use detcd_replay::origin::warn;
 use detcd_replay::replay::{Recorded, Replayed, other_build};
 use detcd_replay::{diff, explain, futures, moments, report, trace, tui};
 use detcd_scenarios::usage::{self, UsageError};
@@ -33,9 +34,10 @@ fn main() -> ExitCode {
         ExitCode::SUCCESS
     };
     let done = match cli.command {
-        Command::Run(which) if which.what.is_dir() => {
-            Flight::of(&which).and_then(|it| it.run(&mut tell)).map(|are_same| u8::from(!are_same).into())
-        }
+        Command::Run(which) if which.what.is_dir() => Flight::of(&which)
+            .inspect(|it| warn(it.warning()))
+            .and_then(|it| it.run(&mut tell))
+            .map(|are_same| u8::from(!are_same).into()),
         Command::Run(Which { what, from: None, private_key: None, .. }) if what.exists() => run(&what),
         Command::Run(which) => futures::run(&which, tell).map(ExitCode::from),
         Command::Shrink(args) if args.file.is_dir() || args.private_key.is_some() => shrink_life(args).map(told),
@@ -85,7 +87,7 @@ fn shrink_life(ShrinkArgs { file, private_key, out, for_time, jobs, json }: Shri
     if jobs.is_some_and(|jobs| jobs > 1) {
         return Err(UsageError("--jobs: a recording is shrunk on one core".into()));
     }
-    let out = out.unwrap_or_else(|| file.with_extension("shrunk"));
+    let out = out.unwrap_or_else(|| file.with_added_extension(SHRUNK));
     let mut life = Flight::of(&Which { what: file, private_key, ..Which::default() })?.failing_life()?;
     let before = life.inputs();
     interrupt::catch();

@@ -1,6 +1,7 @@
 //! How members, faults and keys stand at any moment of a run; and `detcd-replay state`, which prints one.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::Revision;
@@ -16,11 +17,11 @@ use crate::args::StateArgs;
 use crate::origin::{MS, Origin, window};
 
 /// What is told of a member. `last` to `applied` are places in its log.
-pub(crate) const COLUMNS: [&str; 9] =
-    ["role", "term", "last", "durable", "commit", "applied", "revision", "compacted", "digest"];
+pub(crate) const COLUMNS: [&str; 10] =
+    ["role", "term", "last", "durable", "commit", "applied", "revision", "compacted", "digest", "voters"];
 
-/// A member with the revision of its store and how far that is compacted; nothing if it is down.
-pub(crate) type Standing = Option<(NodeStatus, [Revision; 2])>;
+/// A member with the revision of its store, how far that is compacted, and its voters; nothing if it is down.
+pub(crate) type Standing = Option<(NodeStatus, [Revision; 2], Rc<str>)>;
 
 /// A fault from one event to another, by their places.
 #[derive(Clone, Debug)]
@@ -39,12 +40,13 @@ pub(crate) struct Moments {
     pub writes: Vec<(usize, Event)>,
     /// The last span of each fault.
     spans: BTreeMap<usize, usize>,
+    voters: BTreeMap<MachineId, Rc<str>>,
     events: usize,
 }
 
 /// As [`COLUMNS`] names them.
 pub(crate) fn cells(standing: &Standing) -> Vec<String> {
-    let Some((it, store)) = standing else { return vec!["Down".into()] };
+    let Some((it, store, voters)) = standing else { return vec!["Down".into()] };
     let role = match it.phase {
         Phase::Loading { .. } => return vec!["Loading".into()],
         Phase::Halted => return vec!["Halted".into()],
@@ -52,7 +54,13 @@ pub(crate) fn cells(standing: &Standing) -> Vec<String> {
         _ => format!("{:?}", it.role),
     };
     let numbers = [it.term.0, it.last.0, it.durable.0, it.commit.0, it.applied.0].map(|number| number.to_string());
-    [&[role][..], &numbers, &store.map(|it| it.to_string()), &[format!("{:06x}", it.state.0 >> 104)]].concat()
+    [
+        &[role][..],
+        &numbers,
+        &store.map(|it| it.to_string()),
+        &[format!("{:06x}", it.state.0 >> 104), voters.to_string()],
+    ]
+    .concat()
 }
 
 /// A key as an event leaves it: its name, and what it has unless it is gone.
@@ -64,6 +72,15 @@ pub(crate) fn written(event: &Event) -> (String, Option<String>) {
     (kv.key.escape_ascii().to_string(), (event.r#type() == EventType::Put).then_some(has))
 }
 
+/// What becomes of keys with an event.
+pub(crate) fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item = &Event> {
+    let told = facts
+        .history
+        .iter()
+        .flat_map(|it| if let HistoryEvent::Revision { events, .. } = it { &events[..] } else { &[] });
+    facts.untold.iter().chain(told)
+}
+
 impl Moments {
     pub fn of(lines: &[TraceLine]) -> Moments {
         let mut moments = Moments::default();
@@ -72,18 +89,20 @@ impl Moments {
     }
 
     fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) {
-        let alive = line.machine.zip(facts.status.map(|status| Some((status, facts.store))));
+        let alive = line.machine.and_then(|machine| {
+            let voters = self.voters.entry(machine).or_insert_with(|| "?".into());
+            if let Some(new) = &facts.voters {
+                *voters = new.iter().map(MachineId::to_string).collect::<Vec<_>>().join(",").into();
+            }
+            Some((machine, Some((facts.status?, facts.store, Rc::clone(voters)))))
+        });
         for (machine, standing) in alive.into_iter().chain(facts.died.iter().map(|machine| (*machine, None))) {
             let changes = self.members.entry(machine).or_default();
             if changes.last().is_none_or(|(_, before)| *before != standing) {
                 changes.push((self.events, standing));
             }
         }
-        for event in &facts.history {
-            if let HistoryEvent::Revision { events, .. } = event {
-                self.writes.extend(events.iter().map(|event| (self.events, event.clone())));
-            }
-        }
+        self.writes.extend(writes(line).map(|event| (self.events, event.clone())));
         self.take_fault(line);
         self.events += 1;
     }
@@ -116,6 +135,21 @@ impl Moments {
     pub fn before(&self, machine: MachineId, place: usize) -> Option<&Standing> {
         let changes = self.members.get(&machine)?;
         changes[..changes.partition_point(|(at, _)| *at < place)].last().map(|(_, standing)| standing)
+    }
+
+    /// The keys after an event, in their order, and the place of the event that wrote each.
+    pub fn keys_with_places(&self, place: usize) -> impl Iterator<Item = (usize, String)> {
+        let so_far = self.writes.iter().take_while(|(at, _)| *at <= place);
+        let last: BTreeMap<_, _> = so_far.map(|write| (write.1.kv.as_ref().map(|kv| &kv.key), write)).collect();
+        last.into_values().filter_map(|(at, event)| {
+            let (key, has) = written(event);
+            Some((*at, format!("  {key} = {}", has?)))
+        })
+    }
+
+    /// The same without the places.
+    pub fn keys(&self, place: usize) -> Vec<String> {
+        self.keys_with_places(place).map(|(_, row)| row).collect()
     }
 
     /// The members after an event, and the faults that are on. What that event changed may be told as `7→8`.
@@ -151,7 +185,6 @@ pub fn state(args: &StateArgs) -> Result<String, UsageError> {
     })?;
     let mut page = vec![format!("{} after event {}, at {last_ms} ms", origin.title(), moments.events)];
     page.extend(moments.table(moments.events, false));
-    let keys: BTreeMap<_, _> = moments.writes.iter().map(|(_, event)| written(event)).collect();
-    page.extend(keys.into_iter().filter_map(|(key, has)| Some(format!("  {key} = {}", has?))));
+    page.extend(moments.keys(moments.events));
     Ok(page.join("\n"))
 }

@@ -1,5 +1,6 @@
 //! Where the events of a run come from: the simulator, or recordings of real members.
 
+use std::io::Write as _;
 use std::ops::Range;
 
 use detcd_scenarios::catalogue::{self, Source};
@@ -12,7 +13,7 @@ use detcd_sim::run::{RunOptions, Turn};
 
 use crate::args::Which;
 use crate::flight::Flight;
-use crate::replay::Recorded;
+use crate::replay::{Recorded, Replayed, other_build};
 
 /// Nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
@@ -26,6 +27,8 @@ pub struct Simulated {
     pub seed: u64,
     /// What is different from a plain run.
     pub options: RunOptions,
+    /// Why it is not the run that its file means, if so.
+    pub warning: Option<String>,
 }
 
 /// A run that can be played.
@@ -46,14 +49,26 @@ impl Simulated {
             return Err(UsageError(format!("--private-key is for a recording, and {} is no folder", what.display())));
         }
         let turn = from.zip(*weather).map(|(ms, all)| Turn { at: ms.saturating_mul(MS), weather: all.start });
-        if let Some((scenario, seed)) = what.to_str().filter(|_| !what.exists()).and_then(|it| it.rsplit_once(':')) {
-            let seed = parse_seed(seed).map_err(|why| UsageError(format!("'{}': {why}", what.display())))?;
-            let options = RunOptions { turn, ..RunOptions::default() };
-            return Ok(Simulated { source: catalogue::one(scenario)?, seed, options });
+        let mut run = match what.to_str().filter(|_| !what.exists()).and_then(|it| it.rsplit_once(':')) {
+            Some((scenario, seed)) => {
+                let seed = parse_seed(seed).map_err(|why| UsageError(format!("'{}': {why}", what.display())))?;
+                Simulated { source: catalogue::one(scenario)?, seed, options: RunOptions::default(), warning: None }
+            }
+            None => {
+                let recorded = Recorded::read(what)?;
+                let other = other_build(&recorded.failure).filter(|_| matches!(recorded.replay(), Replayed::Parted(_)));
+                let warning = other.map(|other| format!("this is not the run of {}: {other}", what.display()));
+                Simulated { options: recorded.options(), source: recorded.source, seed: recorded.failure.seed, warning }
+            }
+        };
+        if let Some(from_ms) = *from {
+            let end_ms = trial::play(&run.source, run.seed, &run.options).sim_ms;
+            if from_ms > end_ms {
+                return Err(UsageError(format!("--from {from_ms}: the run ends at {end_ms} ms")));
+            }
         }
-        let recorded = Recorded::read(what)?;
-        let options = RunOptions { turn, ..recorded.options() };
-        Ok(Simulated { source: recorded.source, seed: recorded.failure.seed, options })
+        run.options.turn = turn;
+        Ok(run)
     }
 
     /// How it ends with these options, if badly.
@@ -63,7 +78,7 @@ impl Simulated {
 }
 
 impl Origin {
-    /// The run that a command line names.
+    /// The run that a command line names. Its [`Origin::warning`] goes to stderr.
     ///
     /// # Errors
     /// One line that says what is wrong.
@@ -72,6 +87,15 @@ impl Origin {
             _ if which.what.is_dir() => Flight::of(which).map(Origin::Flight),
             Some(all) if all.end - all.start > 1 => Err(UsageError("--weather: only `run` takes more than one".into())),
             _ => Simulated::of(which).map(|run| Origin::Simulated(Box::new(run))),
+        }
+        .inspect(|origin| warn(origin.warning()))
+    }
+
+    /// Why what is shown may not be what happened, if so.
+    pub fn warning(&self) -> Option<String> {
+        match self {
+            Origin::Simulated(run) => run.warning.clone(),
+            Origin::Flight(flight) => flight.warning(),
         }
     }
 
@@ -112,6 +136,13 @@ impl Origin {
             }
         };
         Ok(trial::ending_of(&trial::play_traced(&run.source, run.seed, &options, &mut sink)))
+    }
+}
+
+/// Tells a warning, if there is one.
+pub fn warn(warning: Option<String>) {
+    if let Some(warning) = warning {
+        let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
 }
 

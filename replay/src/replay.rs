@@ -37,6 +37,9 @@ impl Recorded {
     /// # Errors
     /// The file cannot be used; one line says why.
     pub fn read(path: &Path) -> Result<Recorded, UsageError> {
+        if path.extension().is_some_and(|it| it == "stretch") {
+            return Err(UsageError(format!("{}: it is a part of a recording; name its folder", path.display())));
+        }
         let failure = Failure::read(path).map_err(|error| UsageError(error.to_string()))?;
         let source = catalogue::parse(&format!("{} (its scenario)", path.display()), &failure.scenario_toml)?;
         Ok(Recorded { failure, source })

@@ -1,12 +1,15 @@
 //! A run with its events, for the views that look back and forth in it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use detcd_core::proto::mvccpb::Event;
 use detcd_core::{Note, Role};
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 
+use crate::moments::writes;
 use crate::origin::{MS, Origin, window};
 use crate::subjects::{Subject, Subjects};
 use crate::trace::text_of;
@@ -17,6 +20,7 @@ const EVENTS_MAX: usize = 300_000;
 /// A run, and how it ended.
 pub(crate) struct Story {
     pub title: String,
+    pub warning: Option<String>,
     /// The text of its scenario, if it has one.
     pub scenario: String,
     /// One at least.
@@ -28,30 +32,58 @@ pub(crate) struct Story {
     pub said: String,
 }
 
+/// What still holds of the events that are left out.
+#[derive(Default)]
+struct Earlier {
+    keys: BTreeMap<Vec<u8>, Event>,
+    voters: BTreeMap<MachineId, Vec<MachineId>>,
+}
+
+impl Earlier {
+    fn take(&mut self, line: &TraceLine) {
+        self.keys.extend(writes(line).filter_map(|event| Some((event.kv.as_ref()?.key.to_vec(), event.clone()))));
+        self.voters.extend(line.machine.zip(line.facts.voters.clone()));
+    }
+
+    fn give(&mut self, TraceLine { facts, machine, .. }: &mut TraceLine) {
+        facts.untold.splice(..0, std::mem::take(&mut self.keys).into_values());
+        facts.voters = facts.voters.take().or(machine.and_then(|machine| self.voters.remove(&machine)));
+    }
+}
+
 impl Story {
     /// Up to a moment, or else to the violation.
     pub fn of(origin: &Origin, to_ms: Option<u64>) -> Result<Story, UsageError> {
+        Story::of_last(EVENTS_MAX, origin, to_ms)
+    }
+
+    fn of_last(events_max: usize, origin: &Origin, to_ms: Option<u64>) -> Result<Story, UsageError> {
         // A first look finds what is worth words. A recording goes on behind a failure.
         let (mut times, mut end) = (Vec::new(), window(None, to_ms).end);
-        let ending = origin.play(end..end, &mut |line| times.push(line.at))?;
-        let ending = ending.filter(|it| to_ms.is_none() || (it.at_ns < end && times.last() <= Some(&(it.at_ns + MS))));
+        let failure = origin.play(end..end, &mut |line| times.push(line.at))?;
+        let failure = failure.filter(|it| it.at_ns < end);
+        let ending = failure.clone().filter(|it| to_ms.is_none() || times.last() <= Some(&(it.at_ns + MS)));
         if let (Origin::Flight(_), Some(ending)) = (origin, &ending) {
             end = ending.at_ns + 1;
         }
-        let first = times.partition_point(|at| *at < end).saturating_sub(EVENTS_MAX);
+        let first = times.partition_point(|at| *at < end).saturating_sub(events_max);
         let start = *times.get(first).ok_or_else(|| UsageError(format!("{} has no events", origin.title())))?;
-        let (mut kept, mut subjects) = (Vec::new(), Subjects::default());
-        origin.play(start..end, &mut |line| {
-            let about = subjects.of(line);
-            kept.extend((line.at >= start).then(|| (line.clone(), about)));
+        let (mut lines, mut about, mut subjects) = (Vec::new(), Vec::new(), Subjects::default());
+        let mut earlier = Earlier::default();
+        origin.play(start..end, &mut |line| match subjects.of(line) {
+            _ if line.at < start => earlier.take(line),
+            its => {
+                earlier.give(lines.push_mut(line.clone()));
+                about.push(its);
+            }
         })?;
-        let (lines, about) = kept.into_iter().unzip();
         let said = match to_ms.filter(|_| ending.is_none()) {
+            Some(ms) if failure.is_some() => format!("up to {ms} ms; before that, {}", origin.said(failure.as_ref())),
             Some(ms) => format!("up to {ms} ms"),
             None => origin.said(ending.as_ref()),
         };
         let scenario = if let Origin::Simulated(run) = origin { run.source.toml.clone() } else { String::new() };
-        Ok(Story { title: origin.title(), scenario, lines, about, ending, said })
+        Ok(Story { title: origin.title(), warning: origin.warning(), scenario, lines, about, ending, said })
     }
 
     /// The place of the event that set off the one at a place.
@@ -102,4 +134,23 @@ pub(crate) fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a Tra
         text.extend([&line[..end], if end < line.len() { "…\n" } else { "\n" }]);
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Which;
+    use crate::moments::Moments;
+
+    #[test]
+    fn a_run_whose_beginning_is_left_out_has_all_its_keys_and_voters() {
+        let origin = Origin::of(&Which { what: "must-fail:1".into(), ..Which::default() }).expect("there is one");
+        let [whole, end] = [EVENTS_MAX, 100].map(|most| {
+            let lines = Story::of_last(most, &origin, None).expect("it runs").lines;
+            let moments = Moments::of(&lines);
+            (moments.keys(lines.len()), moments.table(lines.len(), false))
+        });
+        assert!(whole.0.len() > 3 && whole.1[1].ends_with("m1,m2,m3"), "{whole:?}");
+        assert_eq!(whole, end);
+    }
 }

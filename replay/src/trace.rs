@@ -5,7 +5,9 @@ use std::io::{self, Write};
 
 use detcd_core::Note;
 use detcd_scenarios::crashpoints;
+use detcd_scenarios::history_file::event_to_json;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::contents::Contents;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
@@ -62,7 +64,9 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
         }
     });
     let _ = to.flush();
-    Ok(origin.said(ending?.as_ref()))
+    let said = origin.said(ending?.as_ref());
+    // It says which real member each name means.
+    Ok(if matches!(origin, Origin::Flight(_)) { format!("{}: {said}", origin.title()) } else { said })
 }
 
 /// The events that led to the ends of these operations, since each began.
@@ -113,6 +117,9 @@ fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
         "cause": facts.cause, "about": about.collect::<Vec<_>>(), "status": status, "cut": cut,
         "died": facts.died.iter().map(name).collect::<Vec<_>>(), "text": line.text,
         "from": facts.from.as_ref().map(name), "entries": entries.collect::<Vec<_>>(),
+        "message": facts.frame.as_deref().and_then(Contents::of),
+        "history": facts.history.iter().filter_map(event_to_json).collect::<Vec<_>>(),
+        "fault": facts.fault.map(|(_, kind, is_on)| json!({"kind": kind.name(), "on": is_on})),
     });
     all.to_string()
 }

@@ -7,25 +7,31 @@ use detcd_scenarios::usage::UsageError;
 
 use crate::args::ViewArgs;
 use crate::evidence::Evidence;
+use crate::intervals::{Interval, intervals};
 use crate::moments::{Moments, cells};
 use crate::origin::{MS, Origin};
+use crate::pair;
 use crate::story::{Story, matters};
 use crate::trace::text_of;
 
-const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  e expected  q quit";
+const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  v view  r run  q";
 const FILTERS: [&str; 3] = ["outline", "all events", "the way"];
+const VIEWS: [&str; 4] = ["events", "operations", "keys", "expected and actual"];
+const EVIDENCE: usize = 3;
 const DETAIL_ROWS: usize = 4;
 
 struct Screen {
     story: Story,
     evidence: Evidence,
     moments: Moments,
+    intervals: Vec<Interval>,
     /// That of the selected event.
     place: usize,
     filter: usize,
     /// The lanes show the whole run, halved so often.
     zoom: u32,
-    shows_evidence: bool,
+    /// One of [`VIEWS`].
+    view: usize,
     /// The key that asked for a text, and what is typed so far.
     typing: Option<(char, String)>,
     sought: String,
@@ -50,14 +56,18 @@ pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
     if !term.is_term() {
         return Err(UsageError("tui needs a terminal; `trace` and `explain` print text".into()));
     }
-    let mut screen = Screen::new(Story::of(&origin, args.to_ms)?);
+    let screen = |(name, story): (_, Story)| Screen::new(Story { title: format!("{name}, {}", story.title), ..story });
+    let mut screens: Vec<_> = pair::stories(&origin, args, None)?.into_iter().map(screen).collect();
     let mut show = |Taken(term): &mut Taken| -> io::Result<()> {
         write!(term, "\x1b[?1049h\x1b[?25l")?;
         loop {
             let (height, width) = term.size();
-            let rows = screen.rows(height.into(), width.into()).join("\r\n\x1b[2K");
+            let rows = screens[0].rows(height.into(), width.into()).join("\r\n\x1b[2K");
             term.write_all(format!("\x1b[H\x1b[2K{rows}").as_bytes())?;
-            if !screen.press(term.read_key_raw()?) {
+            let key = term.read_key_raw()?;
+            if key == Key::Char('r') && screens[0].typing.is_none() && screens.len() > 1 {
+                screens.reverse();
+            } else if !screens[0].press(key) {
                 return Ok(());
             }
         }
@@ -72,8 +82,9 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 impl Screen {
     fn new(story: Story) -> Screen {
         let (evidence, moments, place) = (Evidence::of(&story), Moments::of(&story.lines), story.lines.len() - 1);
-        let (filter, zoom, shows_evidence, typing, sought, remark) = Default::default();
-        Screen { story, evidence, moments, place, filter, zoom, shows_evidence, typing, sought, remark }
+        let (intervals, remark) = (intervals(&story, &evidence), story.warning.clone());
+        let (filter, zoom, view, typing, sought) = Default::default();
+        Screen { story, evidence, moments, intervals, place, filter, zoom, view, typing, sought, remark }
     }
 
     /// The events that the filter lets through, from the selected one on in one direction.
@@ -137,7 +148,9 @@ impl Screen {
             (_, Key::Char('c')) => to = self.story.cause(self.place),
             (_, Key::Char(next @ ('n' | 'N'))) => to = self.find(next == 'n'),
             (_, Key::Char('f')) => self.filter = (self.filter + 1) % FILTERS.len(),
-            (_, Key::Char('e')) => self.shows_evidence = !self.shows_evidence,
+            (_, Key::Char('v')) => self.view = (self.view + 1) % VIEWS.len(),
+            (_, Key::Char('e')) => self.view = if self.view == EVIDENCE { 0 } else { EVIDENCE },
+            (_, Key::Char('r')) => self.remark = Some("no shrunk or full run lies beside this one".into()),
             (_, Key::Char('+')) => self.zoom = (self.zoom + 1).min(24),
             (_, Key::Char('-')) => self.zoom = self.zoom.saturating_sub(1),
             _ => {}
@@ -168,15 +181,50 @@ impl Screen {
         self.moments.members.keys().copied().map(lane).collect()
     }
 
-    fn list(&self, height: usize, width: usize) -> Vec<String> {
-        if self.shows_evidence {
-            let Evidence { promise, expected, actual, .. } = &self.evidence;
-            let sides = [(format!("Expected: {promise}"), expected), (format!("Actual: {}", self.story.said), actual)];
-            let side = |(head, rows): (String, &Vec<(usize, String)>)| {
-                [wrapped(&head, width), rows.iter().map(|row| format!("  {}", row.1)).collect()].concat()
+    /// Those that are open at the selected event, or else ended last before it, on the time of the lanes.
+    fn operations(&self, height: usize, width: usize) -> Vec<String> {
+        let ((from, span), pieces) = (self.window(), width.saturating_sub(5).max(1));
+        let piece = |at: usize| {
+            ((self.story.lines[at].at.saturating_sub(from) * pieces as u64 / span) as usize).min(pieces - 1)
+        };
+        let mut shown: Vec<_> = self.intervals.iter().take_while(|it| it.from <= self.place).collect();
+        shown.sort_by_key(|it| (it.kind == "way", it.to.unwrap_or(usize::MAX).min(self.place), it.from));
+        shown.drain(..shown.len().saturating_sub(height));
+        shown.sort_by_key(|it| it.from);
+        let row = |Interval { from, to, label, kind }: &Interval| {
+            let (first, last) = (piece(*from), to.map_or(pieces - 1, piece));
+            let (left, bar) = (first + 4, "━".repeat(last - first + 1));
+            let label =
+                if matches!(*kind, "refused" | "unknown") { format!("{label} ({kind})") } else { label.clone() };
+            let row = match label.len() {
+                length if length <= left => format!("{label:>left$} {bar}"),
+                length if last + length + 2 <= pieces => format!("{:left$} {bar} {label}", ""),
+                _ => format!("{:left$} {label:━^1$}", "", last - first + 1),
             };
-            return sides.map(side).concat();
-        }
+            if *kind == "way" { style(row).red().to_string() } else { row }
+        };
+        shown.into_iter().map(row).collect()
+    }
+
+    /// What was written last comes first.
+    fn keys(&self) -> Vec<String> {
+        let mut keys: Vec<_> = self.moments.keys_with_places(self.place).collect();
+        keys.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
+        keys.into_iter()
+            .map(|(at, row)| if at == self.place { style(row).reverse().to_string() } else { row })
+            .collect()
+    }
+
+    fn sides(&self, width: usize) -> Vec<String> {
+        let Evidence { promise, expected, actual, .. } = &self.evidence;
+        let sides = [(format!("Expected: {promise}"), expected), (format!("Actual: {}", self.story.said), actual)];
+        let side = |(head, rows): (String, &Vec<(usize, String)>)| {
+            [wrapped(&head, width), rows.iter().map(|row| format!("  {}", row.1)).collect()].concat()
+        };
+        sides.map(side).concat()
+    }
+
+    fn list(&self, height: usize) -> Vec<String> {
         let after: Vec<usize> = self.listed(true).take(height).collect();
         let before: Vec<usize> = self.listed(false).take(height - 1 - after.len().min(height / 2)).collect();
         let row = |at: usize| {
@@ -207,10 +255,16 @@ impl Screen {
             rows.extend(self.lanes(width));
         }
         rows.extend(table);
-        rows.push(rule(format!("{}; lanes from {} to {} ms", FILTERS[self.filter], from / MS, (from + span) / MS)));
+        let name = if self.view == 0 { FILTERS[self.filter] } else { VIEWS[self.view] };
+        rows.push(rule(format!("{name}; lanes from {} to {} ms", from / MS, (from + span) / MS)));
         let end = height.saturating_sub(DETAIL_ROWS + 2).max(rows.len() + 1);
-        rows.extend(self.list(end - rows.len(), width));
-        if !self.shows_evidence {
+        rows.extend(match VIEWS[self.view] {
+            "events" => self.list(end - rows.len()),
+            "operations" => self.operations(end - rows.len(), width),
+            "keys" => self.keys(),
+            _ => self.sides(width),
+        });
+        if self.view != EVIDENCE {
             rows.resize(end, String::new());
             rows.push(rule(format!("event {}", line.event)));
             rows.extend(wrapped(&line.text, width));
@@ -244,6 +298,10 @@ mod tests {
         };
         let end = after("");
         assert!(after("kkk") != end && after("jjj") == end && after("+hhc-fffgklG") == end);
+        assert!(
+            after("v").lines().any(|row| row.contains("Put ") && row.contains('━')) && !after("+++g").contains('━')
+        );
+        assert!(!after("v").contains("of revision") && after("G").contains("of revision") && after("vv---") == end);
         assert!(after("/IS LEADER\n").contains("Candidate→Leader"));
         assert!(after("/quux\n").contains("no event has") && !after("t5\n").contains("  Leader"));
         assert!(after("e").contains("Expected: Each operation") && !screen.press(Key::Char('q')));

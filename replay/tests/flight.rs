@@ -9,7 +9,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_core::types::{CallId, ClusterId, NodeId, StreamId};
 use detcd_core::{DiskReply, Effect, Input, Instant, Member, NodeConfig, Outputs, StreamOp};
-use detcd_recording::{Beginning, Recorder, Settings, caught, stretches};
+use detcd_recording::{Beginning, Recorder, SOURCE, Settings, caught, stretches};
 
 fn on_stream(op: StreamOp) -> Input {
     Input::Stream { stream: StreamId(1), op }
@@ -32,10 +32,29 @@ fn inputs(puts: u64) -> Vec<Input> {
 
 /// `meddle` may make what is written down differ from what happened.
 fn record(folder: &Path, bytes_max: u64, inputs: Vec<Input>, meddle: fn(&mut Outputs)) {
-    let members = vec![Member { id: NodeId(1), name: "alone".into(), peer_urls: vec!["http://alone:1".into()] }];
+    record_as(beginning(1), folder, bytes_max, inputs, meddle);
+}
+
+fn beginning(id: u64) -> Beginning {
+    let members = vec![Member { id: NodeId(id), name: "alone".into(), peer_urls: vec!["http://alone:1".into()] }];
     let config =
-        NodeConfig { notes_entries: true, ..NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), members, 1) };
-    let beginning = Beginning { config, epoch_ns: 1, opened_ns: 0, files: Vec::new(), steps: 0 };
+        NodeConfig { notes_entries: true, ..NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(id), members, 1) };
+    Beginning { config, epoch_ns: 1, opened_ns: 0, files: Vec::new(), steps: 0, source: SOURCE.into() }
+}
+
+fn call(number: u64, request: Request) -> Input {
+    Input::Call { call: CallId(10_000 + number), deadline: Instant::NEVER, request }
+}
+
+fn put(key: &str, bytes: usize) -> Request {
+    Request::Put(pb::PutRequest { key: key.to_string().into(), value: vec![b'v'; bytes].into(), ..Default::default() })
+}
+
+fn delete(key: &'static str, end: &'static str) -> Request {
+    Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), range_end: end.into(), ..Default::default() })
+}
+
+fn record_as(beginning: Beginning, folder: &Path, bytes_max: u64, inputs: Vec<Input>, meddle: fn(&mut Outputs)) {
     let settings = Settings { folder: folder.into(), bytes_max, key: None, warn: |what| eprintln!("{what}") };
     let (mut recorder, mut out) = (Recorder::new(settings).expect("there is room"), Outputs::default());
     let (mut node, mut inputs, mut done, mut ms) = (beginning.open(&mut out), inputs.into_iter(), VecDeque::new(), 0);
@@ -88,6 +107,12 @@ fn a_member_that_panics_leaves_all_that_the_tools_need() {
     expect(here, "shrink r", 0, "again: detcd-replay run r.shrunk");
     assert!(expect(here, "trace r.shrunk", 0, "PANIC").lines().count() < 30);
     expect(here, "shrink r", 64, "it exists");
+    expect(here, "explain .", 0, "the recording of m1 (alone) from");
+    expect(here, "shrink r --out twin", 0, "again");
+    expect(here, "explain .", 64, "the same life of a member");
+    expect(here, "run r/0000000001.stretch", 64, "name its folder");
+    record_as(Beginning { epoch_ns: 20_000_000_000, ..beginning(1) }, &here.join("r"), u64::MAX, inputs(1), |_| ());
+    expect(here, "explain r --to-ms 99999", 0, "up to 99999 ms; before that, no-panic violated");
     expect(here, "run r --from 1 --weather 1", 64, "one future");
 }
 
@@ -136,6 +161,9 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
     let flipped = |at: usize| [&whole[..at], &[whole[at] ^ 3], &whole[at + 1..]].concat();
     for (bytes, status, part) in [
         (whole[..whole.len() - 3].to_vec(), 0, "reproduced"),
+        ([&whole[..], &[0; 4_096]].concat(), 0, "reproduced"),
+        ([&whole[..whole.len() / 512 * 512], &[0; 4_096]].concat(), 0, "reproduced"),
+        ([&whole[..], &[0; 4_096], &[1]].concat(), 64, "damaged at offset"),
         (flipped(0), 64, "not a recording"),
         (flipped(16), 64, "of version 2"),
         (flipped(33), 64, "damaged at offset 30"),
@@ -143,6 +171,83 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
     ] {
         fs::write(&path, bytes).expect("written");
         expect(folder.path(), "run .", status, part);
+    }
+    let refusal = expect(folder.path(), "explain .", 64, "shows what came before");
+    let ms = refusal.split(' ').skip_while(|word| *word != "--to-ms").nth(1).expect("a time");
+    expect(folder.path(), &format!("explain . --to-ms {ms}"), 0, "The members then");
+}
+
+#[test]
+fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let here = folder.path();
+    let (first, second) = ([put("old", 1), put("gone", 1)], [delete("gone", ""), put("new", 1)]);
+    let long = || vec![put("long", 1_000); 130];
+    let requests = [&first[..], &long(), &second, &long(), &[Request::MemberList(Default::default())]].concat();
+    let calls = (0..).zip(requests).map(|(number, request)| call(number, request));
+    record(here, 1_000_000, inputs(0).into_iter().chain(calls).collect(), |_| ());
+    let keys =
+        || expect(here, "state . --at-ms 99999", 0, "old = ").split_once("faults").expect("a table").1.to_string();
+    let (whole, files) = (keys(), stretches(here).expect("it is there"));
+    assert!(files.len() == 3 && whole.contains("new = ") && !whole.contains("gone = "), "{files:?} {whole}");
+    assert!(!expect(here, "run .", 0, "reproduced").contains("not recorded"));
+    fs::remove_file(&files[1].1).expect("it is there");
+    assert!(!expect(here, "trace .", 0, "ends: MemberList").contains(r#"delete "gone""#));
+    expect(here, "run .", 0, "steps are not recorded");
+    expect(here, "explain .", 0, "GAP: ");
+    assert_eq!(keys(), whole);
+    fs::remove_file(&files[0].1).expect("it is there");
+    assert_eq!(keys(), whole);
+}
+
+#[test]
+fn fragments_have_the_same_events_with_and_without_consensus() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let create = pb::WatchCreateRequest {
+        key: "f".into(),
+        range_end: "g".into(),
+        prev_kv: true,
+        fragment: true,
+        ..Default::default()
+    };
+    let watch =
+        on_stream(StreamOp::Request(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }));
+    let puts = (0..5).map(|number| call(number, put(&format!("f{number}"), 500_000)));
+    record(
+        folder.path(),
+        16 << 20,
+        inputs(0).into_iter().chain(puts).chain([watch, call(5, delete("f", "g"))]).collect(),
+        |_| (),
+    );
+    let told = || {
+        let trace = expect(folder.path(), "trace .", 0, "fragment=true} revisions [7, 7, 7, 7]");
+        trace
+            .split([';', '\n'])
+            .filter_map(|part| Some(part.split_once(" revisions ")?.1.to_string()))
+            .collect::<Vec<_>>()
+    };
+    let whole = told();
+    fs::remove_file(&stretches(folder.path()).expect("it is there")[0].1).expect("it is there");
+    assert_eq!((told(), whole.len()), (whole, 2));
+}
+
+#[test]
+fn a_member_that_has_stopped_or_whose_recording_ends_is_down() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for (id, inputs) in (1..).zip([inputs(1), [inputs(1), vec![Input::Stop]].concat(), inputs(10)]) {
+        record_as(beginning(id), &folder.path().join(id.to_string()), u64::MAX, inputs, |_| ());
+    }
+    expect(folder.path(), "state . --at-ms 99999", 0, "m1  Down\n  m2  Down\n  m3  Leader");
+}
+
+#[test]
+fn what_another_build_has_recorded_is_shown_with_a_warning() {
+    for (source, is_other) in [(SOURCE, false), ("other", true)] {
+        let folder = tempfile::tempdir().expect("a folder");
+        record_as(Beginning { source: source.into(), ..beginning(1) }, folder.path(), u64::MAX, inputs(1), |_| ());
+        for words in ["run .", "trace .", "explain ."] {
+            assert_eq!(expect(folder.path(), words, 0, "").contains("warning: a build of other sources"), is_other);
+        }
     }
 }
 

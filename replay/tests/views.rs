@@ -70,6 +70,7 @@ fn futures_are_counted_and_each_can_be_looked_at() {
     let state = said(&["state", RUN, "--at-ms", "1700"], 0);
     assert!(state.contains(&format!("after event {},", events(&["--to-ms", "1700"]).len())), "{state}");
     said(&["run", RUN, "--from", "99999999", "--weather", "1"], 64);
+    said(&["explain", RUN, "--from", "99999999", "--weather", "1"], 64);
     said(&["trace", RUN, "--from", "5", "--weather", "0..2"], 64);
 }
 
@@ -87,4 +88,34 @@ fn a_report_replaces_a_report_and_nothing_else() {
     std::fs::write(&path, "mine").expect("written");
     report(64);
     assert_eq!(std::fs::read(&path).expect("it is there"), b"mine");
+}
+
+#[test]
+fn messages_requests_and_answers_are_data() {
+    let all = events(&[]);
+    let appends = |event: &&Value| event["message"]["kind"] == "MsgAppend" && event["entries"][0]["appended"].is_u64();
+    let append = all.iter().rfind(appends).expect("a follower gets an entry");
+    assert_eq!(append["message"]["entries"][0]["index"], append["entries"][0]["appended"]);
+    assert_eq!(append["message"]["term"], append["status"]["term"]);
+    let answer = &all.last().expect("the answer to that put")["history"][0];
+    assert!(answer["event"] == "return" && answer["response"]["put"].is_object(), "{answer}");
+}
+
+#[test]
+fn a_view_of_another_run_than_the_files_says_so() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = detcd_scenarios::catalogue::one("must-fail").expect("there is one");
+    let file = detcd_scenarios::trial::make(&source, 1, false, folder.path()).row.repro.expect("it fails");
+    let mut failure = detcd_scenarios::failure::Failure::read(file.as_ref()).expect("it was just written");
+    let page = folder.path().join("page.html");
+    for (seed, is_another) in [(1, false), (2, true)] {
+        (failure.build.source, failure.seed) = ("other".into(), seed);
+        std::fs::write(&file, failure.to_text()).expect("written");
+        let mut report = Command::new(env!("CARGO_BIN_EXE_detcd-replay"));
+        let output =
+            report.args(["report", &file, "--no-shrink", "--html"]).arg(&page).output().expect("it can be run");
+        for text in [output.stderr, std::fs::read(&page).expect("it is there")] {
+            assert_eq!(String::from_utf8_lossy(&text).contains("this is not the run of"), is_another);
+        }
+    }
 }

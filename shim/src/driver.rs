@@ -17,7 +17,7 @@ use detcd_core::{
     DiskAction, Effect, HaltReason, Input, Instant, Listing, Node, NodeConfig, NodeStatus, Note, Outputs, StoreView,
     StreamOp,
 };
-use detcd_recording::{Beginning, Recorder};
+use detcd_recording::{Beginning, Recorder, SOURCE};
 use tokio::sync::watch;
 
 use crate::inbox::{Answer, Item, Pushed, Waiting};
@@ -159,7 +159,14 @@ impl<B: Body> Driver<B> {
         let recorder = recorder.map(|(mut recorder, epoch_ns)| {
             config.notes_entries = true;
             let (config, files) = (config.clone(), listing.files.clone());
-            recorder.opens(Beginning { config, epoch_ns, opened_ns: now.as_nanos(), files, steps: 0 });
+            recorder.opens(Beginning {
+                config,
+                epoch_ns,
+                opened_ns: now.as_nanos(),
+                files,
+                steps: 0,
+                source: SOURCE.into(),
+            });
             recorder
         });
         let node = Node::open(config, listing, now, &mut outputs);

@@ -15,7 +15,7 @@ use raft::eraftpb;
 use crate::history::Outcome;
 use crate::machine::MachineId;
 use crate::members::Members;
-use crate::terse::terse;
+use crate::terse::{key, terse};
 
 /// An action on the disk.
 pub(crate) fn action(action: &DiskAction) -> String {
@@ -118,10 +118,7 @@ fn message(frame: &[u8]) -> String {
     match Frame::decode(frame).ok().and_then(|frame| frame.body) {
         Some(Body::Raft(bytes)) if protobuf::Message::merge_from_bytes(&mut message, &bytes).is_ok() => {
             let (kind, entries) = (message.msg_type(), std::mem::take(&mut message.entries));
-            let entries = some(&entries, |one| {
-                let what = if one.entry_type == 0 { entry(&one.data) } else { "a change of members".into() };
-                format!("entry {}/{} {what}", one.index, one.term)
-            });
+            let entries = some(&entries, |one| format!("entry {}/{} {}", one.index, one.term, entry_of_raft(one)));
             let rest = eraftpb::Message { msg_type: 0, from: 0, to: 0, context: Vec::new(), ..message };
             format!("{kind:?} {} {entries}", terse(&rest)).trim_end().to_string()
         }
@@ -132,8 +129,13 @@ fn message(frame: &[u8]) -> String {
     }
 }
 
+/// What an entry in a message of Raft's asks for.
+pub(crate) fn entry_of_raft(one: &eraftpb::Entry) -> String {
+    if one.entry_type == 0 { entry(&one.data) } else { "a change of members".into() }
+}
+
 /// What an entry asks for.
-fn entry(data: &[u8]) -> String {
+pub(crate) fn entry(data: &[u8]) -> String {
     terse(&InternalRaftRequest::decode(data).ok().map(|entry| InternalRaftRequest { header: None, ..entry }))
 }
 
@@ -147,8 +149,8 @@ fn some<T>(all: &[T], tell: impl Fn(&T) -> String) -> String {
 /// What was done to keys.
 pub fn events(events: &[Event]) -> String {
     some(events, |event| match (event.r#type(), event.kv.clone().unwrap_or_default()) {
-        (EventType::Delete, kv) => format!("delete {}", terse(&kv.key)),
-        (EventType::Put, kv) => format!("put {}={}", terse(&kv.key), terse(&kv.value)),
+        (EventType::Delete, kv) => format!("delete {}", key(&kv.key)),
+        (EventType::Put, kv) => format!("put {}={}", key(&kv.key), terse(&kv.value)),
     })
 }
 

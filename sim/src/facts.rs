@@ -1,10 +1,13 @@
 //! An event of a traced run as data. Every view of a run is made from these.
 
+use bytes::Bytes;
+use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
 use detcd_core::{NodeStatus, Note};
 
 use crate::history::HistoryEvent;
 use crate::machine::MachineId;
+use crate::members::Members;
 use crate::scenario::FaultKind;
 
 /// The kinds of events, each with the tags by which its events go into the digest.
@@ -29,14 +32,20 @@ pub struct Facts {
     pub cause: Option<u64>,
     /// What clients did and saw, and the revisions that came about.
     pub history: Vec<HistoryEvent>,
+    /// What became of keys in revisions that no event tells of: before the first one, or in a gap of a recording.
+    pub untold: Vec<Event>,
     /// What happened inside its member.
     pub notes: Vec<Note>,
     /// How that member stands after it.
     pub status: Option<NodeStatus>,
     /// The revision of its store then, and how far that is compacted.
     pub store: [Revision; 2],
+    /// Whom it takes for the voters, if that is new.
+    pub voters: Option<Vec<MachineId>>,
     /// Who sent the message that arrives.
     pub from: Option<MachineId>,
+    /// That message; [`crate::contents::Contents`] reads it.
+    pub frame: Option<Bytes>,
     /// To whom it sent something that was lost at once.
     pub lost: Vec<MachineId>,
     /// A fault begins or ends: a number that both events have, its kind, and whether it is on now.
@@ -47,6 +56,16 @@ pub struct Facts {
     pub died: Vec<MachineId>,
     /// The links that a partition cuts, each with its direction.
     pub cut: Vec<(MachineId, MachineId)>,
+}
+
+impl Facts {
+    /// Something happened inside the member.
+    pub fn note(&mut self, note: &Note, members: &Members) {
+        if let Note::Configured { conf, .. } = note {
+            self.voters.insert(conf.voters.iter().filter_map(|id| members.machine_of(*id)).collect()).sort();
+        }
+        self.notes.push(note.clone());
+    }
 }
 
 /// No message has a floating number.

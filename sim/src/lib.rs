@@ -8,6 +8,7 @@
 
 pub mod check;
 mod clock;
+pub mod contents;
 pub mod describe;
 pub mod disk;
 pub mod facts;

@@ -2,35 +2,44 @@
 
 use std::fmt::Debug;
 
+use bytes::Bytes;
+
 /// Those of enumerations are among them: of what a range is sorted by, and of the kind of a message.
 const DEFAULTS: [&str; 9] = ["0", "Key", "MsgHup", "false", "None", "\"\"", "[]", "{}", ""];
 /// The same in all answers of a run, or of no concern to clients.
 const DULL: [&str; 2] = ["cluster_id", "raft_term"];
 const STRING_MAX: usize = 24;
+/// People search for keys, and those of one program often differ only at their ends.
+const NAMES: [&str; 4] = ["key", "keys", "range_end", "name"];
 const TEXT_MAX: usize = 400;
 
 /// `Put(PutRequest { key: b"a", lease: 0 })` becomes `Put {key="a"}`.
 pub(crate) fn terse(what: &impl Debug) -> String {
-    cut(&value(&mut format!("{what:?}").as_str()), TEXT_MAX)
+    cut(&value(&mut format!("{what:?}").as_str(), STRING_MAX), TEXT_MAX)
+}
+
+/// A key by itself.
+pub(crate) fn key(key: &Bytes) -> String {
+    value(&mut format!("{key:?}").as_str(), TEXT_MAX)
 }
 
 fn cut(text: &str, most: usize) -> String {
     text.char_indices().nth(most).map_or_else(|| text.to_string(), |(at, _)| format!("{}…", &text[..at]))
 }
 
-/// Takes a value, or a field with its value, from the beginning.
-fn value(rest: &mut &str) -> String {
+/// Takes a value, or a field with its value, from the beginning. Its strings keep `most` letters.
+fn value(rest: &mut &str, most: usize) -> String {
     let (word, behind) = rest.split_at(rest.find(|c| "({[\":,]})".contains(c)).unwrap_or(rest.len()));
     let (word, opening) = (word.trim(), behind.chars().next().filter(|c| "({[\":".contains(*c)));
     *rest = &behind[opening.iter().len()..];
     match opening {
         None => word.trim_matches('.').to_string(),
-        Some('"') => format!("\"{}\"", cut(string(rest), STRING_MAX)),
-        Some('{') => format!("{{{}}}", list(rest)),
-        Some('[') => format!("[{}]", list(rest)),
-        Some('(') if word == "Some" || word.is_empty() => list(rest),
-        Some('(') => format!("{word} {}", list(rest)),
-        Some(_) => match value(rest) {
+        Some('"') => format!("\"{}\"", cut(string(rest), most)),
+        Some('{') => format!("{{{}}}", list(rest, most)),
+        Some('[') => format!("[{}]", list(rest, most)),
+        Some('(') if word == "Some" || word.is_empty() => list(rest, most),
+        Some('(') => format!("{word} {}", list(rest, most)),
+        Some(_) => match value(rest, if NAMES.contains(&word) { TEXT_MAX } else { STRING_MAX }) {
             told if DEFAULTS.contains(&told.as_str()) || DULL.contains(&word) => String::new(),
             told => format!("{word}={told}"),
         },
@@ -38,10 +47,10 @@ fn value(rest: &mut &str) -> String {
 }
 
 /// Takes values up to a closing bracket, and that.
-fn list(rest: &mut &str) -> String {
+fn list(rest: &mut &str, most: usize) -> String {
     let mut values = Vec::new();
     loop {
-        values.extend(Some(value(rest)).filter(|told| !told.is_empty()));
+        values.extend(Some(value(rest, most)).filter(|told| !told.is_empty()));
         let mut chars = rest.trim_start().chars();
         let next = chars.next();
         *rest = chars.as_str();
@@ -70,6 +79,14 @@ mod tests {
     use detcd_core::proto::etcdserverpb as pb;
 
     use super::*;
+
+    #[test]
+    fn values_are_cut_and_keys_are_not() {
+        let long = "/registry/pods/default/nginx-1";
+        let put = pb::PutRequest { key: long.into(), value: long.into(), ..Default::default() };
+        assert_eq!(terse(&put), format!(r#"{{key="{long}" value="/registry/pods/default/n…"}}"#));
+        assert_eq!(key(&put.key), format!("{long:?}"));
+    }
 
     #[test]
     fn defaults_go_and_what_is_quoted_stays() {

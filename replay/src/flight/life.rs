@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use detcd_core::{Effect, Input, Instant, Outputs};
-use detcd_recording::{Beginning, PublicKey, Recorder, Settings, caught};
+use detcd_recording::{Beginning, PublicKey, Recorder, SOURCE, Settings, caught};
 use detcd_scenarios::interrupt;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::describe;
@@ -86,7 +86,7 @@ impl Life {
             }
             length /= 2;
         }
-        recorder.opens(self.beginning.clone());
+        recorder.opens(Beginning { source: SOURCE.into(), ..self.beginning.clone() });
         self.end_without(0..0, Some(&mut recorder));
         Ok(())
     }

@@ -1,13 +1,15 @@
 //! Recordings of real members. Those of several are put in one order by their calendars.
 
+mod keys;
 mod life;
 mod telling;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::PathBuf;
 
 use detcd_core::Member;
-use detcd_recording::{Done, Happening, Player, PrivateKey, Step, Stop, stretches};
+use detcd_recording::{Beginning, Done, Happening, Player, PrivateKey, SOURCE, Step, Stop, stretches};
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::row::Verdict;
 use detcd_scenarios::usage::UsageError;
@@ -18,6 +20,11 @@ use detcd_sim::report::TraceLine;
 pub use self::life::Life;
 use self::telling::{Lane, Telling};
 use crate::args::Which;
+
+/// What the folder of a shrunk recording ends with.
+pub const SHRUNK: &str = "shrunk";
+/// A member is down when its recording has ended so long before another one. They never end at the same moment.
+const SILENCE_NS: u64 = 500_000_000;
 
 /// The recordings of some members.
 pub struct Flight {
@@ -33,6 +40,9 @@ struct Recording {
     folder: PathBuf,
     files: Vec<PathBuf>,
     member: Member,
+    /// When each of its lives began.
+    lives: BTreeSet<u64>,
+    is_of_this_build: bool,
 }
 
 fn refused(stop: Stop) -> UsageError {
@@ -65,6 +75,7 @@ impl Flight {
         let mut folders = vec![which.what.clone()];
         if stretches(&which.what).map_err(|error| wrong(&error))?.is_empty() {
             folders.extend(which.what.read_dir().map_err(|error| wrong(&error))?.flatten().map(|entry| entry.path()));
+            folders.retain(|folder| folder.extension().is_none_or(|it| it != SHRUNK));
             folders.sort();
         }
         let mut flight = Flight { recordings: Vec::new(), members: Vec::new(), key, began_ns: u64::MAX };
@@ -78,7 +89,15 @@ impl Flight {
                 flight.members.extend(flight.members.iter().all(|other| other.id != one.id).then(|| one.clone()));
             }
             flight.began_ns = flight.began_ns.min(calendar_ns(&first));
-            flight.recordings.push(Recording { folder, files, member });
+            let beginnings: Vec<_> = files.iter().filter_map(|file| Beginning::of(file, flight.key.as_ref())).collect();
+            let lives = beginnings.iter().map(|it| it.epoch_ns).collect();
+            if let Some(twin) = flight.recordings.iter().find(|it| it.member.id == id && !it.lives.is_disjoint(&lives))
+            {
+                let (one, other) = (twin.folder.display(), folder.display());
+                return Err(UsageError(format!("{one} and {other} have the same life of a member; move one away")));
+            }
+            let is_of_this_build = beginnings.iter().all(|it| it.source == SOURCE);
+            flight.recordings.push(Recording { folder, files, member, lives, is_of_this_build });
         }
         flight.members.sort_by(|one, other| one.name.cmp(&other.name));
         if flight.recordings.is_empty() { Err(wrong(&"no step of a member is recorded there")) } else { Ok(flight) }
@@ -88,6 +107,12 @@ impl Flight {
         let name = |it: &Recording| format!("{} ({})", self.machine(it), it.member.name.escape_debug());
         let (names, ms) = (self.recordings.iter().map(name).collect::<Vec<_>>().join(", "), self.began_ns / 1_000_000);
         format!("the recording of {names} from Unix time {}.{:03}", ms / 1_000, ms % 1_000)
+    }
+
+    /// Why what is shown may not be what happened, if so.
+    pub fn warning(&self) -> Option<String> {
+        let other = self.recordings.iter().find(|it| !it.is_of_this_build)?.folder.display();
+        Some(format!("a build of other sources recorded {other}; answers to reads and events are those of this build"))
     }
 
     pub(crate) fn check_machine(&self, machine: MachineId) -> Result<(), UsageError> {
@@ -110,12 +135,12 @@ impl Flight {
     /// Plays each recording and tells what came of it; whether all steps came to what they did then.
     ///
     /// # Errors
-    /// A file cannot be used.
+    /// A file cannot be used. The recordings of other members are played all the same.
     pub fn run(&self, tell: &mut dyn FnMut(&str)) -> Result<bool, UsageError> {
-        let mut are_same = true;
-        for recording in &self.recordings {
+        let mut are_same = Ok(true);
+        'all: for recording in &self.recordings {
             let (mut player, mut steps, mut starts) = (self.player(recording), [0; 2], 0);
-            let (mut state, mut failures, mut until_s) = (None, String::new(), 0);
+            let (mut state, mut remarks, mut until_s) = (None, String::new(), 0);
             let parting = loop {
                 match player.step() {
                     Ok(Some(step)) => {
@@ -124,11 +149,17 @@ impl Flight {
                         state = step.status.phase.takes_part().then_some(step.status).or(state);
                         until_s = calendar_ns(&step) / 1_000_000_000;
                         let at_ms = calendar_ns(&step).saturating_sub(self.began_ns) / 1_000_000;
-                        failures.extend(failure(&step).map(|(_, what)| format!("\n  at {at_ms} ms it {what}")));
+                        if step.missing > 0 {
+                            remarks += &format!("\n  before {at_ms} ms, {} steps are not recorded", step.missing);
+                        }
+                        remarks.extend(failure(&step).map(|(_, what)| format!("\n  at {at_ms} ms it {what}")));
                     }
                     Ok(None) => break None,
                     Err(Stop::Parted(how)) => break Some(how),
-                    Err(stop) => return Err(refused(stop)),
+                    Err(stop) => {
+                        are_same = are_same.and(Err(refused(stop)));
+                        continue 'all;
+                    }
                 }
             };
             let starts = if starts == 1 { "1 start".into() } else { format!("{starts} starts") };
@@ -136,13 +167,13 @@ impl Flight {
             said.extend((steps[1] > 0).then(|| format!(", {} from a checkpoint, without consensus", steps[1])));
             said.extend(state.map(|it| format!("; after entry {} digest {}", it.applied, it.state)));
             said += &format!("; it ends at Unix time {until_s}");
-            are_same &= parting.is_none();
-            tell(&parting.map_or(said + &failures, |how| format!("not reproduced: {how}")));
+            are_same = are_same.map(|so_far| so_far && parting.is_none());
+            tell(&parting.map_or(said + &remarks, |how| format!("not reproduced: {how}")));
         }
-        Ok(are_same)
+        are_same
     }
 
-    /// As [`crate::origin::Origin::play`]; the ending is the first panic or halt.
+    /// As [`crate::origin::Origin::play`]; the ending is the first panic or halt, or the last in a window that ends.
     pub(crate) fn play(
         &self,
         window: &Range<u64>,
@@ -153,6 +184,8 @@ impl Flight {
             let mut player = self.player(recording);
             lanes.push((player.step().map_err(refused)?, player, Lane::new(self.machine(recording))));
         }
+        // The lanes whose recordings have ended while they lived, and when.
+        let mut silent: Vec<(u64, Lane)> = Vec::new();
         loop {
             let earliest = lanes.iter_mut().filter(|it| it.0.is_some()).min_by_key(|it| it.0.as_ref().map(calendar_ns));
             let Some((next, player, lane)) = earliest else { return Ok(ending) };
@@ -164,15 +197,29 @@ impl Flight {
             }
             let mut line = telling.line(lane, &step, player.watchers(), at, window.contains(&at));
             let (following, failure) = (player.step(), failure(&step));
-            if failure.is_some() || matches!(following, Ok(Some(Step { what: Happening::Start, .. }))) {
+            let is_over = failure.is_some() || step.was.done.contains(&Done::Over(None));
+            let is_new =
+                |next: &Step| matches!(next.what, Happening::Start) || next.since.epoch_ns != step.since.epoch_ns;
+            if is_over || matches!(&following, Ok(Some(next)) if is_new(next)) {
                 lane.dies(&mut line);
+            } else if matches!(following, Ok(None)) {
+                silent.push((at, std::mem::replace(lane, Lane::new(lane.machine))));
+            }
+            // Its next life may be in another folder.
+            let is_down =
+                |(since, it): &mut (u64, Lane)| at - *since > SILENCE_NS || (at > *since && it.machine == lane.machine);
+            for (_, mut down) in silent.extract_if(.., is_down) {
+                down.dies(&mut line);
             }
             sink(&line);
-            if let Some((checker, what)) = failure {
+            if let Some((checker, what)) = failure.filter(|_| ending.is_none() || window.end < u64::MAX) {
                 let detail = format!("{} {what}", lane.machine);
-                ending.get_or_insert(Ending { kind: Verdict::Crash, checker: checker.into(), detail, at_ns: at });
+                ending = Some(Ending { kind: Verdict::Crash, checker: checker.into(), detail, at_ns: at });
             }
-            *next = following.map_err(refused)?;
+            *next = following.map_err(|stop| {
+                let before = (at / 1_000_000).checked_sub(1).map(|ms| format!("--to-ms {ms} shows what came before; "));
+                UsageError(format!("{}; {}without that file it goes on", refused(stop).0, before.unwrap_or_default()))
+            })?;
         }
     }
 
@@ -181,20 +228,23 @@ impl Flight {
     /// # Errors
     /// There is none.
     pub fn failing_life(&self) -> Result<Life, UsageError> {
+        let mut lives = Vec::new();
         for recording in &self.recordings {
             let (mut player, mut inputs) = (self.player(recording), Vec::new());
             while let Some(step) = player.step().map_err(refused)? {
-                let failure = failure(&step).filter(|_| step.since.steps == 0);
+                let (at, failure) = (calendar_ns(&step), failure(&step).filter(|_| step.since.steps == 0));
                 match step.what {
                     Happening::Input(input) if step.since.steps == 0 => inputs.push((step.now, *input)),
                     _ => inputs.clear(),
                 }
                 if let Some((_, end)) = failure {
                     let key = self.key.as_ref().map(PrivateKey::public);
-                    return Ok(Life { beginning: (*step.since).clone(), inputs, end, names: self.names(), key });
+                    lives.push((at, Life { beginning: (*step.since).clone(), inputs, end, names: self.names(), key }));
+                    break;
                 }
             }
         }
-        Err(UsageError(format!("{} has no life from a start to a panic or a halt", self.title())))
+        let first = lives.into_iter().min_by_key(|(at, _)| *at).map(|(_, life)| life);
+        first.ok_or_else(|| UsageError(format!("{} has no life from a start to a panic or a halt", self.title())))
     }
 }

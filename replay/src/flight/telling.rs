@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Response, Status, read};
-use detcd_core::types::{CallId, DiskOp, NodeId, Revision, StreamId};
-use detcd_core::{Effect, Input, Note, Role};
+use detcd_core::types::{CallId, DiskOp, NodeId, StreamId};
+use detcd_core::{Effect, Input, Note, Role, StoreView};
 use detcd_recording::{Done, Happening, Step, Watchers, fingerprint};
 use detcd_sim::describe;
 use detcd_sim::facts::Facts;
@@ -13,6 +13,8 @@ use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId, says_
 use detcd_sim::machine::MachineId;
 use detcd_sim::members::Members;
 use detcd_sim::report::TraceLine;
+
+use super::keys::Keys;
 
 /// So many frames are waited for: their receiver may have no recording.
 const SENT_MAX: usize = 100_000;
@@ -23,7 +25,7 @@ pub(super) struct Telling {
     events: u64,
     /// The last number of an operation or a watcher.
     number: u64,
-    told: Revision,
+    keys: Keys,
     /// The events that sent frames, by receiver and fingerprint.
     sent: BTreeMap<(NodeId, u64), u64>,
 }
@@ -32,7 +34,8 @@ pub(super) struct Telling {
 pub(super) struct Lane {
     pub machine: MachineId,
     role: Role,
-    revision: Option<Revision>,
+    /// Its store after its last step, if the next one goes on from there.
+    view: Option<StoreView>,
     disk: BTreeMap<DiskOp, u64>,
     calls: BTreeMap<CallId, OpId>,
     watchers: BTreeMap<(StreamId, i64), WatcherId>,
@@ -40,16 +43,16 @@ pub(super) struct Lane {
 
 impl Lane {
     pub fn new(machine: MachineId) -> Lane {
-        let (role, revision, disk, calls, watchers) = Default::default();
-        Lane { machine, role, revision, disk, calls, watchers }
+        let (role, view, disk, calls, watchers) = Default::default();
+        Lane { machine, role, view, disk, calls, watchers }
     }
 
-    /// That was the last event of a life.
+    /// The life is over with this event.
     pub fn dies(&mut self, line: &mut TraceLine) {
         let Lane { calls, machine, .. } = std::mem::replace(self, Lane::new(self.machine));
         line.facts.history.extend(calls.into_values().map(|op| HistoryEvent::Return { op, outcome: Outcome::Unknown }));
         line.facts.died.push(machine);
-        line.text.push_str("; the last step that is recorded of this life");
+        line.text += &format!("; no more is recorded of this life of {machine}");
     }
 
     fn answer(&mut self, call: CallId, result: Result<Response, Status>) -> Option<HistoryEvent> {
@@ -60,13 +63,14 @@ impl Lane {
 
 impl Telling {
     pub fn new(members: Members) -> Telling {
-        Telling { members, events: 0, number: 0, told: 1, sent: BTreeMap::new() }
+        Telling { members, events: 0, number: 0, keys: Keys::default(), sent: BTreeMap::new() }
     }
 
     pub fn line(&mut self, lane: &mut Lane, step: &Step, watchers: &Watchers, at: u64, has_words: bool) -> TraceLine {
         self.events += 1;
         let (status, store) = (step.status, [step.view.revision(), step.view.compacted()]);
-        let mut facts = Facts { status: Some(status), store, notes: step.out.notes.clone(), ..Facts::default() };
+        let mut facts = Facts { status: Some(status), store, ..Facts::default() };
+        step.out.notes.iter().for_each(|note| facts.note(note, &self.members));
         facts.kind =
             if let Happening::Input(input) = &step.what { self.input(lane, input, &mut facts) } else { "start" };
         if std::mem::replace(&mut lane.role, status.role) != status.role && step.since.steps > 0 {
@@ -76,22 +80,30 @@ impl Telling {
             match done {
                 Done::Sent(to, frame) => self.sent.extend([((*to, *frame), self.events)]),
                 Done::Disk(op, _) => lane.disk.extend([(*op, self.events)]),
-                Done::Installed => lane.revision = None,
+                Done::Installed => lane.view = None,
                 _ => {}
             }
         }
         if self.sent.len() > SENT_MAX {
             self.sent.retain(|_, event| self.events - *event < 1_000);
         }
-        let first = lane.revision.map_or(Revision::MAX, |had| had.max(self.told) + 1);
-        for revision in first..=store[0] {
-            let events = step.view.events_between(revision, revision).collect();
-            facts.history.push(HistoryEvent::Revision { revision, events });
-            self.told = revision;
+        let before = lane.view.take().filter(|_| step.missing == 0);
+        if status.phase.takes_part() && status.applied == step.view.applied() {
+            self.keys.follow(before.as_ref(), lane.view.insert(step.view.clone()), &mut facts);
         }
-        lane.revision = (status.phase.takes_part() && status.applied == step.view.applied()).then_some(store[0]);
         step.out.effects.iter().for_each(|effect| self.effect(lane, effect, watchers, &mut facts.history));
-        let text = if has_words { self.words(step, &facts) } else { String::new() };
+        let mut text = if has_words { self.words(step, &facts) } else { String::new() };
+        for done in &step.was.done {
+            if let Done::Read(call, _) = done
+                && let Some(op) = lane.calls.remove(call)
+            {
+                text += &format!("; operation {} is answered; with what, only a replay from the start tells", op.0);
+                facts.history.push(HistoryEvent::Return { op, outcome: Outcome::Unknown });
+            }
+        }
+        if step.missing > 0 {
+            (facts.kind, text) = ("fault", format!("GAP: {} steps are not recorded; {text}", step.missing));
+        }
         let (machine, node) = (Some(lane.machine), Some(lane.machine.place()));
         TraceLine { event: self.events, at, machine, node, text, facts, digest: status.state }
     }
@@ -100,7 +112,7 @@ impl Telling {
     fn input(&mut self, lane: &mut Lane, input: &Input, facts: &mut Facts) -> &'static str {
         match input {
             Input::Peer { from, frame } => {
-                facts.from = self.members.machine_of(*from);
+                (facts.from, facts.frame) = (self.members.machine_of(*from), Some(frame.clone()));
                 facts.cause = self.sent.remove(&(self.members.on(lane.machine), fingerprint(frame)));
                 "message"
             }

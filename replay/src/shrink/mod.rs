@@ -27,6 +27,13 @@ use crate::replay::{Recorded, other_build};
 /// # Errors
 /// The file cannot be used or does not fail with this build, or there is no place for the result.
 pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
+    if let Some((scenario, seed)) =
+        args.file.to_str().filter(|_| !args.file.exists()).and_then(|it| it.rsplit_once(':'))
+    {
+        return Err(UsageError(format!(
+            "shrink takes a failure file: `detcd-sim run {scenario} --seed {seed}` writes it"
+        )));
+    }
     let recorded = Recorded::read(&args.file)?;
     let repro = args.out.clone().unwrap_or_else(|| args.file.with_extension("shrunk.json"));
     let scenario = repro.with_extension("toml");
@@ -38,7 +45,12 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
         write_new(path, "")?;
         let _ = std::fs::remove_file(path);
     }
-    let run = Simulated { source: recorded.source.clone(), seed: recorded.failure.seed, options: recorded.options() };
+    let run = Simulated {
+        source: recorded.source.clone(),
+        seed: recorded.failure.seed,
+        options: recorded.options(),
+        warning: None,
+    };
     let Ending { kind, checker, .. } = &recorded.failure.verdict;
     let mut search = begin(&run, args.for_time, args.jobs);
     if trial::ending_of(&search.report).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
@@ -70,10 +82,11 @@ pub(crate) fn smaller(run: &Simulated, time: Duration) -> Option<Simulated> {
         source: catalogue::parse("", &search.best.text()).ok()?,
         seed: search.best.seed,
         options: search.best.options(),
+        warning: run.warning.clone(),
     })
 }
 
-fn begin(Simulated { source, seed, options }: &Simulated, time: Duration, jobs: Option<usize>) -> Search {
+fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jobs: Option<usize>) -> Search {
     let (began, report) = (Instant::now(), trial::play(source, *seed, options));
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed}  {msg}").expect("the template is right"));

@@ -72,7 +72,8 @@ pub(super) fn to_json(line: &Line) -> Option<Value> {
     Some(value)
 }
 
-fn event_to_json(event: &HistoryEvent) -> Option<Value> {
+/// An event as a line has it, without its time; `None` for a call that histories do not hold.
+pub fn event_to_json(event: &HistoryEvent) -> Option<Value> {
     let value = match event {
         HistoryEvent::Invoke { op, client, request } => {
             json!({ "event": "invoke", "op": op.0, "client": client.0, "request": request_to_json(request)? })

@@ -20,7 +20,7 @@ use detcd_sim::check::Witness;
 use detcd_sim::history::{HistoryEvent, Nanos};
 
 pub(crate) use gaps::{Gaps, Part, parts};
-pub use line::outcome_of_error;
+pub use line::{event_to_json, outcome_of_error};
 pub use read::Reader;
 
 /// The name of the format, on the first line.

@@ -89,7 +89,10 @@ impl ClientSide<'_, '_> {
         self.run.begin(26, None);
         self.run.record.number(number);
         self.run.record.number(machine.word());
-        self.run.record.say(|| format!("c{client} asks {machine} in conversation {number}: {}", terse(&asked)));
+        let alias = client_of(number).0;
+        self.run
+            .record
+            .say(|| format!("c{client} asks {machine} in conversation {number}, as client {alias}: {}", terse(&asked)));
         self.run.record.fact(|facts| facts.conversation = Some(number));
         if self.cluster[machine].service.is_reachable() {
             let word = Word::Begins { worker, asked: Box::new(asked) };

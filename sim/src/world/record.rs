@@ -132,7 +132,7 @@ impl<'a> Record<'a> {
     /// What a member notes of the event, for a human only.
     pub fn notes(&mut self, notes: &[Note], members: &Members) {
         if self.sink.is_some() {
-            self.facts.notes.extend_from_slice(notes);
+            notes.iter().for_each(|note| self.facts.note(note, members));
             notes.iter().for_each(|note| self.say(|| crate::describe::note(note, members)));
         }
     }

@@ -137,7 +137,7 @@ impl World<'_> {
             && !self.cluster.network.is_cut(from.machine, to);
         if arrives && self.lost_message.take_if(|event| *event == self.run.record.events + 1).is_none() {
             self.run.begin(1, Some(to));
-            self.run.record.fact(|facts| facts.from = Some(from.machine));
+            self.run.record.fact(|facts| (facts.from, facts.frame) = (Some(from.machine), Some(frame.clone())));
             // What the frame says was rolled in when it was sent.
             self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
             if self.cluster.roster.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {

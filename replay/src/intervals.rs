@@ -1,0 +1,47 @@
+//! Clients' operations and watchers as intervals.
+
+use std::collections::BTreeMap;
+
+use detcd_sim::history::{HistoryEvent, Outcome};
+
+use crate::evidence::Evidence;
+use crate::story::Story;
+use crate::subjects::Subject;
+
+/// From one event to another, by their places.
+pub(crate) struct Interval {
+    pub from: usize,
+    pub to: Option<usize>,
+    pub label: String,
+    /// `answered`, `refused`, `unknown` or `watcher`; `way` if the violation names it.
+    pub kind: &'static str,
+}
+
+/// Operations and watchers, from their first event to their last.
+pub(crate) fn intervals(story: &Story, evidence: &Evidence) -> Vec<Interval> {
+    let (mut all, mut open) = (Vec::new(), BTreeMap::new());
+    let events = story.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
+    for (at, event) in events {
+        let (who, kind, label) = match event {
+            HistoryEvent::Invoke { op, request, .. } => {
+                (Subject::Op(op.0), "unknown", format!("{} {}", request.name(), op.0))
+            }
+            HistoryEvent::WatchOpen { watcher, .. } => {
+                (Subject::Watcher(watcher.0), "watcher", format!("watcher {}", watcher.0))
+            }
+            HistoryEvent::Return { op, outcome: Outcome::Ok(_) } => (Subject::Op(op.0), "answered", String::new()),
+            HistoryEvent::Return { op, outcome: Outcome::Failed(_) } => (Subject::Op(op.0), "refused", String::new()),
+            HistoryEvent::Return { op, .. } => (Subject::Op(op.0), "unknown", String::new()),
+            HistoryEvent::WatchEnd { watcher } => (Subject::Watcher(watcher.0), "watcher", String::new()),
+            _ => continue,
+        };
+        let kind = if evidence.named.contains(&who) { "way" } else { kind };
+        if !label.is_empty() {
+            open.insert(who, all.len());
+            all.push(Interval { from: at, to: None, label, kind });
+        } else if let Some(place) = open.remove(&who) {
+            (all[place].to, all[place].kind) = (Some(at), kind);
+        }
+    }
+    all
+}

@@ -1,0 +1,58 @@
+//! A failure as it is shown: the shrunk run first, and the full one behind it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use detcd_scenarios::interrupt;
+use detcd_scenarios::usage::UsageError;
+
+use crate::args::{ViewArgs, Which};
+use crate::origin::{Origin, Simulated};
+use crate::shrink::smaller;
+use crate::story::Story;
+
+const SHRUNK: &str = "Shrunk run";
+
+impl Origin {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Origin::Simulated(run) if run.source.scenario.only.is_some() => SHRUNK,
+            Origin::Simulated(_) => "Full run",
+            Origin::Flight(_) => "Recording",
+        }
+    }
+}
+
+/// One or both, with their names. If no shrunk run lies beside a full one, it is looked for for so long.
+pub(crate) fn stories(
+    origin: &Origin,
+    args: &ViewArgs,
+    time: Option<Duration>,
+) -> Result<Vec<(&'static str, Story)>, UsageError> {
+    let mut stories = vec![(origin.name(), Story::of(origin, args.to_ms)?)];
+    if let (Origin::Simulated(run), None, None) = (origin, args.to_ms, args.which.from)
+        && let Some(ending) = &stories[0].1.ending
+        && let Some(other) = companion(run, &ending.checker, &args.which.what, time)
+    {
+        let other = Origin::Simulated(Box::new(other));
+        stories.insert(usize::from(other.name() != SHRUNK), (other.name(), Story::of(&other, None)?));
+    }
+    Ok(stories)
+}
+
+/// The shrunk run of a full one that fails, or the other way round.
+fn companion(run: &Simulated, checker: &str, path: &Path, time: Option<Duration>) -> Option<Simulated> {
+    let is_shrunk = |it: &Simulated| it.source.scenario.only.is_some();
+    let first_seed = |it: &Simulated| it.source.scenario.only.as_ref().map_or(it.seed, |only| only.seed);
+    let is_kin = |it: &Simulated| is_shrunk(it) != is_shrunk(run) && first_seed(it) == first_seed(run);
+    let fails_alike = |it: &Simulated| it.ending(&it.options).is_some_and(|ending| ending.checker == checker);
+    let beside = |what| Simulated::of(&Which { what, ..Which::default() }).ok().filter(is_kin).filter(fails_alike);
+    if is_shrunk(run) {
+        return beside(format!("{}.json", path.to_str()?.strip_suffix(".json")?.trim_end_matches(".shrunk")).into());
+    }
+    beside(path.with_extension("shrunk.json")).or_else(|| {
+        let time = time?;
+        interrupt::catch();
+        smaller(run, time)
+    })
+}
