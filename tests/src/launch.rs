@@ -119,7 +119,14 @@ fn is_current(program: &Path) -> io::Result<bool> {
 fn build(package: &str, names: &[&str], folder: &Path) {
     let profile = folder.file_name().and_then(|name| name.to_str()).expect("a profile has a name");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
-    let built = Command::new(cargo)
+    let mut cargo = Command::new(cargo);
+    // Some libraries are built anew when what cargo tells a test of its package has changed.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            cargo.env_remove(name);
+        }
+    }
+    let built = cargo
         // With any test beside them, they take the libraries that `cargo test --workspace` has built.
         .args(["build", "--quiet", "--workspace", "--test", "tidy"])
         .args(names.iter().flat_map(|name| ["--bin", name]))
