@@ -26,7 +26,7 @@ pub(crate) struct Folder {
     key: Option<PublicKey>,
     bytes_max: u64,
     /// Held as long as this one writes.
-    _lock: File,
+    lock: File,
     /// The sizes of the stretches before the present one, by their numbers.
     older: BTreeMap<u64, u64>,
     served: Option<u64>,
@@ -46,7 +46,12 @@ impl Folder {
         let older = there.into_iter().map(sized).collect::<io::Result<_>>()?;
         let writer = Writer::create(&path.join(file::name(number)), key.as_ref())?;
         let served = fs::read_to_string(path.join(SERVED)).ok().and_then(|text| text.parse().ok());
-        Ok(Folder { path, key, bytes_max, _lock: lock, older, served, number, writer })
+        Ok(Folder { path, key, bytes_max, lock, older, served, number, writer })
+    }
+
+    /// Nothing more is written, and another one may.
+    pub fn release(&self) -> io::Result<()> {
+        self.lock.unlock()
     }
 
     /// The member is ready for clients.

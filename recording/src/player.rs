@@ -23,6 +23,8 @@ pub enum Happening {
     Start,
     /// It takes an input.
     Input(Box<Input>),
+    /// It stops, halts or panics, and what led there is not recorded.
+    End,
 }
 
 /// A step that was made again.
@@ -145,6 +147,7 @@ impl Player {
                 }
                 Record::Checkpoint(chunk) => self.load(&chunk).map_err(|why| self.unreadable(&why))?,
                 Record::Input(now, input) => return self.play(now, Happening::Input(input)).map(Some),
+                Record::End(now) => return self.play(now, Happening::End).map(Some),
                 Record::Outcome(_) => return Err(self.disorder()),
             }
         }
@@ -207,6 +210,7 @@ impl Player {
             self.watchers.takes(input);
         }
         match (&step.what, &mut self.member) {
+            (Happening::End, member) => *member = Member::Gone,
             (Happening::Start, member) => *member = Member::Whole(Box::new(step.since.open(&mut step.out))),
             (Happening::Input(input), Member::Whole(node)) => node.step(step.now, (**input).clone(), &mut step.out),
             (Happening::Input(input), Member::Store(store)) => {

@@ -35,6 +35,8 @@ pub(crate) enum Record {
     /// The next bytes of a checkpoint; none at its end.
     Checkpoint(Bytes),
     Input(Instant, Box<Input>),
+    /// In the place of an input: the last step of a life, while steps are left out.
+    End(Instant),
     /// What came of the last input, or of the opening. A step that panicked has none.
     Outcome(Bytes),
 }
@@ -55,6 +57,10 @@ pub(crate) fn put_input(to: &mut Vec<u8>, now: Instant, input: &Input) {
     inputs::put(to, input);
 }
 
+pub(crate) fn put_end(to: &mut Vec<u8>, now: Instant) {
+    to.numbers([4, now.as_nanos()]);
+}
+
 pub(crate) fn put_outcome(to: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     to.numbers([3]);
     to.measured(put);
@@ -66,6 +72,7 @@ pub(crate) fn take(from: &mut Bytes) -> Option<Record> {
         1 => Record::Checkpoint(from.blob()?),
         2 => Record::Input(Instant::from_nanos(from.number()?), Box::new(inputs::take(from)?)),
         3 => Record::Outcome(from.blob()?),
+        4 => Record::End(Instant::from_nanos(from.number()?)),
         _ => return None,
     })
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use detcd_core::types::Term;
-use detcd_core::{Input, Instant, NodeStatus, Note, Outputs, Phase, Readiness, StoreView};
+use detcd_core::{Effect, Input, Instant, NodeStatus, Note, Outputs, Phase, Readiness, StoreView};
 
 use crate::folder::Folder;
 use crate::keys::PublicKey;
@@ -40,6 +40,7 @@ pub struct Settings {
 enum Work {
     NextStretch,
     Serves,
+    Release,
     Block(Vec<u8>),
     Checkpoint(StoreView, Term),
     /// It is dropped when all that came before is written.
@@ -57,6 +58,7 @@ pub struct Recorder {
     stretch_bytes: u64,
     stretch_bytes_max: u64,
     is_behind: bool,
+    is_in_step: bool,
     /// In this stretch.
     has_served: bool,
     waiting_bytes: Arc<AtomicUsize>,
@@ -77,6 +79,7 @@ impl Recorder {
             let done = to_do.iter().try_for_each(|work| match work {
                 Work::NextStretch => folder.next_stretch(),
                 Work::Serves => folder.serves(),
+                Work::Release => folder.release(),
                 Work::Block(it) => folder.block(&it).map(|()| _ = waiting.fetch_sub(it.len(), Ordering::Relaxed)),
                 Work::Checkpoint(view, term) => folder.checkpoint(view, term),
                 Work::Tell(_who_waits) => Ok(()),
@@ -93,6 +96,7 @@ impl Recorder {
             stretch_bytes: 0,
             stretch_bytes_max: bytes_max / 4,
             is_behind: false,
+            is_in_step: false,
             has_served: false,
             waiting_bytes,
             work,
@@ -109,7 +113,7 @@ impl Recorder {
 
     /// It is about to take an input.
     pub fn takes(&mut self, now: Instant, input: &Input) {
-        self.now = now;
+        (self.now, self.is_in_step) = (now, true);
         self.watchers.takes(input);
         if !self.is_behind {
             record::put_input(&mut self.block, now, input);
@@ -118,19 +122,24 @@ impl Recorder {
 
     /// What came of that, or of the opening.
     pub fn gave(&mut self, out: &Outputs, status: &NodeStatus, view: &StoreView) {
-        self.beginning.as_mut().expect("it was opened").steps += 1;
+        self.count_step();
         out.effects.iter().for_each(|effect| self.watchers.does(effect));
         let has_state = status.phase.takes_part() && view.applied().0 > 0;
+        let was_loading = self.told.is_some_and(|told| matches!(told.phase, Phase::Loading { .. }));
+        if was_loading && self.stretch_bytes + self.block.len() as u64 > self.stretch_bytes_max {
+            (self.block, self.is_behind, self.told) = (Vec::new(), true, None);
+            (self.warn)("this start takes over a quarter of --record-max-bytes: it is left out of the recording");
+        }
         if self.is_behind {
-            if has_state && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
+            if let Some(end) = out.effects.iter().find(|effect| matches!(effect, Effect::Halt(_) | Effect::Stopped)) {
+                let mut only = Outputs::default();
+                only.effects.push(end.clone());
+                self.ends_behind();
+                record::put_outcome(&mut self.block, |to| outcome::put(to, &only, status, &mut None));
+            } else if has_state && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
                 self.next_stretch(view, status.term);
             }
             return;
-        }
-        let was_loading = self.told.is_some_and(|told| matches!(told.phase, Phase::Loading { .. }));
-        if was_loading && self.stretch_bytes + self.block.len() as u64 > self.stretch_bytes_max {
-            (self.block, self.is_behind) = (Vec::new(), true);
-            return (self.warn)("this start takes over a quarter of --record-max-bytes: a checkpoint stands for it");
         }
         if status.readiness == Readiness::Ready && !std::mem::replace(&mut self.has_served, true) {
             self.send(Work::Serves);
@@ -157,6 +166,17 @@ impl Recorder {
         let (tell, told) = mpsc::channel();
         self.send(Work::Tell(tell));
         let _ = told.recv_timeout(PATIENCE);
+    }
+
+    fn count_step(&mut self) {
+        self.beginning.as_mut().expect("it was opened").steps += 1;
+        self.is_in_step = false;
+    }
+
+    /// How a life ends is written down, whatever else is left out.
+    fn ends_behind(&mut self) {
+        record::put_beginning(&mut self.block, self.beginning.as_ref().expect("it was opened"), &Watchers::default());
+        record::put_end(&mut self.block, self.now);
     }
 
     fn lags(&self) -> bool {
@@ -191,6 +211,12 @@ impl Recorder {
 
 impl Drop for Recorder {
     fn drop(&mut self) {
+        if self.is_behind && self.is_in_step {
+            self.count_step();
+            self.ends_behind();
+        }
+        self.send_block();
+        self.send(Work::Release);
         self.flush();
     }
 }

@@ -92,7 +92,7 @@ impl Moments {
         let alive = line.machine.and_then(|machine| {
             let voters = self.voters.entry(machine).or_insert_with(|| "?".into());
             if let Some(new) = &facts.voters {
-                *voters = new.iter().map(MachineId::to_string).collect::<Vec<_>>().join(",").into();
+                *voters = new.join(",").into();
             }
             Some((machine, Some((facts.status?, facts.store, Rc::clone(voters)))))
         });

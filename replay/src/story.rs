@@ -36,7 +36,7 @@ pub(crate) struct Story {
 #[derive(Default)]
 struct Earlier {
     keys: BTreeMap<Vec<u8>, Event>,
-    voters: BTreeMap<MachineId, Vec<MachineId>>,
+    voters: BTreeMap<MachineId, Vec<String>>,
 }
 
 impl Earlier {

@@ -56,7 +56,9 @@ pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
     if !term.is_term() {
         return Err(UsageError("tui needs a terminal; `trace` and `explain` print text".into()));
     }
-    let screen = |(name, story): (_, Story)| Screen::new(Story { title: format!("{name}, {}", story.title), ..story });
+    let screen = |(name, story): (_, Story)| {
+        Screen::new(Story { title: str::to_string(name), said: format!("{} [{}]", story.said, story.title), ..story })
+    };
     let mut screens: Vec<_> = pair::stories(&origin, args, None)?.into_iter().map(screen).collect();
     let mut show = |Taken(term): &mut Taken| -> io::Result<()> {
         write!(term, "\x1b[?1049h\x1b[?25l")?;
@@ -207,9 +209,12 @@ impl Screen {
     }
 
     /// What was written last comes first.
-    fn keys(&self) -> Vec<String> {
+    fn keys(&self, height: usize) -> Vec<String> {
         let mut keys: Vec<_> = self.moments.keys_with_places(self.place).collect();
         keys.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
+        if keys.len() > height {
+            keys[height - 1].1 = format!("  and {} more, which `state` prints", keys.len() - height + 1);
+        }
         keys.into_iter()
             .map(|(at, row)| if at == self.place { style(row).reverse().to_string() } else { row })
             .collect()
@@ -261,7 +266,7 @@ impl Screen {
         rows.extend(match VIEWS[self.view] {
             "events" => self.list(end - rows.len()),
             "operations" => self.operations(end - rows.len(), width),
-            "keys" => self.keys(),
+            "keys" => self.keys(end - rows.len()),
             _ => self.sides(width),
         });
         if self.view != EVIDENCE {

@@ -177,6 +177,20 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
     expect(folder.path(), &format!("explain . --to-ms {ms}"), 0, "The members then");
 }
 
+fn last_keys(folder: &Path) -> String {
+    expect(folder, "state . --at-ms 99999", 0, "faults").lines().filter(|line| line.contains(" = ")).collect()
+}
+
+#[test]
+fn a_member_that_goes_back_to_older_data_has_only_the_keys_of_that() {
+    let folder = tempfile::tempdir().expect("a folder");
+    record(folder.path(), u64::MAX, inputs(5), |_| ());
+    let (later, inputs) =
+        (Beginning { epoch_ns: 20_000_000_000, ..beginning(1) }, [inputs(0), vec![call(0, put("new", 1))]]);
+    record_as(later, folder.path(), u64::MAX, inputs.concat(), |_| ());
+    assert_eq!(last_keys(folder.path()), r#"  new = "v" of revision 2"#);
+}
+
 #[test]
 fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -186,15 +200,18 @@ fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
     let requests = [&first[..], &long(), &second, &long(), &[Request::MemberList(Default::default())]].concat();
     let calls = (0..).zip(requests).map(|(number, request)| call(number, request));
     record(here, 1_000_000, inputs(0).into_iter().chain(calls).collect(), |_| ());
-    let keys =
-        || expect(here, "state . --at-ms 99999", 0, "old = ").split_once("faults").expect("a table").1.to_string();
+    let keys = || last_keys(here);
     let (whole, files) = (keys(), stretches(here).expect("it is there"));
-    assert!(files.len() == 3 && whole.contains("new = ") && !whole.contains("gone = "), "{files:?} {whole}");
+    assert!(
+        files.len() == 3 && whole.contains("old = ") && whole.contains("new = ") && !whole.contains("gone = "),
+        "{files:?} {whole}"
+    );
     assert!(!expect(here, "run .", 0, "reproduced").contains("not recorded"));
     fs::remove_file(&files[1].1).expect("it is there");
     assert!(!expect(here, "trace .", 0, "ends: MemberList").contains(r#"delete "gone""#));
     expect(here, "run .", 0, "steps are not recorded");
     expect(here, "explain .", 0, "GAP: ");
+    expect(here, "explain .", 0, "lacks the stretches between 1 and 3");
     assert_eq!(keys(), whole);
     fs::remove_file(&files[0].1).expect("it is there");
     assert_eq!(keys(), whole);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use detcd_core::proto::mvccpb::Event;
-use detcd_core::types::Revision;
+use detcd_core::types::{NodeId, Revision};
 use detcd_core::{NodeStatus, Note};
 
 use crate::history::HistoryEvent;
@@ -40,8 +40,8 @@ pub struct Facts {
     pub status: Option<NodeStatus>,
     /// The revision of its store then, and how far that is compacted.
     pub store: [Revision; 2],
-    /// Whom it takes for the voters, if that is new.
-    pub voters: Option<Vec<MachineId>>,
+    /// Whom it takes for the voters, by their names, if that may be new.
+    pub voters: Option<Vec<String>>,
     /// Who sent the message that arrives.
     pub from: Option<MachineId>,
     /// That message; [`crate::contents::Contents`] reads it.
@@ -59,10 +59,17 @@ pub struct Facts {
 }
 
 impl Facts {
+    /// The member takes these for the voters.
+    pub fn has_voters(&mut self, voters: impl Iterator<Item = NodeId>, members: &Members) {
+        let name = |id: NodeId| members.machine_of(id).map_or_else(|| id.to_string(), |machine| machine.to_string());
+        let names = self.voters.insert(voters.map(name).collect());
+        names.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
+    }
+
     /// Something happened inside the member.
     pub fn note(&mut self, note: &Note, members: &Members) {
         if let Note::Configured { conf, .. } = note {
-            self.voters.insert(conf.voters.iter().filter_map(|id| members.machine_of(*id)).collect()).sort();
+            self.has_voters(conf.voters.iter().copied(), members);
         }
         self.notes.push(note.clone());
     }

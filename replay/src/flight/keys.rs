@@ -1,39 +1,66 @@
 //! How the keys of a recorded cluster change: revision by revision, or all at once where those are not recorded.
 
-use detcd_core::StoreView;
+use std::collections::BTreeMap;
+
 use detcd_core::api::{ReadRequest, Response, read};
 use detcd_core::proto::etcdserverpb::RangeRequest;
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
+use detcd_core::types::Revision;
+use detcd_core::{Readiness, StoreView};
+use detcd_recording::Step;
 use detcd_sim::facts::Facts;
 use detcd_sim::history::HistoryEvent;
+use detcd_sim::machine::MachineId;
 
-/// The store as far as events have told of it.
 #[derive(Default)]
-pub(super) struct Keys(StoreView);
+pub(super) struct Keys {
+    /// The store as far as events have told of it.
+    told: StoreView,
+    /// The revision of each member when it was last ready for clients.
+    shown: BTreeMap<MachineId, Revision>,
+}
+
+/// What is known of a member's store since it last got one whole.
+pub(super) struct Followed {
+    view: StoreView,
+    /// It has been the one that was told of, so they have one history.
+    was_told: bool,
+    is_ready: bool,
+}
 
 impl Keys {
-    /// Tells what is new in a member's store. `before` is what that came from by applying entries, if it did.
-    pub fn follow(&mut self, before: Option<&StoreView>, view: &StoreView, facts: &mut Facts) {
-        // A cluster that was restored or begun anew has its revisions a second time.
-        let is_another = view.founding() != 0 && ![0, view.founding()].contains(&self.0.founding());
-        match before {
-            _ if is_another && before.is_none_or(|it| it.founding() != view.founding()) => self.jump(view, facts),
-            _ if is_another || view.revision() <= self.0.revision() => return,
-            Some(before) if before.revision() <= self.0.revision() => {
-                for revision in self.0.revision() + 1..=view.revision() {
-                    let events = view.events_between(revision, revision).collect();
-                    facts.history.push(HistoryEvent::Revision { revision, events });
-                }
+    /// Tells what is new in a member's store after a step.
+    pub fn follow(&mut self, machine: MachineId, before: Option<Followed>, step: &Step, facts: &mut Facts) -> Followed {
+        let (view, told) = (&step.view, self.told.revision());
+        let is_ready = step.status.readiness == Readiness::Ready || step.since.steps > 0;
+        let shown = is_ready.then(|| self.shown.insert(machine, view.revision())).flatten();
+        // A cluster that has gone back to older data, or begun anew, has its revisions a second time.
+        let is_another = view.founding() != 0 && ![0, view.founding()].contains(&self.told.founding());
+        let is_founded = is_another && before.as_ref().is_none_or(|it| it.view.founding() != view.founding());
+        let is_back = is_ready && before.as_ref().is_none_or(|it| !it.is_ready);
+        let is_reset = is_founded || (is_back && (shown > Some(view.revision()) || view.revision() == told));
+        let (was_told, is_told) =
+            (before.as_ref().is_some_and(|it| it.was_told), is_reset || (!is_another && view.revision() > told));
+        if is_told {
+            // A step may compact what it has written.
+            let had = before.map_or(view.revision(), |it| it.view.revision()).max(view.compacted());
+            if is_reset || !was_told || had > told {
+                self.jump(view, facts);
             }
-            _ => self.jump(view, facts),
+            for revision in had.max(told) + 1..=view.revision() {
+                let events = view.events_between(revision, revision).collect();
+                facts.history.push(HistoryEvent::Revision { revision, events });
+            }
+            self.told = view.clone();
         }
-        self.0 = view.clone();
+        Followed { view: view.clone(), was_told: was_told || is_told, is_ready }
     }
 
     fn jump(&self, view: &StoreView, facts: &mut Facts) {
         let event = |kind: EventType, kv| Event { r#type: kind.into(), kv: Some(kv), prev_kv: None };
-        let gone = all(&self.0).filter(|kv| view.get(&kv.key).is_none()).map(|kv| event(EventType::Delete, kv));
-        let new = all(view).filter(|kv| self.0.get(&kv.key).as_ref() != Some(kv)).map(|kv| event(EventType::Put, kv));
+        let gone = all(&self.told).filter(|kv| view.get(&kv.key).is_none()).map(|kv| event(EventType::Delete, kv));
+        let new =
+            all(view).filter(|kv| self.told.get(&kv.key).as_ref() != Some(kv)).map(|kv| event(EventType::Put, kv));
         facts.untold = gone.chain(new).collect();
     }
 }

@@ -34,6 +34,7 @@ pub struct Flight {
     key: Option<PrivateKey>,
     /// Of the first step, since 1970.
     began_ns: u64,
+    warnings: Vec<String>,
 }
 
 struct Recording {
@@ -42,7 +43,6 @@ struct Recording {
     member: Member,
     /// When each of its lives began.
     lives: BTreeSet<u64>,
-    is_of_this_build: bool,
 }
 
 fn refused(stop: Stop) -> UsageError {
@@ -78,9 +78,15 @@ impl Flight {
             folders.retain(|folder| folder.extension().is_none_or(|it| it != SHRUNK));
             folders.sort();
         }
-        let mut flight = Flight { recordings: Vec::new(), members: Vec::new(), key, began_ns: u64::MAX };
+        let mut flight =
+            Flight { recordings: Vec::new(), members: Vec::new(), key, began_ns: u64::MAX, warnings: Vec::new() };
+        let mut is_of_this_build = true;
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
-            let files: Vec<_> = stretches(&folder).map_err(|error| wrong(&error))?.into_iter().map(|it| it.1).collect();
+            let (numbers, files): (Vec<_>, Vec<_>) =
+                stretches(&folder).map_err(|error| wrong(&error))?.into_iter().unzip();
+            for [one, next] in numbers.array_windows().filter(|[one, next]| one + 1 < *next) {
+                flight.warnings.push(format!("{} lacks the stretches between {one} and {next}", folder.display()));
+            }
             let Some(first) = Player::new(files.clone(), flight.key.clone()).step().map_err(refused)? else { continue };
             let (id, all) = (first.since.config.node_id, &first.since.config.members);
             let nameless = || Member { id, name: id.to_string(), peer_urls: Vec::new() };
@@ -96,9 +102,11 @@ impl Flight {
                 let (one, other) = (twin.folder.display(), folder.display());
                 return Err(UsageError(format!("{one} and {other} have the same life of a member; move one away")));
             }
-            let is_of_this_build = beginnings.iter().all(|it| it.source == SOURCE);
-            flight.recordings.push(Recording { folder, files, member, lives, is_of_this_build });
+            is_of_this_build &= beginnings.iter().all(|it| it.source == SOURCE);
+            flight.recordings.push(Recording { folder, files, member, lives });
         }
+        let other = "a build of other sources has recorded it; what reads and watchers get is made by this one";
+        flight.warnings.extend((!is_of_this_build).then(|| other.into()));
         flight.members.sort_by(|one, other| one.name.cmp(&other.name));
         if flight.recordings.is_empty() { Err(wrong(&"no step of a member is recorded there")) } else { Ok(flight) }
     }
@@ -111,8 +119,7 @@ impl Flight {
 
     /// Why what is shown may not be what happened, if so.
     pub fn warning(&self) -> Option<String> {
-        let other = self.recordings.iter().find(|it| !it.is_of_this_build)?.folder.display();
-        Some(format!("a build of other sources recorded {other}; answers to reads and events are those of this build"))
+        (!self.warnings.is_empty()).then(|| self.warnings.join("; "))
     }
 
     pub(crate) fn check_machine(&self, machine: MachineId) -> Result<(), UsageError> {

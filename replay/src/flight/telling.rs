@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use detcd_core::api::{Response, Status, read};
 use detcd_core::types::{CallId, DiskOp, NodeId, StreamId};
-use detcd_core::{Effect, Input, Note, Role, StoreView};
+use detcd_core::{Effect, Input, Note, Role};
 use detcd_recording::{Done, Happening, Step, Watchers, fingerprint};
 use detcd_sim::describe;
 use detcd_sim::facts::Facts;
@@ -14,7 +14,7 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::members::Members;
 use detcd_sim::report::TraceLine;
 
-use super::keys::Keys;
+use super::keys::{Followed, Keys};
 
 /// So many frames are waited for: their receiver may have no recording.
 const SENT_MAX: usize = 100_000;
@@ -35,7 +35,7 @@ pub(super) struct Lane {
     pub machine: MachineId,
     role: Role,
     /// Its store after its last step, if the next one goes on from there.
-    view: Option<StoreView>,
+    store: Option<Followed>,
     disk: BTreeMap<DiskOp, u64>,
     calls: BTreeMap<CallId, OpId>,
     watchers: BTreeMap<(StreamId, i64), WatcherId>,
@@ -43,8 +43,8 @@ pub(super) struct Lane {
 
 impl Lane {
     pub fn new(machine: MachineId) -> Lane {
-        let (role, view, disk, calls, watchers) = Default::default();
-        Lane { machine, role, view, disk, calls, watchers }
+        let (role, store, disk, calls, watchers) = Default::default();
+        Lane { machine, role, store, disk, calls, watchers }
     }
 
     /// The life is over with this event.
@@ -73,23 +73,30 @@ impl Telling {
         step.out.notes.iter().for_each(|note| facts.note(note, &self.members));
         facts.kind =
             if let Happening::Input(input) = &step.what { self.input(lane, input, &mut facts) } else { "start" };
-        if std::mem::replace(&mut lane.role, status.role) != status.role && step.since.steps > 0 {
+        if std::mem::replace(&mut lane.role, status.role) != status.role
+            && step.since.steps > 0
+            && status.phase.takes_part()
+        {
             facts.notes.push(Note::Role { role: status.role, term: status.term, leader: status.leader });
         }
         for done in &step.was.done {
             match done {
                 Done::Sent(to, frame) => self.sent.extend([((*to, *frame), self.events)]),
                 Done::Disk(op, _) => lane.disk.extend([(*op, self.events)]),
-                Done::Installed => lane.view = None,
+                Done::Installed => lane.store = None,
                 _ => {}
             }
         }
         if self.sent.len() > SENT_MAX {
             self.sent.retain(|_, event| self.events - *event < 1_000);
         }
-        let before = lane.view.take().filter(|_| step.missing == 0);
+        let before = lane.store.take().filter(|_| step.missing == 0);
         if status.phase.takes_part() && status.applied == step.view.applied() {
-            self.keys.follow(before.as_ref(), lane.view.insert(step.view.clone()), &mut facts);
+            if step.since.steps > 0 && (before.is_none() || !step.out.notes.is_empty()) {
+                facts
+                    .has_voters(step.view.members().filter(|it| !it.is_learner).map(|it| NodeId(it.id)), &self.members);
+            }
+            lane.store = Some(self.keys.follow(lane.machine, before, step, &mut facts));
         }
         step.out.effects.iter().for_each(|effect| self.effect(lane, effect, watchers, &mut facts.history));
         let mut text = if has_words { self.words(step, &facts) } else { String::new() };
@@ -170,10 +177,15 @@ impl Telling {
     fn words(&self, step: &Step, facts: &Facts) -> String {
         let mut words = vec![match &step.what {
             Happening::Start => format!("starts on {} files", step.since.files.len()),
+            Happening::End => "its life ends".into(),
             Happening::Input(input) => describe::input(input, &self.members),
         }];
         words.extend(facts.notes.iter().map(|note| describe::note(note, &self.members)));
-        let effects = step.out.effects.iter().filter(|it| !matches!(it, Effect::Reply { .. } | Effect::Push { .. }));
+        // The others are told as the ends of operations, and as what watchers get.
+        let effects = step.out.effects.iter().filter(|effect| match effect {
+            Effect::Reply { result, .. } => result.as_ref().is_err_and(|status| !says_nothing_was_done(*status)),
+            other => !matches!(other, Effect::Push { .. }),
+        });
         words.extend(effects.filter_map(|effect| describe::effect(effect, &self.members)));
         words.extend(step.was.done.iter().filter(|_| step.since.steps > 0).filter_map(|done| match done {
             Done::Sent(to, _) => Some(format!("sends to {}", self.members.name(*to))),
@@ -185,6 +197,7 @@ impl Telling {
         words.extend(facts.history.iter().filter_map(|event| {
             Some(match event {
                 HistoryEvent::Invoke { op, .. } => format!("operation {} begins", op.0),
+                HistoryEvent::Return { op, outcome: Outcome::Unknown } => format!("operation {} ends", op.0),
                 HistoryEvent::Return { op, outcome } => {
                     format!("operation {} ends: {}", op.0, describe::outcome(outcome))
                 }

@@ -1,6 +1,6 @@
 //! Members that record while `detcd-sim record --endpoints` loads them, and each is killed once.
 
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::time::Duration;
 
 use clap::Parser as _;
@@ -8,6 +8,7 @@ use detcd_replay::args::{StateArgs, Which};
 use detcd_replay::flight::Flight;
 use detcd_replay::moments;
 use detcd_scenarios::args::{Cli, Command};
+use detcd_tests::asking::wait_for;
 use detcd_tests::cluster::{Cluster, ClusterOptions, image};
 use detcd_tests::launch;
 
@@ -54,32 +55,51 @@ fn members_that_are_killed_under_load_are_judged_and_replayed_to_the_same_digest
     assert_eq!(said.iter().filter(|line| line.contains("steps from 2 starts;")).count(), 3, "{said:?}");
 }
 
-#[test]
-fn a_start_that_has_no_room_is_left_out_and_the_recording_goes_on() {
+/// A stopped member with a long log and a small store, which records from its next start on; and where.
+fn with_long_log(bytes_max: u64) -> (Cluster, Which) {
     let mut cluster =
         Cluster::start(&ClusterOptions { members: 1, ..ClusterOptions::three(launch::detcd()) }).expect("it comes up");
-    let (runtime, urls) = (tokio::runtime::Runtime::new().expect("threads"), cluster.endpoints());
-    // A long log, and a small store.
-    let put = |key: &str, times: usize| {
-        runtime.block_on(async {
-            let mut client = etcd_client::Client::connect(&urls, None).await.expect("it serves");
-            for _ in 0..times {
-                let put = client.put(key, vec![b'v'; 20_000], None).await.expect("it is put");
-                client.compact(put.header().expect("it has one").revision(), None).await.expect("it is compacted");
-            }
-        });
-    };
-    put("before", 60);
+    tokio::runtime::Runtime::new().expect("threads").block_on(async {
+        let mut client = etcd_client::Client::connect(cluster.endpoints(), None).await.expect("it serves");
+        for _ in 0..60 {
+            let put = client.put("gone", vec![b'v'; 20_000], None).await.expect("it is put");
+            client.compact(put.header().expect("it has one").revision(), None).await.expect("it is compacted");
+        }
+        client.delete("gone", None).await.expect("it is deleted");
+        for key in ["a", "b", "b"] {
+            client.put(key, "v", None).await.expect("it is put");
+        }
+        client.compact(65, None).await.expect("it is compacted");
+    });
     cluster.terminate(0).expect("it stops");
     let what = cluster.folder().join("recording");
-    let flags = [format!("--record={}", what.display()), "--record-max-bytes=1048576".into()];
+    let flags = [format!("--record={}", what.display()), format!("--record-max-bytes={bytes_max}")];
     cluster.set_arguments(0, [cluster.members()[0].arguments(), &flags].concat());
-    cluster.restart(0).expect("it comes back");
-    // The recording goes on when its disk has caught up.
-    (0..600).take_while(|_| !what.join("served").exists()).for_each(|_| std::thread::sleep(Duration::from_millis(50)));
-    put("after", 1);
-    cluster.terminate(0).expect("it stops");
-    assert!(cluster.members()[0].log().contains("a checkpoint stands for it"));
-    let state = moments::state(&StateArgs { which: Which { what, ..Which::default() }, at_ms: u64::MAX });
-    assert!(state.as_ref().is_ok_and(|state| state.contains("before = ") && state.contains("after = ")), "{state:?}");
+    (cluster, Which { what, ..Which::default() })
+}
+
+#[test]
+fn a_recording_that_begins_late_has_the_keys_whether_or_not_the_start_has_room() {
+    for (bytes_max, has_room) in [(1 << 20, false), (1 << 30, true)] {
+        let (mut cluster, which) = with_long_log(bytes_max);
+        cluster.restart(0).expect("it comes back");
+        wait_for("the recording to go on", || which.what.join("served").exists());
+        cluster.terminate(0).expect("it stops");
+        assert_ne!(cluster.members()[0].log().contains("it is left out of the recording"), has_room);
+        let state = moments::state(&StateArgs { which, at_ms: u64::MAX }).expect("it can be played");
+        assert!(state.ends_with("none\n  a = \"v\" of revision 63\n  b = \"v\" of revision 65"), "{state}");
+    }
+}
+
+#[test]
+fn a_start_that_has_no_room_leaves_why_it_failed() {
+    let (mut cluster, which) = with_long_log(1 << 20);
+    let log = cluster.members()[0].data_dir().join("member/wal/0000000000000000-0000000000000000.wal");
+    let log = std::fs::File::options().write(true).open(log).expect("it is there");
+    log.write_all_at(b"damage", 800_000).expect("written");
+    cluster.launch(0).expect("it starts");
+    assert!(!cluster.wait_exit(0, Duration::from_secs(30)).expect("it refuses").success());
+    let mut said = String::new();
+    assert_eq!(Flight::of(&which).and_then(|flight| flight.run(&mut |line| said += line)), Ok(true));
+    assert!(said.contains("it halted: ") && said.contains("damaged"), "{said}");
 }
