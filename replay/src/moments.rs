@@ -177,7 +177,10 @@ impl Moments {
 /// # Errors
 /// The run cannot be played.
 pub fn state(args: &StateArgs) -> Result<String, UsageError> {
-    let (origin, end) = (Origin::of(&args.which)?, window(None, Some(args.at_ms)).end);
+    let (mut origin, end) = (Origin::of(&args.which)?, window(None, Some(args.at_ms)).end);
+    if let Origin::Simulated(run) = &mut origin {
+        run.options.until = Some(end);
+    }
     let (mut moments, mut last_ms) = (Moments::default(), 0);
     origin.play(end..end, &mut |line| {
         last_ms = line.at / MS;

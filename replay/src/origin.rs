@@ -62,7 +62,8 @@ impl Simulated {
             }
         };
         if let Some(from_ms) = *from {
-            let end_ms = trial::play(&run.source, run.seed, &run.options).sim_ms;
+            let so_far = RunOptions { until: turn.map(|turn| turn.at), ..run.options.clone() };
+            let end_ms = trial::play(&run.source, run.seed, &so_far).sim_ms;
             if from_ms > end_ms {
                 return Err(UsageError(format!("--from {from_ms}: the run ends at {end_ms} ms")));
             }

@@ -29,6 +29,8 @@ pub struct RunOptions {
     pub lost_message: Option<u64>,
     /// Only events in this window of virtual time, in nanoseconds, get a text: words take most of a trace's time.
     pub worded: Option<Range<u64>>,
+    /// The run is broken off at this virtual time, in nanoseconds; what has to hold at its end is then not judged.
+    pub until: Option<u64>,
 }
 
 /// Another future: the same operations and faults, with other delays, losses and outcomes of crashes.

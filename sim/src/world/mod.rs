@@ -92,6 +92,7 @@ pub(crate) struct World<'a> {
     turn: Option<Turn>,
     /// The event whose message is to be lost.
     lost_message: Option<u64>,
+    until: Option<u64>,
     /// What came of the last step: one list does for all.
     outputs: Outputs,
 }
@@ -113,6 +114,7 @@ impl<'a> World<'a> {
             sweep: options.crash.as_ref().map(Sweep::strike),
             turn: options.turn,
             lost_message: options.lost_message,
+            until: options.until,
             outputs: Outputs::default(),
             run: Run {
                 plan,
@@ -164,6 +166,9 @@ impl<'a> World<'a> {
         self.run.at(self.run.plan.heal_at, Event::Heal);
         while self.run.checkers.violation.is_none() && !self.convergence.is_over {
             let Some(event) = self.run.time.pass() else { break };
+            if self.until.is_some_and(|until| until <= self.run.now()) {
+                return self.report();
+            }
             self.run.record.comes(self.run.time.counts(), matches!(event, Event::OpDue { .. }));
             if let Some(turn) = self.turn.take_if(|turn| turn.at <= self.run.time.now()) {
                 self.run.weather = self.run.weather.other(turn.weather);
