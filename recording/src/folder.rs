@@ -79,14 +79,21 @@ impl Folder {
         Ok(())
     }
 
+    fn bytes_with(&self, records: &[u8]) -> u64 {
+        self.writer.bytes + records.len() as u64 + file::FRAMING_MAX
+    }
+
+    /// A stretch has half of all. So the last one that had room stays, however often a member starts that has none.
+    pub fn has_room(&self, records: &[u8]) -> bool {
+        self.bytes_with(records) <= self.bytes_max / 2
+    }
+
     pub fn block(&mut self, records: &[u8]) -> io::Result<()> {
-        let needed = self.writer.bytes + records.len() as u64 + file::FRAMING_MAX;
-        // So the last stretch that had room stays, however often a member starts that has none.
-        if needed > self.bytes_max / 2 {
+        if !self.has_room(records) {
             fs::remove_file(self.path.join(file::name(self.number)))?;
             return Err(io::Error::other("the member's data leaves no room for steps; raise --record-max-bytes"));
         }
-        let room = self.bytes_max - needed;
+        let room = self.bytes_max - self.bytes_with(records);
         while self.older.values().sum::<u64>() > room {
             let number = self.next_to_go().expect("some have bytes");
             self.older.remove(&number);

@@ -42,6 +42,8 @@ enum Work {
     Serves,
     Release,
     Block(Vec<u8>),
+    /// The one with which a stretch ends. A step may be of any size, so this one is left out if it has no room.
+    LastBlock(Vec<u8>),
     Checkpoint(StoreView, Term),
     /// It is dropped when all that came before is written.
     Tell(mpsc::Sender<()>),
@@ -76,11 +78,17 @@ impl Recorder {
         let ((work, to_do), waiting_bytes) = (mpsc::channel(), Arc::new(AtomicUsize::new(0)));
         let waiting = Arc::clone(&waiting_bytes);
         std::thread::Builder::new().name("recorder".into()).spawn(move || {
+            let is_done = |block: &[u8]| _ = waiting.fetch_sub(block.len(), Ordering::Relaxed);
             let done = to_do.iter().try_for_each(|work| match work {
                 Work::NextStretch => folder.next_stretch(),
                 Work::Serves => folder.serves(),
                 Work::Release => folder.release(),
-                Work::Block(it) => folder.block(&it).map(|()| _ = waiting.fetch_sub(it.len(), Ordering::Relaxed)),
+                Work::LastBlock(it) if !folder.has_room(&it) => {
+                    warn("a step is too large for --record-max-bytes: the recording has a gap there");
+                    is_done(&it);
+                    Ok(())
+                }
+                Work::Block(it) | Work::LastBlock(it) => folder.block(&it).map(|()| is_done(&it)),
                 Work::Checkpoint(view, term) => folder.checkpoint(view, term),
                 Work::Tell(_who_waits) => Ok(()),
             });
@@ -126,7 +134,7 @@ impl Recorder {
         out.effects.iter().for_each(|effect| self.watchers.does(effect));
         let has_state = status.phase.takes_part() && view.applied().0 > 0;
         let was_loading = self.told.is_some_and(|told| matches!(told.phase, Phase::Loading { .. }));
-        if was_loading && self.stretch_bytes + self.block.len() as u64 > self.stretch_bytes_max {
+        if was_loading && self.is_stretch_full() {
             (self.block, self.is_behind, self.told) = (Vec::new(), true, None);
             (self.warn)("this start takes over a quarter of --record-max-bytes: it is left out of the recording");
         }
@@ -146,23 +154,25 @@ impl Recorder {
         }
         record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.told));
         let is_replaced = out.notes.iter().any(|note| matches!(note, Note::Installed { .. }));
-        if has_state && (is_replaced || self.stretch_bytes >= self.stretch_bytes_max) {
+        if has_state && (is_replaced || self.is_stretch_full()) {
             self.next_stretch(view, status.term);
         } else if self.block.len() >= BLOCK_BYTES || self.now >= self.block_due {
-            self.send_block();
-            if !has_state && self.lags() {
-                self.flush();
-            }
-            if self.lags() {
-                self.is_behind = true;
-                (self.warn)("the recording's disk is too slow: steps are left out, and it goes on at a checkpoint");
-            }
+            self.send_block(Work::Block);
+        } else {
+            return;
+        }
+        if !has_state && self.lags() {
+            self.flush();
+        }
+        if self.lags() {
+            self.is_behind = true;
+            (self.warn)("the recording's disk is too slow: steps are left out, and it goes on at a checkpoint");
         }
     }
 
     /// Waits until all is written, for some seconds at most.
     pub fn flush(&mut self) {
-        self.send_block();
+        self.send_block(Work::Block);
         let (tell, told) = mpsc::channel();
         self.send(Work::Tell(tell));
         let _ = told.recv_timeout(PATIENCE);
@@ -179,27 +189,31 @@ impl Recorder {
         record::put_end(&mut self.block, self.now);
     }
 
+    fn is_stretch_full(&self) -> bool {
+        self.stretch_bytes + self.block.len() as u64 > self.stretch_bytes_max
+    }
+
     fn lags(&self) -> bool {
         self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX
     }
 
     fn next_stretch(&mut self, view: &StoreView, term: Term) {
-        self.send_block();
+        self.send_block(Work::LastBlock);
         (self.is_behind, self.has_served, self.told) = (false, false, None);
         self.send(Work::NextStretch);
         record::put_beginning(&mut self.block, self.beginning.as_ref().expect("it was opened"), &self.watchers);
-        self.send_block();
+        self.send_block(Work::Block);
         self.send(Work::Checkpoint(view.clone(), term));
         self.stretch_bytes = 0;
     }
 
-    fn send_block(&mut self) {
+    fn send_block(&mut self, work: fn(Vec<u8>) -> Work) {
         let bytes = self.block.len();
         if bytes > 0 {
             let block = std::mem::replace(&mut self.block, Vec::with_capacity(2 * bytes.min(BLOCK_BYTES)));
             (self.block_due, self.stretch_bytes) = (self.now + BLOCK_TIME, self.stretch_bytes + bytes as u64);
             self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-            self.send(Work::Block(block));
+            self.send(work(block));
         }
     }
 
@@ -215,7 +229,7 @@ impl Drop for Recorder {
             self.count_step();
             self.ends_behind();
         }
-        self.send_block();
+        self.send_block(Work::LastBlock);
         self.send(Work::Release);
         self.flush();
     }

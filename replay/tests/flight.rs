@@ -218,6 +218,22 @@ fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
 }
 
 #[test]
+fn large_steps_of_a_small_store_do_not_end_a_recording() {
+    for (bytes, has_gaps) in [(250_000, false), (600_000, true)] {
+        let folder = tempfile::tempdir().expect("a folder");
+        // What it would put is in the log, and never in the store.
+        let Request::Put(large) = put("never", bytes) else { panic!("that is what it says") };
+        let failure = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(large)) }];
+        let large = vec![Request::Txn(pb::TxnRequest { failure, ..Default::default() }); 3];
+        let requests = [&[put("a", 1)][..], &large, &[put("b", 1)]].concat();
+        let calls = (0..).zip(requests).map(|(number, request)| call(number, request));
+        record(folder.path(), 1 << 20, inputs(0).into_iter().chain(calls).collect(), |_| ());
+        assert_eq!(last_keys(folder.path()), r#"  a = "v" of revision 2  b = "v" of revision 3"#);
+        assert_eq!(expect(folder.path(), "run .", 0, "reproduced").contains("steps are not recorded"), has_gaps);
+    }
+}
+
+#[test]
 fn fragments_have_the_same_events_with_and_without_consensus() {
     let folder = tempfile::tempdir().expect("a folder");
     let create = pb::WatchCreateRequest {
