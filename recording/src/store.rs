@@ -130,5 +130,9 @@ fn events(asked: &WatchCreateRequest, [first, last]: [Revision; 2], views: &[Sto
     // Filters have the numbers of the types of events that they leave out.
     let wanted =
         |event: &Event| !asked.filters.contains(&event.r#type) && event.kv.iter().any(|kv| range.contains(&kv.key));
-    view.events_between(first, last).filter(wanted).collect()
+    let told = |event: Event| {
+        let kv = event.kv.as_ref().filter(|_| asked.prev_kv);
+        Event { prev_kv: kv.and_then(|kv| view.value_before(&kv.key, kv.mod_revision)), ..event }
+    };
+    view.events_between(first, last).filter(wanted).map(told).collect()
 }

@@ -7,7 +7,6 @@ use detcd_sim::report::TraceLine;
 
 use crate::args::ViewArgs;
 use crate::evidence::Evidence;
-use crate::moments::Moments;
 use crate::origin::Origin;
 use crate::story::{Story, is_turn, section};
 use crate::subjects::Subject;
@@ -27,7 +26,7 @@ pub fn explain(args: &ViewArgs) -> Result<String, UsageError> {
     page += &section("Faults, restarts and leaders", lines.iter().filter(|line| is_turn(line)), 16);
     page += &section("What clients asked and were told, and the revisions", told(&story, named), TOLD_MAX);
     page += &section("The way to the violation", way.iter().map(|place| &lines[*place]), 16);
-    Ok(format!("{page}\nThe members then\n{}", Moments::of(lines).table(lines.len() - 1, false).join("\n")))
+    Ok(format!("{page}\nThe members then\n{}", story.moments.table(lines.len() - 1, false).join("\n")))
 }
 
 fn told(story: &Story, mut named: BTreeSet<Subject>) -> Vec<&TraceLine> {

@@ -30,6 +30,8 @@ pub(crate) struct Span {
     pub to: Option<usize>,
     pub label: String,
     pub cut: Vec<(MachineId, MachineId)>,
+    /// That of its fault, which may come on again.
+    number: Option<usize>,
 }
 
 /// What changed in a run, each with the place of its event.
@@ -38,8 +40,8 @@ pub(crate) struct Moments {
     pub members: BTreeMap<MachineId, Vec<(usize, Standing)>>,
     pub faults: Vec<Span>,
     pub writes: Vec<(usize, Event)>,
-    /// The last span of each fault.
-    spans: BTreeMap<usize, usize>,
+    /// The first span of each fault.
+    firsts: BTreeMap<usize, Span>,
     voters: BTreeMap<MachineId, Rc<str>>,
     events: usize,
 }
@@ -73,7 +75,7 @@ pub(crate) fn written(event: &Event) -> (String, Option<String>) {
 }
 
 /// What becomes of keys with an event.
-pub(crate) fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item = &Event> {
+fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item = &Event> {
     let told = facts
         .history
         .iter()
@@ -82,13 +84,20 @@ pub(crate) fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item 
 }
 
 impl Moments {
-    pub fn of(lines: &[TraceLine]) -> Moments {
-        let mut moments = Moments::default();
-        lines.iter().for_each(|line| moments.take(line));
-        moments
+    /// Of the events so far only what still holds is kept, as if the next one had brought it. That has the place 0.
+    pub fn forget(&mut self) {
+        for changes in self.members.values_mut() {
+            *changes = Vec::from_iter(changes.pop().map(|(_, standing)| (0, standing)));
+        }
+        self.faults.retain(|span| span.to.is_none());
+        self.faults.iter_mut().for_each(|span| span.from = 0);
+        let there = self.last_writes(self.events).filter(|(_, event)| event.r#type() == EventType::Put);
+        self.writes = there.map(|(_, event)| (0, event.clone())).collect();
+        self.events = 0;
     }
 
-    fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) {
+    /// The next event.
+    pub fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) {
         let alive = line.machine.and_then(|machine| {
             let voters = self.voters.entry(machine).or_insert_with(|| "?".into());
             if let Some(new) = &facts.voters {
@@ -108,18 +117,24 @@ impl Moments {
     }
 
     fn take_fault(&mut self, TraceLine { facts, machine, .. }: &TraceLine) {
-        let span = |label| Span { from: self.events, to: None, label, cut: facts.cut.clone() };
+        let number = facts.fault.map(|(number, ..)| number);
+        let span = |label| Span { from: self.events, to: None, label, cut: facts.cut.clone(), number };
+        if let Some(machine) = machine.filter(|_| facts.missing > 0) {
+            self.faults.push(Span { to: Some(self.events), ..span(format!("gap in the recording of {machine}")) });
+        }
         let cutting = |name: &str| span(format!("{name}, {}", describe::cut(&facts.cut)));
         let Some((number, kind, is_on)) = facts.fault else {
             return self.faults.extend((!facts.cut.is_empty()).then(|| cutting("left behind")));
         };
-        let span = match (self.spans.get(&number), machine) {
-            (Some(last), _) if !is_on => {
-                self.faults[*last].to.get_or_insert(self.events);
+        let span = match (self.firsts.get(&number), machine) {
+            (Some(_), _) if !is_on => {
+                if let Some(last) = self.faults.iter_mut().rfind(|span| span.number == Some(number)) {
+                    last.to.get_or_insert(self.events);
+                }
                 return;
             }
-            (Some(last), _) => Span { from: self.events, to: None, ..self.faults[*last].clone() },
-            // It began before the first event that is shown.
+            (Some(first), _) => Span { from: self.events, to: None, ..first.clone() },
+            // The end of one that has not begun.
             (None, None) => return,
             _ if kind.cuts_links() => cutting(kind.name()),
             _ if matches!(kind, FaultKind::Loss | FaultKind::Delay | FaultKind::PowerLoss) => span(kind.name().into()),
@@ -127,7 +142,7 @@ impl Moments {
                 Span { to: kind.is_instant().then_some(self.events), ..span(format!("{} {at}", kind.name())) }
             }
         };
-        self.spans.insert(number, self.faults.len());
+        self.firsts.entry(number).or_insert_with(|| span.clone());
         self.faults.push(span);
     }
 
@@ -137,11 +152,15 @@ impl Moments {
         changes[..changes.partition_point(|(at, _)| *at < place)].last().map(|(_, standing)| standing)
     }
 
-    /// The keys after an event, in their order, and the place of the event that wrote each.
-    pub fn keys_with_places(&self, place: usize) -> impl Iterator<Item = (usize, String)> {
+    fn last_writes(&self, place: usize) -> impl Iterator<Item = &(usize, Event)> {
         let so_far = self.writes.iter().take_while(|(at, _)| *at <= place);
         let last: BTreeMap<_, _> = so_far.map(|write| (write.1.kv.as_ref().map(|kv| &kv.key), write)).collect();
-        last.into_values().filter_map(|(at, event)| {
+        last.into_values()
+    }
+
+    /// The keys after an event, in their order, and the place of the event that wrote each.
+    pub fn keys_with_places(&self, place: usize) -> impl Iterator<Item = (usize, String)> {
+        self.last_writes(place).filter_map(|(at, event)| {
             let (key, has) = written(event);
             Some((*at, format!("  {key} = {}", has?)))
         })
@@ -181,12 +200,13 @@ pub fn state(args: &StateArgs) -> Result<String, UsageError> {
     if let Origin::Simulated(run) = &mut origin {
         run.options.until = Some(end);
     }
-    let (mut moments, mut last_ms) = (Moments::default(), 0);
+    let (mut moments, mut last_ms, mut missing) = (Moments::default(), 0, 0_u64);
     origin.play(end..end, &mut |line| {
-        last_ms = line.at / MS;
+        (last_ms, missing) = (line.at / MS, missing.saturating_add(line.facts.missing));
         moments.take(line);
     })?;
     let mut page = vec![format!("{} after event {}, at {last_ms} ms", origin.title(), moments.events)];
+    page.extend((missing > 0).then(|| format!("  {missing} steps before it are not recorded")));
     page.extend(moments.table(moments.events, false));
     page.extend(moments.keys(moments.events));
     Ok(page.join("\n"))

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::args::ReportArgs;
 use crate::evidence::Evidence;
 use crate::intervals::{Interval, intervals};
-use crate::moments::{COLUMNS, Moments, Span, cells, written};
+use crate::moments::{COLUMNS, Span, cells, written};
 use crate::origin::Origin;
 use crate::pair;
 use crate::story::{Story, matters};
@@ -75,7 +75,7 @@ fn write(path: &Path, page: &str, is_private: bool) -> io::Result<()> {
 }
 
 fn data(story: &Story) -> String {
-    let (evidence, moments, lines) = (Evidence::of(story), Moments::of(&story.lines), &story.lines);
+    let (evidence, moments, lines) = (Evidence::of(story), &story.moments, &story.lines);
     let machines: Vec<_> = moments.members.keys().collect();
     let lane = |machine| machines.binary_search(&machine).ok();
     let column = |cell: &dyn Fn(usize) -> Value| (0..lines.len()).map(cell).collect::<Value>();
@@ -83,7 +83,7 @@ fn data(story: &Story) -> String {
         let changes: Value = changes.iter().map(|(at, standing)| json!([at, cells(standing).join(" ")])).collect();
         json!({"name": format!("{name}"), "changes": changes})
     };
-    let faults = moments.faults.iter().map(|Span { from, to, label, cut }| {
+    let faults = moments.faults.iter().map(|Span { from, to, label, cut, .. }| {
         let cut: Vec<_> = cut.iter().filter_map(|(from, to)| lane(from).zip(lane(to))).collect();
         json!({"from": from, "to": to, "label": label, "cut": cut, "kind": "fault"})
     });

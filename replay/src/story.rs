@@ -1,15 +1,13 @@
 //! A run with its events, for the views that look back and forth in it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use detcd_core::proto::mvccpb::Event;
 use detcd_core::{Note, Role};
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
-use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 
-use crate::moments::writes;
+use crate::moments::Moments;
 use crate::origin::{MS, Origin, window};
 use crate::subjects::{Subject, Subjects};
 use crate::trace::text_of;
@@ -27,28 +25,11 @@ pub(crate) struct Story {
     pub lines: Vec<TraceLine>,
     /// What each of them is about.
     pub about: Vec<BTreeSet<Subject>>,
+    /// How all stands at each of them.
+    pub moments: Moments,
     pub ending: Option<Ending>,
     /// The ending as people read it, also if there is none.
     pub said: String,
-}
-
-/// What still holds of the events that are left out.
-#[derive(Default)]
-struct Earlier {
-    keys: BTreeMap<Vec<u8>, Event>,
-    voters: BTreeMap<MachineId, Vec<String>>,
-}
-
-impl Earlier {
-    fn take(&mut self, line: &TraceLine) {
-        self.keys.extend(writes(line).filter_map(|event| Some((event.kv.as_ref()?.key.to_vec(), event.clone()))));
-        self.voters.extend(line.machine.zip(line.facts.voters.clone()));
-    }
-
-    fn give(&mut self, TraceLine { facts, machine, .. }: &mut TraceLine) {
-        facts.untold.splice(..0, std::mem::take(&mut self.keys).into_values());
-        facts.voters = facts.voters.take().or(machine.and_then(|machine| self.voters.remove(&machine)));
-    }
 }
 
 impl Story {
@@ -69,21 +50,28 @@ impl Story {
         let first = times.partition_point(|at| *at < end).saturating_sub(events_max);
         let start = *times.get(first).ok_or_else(|| UsageError(format!("{} has no events", origin.title())))?;
         let (mut lines, mut about, mut subjects) = (Vec::new(), Vec::new(), Subjects::default());
-        let mut earlier = Earlier::default();
-        origin.play(start..end, &mut |line| match subjects.of(line) {
-            _ if line.at < start => earlier.take(line),
-            its => {
-                earlier.give(lines.push_mut(line.clone()));
+        let (mut moments, mut left_out) = (Moments::default(), 0);
+        origin.play(start..end, &mut |line| {
+            let (its, is_left_out) = (subjects.of(line), line.at < start);
+            if lines.is_empty() && (!is_left_out || left_out % events_max == 0) {
+                moments.forget();
+            }
+            moments.take(line);
+            if is_left_out {
+                left_out += 1;
+            } else {
+                lines.push(line.clone());
                 about.push(its);
             }
         })?;
-        let said = match to_ms.filter(|_| ending.is_none()) {
+        let mut said = match to_ms.filter(|_| ending.is_none()) {
             Some(ms) if failure.is_some() => format!("up to {ms} ms; before that, {}", origin.said(failure.as_ref())),
             Some(ms) => format!("up to {ms} ms"),
             None => origin.said(ending.as_ref()),
         };
+        said.extend((left_out > 0).then(|| format!(" (the first {left_out} events are left out)")));
         let scenario = if let Origin::Simulated(run) = origin { run.source.toml.clone() } else { String::new() };
-        Ok(Story { title: origin.title(), warning: origin.warning(), scenario, lines, about, ending, said })
+        Ok(Story { title: origin.title(), warning: origin.warning(), scenario, lines, about, moments, ending, said })
     }
 
     /// The place of the event that set off the one at a place.
@@ -140,17 +128,21 @@ pub(crate) fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a Tra
 mod tests {
     use super::*;
     use crate::args::Which;
-    use crate::moments::Moments;
 
     #[test]
-    fn a_run_whose_beginning_is_left_out_has_all_its_keys_and_voters() {
-        let origin = Origin::of(&Which { what: "must-fail:1".into(), ..Which::default() }).expect("there is one");
-        let [whole, end] = [EVENTS_MAX, 100].map(|most| {
-            let lines = Story::of_last(most, &origin, None).expect("it runs").lines;
-            let moments = Moments::of(&lines);
+    fn a_run_whose_beginning_is_left_out_has_all_its_keys_members_and_faults() {
+        let origin =
+            Origin::of(&Which { what: "leader-partition:1".into(), ..Which::default() }).expect("there is one");
+        let all = Story::of(&origin, None).expect("it runs");
+        let ended = all.moments.faults.iter().filter(|span| !span.cut.is_empty()).filter_map(|span| span.to);
+        let to_ms = ended.map(|to| all.lines[to].at / MS - 1).max();
+        let [whole, end] = [EVENTS_MAX, 20].map(|most| {
+            let Story { lines, moments, said, .. } = Story::of_last(most, &origin, to_ms).expect("it runs");
+            assert_eq!(said.contains("events are left out"), most == 20, "{said}");
             (moments.keys(lines.len()), moments.table(lines.len(), false))
         });
-        assert!(whole.0.len() > 3 && whole.1[1].ends_with("m1,m2,m3"), "{whole:?}");
+        assert!(whole.0.len() > 3 && whole.1[1].contains("m1,m2,m3"), "{whole:?}");
+        assert!(whole.1.iter().any(|row| row.contains("faults: ") && !row.ends_with("none")), "{whole:?}");
         assert_eq!(whole, end);
     }
 }

@@ -52,12 +52,14 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
         Window { from_ms: args.from_ms, to_ms: args.to_ms, machine: args.node, with_clients: args.with_clients };
     let mut to = io::BufWriter::new(to);
     let (wanted, mut subjects) = (args.subjects(), Subjects::default());
-    let ways = if args.op.is_empty() { BTreeSet::new() } else { ways(&origin, &args.op)? };
+    let ways = if args.op.is_empty() { BTreeSet::new() } else { ways(&origin, &args.op) };
     let ending = origin.play(origin::window(args.from_ms, args.to_ms), &mut |line| {
         let about = subjects.of(line);
         let is_about = wanted.is_empty() || wanted.iter().any(|one| about.iter().any(|other| one.meets(other)));
         let is_of_kind = args.kind.is_empty() || args.kind.iter().any(|kind| kind == line.facts.kind);
-        let is_wanted = window.shows(line) && is_of_kind && (is_about || ways.contains(&line.event));
+        // A gap may hide anything.
+        let is_gap = line.facts.missing > 0;
+        let is_wanted = window.shows(line) && (is_gap || is_of_kind && (is_about || ways.contains(&line.event)));
         if is_wanted && writeln!(to, "{}", if args.json { json_of(line, &about) } else { text_of(line) }).is_err() {
             // Nobody reads any more, as after `head`.
             std::process::exit(0);
@@ -65,14 +67,18 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     });
     let _ = to.flush();
     let said = origin.said(ending?.as_ref());
-    // It says which real member each name means.
-    Ok(if matches!(origin, Origin::Flight(_)) { format!("{}: {said}", origin.title()) } else { said })
+    Ok(match (&origin, args.to_ms) {
+        (Origin::Simulated(_), _) => said,
+        // The title says which real member each name means. A recording is not played beyond the window.
+        (Origin::Flight(_), None) => format!("{}: {said}", origin.title()),
+        (Origin::Flight(_), Some(ms)) => format!("{}: up to {ms} ms, {said}", origin.title()),
+    })
 }
 
-/// The events that led to the ends of these operations, since each began.
-fn ways(origin: &Origin, ops: &[u64]) -> Result<BTreeSet<u64>, UsageError> {
+/// The events that led to the ends of these operations, since each began, as far as the run can be played.
+fn ways(origin: &Origin, ops: &[u64]) -> BTreeSet<u64> {
     let (mut causes, mut begun, mut ways) = (vec![None], BTreeMap::new(), BTreeSet::new());
-    origin.play(u64::MAX..u64::MAX, &mut |line| {
+    let _told_if_in_the_window = origin.play(u64::MAX..u64::MAX, &mut |line| {
         causes.push(line.facts.cause);
         for event in &line.facts.history {
             match event {
@@ -86,8 +92,8 @@ fn ways(origin: &Origin, ops: &[u64]) -> Result<BTreeSet<u64>, UsageError> {
         }
         // Its arrival, from where it may have travelled with another one.
         ways.extend(begun.values().filter(|first| line.facts.cause == Some(**first)).map(|_| line.event));
-    })?;
-    Ok(ways)
+    });
+    ways
 }
 
 fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
@@ -115,7 +121,7 @@ fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
     let all = json!({
         "event": line.event, "at_ns": line.at, "member": line.machine.as_ref().map(name), "kind": facts.kind,
         "cause": facts.cause, "about": about.collect::<Vec<_>>(), "status": status, "cut": cut,
-        "died": facts.died.iter().map(name).collect::<Vec<_>>(), "text": line.text,
+        "died": facts.died.iter().map(name).collect::<Vec<_>>(), "text": line.text, "missing": facts.missing,
         "from": facts.from.as_ref().map(name), "entries": entries.collect::<Vec<_>>(),
         "message": facts.frame.as_deref().and_then(Contents::of),
         "history": facts.history.iter().filter_map(event_to_json).collect::<Vec<_>>(),

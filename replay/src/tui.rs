@@ -8,7 +8,7 @@ use detcd_scenarios::usage::UsageError;
 use crate::args::ViewArgs;
 use crate::evidence::Evidence;
 use crate::intervals::{Interval, intervals};
-use crate::moments::{Moments, cells};
+use crate::moments::cells;
 use crate::origin::{MS, Origin};
 use crate::pair;
 use crate::story::{Story, matters};
@@ -23,7 +23,6 @@ const DETAIL_ROWS: usize = 4;
 struct Screen {
     story: Story,
     evidence: Evidence,
-    moments: Moments,
     intervals: Vec<Interval>,
     /// That of the selected event.
     place: usize,
@@ -83,10 +82,10 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 
 impl Screen {
     fn new(story: Story) -> Screen {
-        let (evidence, moments, place) = (Evidence::of(&story), Moments::of(&story.lines), story.lines.len() - 1);
+        let (evidence, place) = (Evidence::of(&story), story.lines.len() - 1);
         let (intervals, remark) = (intervals(&story, &evidence), story.warning.clone());
         let (filter, zoom, view, typing, sought) = Default::default();
-        Screen { story, evidence, moments, intervals, place, filter, zoom, view, typing, sought, remark }
+        Screen { story, evidence, intervals, place, filter, zoom, view, typing, sought, remark }
     }
 
     /// The events that the filter lets through, from the selected one on in one direction.
@@ -168,8 +167,8 @@ impl Screen {
         let letter = |machine, piece: u64| {
             let events = self.events_until(from + span * (piece + 1) / pieces);
             let mut on =
-                self.moments.faults.iter().filter(|it| it.from < events && it.to.is_none_or(|to| to >= events));
-            let letter = match self.moments.before(machine, events).map(cells).unwrap_or_default().first() {
+                self.story.moments.faults.iter().filter(|it| it.from < events && it.to.is_none_or(|to| to >= events));
+            let letter = match self.story.moments.before(machine, events).map(cells).unwrap_or_default().first() {
                 Some(role) if role == "Leader" => style('L').green(),
                 Some(role) if role == "Follower" => style('-').blue(),
                 Some(role) if role != "Down" => style(char::from(role.as_bytes()[0].to_ascii_lowercase())).yellow(),
@@ -180,7 +179,7 @@ impl Screen {
             if piece == selected { letter.reverse() } else { letter }.to_string()
         };
         let lane = |it| format!("{:>4} {}", format!("{it}"), (0..pieces).map(|at| letter(it, at)).collect::<String>());
-        self.moments.members.keys().copied().map(lane).collect()
+        self.story.moments.members.keys().copied().map(lane).collect()
     }
 
     /// Those that are open at the selected event, or else ended last before it, on the time of the lanes.
@@ -210,7 +209,7 @@ impl Screen {
 
     /// What was written last comes first.
     fn keys(&self, height: usize) -> Vec<String> {
-        let mut keys: Vec<_> = self.moments.keys_with_places(self.place).collect();
+        let mut keys: Vec<_> = self.story.moments.keys_with_places(self.place).collect();
         keys.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
         if keys.len() > height {
             keys[height - 1].1 = format!("  and {} more, which `state` prints", keys.len() - height + 1);
@@ -255,7 +254,7 @@ impl Screen {
         let ((from, span), line) = (self.window(), &self.story.lines[self.place]);
         let rule = |text: String| style(format!("{:─<width$}", format!("── {text} "))).dim().to_string();
         let mut rows = vec![style(format!("{}: {}", self.story.title, self.story.said)).bold().to_string()];
-        let table = self.moments.table(self.place, true);
+        let table = self.story.moments.table(self.place, true);
         if height >= 2 * table.len() + DETAIL_ROWS + 6 {
             rows.extend(self.lanes(width));
         }

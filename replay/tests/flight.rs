@@ -101,6 +101,7 @@ fn a_member_that_panics_leaves_all_that_the_tools_need() {
     expect(here, "run r", 0, "it panicked: a stream is opened once");
     expect(here, "explain r", 0, "no-panic violated");
     expect(here, "trace r --watcher 1", 0, r#"put "k1"="v19""#);
+    expect(here, "trace r --to-ms 100", 0, "up to 100 ms, no member panicked");
     expect(here, "state r --at-ms 4650", 0, r#"k1 = "v1" of revision 3"#);
     expect(here, "report r --html r.html", 0, "Recording");
     assert!(expect(here, "diff r", 0, "It goes on without").ends_with("stream 1 opens\n"));
@@ -175,6 +176,7 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
     let refusal = expect(folder.path(), "explain .", 64, "shows what came before");
     let ms = refusal.split(' ').skip_while(|word| *word != "--to-ms").nth(1).expect("a time");
     expect(folder.path(), &format!("explain . --to-ms {ms}"), 0, "The members then");
+    expect(folder.path(), &format!("trace . --op 1 --to-ms {ms}"), 0, "no member panicked");
 }
 
 fn last_keys(folder: &Path) -> String {
@@ -211,6 +213,10 @@ fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
     assert!(!expect(here, "trace .", 0, "ends: MemberList").contains(r#"delete "gone""#));
     expect(here, "run .", 0, "steps are not recorded");
     expect(here, "explain .", 0, "GAP: ");
+    expect(here, "trace . --key gone --kind call", 0, "GAP: ");
+    expect(here, "state . --at-ms 99999", 0, "steps before it are not recorded");
+    expect(here, "report . --html page.html", 0, "Recording");
+    assert!(fs::read_to_string(here.join("page.html")).expect("it is there").contains("gap in the recording of m1"));
     expect(here, "explain .", 0, "lacks the stretches between 1 and 3");
     assert_eq!(keys(), whole);
     fs::remove_file(&files[0].1).expect("it is there");
@@ -262,6 +268,45 @@ fn fragments_have_the_same_events_with_and_without_consensus() {
     let whole = told();
     fs::remove_file(&stretches(folder.path()).expect("it is there")[0].1).expect("it is there");
     assert_eq!((told(), whole.len()), (whole, 2));
+}
+
+#[test]
+fn a_watcher_gets_previous_values_without_consensus_too() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let create = pb::WatchCreateRequest { key: "k2".into(), prev_kv: true, ..Default::default() };
+    let watch = StreamOp::Request(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let mut all = inputs(600);
+    all.insert(inputs(0).len(), on_stream(watch));
+    let last_event = |name: &str, bytes_max| {
+        record(&folder.path().join(name), bytes_max, all.clone(), |_| ());
+        let trace = expect(folder.path(), &format!("trace {name} --key k2 --json"), 0, "prev_kv");
+        let line = trace.lines().rfind(|line| line.contains("prev_kv")).expect("it has one");
+        let line: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        let told = line["history"].as_array().expect("a list").iter().map(|event| event["response"].to_string());
+        told.filter(|response| response.contains("prev_kv")).collect::<Vec<_>>()
+    };
+    let whole = last_event("whole", u64::MAX);
+    assert_eq!((whole.len(), &last_event("full", 160_000)), (1, &whole));
+}
+
+#[test]
+fn a_watcher_ends_when_it_is_canceled_or_its_stream_or_member_ends() {
+    let cancel = Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
+    let cancel = on_stream(StreamOp::Request(pb::WatchRequest { request_union: cancel }));
+    for end in [Input::Wakeup, cancel, on_stream(StreamOp::Close), Input::Stop] {
+        let (folder, ends) = (tempfile::tempdir().expect("a folder"), usize::from(!matches!(end, Input::Wakeup)));
+        record(folder.path(), u64::MAX, [inputs(1), vec![end]].concat(), |_| ());
+        assert_eq!(expect(folder.path(), "trace . --json", 0, r#""event":"watch""#).matches("watch-end").count(), ends);
+    }
+}
+
+#[test]
+fn a_member_whose_first_step_differs_is_named_and_the_others_are_played() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let meddle = |out: &mut Outputs| out.effects.push(Effect::Stopped);
+    record_as(beginning(1), &folder.path().join("1"), u64::MAX, inputs(1), meddle);
+    record_as(beginning(2), &folder.path().join("2"), u64::MAX, inputs(1), |_| ());
+    assert!(expect(folder.path(), "run .", 1, "in step 1 of that life").contains("reproduced: ./2: "));
 }
 
 #[test]

@@ -34,6 +34,8 @@ pub struct Facts {
     pub history: Vec<HistoryEvent>,
     /// What became of keys in revisions that no event tells of: before the first one, or in a gap of a recording.
     pub untold: Vec<Event>,
+    /// So many steps of its member before it are not recorded.
+    pub missing: u64,
     /// What happened inside its member.
     pub notes: Vec<Note>,
     /// How that member stands after it.

@@ -82,20 +82,27 @@ impl Flight {
             Flight { recordings: Vec::new(), members: Vec::new(), key, began_ns: u64::MAX, warnings: Vec::new() };
         let mut is_of_this_build = true;
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
-            let (numbers, files): (Vec<_>, Vec<_>) =
-                stretches(&folder).map_err(|error| wrong(&error))?.into_iter().unzip();
+            let listed = stretches(&folder)
+                .inspect_err(|error| flight.warnings.push(format!("{} is left out: {error}", folder.display())));
+            let (numbers, files): (Vec<_>, Vec<_>) = listed.unwrap_or_default().into_iter().unzip();
             for [one, next] in numbers.array_windows().filter(|[one, next]| one + 1 < *next) {
                 flight.warnings.push(format!("{} lacks the stretches between {one} and {next}", folder.display()));
             }
-            let Some(first) = Player::new(files.clone(), flight.key.clone()).step().map_err(refused)? else { continue };
-            let (id, all) = (first.since.config.node_id, &first.since.config.members);
+            let beginnings: Vec<_> = files.iter().filter_map(|file| Beginning::of(file, flight.key.as_ref())).collect();
+            let (first, began_ns) = match (Player::new(files.clone(), flight.key.clone()).step(), beginnings.first()) {
+                (Ok(Some(step)), _) => ((*step.since).clone(), calendar_ns(&step)),
+                (Ok(None), _) => continue,
+                // It is told when it is played, and the others are played all the same.
+                (Err(_), Some(first)) => (first.clone(), first.epoch_ns.saturating_add(first.opened_ns)),
+                (Err(stop), None) => return Err(refused(stop)),
+            };
+            let (id, all) = (first.config.node_id, &first.config.members);
             let nameless = || Member { id, name: id.to_string(), peer_urls: Vec::new() };
             let member = all.iter().find(|member| member.id == id).cloned().unwrap_or_else(nameless);
             for one in all.iter().chain([&member]) {
                 flight.members.extend(flight.members.iter().all(|other| other.id != one.id).then(|| one.clone()));
             }
-            flight.began_ns = flight.began_ns.min(calendar_ns(&first));
-            let beginnings: Vec<_> = files.iter().filter_map(|file| Beginning::of(file, flight.key.as_ref())).collect();
+            flight.began_ns = flight.began_ns.min(began_ns);
             let lives = beginnings.iter().map(|it| it.epoch_ns).collect();
             if let Some(twin) = flight.recordings.iter().find(|it| it.member.id == id && !it.lives.is_disjoint(&lives))
             {
@@ -108,7 +115,11 @@ impl Flight {
         let other = "a build of other sources has recorded it; what reads and watchers get is made by this one";
         flight.warnings.extend((!is_of_this_build).then(|| other.into()));
         flight.members.sort_by(|one, other| one.name.cmp(&other.name));
-        if flight.recordings.is_empty() { Err(wrong(&"no step of a member is recorded there")) } else { Ok(flight) }
+        if flight.recordings.is_empty() {
+            flight.warnings.insert(0, "no step of a member is recorded there".into());
+            return Err(wrong(&flight.warnings.join("; ")));
+        }
+        Ok(flight)
     }
 
     pub(crate) fn title(&self) -> String {

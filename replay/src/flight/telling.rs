@@ -2,10 +2,11 @@
 //! not where its clients do.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use detcd_core::api::{Response, Status, read};
 use detcd_core::types::{CallId, DiskOp, NodeId, StreamId};
-use detcd_core::{Effect, Input, Note, Role};
+use detcd_core::{Effect, Input, Note, Role, StreamOp};
 use detcd_recording::{Done, Happening, Step, Watchers, fingerprint};
 use detcd_sim::describe;
 use detcd_sim::facts::Facts;
@@ -18,6 +19,7 @@ use super::keys::{Followed, Keys};
 
 /// So many frames are waited for: their receiver may have no recording.
 const SENT_MAX: usize = 100_000;
+const ALL_WATCHERS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
 /// What all members have in common.
 pub(super) struct Telling {
@@ -49,10 +51,16 @@ impl Lane {
 
     /// The life is over with this event.
     pub fn dies(&mut self, line: &mut TraceLine) {
-        let Lane { calls, machine, .. } = std::mem::replace(self, Lane::new(self.machine));
+        let Lane { calls, watchers, machine, .. } = std::mem::replace(self, Lane::new(self.machine));
         line.facts.history.extend(calls.into_values().map(|op| HistoryEvent::Return { op, outcome: Outcome::Unknown }));
+        line.facts.history.extend(watchers.into_values().map(|watcher| HistoryEvent::WatchEnd { watcher }));
         line.facts.died.push(machine);
         line.text += &format!("; no more is recorded of this life of {machine}");
+    }
+
+    fn end_watchers(&mut self, stream: StreamId, ids: RangeInclusive<i64>) -> impl Iterator<Item = HistoryEvent> {
+        let ended = self.watchers.extract_if((stream, *ids.start())..=(stream, *ids.end()), |_, _| true);
+        ended.map(|(_, watcher)| HistoryEvent::WatchEnd { watcher })
     }
 
     fn answer(&mut self, call: CallId, result: Result<Response, Status>) -> Option<HistoryEvent> {
@@ -69,7 +77,7 @@ impl Telling {
     pub fn line(&mut self, lane: &mut Lane, step: &Step, watchers: &Watchers, at: u64, has_words: bool) -> TraceLine {
         self.events += 1;
         let (status, store) = (step.status, [step.view.revision(), step.view.compacted()]);
-        let mut facts = Facts { status: Some(status), store, ..Facts::default() };
+        let mut facts = Facts { status: Some(status), store, missing: step.missing, ..Facts::default() };
         step.out.notes.iter().for_each(|note| facts.note(note, &self.members));
         facts.kind =
             if let Happening::Input(input) = &step.what { self.input(lane, input, &mut facts) } else { "start" };
@@ -99,6 +107,15 @@ impl Telling {
             lane.store = Some(self.keys.follow(lane.machine, before, step, &mut facts));
         }
         step.out.effects.iter().for_each(|effect| self.effect(lane, effect, watchers, &mut facts.history));
+        for done in &step.was.done {
+            match done {
+                Done::Pushed(stream, head, ..) if head.canceled => {
+                    facts.history.extend(lane.end_watchers(*stream, head.watch_id..=head.watch_id));
+                }
+                Done::Ended(stream) => facts.history.extend(lane.end_watchers(*stream, ALL_WATCHERS)),
+                _ => {}
+            }
+        }
         let mut text = if has_words { self.words(step, &facts) } else { String::new() };
         for done in &step.was.done {
             if let Done::Read(call, _) = done
@@ -139,6 +156,10 @@ impl Telling {
                 "disk"
             }
             Input::Link { .. } | Input::Removed { .. } => "message",
+            Input::Stream { stream, op: StreamOp::Close } => {
+                facts.history.extend(lane.end_watchers(*stream, ALL_WATCHERS));
+                "stream"
+            }
             Input::Stream { .. } => "stream",
             Input::Hashed { .. } => "call",
             Input::Wakeup => "timer",
@@ -207,6 +228,7 @@ impl Telling {
                 HistoryEvent::WatchReceive { watcher, response } => {
                     format!("watcher {} gets {}", watcher.0, describe::watched(response))
                 }
+                HistoryEvent::WatchEnd { watcher } => format!("watcher {} ends", watcher.0),
                 _ => return None,
             })
         }));
