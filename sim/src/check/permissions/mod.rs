@@ -215,7 +215,13 @@ impl Permissions {
             Outcome::Ok(response) => (None, Some(response)),
             Outcome::Failed(status) if status.refuses_caller() => (Some(*status), None),
             Outcome::Failed(
-                Status::Compacted | Status::FutureRevision | Status::LeaseNotFound | Status::LeaseExists,
+                Status::Compacted
+                | Status::FutureRevision
+                | Status::LeaseNotFound
+                | Status::LeaseExists
+                | Status::KeyNotFound
+                | Status::UserNotFound
+                | Status::RoleNotFound,
             ) => (None, None),
             Outcome::Failed(_) | Outcome::Unknown => return Ok(()),
         };
@@ -231,8 +237,10 @@ impl Permissions {
         };
         let shows = |epoch: usize| response.is_none_or(|response| self.epochs[epoch].model.shows(request, response));
         let epochs = self.epochs_with(first, &revisions);
-        if epochs.clone().rev().any(|epoch| shows(epoch) && callers.iter().any(|caller| verdict(epoch, caller) == told))
-        {
+        // "user name not found" tells of the store, or is the refusal of a caller who is no user.
+        let fits =
+            |wanted: Option<Status>| wanted == told || wanted.is_some_and(|why| *outcome == Outcome::Failed(why));
+        if epochs.clone().rev().any(|epoch| shows(epoch) && callers.iter().any(|caller| fits(verdict(epoch, caller)))) {
             return Ok(());
         }
         let why = match epochs.last().map(|epoch| (self.epochs[epoch].index, verdict(epoch, caller))) {

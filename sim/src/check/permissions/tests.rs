@@ -67,6 +67,28 @@ fn an_answer_needs_the_permission_and_a_refusal_its_lack() {
 }
 
 #[test]
+fn only_who_may_ask_hears_that_a_key_a_user_or_a_role_is_not_there() {
+    let role = || Request::RoleGet(pb::AuthRoleGetRequest { role: "other".into() });
+    let user = || Request::UserGet(pb::AuthUserGetRequest { name: "other".into() });
+    let put = || Request::Put(pb::PutRequest { key: "a".into(), ignore_value: true, ..Default::default() });
+    for (name, request, told, is_right) in [
+        ("root", role(), Status::RoleNotFound, true),
+        ("app", role(), Status::RoleNotFound, false),
+        ("stranger", role(), Status::RoleNotFound, false),
+        ("stranger", role(), Status::UserNotFound, true),
+        ("root", user(), Status::UserNotFound, true),
+        ("app", user(), Status::UserNotFound, false),
+        ("root", put(), Status::KeyNotFound, true),
+        ("app", put(), Status::KeyNotFound, false),
+    ] {
+        let mut checker = checker();
+        checker.take(&invoke(1, 1, request)).expect("it may be asked");
+        checker.asks(&Caller::certified(name), Asked::Call { op: OpId(1), applied: LogIndex(8) });
+        assert_eq!(checker.take(&failed(1, told)).is_ok(), is_right, "{name}: {told}");
+    }
+}
+
+#[test]
 fn a_revoked_permission_counts_only_for_what_had_begun_or_is_read_where_nobody_knows() {
     let mut during = checker();
     during.reads(range("a", ""), LogIndex(8)).edit(0, "root", revocation()).expect("root may");
