@@ -78,9 +78,11 @@ impl MemberProcess {
     /// Number `number` of a cluster in `folder`, with ports of its own and without flags. They have TLS if the
     /// cluster's `flags` have a certificate for them.
     fn new(number: usize, folder: &Path, flags: &[String]) -> MemberProcess {
-        let scheme = |name: &str| if flags.iter().any(|flag| flag.starts_with(name)) { "https" } else { "http" };
+        let has = |name: String| flags.iter().any(|flag| flag.starts_with(&name));
+        let scheme =
+            |side| if has(format!("--{side}cert-file")) || has(format!("--{side}auto-tls")) { "https" } else { "http" };
         MemberProcess {
-            schemes: ["--cert-file", "--peer-cert-file"].map(scheme),
+            schemes: ["", "peer-"].map(scheme),
             name: format!("m{number}"),
             client_port: free_port(),
             peer_port: free_port(),

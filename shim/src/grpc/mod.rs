@@ -51,6 +51,7 @@ pub struct Services {
     /// How large the chunks of a range become, in bytes.
     chunk_bytes: usize,
     backups_free: Arc<Semaphore>,
+    streams_of_strangers_free: Semaphore,
 }
 
 /// What a client says beside its message.
@@ -88,7 +89,8 @@ impl Services {
         let patience = LEADERLESS_ELECTIONS_MAX * election_timeout;
         let leadership = Leadership::follow(calls.host(), calls.published(), patience);
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
-        Arc::new(Services { calls, users, leadership, stopping, chunk_bytes, backups_free })
+        let streams_of_strangers_free = Semaphore::new(watch::STREAMS_OF_STRANGERS_MAX);
+        Arc::new(Services { calls, users, leadership, stopping, chunk_bytes, backups_free, streams_of_strangers_free })
     }
 
     /// Reads a message. A large one may have a hundred thousand operations, and is not read among the tasks.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use detcd_core::api;
-use detcd_core::proto::etcdserverpb::WatchRequest;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_core::proto::etcdserverpb::{StatusRequest, WatchRequest};
 use detcd_core::types::StreamId;
 use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StreamOp};
@@ -23,6 +23,8 @@ use crate::host::Task;
 use crate::inbox::Item;
 use crate::users::audit;
 
+/// How many streams those may have who are not let in. They may open one, and hear that of each watcher.
+pub(super) const STREAMS_OF_STRANGERS_MAX: usize = 1_024;
 /// How many requests of one stream may wait for the node.
 const REQUESTS_WAITING_MAX: usize = 16;
 /// Of how many watchers the keys are kept for the audit, while the client has not taken their responses.
@@ -83,7 +85,11 @@ async fn forward(
     let calls = &services.calls;
     // They would wait in the node, which has no room for many.
     calls.caught_up().await;
-    services.known_caller(terms).await;
+    let caller = services.known_caller(terms).await;
+    let is_stranger = calls.view().permits(&caller, &api::Request::Status(StatusRequest {})).is_err();
+    let Ok(_place) = is_stranger.then(|| services.streams_of_strangers_free.try_acquire()).transpose() else {
+        return status::to_grpc(api::Status::TooManyRequests);
+    };
     let waiting = Arc::new(Semaphore::new(REQUESTS_WAITING_MAX));
     let mut watchers = 0;
     loop {
@@ -96,16 +102,19 @@ async fn forward(
             Err(why) => return why,
         };
         let permit = Arc::clone(&waiting).acquire_owned().await.expect("this semaphore is never closed");
-        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
+        let op = if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
             watchers += 1;
+            let caller = services.users.caller(&terms.credentials);
             let mut asked = asked.lock().unwrap_or_else(PoisonError::into_inner);
             if asked.len() < UNANSWERED_MAX && calls.published().checks_users() {
                 asked.insert(watchers, audit::keys(&create.key, &create.range_end));
             }
-        }
-        let input =
-            Input::Stream { stream, op: StreamOp::RequestBy(services.users.caller(&terms.credentials), request) };
-        calls.put(Item::Input { input, permit: Some(permit) });
+            StreamOp::RequestBy(caller, request)
+        } else {
+            // Nothing else is judged, so nothing else is worth the check of a signature.
+            StreamOp::Request(request)
+        };
+        calls.put(Item::Input { input: Input::Stream { stream, op }, permit: Some(permit) });
     }
 }
 

@@ -19,6 +19,9 @@ use crate::host::Host;
 /// What bcrypt looks at.
 const PASSWORD_BYTES_MAX: usize = 72;
 const COST_USUAL: u32 = 10;
+/// So many places among all are kept for addresses from which no more than [`FEW`] wait.
+const PLACES_KEPT: usize = 2_048;
+const FEW: usize = 8;
 
 /// A password in the clear, as far as bcrypt looks at it.
 #[derive(Clone)]
@@ -106,6 +109,10 @@ impl Passwords {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         let lines = [self.join(Line::Name(from, name.into()))?, self.join(Line::Address(from))?, self.join(Line::All)?];
+        let [_, of_address, of_all] = lines.each_ref().map(|line| Arc::strong_count(line) - 1);
+        if of_address > FEW && of_all > Line::All.length_max() - PLACES_KEPT {
+            return Err(Status::TooManyRequests);
+        }
         let mut turns = Vec::new();
         for line in lines {
             turns.push(line.acquire_owned().await.expect("this semaphore is never closed"));
@@ -150,6 +157,18 @@ mod tests {
         drop(busy);
         let places = futures_util::future::join_all(waiting).await;
         assert_eq!(places[1_024..], [Ok(2), Ok(1)]);
+    }
+
+    #[tokio::test]
+    async fn floods_from_many_addresses_leave_places_for_others() {
+        let passwords = Passwords { threads: 1, ..Passwords::new(Host::start(), 4) };
+        let login = |host: u8, name| Box::pin(passwords.in_turn(Some(IpAddr::from([127, 0, 0, host])), name, || ()));
+        let _busy = passwords.join(Line::All).expect("a place").acquire_owned().await;
+        let floods = (1..=8).flat_map(|host| ["root", "app"].repeat(1_024).into_iter().map(move |name| (host, name)));
+        let mut waiting: Vec<_> = floods.map(|(host, name)| login(host, name)).collect();
+        waiting.retain_mut(|one| tokio::task::unconstrained(one).now_or_never().is_none());
+        assert_eq!(login(8, "root").await, Err(Status::TooManyRequests));
+        assert_eq!(login(9, "root").now_or_never(), None, "it has a place, beside {}", waiting.len());
     }
 
     #[tokio::test]

@@ -6,6 +6,13 @@ use tonic::transport::{self, Certificate, ClientTlsConfig};
 
 use super::*;
 
+/// To the first member.
+fn secured(cluster: &Cluster, trusted: &Authority, Identity { certificate, key }: Identity) -> Channel {
+    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(trusted.pem()));
+    let tls = tls.identity(transport::Identity::from_pem(certificate, key));
+    Channel::from_shared(cluster.endpoints().remove(0)).expect("a URL").tls_config(tls).expect("TLS").connect_lazy()
+}
+
 #[test]
 fn a_member_is_let_in_only_with_a_certificate_that_counts_and_at_once_when_it_gets_one() {
     let (ours, foreign) = (Authority::new("ours"), Authority::new("foreign"));
@@ -60,16 +67,8 @@ fn a_common_name_is_a_user_unless_there_is_a_token() {
     let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
     let cluster = start(1, &ours.flags(folder.path(), &[""], &ours.sign(&["127.0.0.1"], |_| {})));
     block_on(async {
-        let [root, app, stranger, nameless] = ["root", "app", "stranger", ""].map(|name| {
-            let Identity { certificate, key } = ours.name(name);
-            let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ours.pem()));
-            let tls = tls.identity(transport::Identity::from_pem(certificate, key));
-            Channel::from_shared(cluster.endpoints().remove(0))
-                .expect("a URL")
-                .tls_config(tls)
-                .expect("TLS")
-                .connect_lazy()
-        });
+        let [root, app, stranger, nameless] =
+            ["root", "app", "stranger", ""].map(|name| secured(&cluster, &ours, ours.name(name)));
         set_up(&root).await;
         let token = log_in(&nameless, "app", PASSWORD).await.expect("a token");
         for (channel, token, key, expected) in [
@@ -84,6 +83,13 @@ fn a_common_name_is_a_user_unless_there_is_a_token() {
             assert_eq!(put(channel, token, key).await, expected, "{key}");
         }
     });
+    if openssl(folder.path(), "version") {
+        let told = dial(&cluster, &ours.name("root"), "", "POST /v3/auth/user/list");
+        assert!(told.contains("400 Bad Request") && told.contains("CommonName of client"), "{told}");
+        let is_told =
+            |line: &str| ["audit: refused", r#""root""#, "/v3/auth/user/list"].iter().all(|it| line.contains(it));
+        assert!(cluster.members()[0].log().lines().any(is_told));
+    }
 }
 
 /// Without further words, `openssl` makes authorities, and up to 3.1 certificates of version 1.
@@ -130,4 +136,86 @@ fn the_plainest_certificates_of_openssl_count_as_with_etcd() {
             );
         }
     }
+}
+
+#[test]
+fn members_can_make_their_own_certificates() {
+    let cluster = start(2, &["--peer-auto-tls".into()]);
+    assert!(cluster.members().iter().all(|member| member.peer_url().starts_with("https://")));
+    assert_eq!(block_on(async { put(&channel(&cluster, 0), "", "key").await }), Code::Ok);
+}
+
+#[test]
+fn a_member_may_dial_with_another_certificate_whose_names_are_checked_as_flags_say() {
+    let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
+    let mut flags = ours.flags(folder.path(), &["peer-"], &ours.sign(&["127.0.0.1", "listens"], |_| {}));
+    let Identity { certificate, key } = ours.sign(&["127.0.0.9"], |_| {});
+    for (flag, text) in [("peer-client-cert-file", certificate), ("peer-client-key-file", key)] {
+        std::fs::write(folder.path().join(flag), text).expect("written");
+        flags.push(format!("--{flag}={}", folder.path().join(flag).display()));
+    }
+    let with = |names: &str, skips: bool| {
+        let more =
+            [format!("--peer-cert-allowed-hostname={names}"), format!("--peer-skip-client-san-verification={skips}")];
+        [&flags[..], &more].concat()
+    };
+    let cluster = start(2, &with("listens,127.0.0.9", true));
+    assert_eq!(block_on(async { put(&channel(&cluster, 0), "", "key").await }), Code::Ok);
+    for (flags, why) in [(with("listens", true), "none of the names"), (with("", false), "not 127.0.0.1")] {
+        let mut cluster = prepare(2, &flags);
+        (0..2).for_each(|place| cluster.launch(place).expect("it starts"));
+        wait_for(why, || cluster.members()[0].log().contains(why));
+    }
+}
+
+/// What `openssl` hears with this certificate and these options: nothing if it is not let in.
+fn dial(cluster: &Cluster, shown: &Identity, options: &str, request: &str) -> String {
+    let [identity, asked] = ["identity", "asked"].map(|name| cluster.folder().join(name));
+    std::fs::write(&identity, format!("{}{}", shown.certificate, shown.key)).expect("written");
+    std::fs::write(&asked, format!("{request} HTTP/1.0\r\nContent-Length: 2\r\n\r\n{{}}")).expect("written");
+    let mut command = Command::new("openssl");
+    command.args(["s_client", "-quiet", "-connect", &cluster.endpoints()[0]["https://".len()..], "-cert"]);
+    command.arg(identity).args(options.split_whitespace()).stdin(std::fs::File::open(asked).expect("it is there"));
+    String::from_utf8_lossy(&command.output().expect("it starts").stdout).into_owned()
+}
+
+#[test]
+fn clients_need_a_version_a_suite_and_a_common_name_that_flags_allow() {
+    let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
+    if !openssl(folder.path(), "version") {
+        return;
+    }
+    let flags = ours.flags(folder.path(), &[""], &ours.sign(&["127.0.0.1"], |_| {}));
+    let suite = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384";
+    let [wide, narrow] = [256, 128].map(|bits| format!("-tls1_2 -cipher ECDHE-ECDSA-AES{bits}-GCM-SHA{}", bits + 128));
+    for (flag, good, bad) in [
+        ("--tls-min-version=TLS1.3", ("app", "-tls1_3"), ("app", "-tls1_2")),
+        ("--tls-max-version=TLS1.2", ("app", "-tls1_2"), ("app", "-tls1_3")),
+        (suite, ("app", &wide), ("app", &narrow)),
+        ("--client-cert-allowed-cn=one,app", ("app", ""), ("other", "")),
+    ] {
+        let cluster = start(1, &[&flags[..], &[flag.into()]].concat());
+        let told = [good, bad].map(|(name, options)| dial(&cluster, &ours.name(name), options, "GET /version"));
+        assert!(told[0].contains("200 OK") && told[1].is_empty(), "{flag}: {told:?}");
+    }
+}
+
+#[test]
+fn handshakes_that_never_end_keep_out_neither_clients_nor_members() {
+    let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
+    let shown = ours.sign(&["127.0.0.1"], |_| {});
+    let mut cluster = prepare(2, &ours.flags(folder.path(), &["", "peer-"], &shown));
+    cluster.launch(0).expect("it starts");
+    let mut begun = Vec::new();
+    for url in [cluster.members()[0].client_url(), cluster.members()[0].peer_url()] {
+        let connect = || std::net::TcpStream::connect(&url["https://".len()..]);
+        wait_for("the port", || connect().is_ok());
+        for _ in 0..200 {
+            let mut stream = connect().expect("it listens");
+            std::io::Write::write_all(&mut stream, &[0x16, 3, 1, 2, 0, 1]).expect("written");
+            begun.push(stream);
+        }
+    }
+    cluster.restart(1).expect("the two find each other");
+    assert_eq!(block_on(async { put(&secured(&cluster, &ours, shown), "", "key").await }), Code::Ok);
 }

@@ -212,3 +212,32 @@ fn who_loses_its_token_while_it_waits_for_a_lock_leaves_no_key() {
     });
     assert!(keys().contains("200 OK") && !keys().contains("kvs"), "{}", keys());
 }
+
+#[test]
+fn who_is_not_let_in_cannot_take_the_streams_of_others() {
+    let cluster = start(1, &[]);
+    block_on(async {
+        let channel = channel(&cluster, 0);
+        set_up(&channel).await;
+        let token = log_in(&channel, "app", PASSWORD).await.expect("a token");
+        let watch = async |token: &str| {
+            let create = pb::WatchCreateRequest { key: "app/".into(), ..Default::default() };
+            let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+            let requests = with(token, tokio_stream::iter([pb::WatchRequest { request_union }]));
+            let mut stream = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
+            Ok::<_, tonic::Status>((stream.message().await?.expect("a response").canceled, stream))
+        };
+        let mut held = Vec::new();
+        for token in ["", "forged"].repeat(512) {
+            held.push(watch(token).await.expect("a stream"));
+        }
+        assert!(held.iter().all(|(is_refused, _)| *is_refused));
+        assert_eq!(watch("").await.expect_err("it is one too many").message(), "etcdserver: too many requests");
+        assert!(!watch(&token).await.expect("a user has one").0);
+        held.clear();
+        let begun = Instant::now();
+        while watch("").await.is_err() {
+            assert!(begun.elapsed() < Duration::from_secs(60), "their places come free");
+        }
+    });
+}

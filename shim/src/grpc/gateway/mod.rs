@@ -25,6 +25,7 @@ use super::ledger::Ledger;
 use super::routes::{METHODS, Row};
 use super::status::to_grpc;
 use super::{SHORT_BYTES_MAX, Services, Terms};
+use crate::users::audit::Deed;
 
 /// Where its paths begin. The second is that of etcd 3.3.
 const PLACES: [&str; 2] = ["/v3/", "/v3beta/"];
@@ -97,8 +98,11 @@ impl Gateway {
             return refused(&Status::new(Code::Unimplemented, "Method Not Allowed"));
         }
         let peer = request.extensions().get::<Arc<Peer>>().cloned().unwrap_or_default();
-        if self.services.calls.published().checks_users() && self.services.users.certified(&peer) != api::Caller::Nobody
+        if self.services.calls.published().checks_users()
+            && let caller @ api::Caller::User { .. } = &self.services.users.certified(&peer)
         {
+            let deed = Deed { caller, from: peer.address, call: "gateway", what: request.uri().path() };
+            deed.refused(api::Status::UserEmpty);
             return crate::http::answer(StatusCode::BAD_REQUEST, NAME_DOES_NOT_COUNT);
         }
         // A browser shows its certificate for whichever page asks.
