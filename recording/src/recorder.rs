@@ -42,8 +42,8 @@ enum Work {
     Serves,
     Release,
     Block(Vec<u8>),
-    /// The one with which a stretch ends. A step may be of any size, so this one is left out if it has no room.
-    LastBlock(Vec<u8>),
+    /// The one with which a stretch ends. A step may be of any size: without room, the second one stands for it.
+    LastBlock(Vec<u8>, Option<Vec<u8>>),
     Checkpoint(StoreView, Term),
     /// It is dropped when all that came before is written.
     Tell(mpsc::Sender<()>),
@@ -83,12 +83,12 @@ impl Recorder {
                 Work::NextStretch => folder.next_stretch(),
                 Work::Serves => folder.serves(),
                 Work::Release => folder.release(),
-                Work::LastBlock(it) if !folder.has_room(&it) => {
+                Work::LastBlock(it, instead) if !folder.has_room(&it) => {
                     warn("a step is too large for --record-max-bytes: the recording has a gap there");
                     is_done(&it);
-                    Ok(())
+                    instead.filter(|it| folder.has_room(it)).map_or(Ok(()), |it| folder.block(&it))
                 }
-                Work::Block(it) | Work::LastBlock(it) => folder.block(&it).map(|()| is_done(&it)),
+                Work::Block(it) | Work::LastBlock(it, _) => folder.block(&it).map(|()| is_done(&it)),
                 Work::Checkpoint(view, term) => folder.checkpoint(view, term),
                 Work::Tell(_who_waits) => Ok(()),
             });
@@ -134,17 +134,18 @@ impl Recorder {
         out.effects.iter().for_each(|effect| self.watchers.does(effect));
         let has_state = status.phase.takes_part() && view.applied().0 > 0;
         let was_loading = self.told.is_some_and(|told| matches!(told.phase, Phase::Loading { .. }));
-        if was_loading && self.is_stretch_full() {
-            (self.block, self.is_behind, self.told) = (Vec::new(), true, None);
+        let end = out.effects.iter().find(|effect| matches!(effect, Effect::Halt(_) | Effect::Stopped));
+        let is_starting = was_loading || (!has_state && end.is_none());
+        if is_starting && !self.is_behind && self.is_stretch_full() {
+            (self.block, self.is_behind) = (Vec::new(), true);
             (self.warn)("this start takes over a quarter of --record-max-bytes: it is left out of the recording");
         }
+        if let Some(end) = end {
+            record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.told));
+            return self.ends(Some((end, status)));
+        }
         if self.is_behind {
-            if let Some(end) = out.effects.iter().find(|effect| matches!(effect, Effect::Halt(_) | Effect::Stopped)) {
-                let mut only = Outputs::default();
-                only.effects.push(end.clone());
-                self.ends_behind();
-                record::put_outcome(&mut self.block, |to| outcome::put(to, &only, status, &mut None));
-            } else if has_state && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
+            if has_state && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
                 self.next_stretch(view, status.term);
             }
             return;
@@ -183,10 +184,20 @@ impl Recorder {
         self.is_in_step = false;
     }
 
-    /// How a life ends is written down, whatever else is left out.
-    fn ends_behind(&mut self) {
-        record::put_beginning(&mut self.block, self.beginning.as_ref().expect("it was opened"), &Watchers::default());
-        record::put_end(&mut self.block, self.now);
+    /// How a life ends is written down, whatever else is left out: with this effect and status, or else in a panic.
+    fn ends(&mut self, how: Option<(&Effect, &NodeStatus)>) {
+        let mut bare = Vec::new();
+        record::put_beginning(&mut bare, self.beginning.as_ref().expect("it was opened"), &Watchers::default());
+        record::put_end(&mut bare, self.now);
+        if let Some((end, status)) = how {
+            let mut only = Outputs::default();
+            only.effects.push(end.clone());
+            record::put_outcome(&mut bare, |to| outcome::put(to, &only, status, &mut None));
+        }
+        if self.is_behind {
+            self.block.clone_from(&bare);
+        }
+        self.send_block(|block| Work::LastBlock(block, Some(bare)));
     }
 
     fn is_stretch_full(&self) -> bool {
@@ -198,7 +209,7 @@ impl Recorder {
     }
 
     fn next_stretch(&mut self, view: &StoreView, term: Term) {
-        self.send_block(Work::LastBlock);
+        self.send_block(|block| Work::LastBlock(block, None));
         (self.is_behind, self.has_served, self.told) = (false, false, None);
         self.send(Work::NextStretch);
         record::put_beginning(&mut self.block, self.beginning.as_ref().expect("it was opened"), &self.watchers);
@@ -207,7 +218,7 @@ impl Recorder {
         self.stretch_bytes = 0;
     }
 
-    fn send_block(&mut self, work: fn(Vec<u8>) -> Work) {
+    fn send_block(&mut self, work: impl FnOnce(Vec<u8>) -> Work) {
         let bytes = self.block.len();
         if bytes > 0 {
             let block = std::mem::replace(&mut self.block, Vec::with_capacity(2 * bytes.min(BLOCK_BYTES)));
@@ -225,11 +236,11 @@ impl Recorder {
 
 impl Drop for Recorder {
     fn drop(&mut self) {
-        if self.is_behind && self.is_in_step {
+        if self.is_in_step {
             self.count_step();
-            self.ends_behind();
+            self.ends(None);
         }
-        self.send_block(Work::LastBlock);
+        self.send_block(|block| Work::LastBlock(block, None));
         self.send(Work::Release);
         self.flush();
     }

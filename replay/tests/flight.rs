@@ -240,6 +240,15 @@ fn large_steps_of_a_small_store_do_not_end_a_recording() {
 }
 
 #[test]
+fn a_panic_is_told_also_if_its_step_has_no_room() {
+    let folder = tempfile::tempdir().expect("a folder");
+    // No call may have the number of one that waits, and nobody is elected yet.
+    let calls = [put("first", 1), put("large", 600_000)].map(|request| call(0, request));
+    record(folder.path(), 1 << 20, calls.into(), |_| ());
+    assert!(expect(folder.path(), "run .", 0, "it panicked").contains("steps are not recorded"));
+}
+
+#[test]
 fn fragments_have_the_same_events_with_and_without_consensus() {
     let folder = tempfile::tempdir().expect("a folder");
     let create = pb::WatchCreateRequest {

@@ -2,7 +2,6 @@
 //! not where its clients do.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use detcd_core::api::{Response, Status, read};
 use detcd_core::types::{CallId, DiskOp, NodeId, StreamId};
@@ -19,7 +18,6 @@ use super::keys::{Followed, Keys};
 
 /// So many frames are waited for: their receiver may have no recording.
 const SENT_MAX: usize = 100_000;
-const ALL_WATCHERS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
 /// What all members have in common.
 pub(super) struct Telling {
@@ -58,8 +56,8 @@ impl Lane {
         line.text += &format!("; no more is recorded of this life of {machine}");
     }
 
-    fn end_watchers(&mut self, stream: StreamId, ids: RangeInclusive<i64>) -> impl Iterator<Item = HistoryEvent> {
-        let ended = self.watchers.extract_if((stream, *ids.start())..=(stream, *ids.end()), |_, _| true);
+    fn end_watchers(&mut self, stream: StreamId) -> impl Iterator<Item = HistoryEvent> {
+        let ended = self.watchers.extract_if((stream, i64::MIN)..=(stream, i64::MAX), |_, _| true);
         ended.map(|(_, watcher)| HistoryEvent::WatchEnd { watcher })
     }
 
@@ -108,12 +106,8 @@ impl Telling {
         }
         step.out.effects.iter().for_each(|effect| self.effect(lane, effect, watchers, &mut facts.history));
         for done in &step.was.done {
-            match done {
-                Done::Pushed(stream, head, ..) if head.canceled => {
-                    facts.history.extend(lane.end_watchers(*stream, head.watch_id..=head.watch_id));
-                }
-                Done::Ended(stream) => facts.history.extend(lane.end_watchers(*stream, ALL_WATCHERS)),
-                _ => {}
+            if let Done::Ended(stream) = done {
+                facts.history.extend(lane.end_watchers(*stream));
             }
         }
         let mut text = if has_words { self.words(step, &facts) } else { String::new() };
@@ -157,7 +151,7 @@ impl Telling {
             }
             Input::Link { .. } | Input::Removed { .. } => "message",
             Input::Stream { stream, op: StreamOp::Close } => {
-                facts.history.extend(lane.end_watchers(*stream, ALL_WATCHERS));
+                facts.history.extend(lane.end_watchers(*stream));
                 "stream"
             }
             Input::Stream { .. } => "stream",
@@ -187,8 +181,10 @@ impl Telling {
                             request,
                         });
                     }
-                    history
-                        .extend(lane.watchers.get(&id).map(|it| HistoryEvent::WatchReceive { watcher: *it, response }));
+                    let Some(&watcher) = lane.watchers.get(&id) else { continue };
+                    let ended = response.canceled.then(|| lane.watchers.remove(&id)).flatten();
+                    history.push(HistoryEvent::WatchReceive { watcher, response });
+                    history.extend(ended.map(|watcher| HistoryEvent::WatchEnd { watcher }));
                 }
             }
             _ => {}
