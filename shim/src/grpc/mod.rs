@@ -51,7 +51,7 @@ pub struct Services {
     /// How large the chunks of a range become, in bytes.
     chunk_bytes: usize,
     backups_free: Arc<Semaphore>,
-    streams_of_strangers_free: Semaphore,
+    streams_of_strangers_free: Arc<Semaphore>,
 }
 
 /// What a client says beside its message.
@@ -89,7 +89,7 @@ impl Services {
         let patience = LEADERLESS_ELECTIONS_MAX * election_timeout;
         let leadership = Leadership::follow(calls.host(), calls.published(), patience);
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
-        let streams_of_strangers_free = Semaphore::new(watch::STREAMS_OF_STRANGERS_MAX);
+        let streams_of_strangers_free = Arc::new(Semaphore::new(watch::STREAMS_OF_STRANGERS_MAX));
         Arc::new(Services { calls, users, leadership, stopping, chunk_bytes, backups_free, streams_of_strangers_free })
     }
 

@@ -1,7 +1,7 @@
 //! Watch streams: requests go to the node, and its responses to the client.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use detcd_core::api;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
@@ -13,7 +13,7 @@ use detcd_wire::Messages;
 use detcd_wire::grpc::{Status, decode};
 use futures_util::TryStreamExt as _;
 use futures_util::stream::poll_fn;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_stream::{Stream, StreamExt};
 
 use super::ending::Ending;
@@ -30,8 +30,13 @@ const REQUESTS_WAITING_MAX: usize = 16;
 /// Of how many watchers the keys are kept for the audit, while the client has not taken their responses.
 const UNANSWERED_MAX: usize = 64;
 
-/// The keys of watchers, by their places among those of their stream.
-type Unanswered = Arc<Mutex<BTreeMap<u64, String>>>;
+/// What requests and responses of a stream share. It lasts as long as the stream, whose requests may end before.
+#[derive(Default)]
+struct Shared {
+    /// The keys of watchers, by their places among those of their stream.
+    unanswered: Mutex<BTreeMap<u64, String>>,
+    place_of_stranger: OnceLock<OwnedSemaphorePermit>,
+}
 
 impl Services {
     /// Begins a watch stream.
@@ -44,12 +49,11 @@ impl Services {
         let pushes = Pushes::open(&self.calls).map_err(status::to_grpc)?;
         let stream = pushes.stream();
         let (end, ended) = oneshot::channel();
-        let (unanswered, mut answered) = (Unanswered::default(), 0);
-        let asked = Arc::clone(&unanswered);
-        let (services, of_requests) = (Arc::clone(&self), terms.clone());
+        let (shared, mut answered) = (Arc::new(Shared::default()), 0);
+        let of_requests = (Arc::clone(&self), terms.clone(), Arc::clone(&shared));
         let requests = self.calls.host().spawn(async move {
-            let terms = of_requests;
-            let forward = forward(&services, &terms, stream, requests, asked);
+            let (services, terms, shared) = of_requests;
+            let forward = forward(&services, &terms, stream, requests, &shared);
             let why = tokio::select! {
                 why = forward => why,
                 why = services.cut_off(&terms) => why,
@@ -61,7 +65,7 @@ impl Services {
             // Each watcher that is asked for gets one such response, in order.
             let keys = message.head().created.then(|| {
                 answered += 1;
-                unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&answered).unwrap_or_default()
+                shared.unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&answered).unwrap_or_default()
             });
             if let Some(keys) = keys
                 && let Some((_, text)) = message.head().cancel_reason.split_once(" desc = ")
@@ -74,22 +78,24 @@ impl Services {
 }
 
 /// Hands the client's requests to the node, until one is none: the reason then ends the stream. A client that has no
-/// more to ask may still listen, so that ends nothing. `asked` learns the keys of each watcher, for the audit.
+/// more to ask may still listen, so that ends nothing.
 async fn forward(
     services: &Services,
     terms: &Terms,
     stream: StreamId,
     mut requests: Messages,
-    asked: Unanswered,
+    shared: &Shared,
 ) -> Status {
     let calls = &services.calls;
     // They would wait in the node, which has no room for many.
     calls.caught_up().await;
     let caller = services.known_caller(terms).await;
-    let is_stranger = calls.view().permits(&caller, &api::Request::Status(StatusRequest {})).is_err();
-    let Ok(_place) = is_stranger.then(|| services.streams_of_strangers_free.try_acquire()).transpose() else {
-        return status::to_grpc(api::Status::TooManyRequests);
-    };
+    if calls.view().permits(&caller, &api::Request::Status(StatusRequest {})).is_err() {
+        let Ok(place) = Arc::clone(&services.streams_of_strangers_free).try_acquire_owned() else {
+            return status::to_grpc(api::Status::TooManyRequests);
+        };
+        shared.place_of_stranger.get_or_init(|| place);
+    }
     let waiting = Arc::new(Semaphore::new(REQUESTS_WAITING_MAX));
     let mut watchers = 0;
     loop {
@@ -105,7 +111,7 @@ async fn forward(
         let op = if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
             watchers += 1;
             let caller = services.users.caller(&terms.credentials);
-            let mut asked = asked.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut asked = shared.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
             if asked.len() < UNANSWERED_MAX && calls.published().checks_users() {
                 asked.insert(watchers, audit::keys(&create.key, &create.range_end));
             }

@@ -207,10 +207,11 @@ fn handshakes_that_never_end_keep_out_neither_clients_nor_members() {
     let mut cluster = prepare(2, &ours.flags(folder.path(), &["", "peer-"], &shown));
     cluster.launch(0).expect("it starts");
     let mut begun = Vec::new();
-    for url in [cluster.members()[0].client_url(), cluster.members()[0].peer_url()] {
+    // More than the port for members has places.
+    for (url, count) in [(cluster.members()[0].peer_url(), 300), (cluster.members()[0].client_url(), 100)] {
         let connect = || std::net::TcpStream::connect(&url["https://".len()..]);
         wait_for("the port", || connect().is_ok());
-        for _ in 0..200 {
+        for _ in 0..count {
             let mut stream = connect().expect("it listens");
             std::io::Write::write_all(&mut stream, &[0x16, 3, 1, 2, 0, 1]).expect("written");
             begun.push(stream);
