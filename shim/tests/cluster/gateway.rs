@@ -108,7 +108,7 @@ async fn what_does_not_fit_or_does_not_come_is_refused() {
     let large = |length: usize| format!(r#"{{"key":"YQ==","value":"{}"}}"#, "AAAA".repeat(length / 3));
     let (code, answer) = call(port, "/v3/kv/put", &large(10_000)).await;
     assert_eq!((code, &answer["message"]), (400, &json!("etcdserver: request is too large")));
-    for length in [600_000, 3_000_000] {
+    for length in [600_000, 3_000_000, 12_000_000] {
         let (code, answer) = call(port, "/v3/kv/put", &large(length)).await;
         assert_eq!((code, &answer["code"]), (429, &json!(8)), "{answer}");
     }

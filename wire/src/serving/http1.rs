@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::Server;
+use super::{Server, linger};
 use crate::limits::WORDS_TIME_MAX;
 use crate::service::{Body, Peer, Service};
 
@@ -62,7 +62,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Begun<IO> {
 pub async fn serve<S: Service, IO>(
     server: &Server<S>,
     words: Vec<u8>,
-    io: IO,
+    mut io: IO,
     peer: Arc<Peer>,
     stopping: impl Future<Output = ()>,
 ) -> io::Result<()>
@@ -78,13 +78,20 @@ where
     builder.timer(TokioTimer::new()).header_read_timeout(WORDS_TIME_MAX);
     // As servers in Go write them, for clients that look for them letter by letter.
     builder.title_case_headers(true);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(Begun { words, io, stuck: None }), answer));
-    let served = tokio::select! {
-        served = connection.as_mut() => served,
-        () = stopping => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    let served = {
+        let begun = Begun { words, io: &mut io, stuck: None };
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(begun), answer));
+        tokio::select! {
+            served = connection.as_mut() => served,
+            () = stopping => {
+                connection.as_mut().graceful_shutdown();
+                return connection.await.map_err(io::Error::other);
+            }
         }
     };
+    // A client may still be sending what it has been refused.
+    if served.is_ok() {
+        linger(io).await;
+    }
     served.map_err(io::Error::other)
 }

@@ -76,14 +76,18 @@ impl<S: Service> Server<S> {
             true => http2::serve(self, &words, &mut io, peer, stopping).await,
             false => Err(io::Error::other("the client speaks no HTTP")),
         };
-        // Whoever does not read them any more does not get them.
-        let _ = timeout(LINGER, async {
-            io.shutdown().await?;
-            tokio::io::copy(&mut io, &mut tokio::io::sink()).await
-        })
-        .await;
+        linger(io).await;
         served
     }
+}
+
+/// Lets the last words of a connection arrive. Whoever does not read them any more does not get them.
+async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin) {
+    let _ = timeout(LINGER, async {
+        io.shutdown().await?;
+        tokio::io::copy(&mut io, &mut tokio::io::sink()).await
+    })
+    .await;
 }
 
 /// Reads until it is clear which protocol the client speaks.
