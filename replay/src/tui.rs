@@ -303,7 +303,7 @@ mod tests {
         let end = after("");
         assert!(after("kkk") != end && after("jjj") == end && after("+hhc-fffgklG") == end);
         assert!(
-            after("v").lines().any(|row| row.contains("Put ") && row.contains('━')) && !after("+++g").contains('━')
+            after("v").lines().any(|row| row.contains("put ") && row.contains('━')) && !after("+++g").contains('━')
         );
         assert!(!after("v").contains("of revision") && after("G").contains("of revision") && after("vv---") == end);
         assert!(after("/IS LEADER\n").contains("Candidate→Leader"));

@@ -8,7 +8,7 @@ use std::process::Command;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_core::types::{CallId, ClusterId, NodeId, StreamId};
-use detcd_core::{DiskReply, Effect, Input, Instant, Member, NodeConfig, Outputs, StreamOp};
+use detcd_core::{DiskAction, DiskReply, Effect, Input, Instant, Member, NodeConfig, Outputs, StreamOp};
 use detcd_recording::{Beginning, Recorder, SOURCE, Settings, caught, stretches};
 
 fn on_stream(op: StreamOp) -> Input {
@@ -242,9 +242,11 @@ fn large_steps_of_a_small_store_do_not_end_a_recording() {
 #[test]
 fn a_panic_is_told_also_if_its_step_has_no_room() {
     let folder = tempfile::tempdir().expect("a folder");
-    // No call may have the number of one that waits, and nobody is elected yet.
-    let calls = [put("first", 1), put("large", 600_000)].map(|request| call(0, request));
-    record(folder.path(), 1 << 20, calls.into(), |_| ());
+    record(folder.path(), 1 << 20, [inputs(1), vec![call(0, put("large", 600_000))]].concat(), |out| {
+        let is_large =
+            |action: &DiskAction| matches!(action, DiskAction::Append { bytes, .. } if bytes.len() > 600_000);
+        assert!(!out.effects.iter().any(|it| matches!(it, Effect::Disk { action, .. } if is_large(action))));
+    });
     assert!(expect(folder.path(), "run .", 0, "it panicked").contains("steps are not recorded"));
 }
 
