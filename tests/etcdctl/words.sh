@@ -122,11 +122,11 @@ body["exp"] = round((body["exp"] - time.time()) / 60)
 print(json.dumps([head, body], sort_keys=True))' "$1"
 }
 
-# All members serve, know the version of the cluster, and the first one leads.
+# All members serve, know the version of the cluster, and the first one leads. etcd may first take its data for 3.5's.
 is_ready() {
     local status
     status=$(at "$all" etcdctl endpoint status) || return 1
-    [ "$(grep --count --extended-regexp '(, [0-9.]+){2}, ' <<<"$status")" = "$MEMBERS" ] || return 1
+    [ "$(grep --count --extended-regexp ', [0-9.]+, 3\.7\.0, ' <<<"$status")" = "$MEMBERS" ] || return 1
     [ "$(etcdctl member list | grep --count ' started, ')" = "$MEMBERS" ] || return 1
     at "$all" etcdctl endpoint health || return 1
     [ "$(head --lines=1 <<<"$status" | cut -d, -f9)" = " true" ] && return 0
