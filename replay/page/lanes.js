@@ -170,9 +170,12 @@ export class Lanes {
     this.drawAxis();
     run.members.forEach((_, lane) => this.drawMember(lane));
     for (const { spans, y } of this.rows) {
-      for (const { from, to, kind, label } of spans) {
-        this.bar([this.x(from), this.x(to), y, BAR - 2], kind, label, label.split(/[ ,]/)[0]);
-      }
+      spans.forEach(({ from, to, kind, label }, place) => {
+        // In the last row they may lie on each other.
+        const isCovered = (spans[place + 1]?.from ?? Infinity) < (to ?? Infinity);
+        const labels = isCovered ? [] : [label, label.split(",")[0], label.split(/[ ,]/)[0]];
+        this.bar([this.x(from), this.x(to), y, BAR - 2], kind, ...labels);
+      });
     }
     this.drawEvents();
     this.colour("ink");
@@ -224,7 +227,7 @@ export class Lanes {
     );
     for (const { from, to, cut = [] } of faults) {
       const names = [0, 1].map((end) => cut.filter((it) => it[end] === lane).map((it) => members[it[1 - end]].name));
-      const [unreached, unheard] = names.map((all) => all.sort().join(" "));
+      const [unreached, unheard] = names.map((all) => [...new Set(all)].sort().join(" "));
       const oneWay = unreached ? `does not reach ${unreached}` : `does not hear ${unheard}`;
       const label = unreached === unheard ? `cut off from ${unheard}` : oneWay;
       const box = [this.x(Math.max(from, changes[0][0])), this.x(to), y + 39, 12];

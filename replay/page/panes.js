@@ -76,7 +76,8 @@ export function showMoment(run, event) {
     ...effects.slice(0, 8).map(kin("effect ")),
   );
   const rows = run.members.map((member) => {
-    const [was, is] = [cellsAfter(member, event - 1), cellsAfter(member, event)];
+    // A list of voters may wrap between names.
+    const [was, is] = [event - 1, event].map((at) => cellsAfter(member, at).map((cell) => cell.replaceAll(",", " ")));
     const cells = is.map((cell, at) =>
       cell === was[at] ? make("td", "", cell) : make("td", "changed", was[at] ? `${was[at]}→${cell}` : cell),
     );
