@@ -141,7 +141,7 @@ mod tests {
             assert_eq!(said.contains("events are left out"), most == 20, "{said}");
             (moments.keys(lines.len()), moments.table(lines.len(), false))
         });
-        assert!(whole.0.len() > 3 && whole.1[1].contains("m1,m2,m3"), "{whole:?}");
+        assert!(whole.0.len() > 3 && whole.1[1].ends_with("m1,m2,m3,m4"), "{whole:?}");
         assert!(whole.1.iter().any(|row| row.contains("faults: ") && !row.ends_with("none")), "{whole:?}");
         assert_eq!(whole, end);
     }
