@@ -1,7 +1,9 @@
 //! Calls into the node, from the asynchronous side.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use detcd_core::api::read_stream::{self, RangeChunks};
@@ -46,13 +48,25 @@ pub struct Calls {
     pub streams_free: Arc<Semaphore>,
 }
 
-/// Tells the node that nobody waits any more, unless the answer has come.
-struct CancelGuard<'a> {
+/// A call that the node was handed. If this is dropped before the answer has come, the node is told that nobody waits.
+struct Asked<'a> {
     inbox: &'a Inbox,
     call: Option<CallId>,
+    answered: oneshot::Receiver<(Answer, OwnedSemaphorePermit)>,
 }
 
-impl Drop for CancelGuard<'_> {
+impl Future for Asked<'_> {
+    type Output = Result<(Answer, OwnedSemaphorePermit), Status>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = ready!(Pin::new(&mut self.answered).poll(cx));
+        self.call = None;
+        // The node's thread may be gone.
+        Poll::Ready(answer.map_err(|oneshot::error::RecvError { .. }| Status::Stopped))
+    }
+}
+
+impl Drop for Asked<'_> {
     fn drop(&mut self) {
         if let Some(call) = self.call {
             self.inbox.put(Input::Cancel { call }.into());
@@ -78,17 +92,23 @@ impl Calls {
         }
     }
 
-    /// Asks the node and waits for its answer. Dropping the future cancels the call: so who waits no longer than its
-    /// client ends it.
-    pub async fn call(&self, caller: Caller, request: Request) -> Result<Response, Status> {
-        let (answer, place) = self.ask(caller, request).await?;
-        match answer {
-            Answer::Reply(result) => result,
-            Answer::Read { request, view, header } if is_short(&request) => api::read::execute(&view, &request, header),
-            Answer::Read { request, view, header } => {
-                let read = move || api::read::execute(&view, &request, header);
-                self.apart(read, place).await
-            }
+    /// Asks the node at once; the future waits for its answer. Dropping it cancels the call: so who waits no longer
+    /// than its client ends it.
+    ///
+    /// It is no `async fn`, which would keep room for the request, as would each one that it is called from.
+    pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
+        let asked = self.ask(caller, request);
+        async move {
+            let long_read = match asked?.await? {
+                (Answer::Reply(result), _) => return result,
+                (Answer::Read { request, view, header }, _) if is_short(&request) => {
+                    return api::read::execute(&view, &request, header);
+                }
+                (Answer::Read { request, view, header }, place) => {
+                    Box::pin(self.apart(move || api::read::execute(&view, &request, header), place))
+                }
+            };
+            long_read.await
         }
     }
 
@@ -104,9 +124,9 @@ impl Calls {
         let places = u32::try_from(places).expect("a small number");
         let place = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(places);
         let place = place.map_err(|_| Status::TooManyRequests)?;
-        match self.ask(caller, Request::Range(request)).await? {
+        match self.ask(caller, Request::Range(request))?.await? {
             (Answer::Read { request: ReadRequest::Range(request), view, header }, _) => {
-                Ok((RangeChunks::new(*view, request, header, chunk_bytes), place))
+                Ok((RangeChunks::new(view, request, header, chunk_bytes), place))
             }
             (Answer::Reply(Err(status)), _) => Err(status),
             (other, _) => unreachable!("a range is read, or refused, not {other:?}"),
@@ -129,17 +149,13 @@ impl Calls {
         self.host.apart(kept).await
     }
 
-    async fn ask(&self, caller: Caller, request: Request) -> Result<(Answer, OwnedSemaphorePermit), Status> {
+    fn ask(&self, caller: Caller, request: Request) -> Result<Asked<'_>, Status> {
         let place = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
         let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let deadline = self.host.now() + self.timeout;
         let (waiting, answered) = Waiting::new(place);
         self.inbox.put(Item::Call { call, caller, deadline, request, waiting });
-        let mut guard = CancelGuard { inbox: &self.inbox, call: Some(call) };
-        let answer = answered.await;
-        guard.call = None;
-        // The node's thread may be gone.
-        answer.map_err(|oneshot::error::RecvError { .. }| Status::Stopped)
+        Ok(Asked { inbox: &self.inbox, call: Some(call), answered })
     }
 
     /// How long the contract waits.
@@ -275,7 +291,7 @@ mod tests {
             let mut call = Box::pin(played.calls.call(Caller::Nobody, Request::Range(range.clone())));
             assert!(asked_once(&mut call).is_none());
             let Some(Item::Call { waiting, .. }) = played.take().pop() else { panic!("a call is expected") };
-            let (request, view) = (ReadRequest::Range(range), Box::new(StoreView::default()));
+            let (request, view) = (ReadRequest::Range(range), StoreView::default());
             waiting.answer(Answer::Read { request, view, header: Default::default() });
             assert!(asked_once(&mut call).is_none(), "it waits for a thread");
             drop(call);
@@ -297,6 +313,14 @@ mod tests {
             std::task::Poll::Ready(output) => Some(output),
             std::task::Poll::Pending => None,
         }
+    }
+
+    #[tokio::test]
+    async fn a_call_that_waits_keeps_no_room_for_its_request() {
+        let played = Played::new(1);
+        let call = played.calls.call(Caller::Nobody, Request::Status(Default::default()));
+        assert!(matches!(played.take()[..], [Item::Call { .. }]), "the node has it already");
+        assert!(size_of_val(&call) < size_of::<Request>(), "{} bytes", size_of_val(&call));
     }
 
     #[tokio::test]

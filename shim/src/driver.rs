@@ -277,7 +277,7 @@ impl<B: Body> Driver<B> {
                 Effect::Send { to, kind: _, frame } => self.body.send(to, frame),
                 Effect::Reply { call, result } => answer(&mut self.calls, call, Answer::Reply(result)),
                 Effect::Read { call, request, view, header } => {
-                    answer(&mut self.calls, call, Answer::Read { request, view: Box::new(view), header });
+                    answer(&mut self.calls, call, Answer::Read { request, view, header });
                 }
                 Effect::Push { stream, batch } => {
                     if let Some(pushes) = self.streams.get(&stream) {

@@ -24,8 +24,8 @@ pub enum Answer {
     Read {
         /// What to read.
         request: ReadRequest,
-        /// Where; boxed, since most answers carry none.
-        view: Box<StoreView>,
+        /// Where.
+        view: StoreView,
         /// What the response's header says beside the revision.
         header: ResponseHeader,
     },

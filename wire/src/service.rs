@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{Stream, TryFutureExt, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
 use prost::Message;
 
@@ -79,7 +79,8 @@ pub enum Answers {
 impl Answers {
     /// An answer of one message.
     pub fn one<M: Reply + 'static>(answer: impl Future<Output = Result<M, Status>> + Send + 'static) -> Answers {
-        Answers::One(Box::pin(async move { answer.await.map(|message| Box::new(message) as Box<dyn Reply>) }))
+        // An `async` block would have room for the future twice.
+        Answers::One(Box::pin(answer.map_ok(|message| Box::new(message) as Box<dyn Reply>)))
     }
 
     /// An answer of many messages, if it can begin at all.

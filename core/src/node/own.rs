@@ -53,8 +53,8 @@ pub(super) struct Own {
 
 impl Own {
     /// An entry's bytes. Its proposer's member id is in the field that etcd no longer uses.
-    pub(super) fn encode_entry(&self, entry: etcd::InternalRaftRequest) -> bytes::Bytes {
-        let entry = etcd::InternalRaftRequest { id: self.config.node_id.0, ..entry };
+    pub(super) fn encode_entry(&self, mut entry: etcd::InternalRaftRequest) -> bytes::Bytes {
+        entry.id = self.config.node_id.0;
         encode_request(&entry)
     }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_wire::grpc;
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
 
 use super::status::to_grpc;
 use super::{Services, Terms};
@@ -35,18 +37,24 @@ impl Drop for Change<'_> {
 
 impl Services {
     /// Calls the node for a client. What an audit wants to know of is written down.
-    pub(super) async fn call(&self, terms: &Terms, request: Request) -> Result<Response, Status> {
-        let (caller, call) = (self.users.caller(&terms.credentials), request.name());
-        if let Some(what) = audit::change(&request) {
-            return Box::pin(self.change(terms, &what, request)).await;
+    pub(super) fn call(&self, terms: &Terms, request: Request) -> impl Future<Output = Result<Response, Status>> {
+        let caller = self.users.caller(&terms.credentials);
+        let change = audit::change(&request);
+        if change.is_some() || self.calls.published().checks_users() || matches!(caller, Caller::Token(_)) {
+            // In a box, or each call of a cluster without users would carry its room.
+            return Either::Right(Box::pin(async move {
+                match change {
+                    Some(what) => self.change(terms, &what, request).await,
+                    None => {
+                        let result = self.insist(&caller, &request).await;
+                        result.inspect_err(|why| self.note(terms, request.name(), || audit::subject(&request), *why))
+                    }
+                }
+            }));
         }
-        if !self.calls.published().checks_users() && !matches!(caller, Caller::Token(_)) {
-            // Only in the moment in which users are switched on is it refused, and that is not worth a copy of each.
-            return self.calls.call(caller, request).await.inspect_err(|why| self.note(terms, call, String::new, *why));
-        }
-        // In a box, or each call of a cluster without users would carry its room.
-        let result = Box::pin(self.insist(&caller, &request)).await;
-        result.inspect_err(|why| self.note(terms, call, || audit::subject(&request), *why))
+        // Only in the moment in which users are switched on is it refused, and that is not worth a copy of each.
+        let call = request.name();
+        Either::Left(self.calls.call(caller, request).inspect_err(move |why| self.note(terms, call, String::new, *why)))
     }
 
     async fn change(&self, terms: &Terms, what: &str, request: Request) -> Result<Response, Status> {

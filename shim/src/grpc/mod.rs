@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::api::{self, Request, Response};
+use detcd_core::api;
 use detcd_wire::grpc::{Status, decode};
 use detcd_wire::{Call, Peer};
 use prost::Message;
@@ -99,12 +99,6 @@ impl Services {
             true => decode(message),
             false => self.calls.apart(|| decode(message), ()).await,
         }
-    }
-
-    /// Calls the node for a unary request.
-    async fn unary(&self, terms: &Terms, request: Request) -> Result<Response, Status> {
-        self.admit(terms).await?;
-        self.call(terms, request).await.map_err(status::to_grpc)
     }
 
     /// Refuses a client that asks for a leader when there has been none for too long.

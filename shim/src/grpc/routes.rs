@@ -37,7 +37,8 @@ macro_rules! node {
             Answers::one(async move {
                 let mut request = services.read(message).await?;
                 $ready(&services, &terms, &mut request).await?;
-                match services.unary(&terms, Request::$name(request)).await? {
+                services.admit(&terms).await?;
+                match services.call(&terms, Request::$name(request)).await.map_err(to_grpc)? {
                     Response::$name(answer) => Ok(answer),
                     other => unreachable!("an answer has the name of its request, and this is {other:?}"),
                 }

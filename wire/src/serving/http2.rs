@@ -47,7 +47,8 @@ struct Http2<'a, S: Service, IO> {
     io: &'a mut IO,
     peer: Arc<Peer>,
     connection: Connection,
-    running: BTreeMap<u32, Running>,
+    /// In boxes, since a tree moves its values whenever one comes or goes.
+    running: BTreeMap<u32, Box<Running>>,
     ready: Arc<Ready>,
     own: Waker,
     /// Calls that have something to do, and those that have to wait for their turn.
@@ -244,7 +245,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let report = Report { method, path, code: Code::Ok, received_bytes: 0, sent_bytes: 0, peer, took };
         let begun = self.now;
         let running = Running { intake, work, place, waker, begun, deadline, is_call, head_bytes, report };
-        self.running.insert(number, running);
+        self.running.insert(number, Box::new(running));
         self.requests += 1;
         self.head_bytes += head_bytes;
         if is_last {
@@ -515,7 +516,7 @@ impl<S: Service, IO> Http2<'_, S, IO> {
         let Some(running) = self.running.remove(&number) else { return };
         self.assembling_bytes -= running.intake.held_bytes();
         self.head_bytes -= running.head_bytes;
-        let Running { place, waker, work, intake, report, is_call, begun, .. } = running;
+        let Running { place, waker, work, intake, report, is_call, begun, .. } = *running;
         // What is dropped here is the service's.
         let _ = fenced(&report.path, || drop((work, intake)));
         if self.spare.len() < SPARE_MAX {

@@ -41,7 +41,10 @@ impl Clients {
         request: ReadRequest,
         out: &mut Outputs,
     ) {
-        if let Err(refusal) = store.state.as_view().permits_read(&self.calls.caller(call), &request) {
+        let view = store.state.as_view();
+        if view.auth().is_enabled()
+            && let Err(refusal) = view.permits_read(&self.calls.caller(call), &request)
+        {
             return self.reply(call, Err(refusal), out);
         }
         if self.calls.finish(call) {
