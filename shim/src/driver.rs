@@ -77,13 +77,18 @@ pub enum End {
 pub struct Published {
     view: Mutex<StoreView>,
     status: watch::Sender<NodeStatus>,
-    checks_users: AtomicBool,
+    checks_users: Alone<AtomicBool>,
     watchers: AtomicUsize,
 }
 
+/// What each call reads and few steps write: it shares no line of a processor's cache with what most steps write.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Alone<T>(T);
+
 impl Published {
     pub(crate) fn new(view: StoreView, status: NodeStatus) -> Published {
-        let checks_users = AtomicBool::new(view.auth().is_enabled());
+        let checks_users = Alone(AtomicBool::new(view.auth().is_enabled()));
         Published {
             checks_users,
             watchers: AtomicUsize::new(0),
@@ -99,7 +104,7 @@ impl Published {
 
     /// Whether users are checked there. Each call asks that, and need not wait for the view.
     pub(crate) fn checks_users(&self) -> bool {
-        self.checks_users.load(Ordering::Relaxed)
+        self.checks_users.0.load(Ordering::Relaxed)
     }
 
     /// How many watchers the node serves.
@@ -113,9 +118,14 @@ impl Published {
         self.status.subscribe()
     }
 
-    pub(crate) fn publish(&self, view: StoreView, new: NodeStatus) {
-        self.checks_users.store(view.auth().is_enabled(), Ordering::Relaxed);
+    pub(crate) fn publish_view(&self, view: StoreView) {
+        if self.checks_users() != view.auth().is_enabled() {
+            self.checks_users.0.store(view.auth().is_enabled(), Ordering::Relaxed);
+        }
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = view;
+    }
+
+    pub(crate) fn publish_status(&self, new: NodeStatus) {
         self.status.send_if_modified(|old| {
             let standing = |status: &NodeStatus| {
                 let NodeStatus { phase, role, term, leader, unheard, version, readiness, members, .. } = *status;
@@ -133,6 +143,9 @@ pub struct Driver<B> {
     node: Node,
     body: B,
     published: Arc<Published>,
+    /// What stands there. Most steps change nothing of it, and take no lock.
+    view: StoreView,
+    status: NodeStatus,
     // In order, so that whoever waits learns of a node's end in the same order on every run of a simulated host.
     calls: BTreeMap<CallId, Waiting>,
     streams: BTreeMap<StreamId, tokio::sync::mpsc::UnboundedSender<Pushed>>,
@@ -170,8 +183,11 @@ impl<B: Body> Driver<B> {
             recorder
         });
         let node = Node::open(config, listing, now, &mut outputs);
+        let (view, status) = (node.view(), node.status());
         Driver {
-            published: Arc::new(Published::new(node.view(), node.status())),
+            published: Arc::new(Published::new(view.clone(), status)),
+            view,
+            status,
             node,
             body,
             calls: BTreeMap::new(),
@@ -270,7 +286,14 @@ impl<B: Body> Driver<B> {
             recorder.gave(&self.outputs, &status, &view);
         }
         self.body.stepped(&self.outputs.notes, &status, &view);
-        self.published.publish(view, status);
+        if !view.is_same(&self.view) {
+            self.published.publish_view(view.clone());
+            self.view = view;
+        }
+        if status != self.status {
+            self.published.publish_status(status);
+            self.status = status;
+        }
         self.published.watchers.store(self.node.watcher_count(), Ordering::Relaxed);
         for effect in self.outputs.effects.drain(..) {
             match effect {

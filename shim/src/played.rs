@@ -64,11 +64,11 @@ impl Played {
 
     /// Fills the member's disk.
     pub fn fill_disk(&self) {
-        self.published.publish(StoreView::default(), NodeStatus { is_disk_full: true, ..status(1) });
+        self.published.publish_status(NodeStatus { is_disk_full: true, ..status(1) });
     }
 
     /// Changes the leader; 0 for nobody.
     pub fn lead(&self, leader: u64) {
-        self.published.publish(StoreView::default(), status(leader));
+        self.published.publish_status(status(leader));
     }
 }

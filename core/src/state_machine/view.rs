@@ -23,6 +23,11 @@ pub struct StoreView {
 }
 
 impl StoreView {
+    /// Whether one is a clone of the other. O(1); equal stores that were made apart are not the same.
+    pub fn is_same(&self, other: &StoreView) -> bool {
+        Arc::ptr_eq(&self.store, &other.store)
+    }
+
     /// The cluster that this store belongs to.
     pub fn cluster_id(&self) -> ClusterId {
         self.store.cluster_id

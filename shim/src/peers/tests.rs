@@ -200,7 +200,8 @@ async fn a_member_that_was_removed_is_told_so() {
         let change = MemberChange { caller: Default::default(), proposer: B, id: index, node_id, action };
         state.apply(LogIndex(index), &Command::ConfChange(change)).result.expect("applied");
     }
-    bench.published.publish(state.view(), NodeStatus { member: B, ..NodeStatus::of_phase(Phase::Serving) });
+    bench.published.publish_view(state.view());
+    bench.published.publish_status(NodeStatus { member: B, ..NodeStatus::of_phase(Phase::Serving) });
     let near = Arc::new(Inbox::default());
     dial(Dialer::plain(&bench.host), identity(), B, at(&bench.url), Arc::default(), Arc::clone(&near)).await;
     assert!(matches!(next(&near).await, Input::Removed { by: B }));

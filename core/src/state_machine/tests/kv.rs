@@ -195,6 +195,15 @@ fn a_view_stays_what_it_was() {
 }
 
 #[test]
+fn a_view_is_the_same_as_the_last_one_until_an_entry_is_applied() {
+    let mut machine = three();
+    let view = machine.machine.view();
+    assert!(machine.machine.view().is_same(&view));
+    machine.apply(Command::Empty);
+    assert!(!machine.machine.view().is_same(&view), "also one that leaves all keys as they are");
+}
+
+#[test]
 fn a_record_does_not_keep_the_buffer_of_its_request_alive() {
     let mut machine = Machine::new();
     let buffer = Bytes::from(vec![b'x'; 1 << 20]);
