@@ -40,7 +40,34 @@ pub fn provider() -> CryptoProvider {
     ring::default_provider()
 }
 
-/// What the files had at one moment.
+/// What each file had when it could be used last.
+#[derive(Default)]
+pub struct Contents {
+    shown: Option<Arc<SingleCertAndKey>>,
+    shown_as_client: Option<Arc<SingleCertAndKey>>,
+    authorities: Option<Authorities>,
+    revoked: Option<BTreeSet<BigUint>>,
+}
+
+impl Contents {
+    /// Reads all files, and says which cannot be used. Those hold back no other, least of all a new revocation list.
+    #[must_use]
+    pub fn read(&mut self, config: &TlsConfig) -> Vec<TlsError> {
+        fn keep<T>(former: &mut Option<T>, read: Option<Result<T, TlsError>>) -> Option<TlsError> {
+            read?.map(|new| *former = Some(new)).err()
+        }
+        let authorities = |file: &Named| Authorities::new(file.certificates()?).map_err(|why| file.wrong(&why));
+        let errors = [
+            keep(&mut self.shown, config.shown.as_ref().map(Pair::read)),
+            keep(&mut self.shown_as_client, config.shown_as_client.as_ref().map(Pair::read)),
+            keep(&mut self.authorities, config.authorities.as_ref().map(authorities)),
+            keep(&mut self.revoked, config.revoked.as_ref().map(Named::revoked)),
+        ];
+        errors.into_iter().flatten().collect()
+    }
+}
+
+/// What rustls needs of them.
 #[derive(Clone)]
 pub struct Loaded {
     /// For ports, if there is something to show.
@@ -50,16 +77,14 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// Reads all files.
-    pub fn read(config: &TlsConfig) -> Result<Loaded, TlsError> {
+    /// Of files that have all been read once.
+    pub fn new(config: &TlsConfig, contents: &Contents) -> Result<Loaded, TlsError> {
         let provider = Arc::new(CryptoProvider { cipher_suites: config.suites.all.clone(), ..provider() });
-        let read = |pair: &Option<Pair>| pair.as_ref().map(|pair| pair.read(&provider)).transpose();
-        let (shown, shown_as_client) = (read(&config.shown)?, read(&config.shown_as_client)?);
-        let authorities = |file: &Named| Authorities::new(file.certificates()?).map_err(|why| file.wrong(&why));
+        let (shown, shown_as_client) = (contents.shown.clone(), contents.shown_as_client.clone());
         let verifier = Arc::new(Verifier {
-            authorities: config.authorities.as_ref().map(authorities).transpose()?,
+            authorities: contents.authorities.clone(),
             takes_any_server: config.made_for.is_some() && config.authorities.is_none(),
-            revoked: config.revoked.as_ref().map(Named::revoked).transpose()?.unwrap_or_default(),
+            revoked: contents.revoked.clone().unwrap_or_default(),
             hostnames: config.hostnames.clone(),
             common_names: config.common_names.clone(),
             algorithms: provider.signature_verification_algorithms,
@@ -88,12 +113,12 @@ impl Loaded {
 }
 
 impl Pair {
-    fn read(&self, provider: &CryptoProvider) -> Result<Arc<SingleCertAndKey>, TlsError> {
+    fn read(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
         let certificates = self.certificate.certificates()?;
         // The error itself may quote the file.
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes()?);
         let key = key.map_err(|_| self.key.wrong(&"it has no private key in PEM, or one with a passphrase"))?;
-        let key = provider.key_provider.load_private_key(key);
+        let key = provider().key_provider.load_private_key(key);
         let key = key.map_err(|_| self.key.wrong(&"takes RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519"))?;
         let (_, first) =
             x509_parser::parse_x509_certificate(&certificates[0]).map_err(|why| self.certificate.wrong(&why))?;

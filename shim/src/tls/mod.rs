@@ -1,7 +1,8 @@
 //! TLS: the same checks on every port, by one function, [`Tls::accept`]; and towards other members.
 //!
-//! Certificates, authorities and revocation lists are read anew when their files change. What cannot be read then is
-//! told, and the former goes on. No session is resumed, so that each connection is judged by what counts now.
+//! Certificates, authorities and revocation lists are read anew when their files change. If one cannot be read then,
+//! that is told, and its former contents go on. No session is resumed, so that each connection is judged by what counts
+//! now.
 
 mod certificate;
 mod files;
@@ -23,7 +24,7 @@ pub(crate) use self::certificate::common_name;
 pub(crate) use self::files::provider;
 pub use self::suites::{Suites, SuitesError, Versions};
 
-use self::files::{Loaded, Stamps};
+use self::files::{Contents, Loaded, Stamps};
 use crate::host::{Host, Stream};
 use crate::urls::Url;
 
@@ -76,8 +77,15 @@ pub struct TlsConfig {
 pub struct Tls {
     host: Host,
     config: TlsConfig,
-    /// The files that were looked at last, whether they could be used, and what counts.
-    current: Mutex<(Stamps, bool, Loaded)>,
+    current: Mutex<Current>,
+}
+
+/// The files that were looked at last, whether all could be used, and what counts.
+struct Current {
+    stamps: Stamps,
+    were_good: bool,
+    contents: Contents,
+    loaded: Loaded,
 }
 
 /// Why there can be no TLS; completes the sentence that names the flag.
@@ -97,29 +105,34 @@ impl Tls {
         if let (Some((hosts, years)), Some(Pair { certificate, key })) = (&config.made_for, &config.shown) {
             own::make(&certificate.path, &key.path, hosts, *years).map_err(|error| certificate.wrong(&error))?;
         }
-        let current = Mutex::new((Stamps::of(&config), true, Loaded::read(&config)?));
+        let (stamps, mut contents) = (Stamps::of(&config), Contents::default());
+        if let Some(error) = contents.read(&config).into_iter().next() {
+            return Err(error);
+        }
+        let loaded = Loaded::new(&config, &contents)?;
+        let current = Mutex::new(Current { stamps, were_good: true, contents, loaded });
         Ok(Arc::new(Tls { host, config, current }))
     }
 
     /// What counts now. A look at the files costs a hundredth of a handshake.
     fn current(&self) -> Loaded {
-        let (read, were_good, loaded) = &mut *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = Stamps::of(&self.config);
-        let are_new = stamps != *read;
+        let are_new = stamps != current.stamps;
         // What kept them from being read may have passed, such as a want of descriptors.
-        if are_new || !*were_good {
-            let anew = Loaded::read(&self.config);
-            (*read, *were_good) = (stamps, anew.is_ok());
-            match anew {
-                Err(_) if !are_new => {}
-                Ok(anew) => {
-                    tracing::info!("the certificates have changed, and the new ones count");
-                    *loaded = anew;
+        if are_new || !current.were_good {
+            let errors = current.contents.read(&self.config);
+            (current.stamps, current.were_good) = (stamps, errors.is_empty());
+            current.loaded = Loaded::new(&self.config, &current.contents).expect("suites and versions fit, as before");
+            if errors.is_empty() {
+                tracing::info!("the certificates have changed, and the new ones count");
+            } else if are_new {
+                for error in errors {
+                    tracing::warn!(%error, "the certificates have changed, and the former ones go on");
                 }
-                Err(error) => tracing::warn!(%error, "the certificates have changed, and the former ones go on"),
             }
         }
-        loaded.clone()
+        current.loaded.clone()
     }
 
     /// Agrees on keys with whoever has connected, and looks who it is.

@@ -31,7 +31,7 @@ static OF_THE_SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
 });
 
 /// Who signs certificates that count.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Authorities {
     certificates: Vec<CertificateDer<'static>>,
     names: Vec<DistinguishedName>,

@@ -201,6 +201,33 @@ fn clients_need_a_version_a_suite_and_a_common_name_that_flags_allow() {
 }
 
 #[test]
+fn a_file_that_cannot_be_used_holds_back_no_other() {
+    let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
+    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
+    write("revoked", &ours.revoke(1));
+    let mut flags = ours.flags(folder.path(), &[""], &ours.sign(&["127.0.0.1"], |_| {}));
+    flags.push(format!("--client-crl-file={}", folder.path().join("revoked").display()));
+    let cluster = start(1, &flags);
+    let is_let_in = |by: &Authority, serial: u64| {
+        let shown = by.sign(&[], |wanted| wanted.serial_number = Some(serial.into()));
+        block_on(async { put(&secured(&cluster, &ours, shown), "", "key").await }) == Code::Ok
+    };
+    write("key-file", "");
+    assert!(is_let_in(&ours, 7), "the former key goes on");
+    write("revoked", &ours.revoke(7));
+    assert_eq!([7, 8].map(|serial| is_let_in(&ours, serial)), [false, true]);
+
+    let next = Authority::new("next");
+    assert!(!is_let_in(&next, 8));
+    write("revoked", "cut off");
+    write("trusted-ca-file", &(ours.pem() + &next.pem()));
+    assert_eq!([7, 8].map(|serial| is_let_in(&next, serial)), [false, true], "the former list goes on");
+    for flag in ["--key-file: ", "--client-crl-file: "] {
+        wait_for(flag, || cluster.members()[0].log().contains(flag));
+    }
+}
+
+#[test]
 fn handshakes_that_never_end_keep_out_neither_clients_nor_members() {
     let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
     let shown = ours.sign(&["127.0.0.1"], |_| {});
