@@ -198,7 +198,12 @@ impl Services {
                 .inspect_err(|why| self.note(terms, request.name(), || audit::subject(&request), *why))
                 .map_err(to_grpc)?;
         }
-        let from = terms.credentials.address().map(|address| address.ip());
-        self.users.passwords.hash(from, password).await.map_err(to_grpc)
+        let from = terms.credentials.address();
+        self.users.passwords.hash(from.map(|address| address.ip()), password).await.map_err(|why| {
+            let caller = self.calls.view().auth().identify(&self.users.caller(&terms.credentials));
+            Deed { caller: &caller, from, call: request.name(), what: &audit::subject(&request) }
+                .changed(Some(Err(why)));
+            to_grpc(why)
+        })
     }
 }

@@ -60,6 +60,9 @@ fn an_audit_finds_each_refusal_and_change_and_nobody_finds_a_secret() {
         assert_eq!(put(&channel, &token, "other").await, Code::PermissionDenied);
         assert_eq!(put(&channel, &format!("{token}1"), "app/").await, Code::Unauthenticated);
         assert_eq!(change_password(&channel, &token, "root").await, Code::PermissionDenied);
+        let root = log_in(&channel, "root", PASSWORD).await.expect("a token");
+        let long = pb::AuthUserAddRequest { name: "long".into(), password: PASSWORD.repeat(6), ..Default::default() };
+        AuthClient::new(channel.clone()).user_add(with(&root, long)).await.expect_err("bcrypt takes 72 bytes");
         let create = pb::WatchCreateRequest { key: "app/".into(), range_end: "\0".into(), ..Default::default() };
         let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let told = WatchClient::new(channel).watch(with(&token, tokio_stream::iter([request]))).await;
@@ -90,6 +93,7 @@ fn an_audit_finds_each_refusal_and_change_and_nobody_finds_a_secret() {
         "audit: refused|app|put|key other",
         "audit: refused||put|key app/",
         "audit: refused|app|user_change_password|user root",
+        "audit: not changed|root|user_add|user long",
         "audit: refused|app|watch|keys from app/ on",
         "audit: refused|app|member_remove|member ff",
     ];
