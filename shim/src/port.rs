@@ -14,7 +14,7 @@ use tokio_util::either::Either;
 
 use crate::host::{Host, Listener, Stream};
 use crate::socket::Shared;
-use crate::tls::Tls;
+use crate::tls::{Http, Tls};
 use crate::urls::Url;
 
 /// What a client of TLS begins with, and no other protocol here.
@@ -70,14 +70,19 @@ impl Door {
     ///
     /// # Errors
     /// It does not speak what it has to, or is not let in.
-    pub async fn admit(&self, stream: Stream, address: Option<SocketAddr>) -> io::Result<(Admitted, Peer)> {
+    pub async fn admit(
+        &self,
+        stream: Stream,
+        address: Option<SocketAddr>,
+        preferred: Http,
+    ) -> io::Result<(Admitted, Peer)> {
         let tls = match self {
             Door::Tls(tls) => tls,
             Door::Both(tls) if Shared(&stream).peek().await? == Some(HANDSHAKE) => tls,
             Door::Plain | Door::Both(_) => return Ok((Either::Left(stream), Peer { address, ..Peer::default() })),
         };
         // Boxed, so that a connection does not keep room for a handshake all its life.
-        let (stream, peer) = Box::pin(tls.accept(stream, address)).await?;
+        let (stream, peer) = Box::pin(tls.accept(stream, address, preferred)).await?;
         Ok((Either::Right(Box::new(stream)), peer))
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use crate::host::{Host, Stream, Task};
 use crate::port::{Door, Lobby, Port};
 use crate::seldom::Seldom;
+use crate::tls::Http;
 
 /// How many clients may be about to agree on keys, if that leaves as many connections for others; and for how long.
 const HANDSHAKES_MAX: u32 = 1_024;
@@ -87,7 +88,9 @@ impl<S: Service> Serving<S> {
         let (serving, place) = (Arc::clone(self), self.lobby.enter().await);
         self.host.spawn_detached(async move {
             let (server, end) = (&serving.server, wait_for_end(serving.stopping.clone()));
-            let served = match place.during(door.admit(stream, address)).await {
+            // Until there are calls HTTP/2 is closed, so that their clients go elsewhere. Probes speak both.
+            let preferred = if server.service().takes_calls() { Http::Two } else { Http::One };
+            let served = match place.during(door.admit(stream, address, preferred)).await {
                 Ok((stream, peer)) => server.serve(stream, peer, end).await,
                 // Load balancers look whether a port is open, and say nothing.
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(error),
@@ -122,3 +125,7 @@ pub fn connections(files_max: usize) -> (Arc<Semaphore>, u32) {
 pub fn probes() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(PROBES_MAX))
 }
+
+#[cfg(test)]
+#[path = "serve_tests.rs"]
+mod tests;

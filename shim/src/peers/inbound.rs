@@ -19,6 +19,7 @@ use crate::inbox::{Inbox, Item};
 use crate::port::{Admitted, Lobby, Port};
 use crate::seldom::Seldom;
 use crate::socket::origin;
+use crate::tls::Http;
 use crate::urls::Url;
 
 /// How long a connection may take to say who it is.
@@ -79,7 +80,7 @@ impl Inbound {
                 Ok((stream, from)) => {
                     let (inbound, door, place) = (Arc::clone(&self), port.door.clone(), strangers.enter().await);
                     self.host.spawn_detached(async move {
-                        let meeting = async { inbound.meet(door.admit(stream, from).await?.0).await };
+                        let meeting = async { inbound.meet(door.admit(stream, from, Http::Two).await?.0).await };
                         // Who goes away by itself was not rejected.
                         if let Err(error) = place.during(meeting).await
                             && error.kind() != io::ErrorKind::UnexpectedEof

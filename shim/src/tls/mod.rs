@@ -73,6 +73,15 @@ pub struct TlsConfig {
     pub made_for: Option<(Vec<String>, u32)>,
 }
 
+/// A version of HTTP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Http {
+    /// 1.1 or 1.0.
+    One,
+    /// That of gRPC.
+    Two,
+}
+
 /// TLS as it is now.
 pub struct Tls {
     host: Host,
@@ -135,7 +144,8 @@ impl Tls {
         current.loaded.clone()
     }
 
-    /// Agrees on keys with whoever has connected, and looks who it is.
+    /// Agrees on keys with whoever has connected, and looks who it is. Who speaks both versions of HTTP is told to take
+    /// the preferred one.
     ///
     /// # Errors
     /// It speaks no TLS, or is not let in.
@@ -143,8 +153,12 @@ impl Tls {
         &self,
         stream: Stream,
         address: Option<SocketAddr>,
+        preferred: Http,
     ) -> io::Result<(server::TlsStream<Stream>, Peer)> {
-        let server = self.current().server.expect("checked: a port with TLS has a certificate");
+        let mut server = self.current().server.expect("checked: a port with TLS has a certificate");
+        if preferred == Http::One {
+            Arc::make_mut(&mut server).alpn_protocols.sort_by_key(|name| name == b"h2");
+        }
         let stream = TlsAcceptor::from(server).accept(stream).await.map_err(in_words)?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = shown.map(|first| Bytes::copy_from_slice(first));

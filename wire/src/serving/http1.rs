@@ -78,6 +78,8 @@ where
     builder.timer(TokioTimer::new()).header_read_timeout(WORDS_TIME_MAX);
     // As servers in Go write them, for clients that look for them letter by letter.
     builder.title_case_headers(true);
+    // Who has taken this version for want of the other is to choose again.
+    builder.keep_alive(server.service.takes_calls());
     let served = {
         let begun = Begun { words, io: &mut io, stuck: None };
         let mut connection = pin!(builder.serve_connection(TokioIo::new(begun), answer));
