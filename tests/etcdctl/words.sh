@@ -15,26 +15,58 @@ next() { echo $(($(etcdctl get x --write-out=fields | sed --quiet 's/^"Revision"
 # A transaction of compares, what is done if they hold, and what if not. Each is an argument, and may have lines.
 txn() { printf '%s\n' "$1${1:+$'\n'}" "$2${2:+$'\n'}" "$3${3:+$'\n'}" | etcdctl txn "${@:4}"; }
 
-# Lets a command run that does not end by itself. When it has printed so many lines, and a moment more, it gets what
-# Ctrl-C sends. Its output comes in one piece.
-lines() {
-    local count file=$BASHPID.lines errors=$BASHPID.errors pid status
-    : >"$file"
+# Lets a command run that does not end by itself. When the condition $1 holds, and a moment later, in which it might say
+# too much, it gets what Ctrl-C sends. Its output comes in one piece.
+interrupt_when() {
+    local output=$BASHPID.output errors=$BASHPID.errors pid status
+    : >"$output"
     # Bash lets what is in the background ignore Ctrl-C.
-    env --default-signal=INT "${@:2}" <&0 >"$file" 2>"$errors" &
+    env --default-signal=INT "${@:2}" <&0 >"$output" 2>"$errors" &
     pid=$!
-    for ((count = 0; count < 200; count++)); do
-        [ "$(wc --lines <"$file")" -lt "$1" ] && kill -0 $pid 2>/dev/null || break
-        sleep 0.05
-    done
+    until_so eval "! kill -0 $pid || $1"
     sleep 0.3
     kill -INT $pid 2>/dev/null
     wait $pid
     status=$?
-    cat "$file"
+    cat "$output"
     cat "$errors" >&2
     return $status
 }
+
+# A condition for that: the command has printed so many lines.
+has_printed() { [ "$(wc --lines <"$output")" -ge "$1" ]; }
+
+# Interrupts a command when it has printed all its lines, which are so many.
+lines() { interrupt_when "has_printed $1" "${@:2}"; }
+
+# Interrupts a command that prints nothing when it has begun to watch. By then it has said what Ctrl-C shall do.
+watching() { until_so has_watchers 0 && interrupt_when 'has_watchers 1' "$@"; }
+
+# Types into an interactive watch. After each request stands how many lines there are when it has been answered.
+typed() {
+    local keyboard=$BASHPID.keyboard requests=("$@")
+    mkfifo "$keyboard"
+    interrupt_when type_requests etcdctl watch --interactive <>"$keyboard"
+    echo "status $?"
+    rm "$keyboard"
+}
+
+type_requests() {
+    local at
+    for ((at = 0; at < ${#requests[@]}; at += 2)); do
+        echo "${requests[at]}" >"$keyboard"
+        until_so has_printed "${requests[at + 1]}"
+    done
+}
+
+# Whether the first member has so many watchers.
+has_watchers() { curl --silent "$client1/metrics" | grep --line-regexp "etcd_debugging_mvcc_watcher_total $1"; }
+
+# Whether so many keys begin with $2.
+has_keys() { [ "$(etcdctl get "$2" --prefix --keys-only | grep --count .)" = "$1" ]; }
+
+# Whether the member knows that it stores more than so many bytes. etcd notices a moment after the write.
+stores() { [ "$(etcdctl endpoint status --write-out=fields | sed --quiet 's/^"DBSize" : //p')" -gt "$1" ]; }
 
 # Runs commands at the same time, and shows how each ends, without the log of its attempts.
 together() {
