@@ -55,12 +55,14 @@ type_requests() {
     local at
     for ((at = 0; at < ${#requests[@]}; at += 2)); do
         echo "${requests[at]}" >"$keyboard"
-        until_so has_printed "${requests[at + 1]}"
+        until_so has_printed "${requests[at + 1]}" || return
     done
 }
 
 # Whether the first member has so many watchers.
-has_watchers() { curl --silent "$client1/metrics" | grep --line-regexp "etcd_debugging_mvcc_watcher_total $1"; }
+has_watchers() {
+    curl --silent --max-time 10 "$client1/metrics" | grep --line-regexp "etcd_debugging_mvcc_watcher_total $1"
+}
 
 # Whether so many keys begin with $2.
 has_keys() { [ "$(etcdctl get "$2" --prefix --keys-only | grep --count .)" = "$1" ]; }
@@ -87,7 +89,7 @@ until_so() {
         if "$@" >/dev/null 2>&1; then return 0; fi
         sleep 0.1
     done
-    echo "it never succeeded: $*"
+    echo "it never succeeded: $*" >&2
     return 1
 }
 
@@ -124,6 +126,12 @@ enrol() { etcdctl user add "$1:$1-secret" && etcdctl role add "$1" && etcdctl us
 # Lets in only root, and app, which reads and writes what begins with app/.
 restrict() {
     enrol root && enrol app && etcdctl role grant-permission app readwrite app/ --prefix && etcdctl auth enable
+}
+
+# Waits until each member has applied all that is agreed. One that has not may ask nobody for a password.
+catch_up() {
+    local client
+    for client in ${all//,/ }; do until_so at "$client" as root etcdctl get k; done
 }
 
 # The token that a user gets for its password. etcdctl does not show it.
