@@ -9,8 +9,11 @@ id() { "$@" | grep --only-matching --extended-regexp --max-count=1 '\b[0-9a-f]{1
 # The ID of the member with this name.
 member() { etcdctl member list | sed --quiet "s/^\([0-9a-f]*\), [a-z]*, $1, .*/\1/p"; }
 
+# The field $1 of what this command answers.
+field() { "${@:2}" --write-out=fields | sed --quiet "s/^\"$1\" : //p"; }
+
 # The revision that the next write makes.
-next() { echo $(($(etcdctl get x --write-out=fields | sed --quiet 's/^"Revision" : //p') + 1)); }
+next() { echo $(($(field Revision etcdctl get x) + 1)); }
 
 # A transaction of compares, what is done if they hold, and what if not. Each is an argument, and may have lines.
 txn() { printf '%s\n' "$1${1:+$'\n'}" "$2${2:+$'\n'}" "$3${3:+$'\n'}" | etcdctl txn "${@:4}"; }
@@ -68,7 +71,7 @@ has_watchers() {
 has_keys() { [ "$(etcdctl get "$2" --prefix --keys-only | grep --count .)" = "$1" ]; }
 
 # Whether the member knows that it stores more than so many bytes. etcd notices a moment after the write.
-stores() { [ "$(etcdctl endpoint status --write-out=fields | sed --quiet 's/^"DBSize" : //p')" -gt "$1" ]; }
+stores() { [ "$(field DBSize etcdctl endpoint status)" -gt "$1" ]; }
 
 # Runs commands at the same time, and shows how each ends, without the log of its attempts.
 together() {
