@@ -1,8 +1,6 @@
 //! Gives the crate a digest of the sources that decide how a run goes, so that a failure file can say whether it was
 //! found by the same code.
 
-mod source_digest;
-
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +10,7 @@ const DECIDING: [&str; 4] = ["../core/src", "../substitutes", "../sim/src", "../
 
 fn main() {
     let here = PathBuf::from(env::var("CARGO_MANIFEST_DIR").expect("cargo says where the crate is"));
-    source_digest::export(&DECIDING);
+    detcd_source_digest::export(&DECIDING);
     println!("cargo::rustc-env=DETCD_PROFILE={}", profile());
     println!("cargo::rerun-if-env-changed=DETCD_COMMIT");
     println!("cargo::rustc-env=DETCD_COMMIT={}", commit(&here).unwrap_or_default());

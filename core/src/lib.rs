@@ -6,10 +6,6 @@
 //!
 //! What this crate does *not* know: sockets, files, gRPC, scenarios, clients' retry rules.
 
-// The loop that drives members in tests is shared with those outside this crate.
-#[cfg(test)]
-extern crate self as detcd_core;
-
 pub mod api;
 pub mod backup;
 pub mod config;
@@ -32,6 +28,8 @@ pub mod proto;
 pub mod seed;
 pub mod snapshot;
 pub mod state_machine;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod time;
 pub mod types;
 pub mod wal;

@@ -1,11 +1,9 @@
 //! A client's call.
 
 #![no_main]
-#![allow(dead_code, reason = "each target puts one of the harness's questions")]
 
-#[path = "../../core/tests/decoding/harness.rs"]
-mod harness;
+use detcd_core::testing::decoding;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    harness::call(data);
+    decoding::call(data);
 });

@@ -128,7 +128,7 @@ fn build(package: &str, names: &[&str], folder: &Path) {
     }
     let built = cargo
         // With any test beside them, they take the libraries that `cargo test --workspace` has built.
-        .args(["build", "--quiet", "--workspace", "--test", "tidy"])
+        .args(["build", "--quiet", "--workspace", "--test", "it"])
         .args(names.iter().flat_map(|name| ["--bin", name]))
         .args(["--profile", if profile == "debug" { "dev" } else { profile }, "--target-dir"])
         .arg(folder.parent().expect("a profile's folder lies in the target folder"))

@@ -1,17 +1,13 @@
 //! Members from inside, where the door shows a mistake only by bad luck.
 
-// The choreographies outside this crate drive the members with the same loop.
-#[allow(dead_code)]
-#[path = "../../tests/cluster/mod.rs"]
-mod cluster;
 mod comparison;
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::testing::cluster::{Cluster, snapshots_soon};
 use bytes::Bytes;
-use cluster::{Cluster, snapshots_soon};
 
 use super::clients::calls::Kind;
 use super::clients::reads::{LeaseOp, Waiter};

@@ -34,7 +34,8 @@ pub struct Tree {
 const LEFT_OUT: [&str; 2] = ["target", ".git"];
 
 /// What a build reads of the workspace, beside the manifests at its root.
-const BUILT_FROM: [&str; 7] = [".cargo", "core", "substitutes", "sim", "scenarios", "recording", "replay"];
+const BUILT_FROM: [&str; 8] =
+    [".cargo", "source-digest", "core", "substitutes", "sim", "scenarios", "recording", "replay"];
 
 /// The new text of some files; nothing for those that are removed.
 type Changes = BTreeMap<String, Option<String>>;

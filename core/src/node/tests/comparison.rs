@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::cluster::{Cluster, snapshots_soon};
 use super::{member, put};
 use crate::config::NodeConfig;
 use crate::contract::{Request, Status};
@@ -14,6 +13,7 @@ use crate::proto::etcdserverpb as pb;
 use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::store::Store;
 use crate::state_machine::{Contents, StateMachine};
+use crate::testing::cluster::{Cluster, snapshots_soon};
 use crate::types::NodeId;
 
 const NOBODY: [u64; 0] = [];

@@ -1,0 +1,120 @@
+//! Disks that others have filled: a member goes on with what it has, and always gets out of it by deleting.
+
+use detcd_core::Mark;
+use detcd_core::api::{Request, Response, Status};
+use detcd_core::proto::etcdserverpb as pb;
+
+use crate::cluster::{delete, put};
+use detcd_core::testing::cluster::Cluster;
+
+/// A single member that has written for a while, in segments of 64 KiB, when others take the rest of its disk.
+fn on_a_full_disk(keys: usize) -> Cluster {
+    let mut cluster = Cluster::new(1, |config| config.checkpoint_entries = 100);
+    cluster.leader();
+    for n in 0..300 {
+        assert!(cluster.ask(0, put(&format!("k{}", n % keys), &"v".repeat(1_000))).is_ok());
+    }
+    compact(&mut cluster);
+    cluster.run_ms(2_000);
+    cluster.room_bytes = cluster.used_bytes(0);
+    cluster
+}
+
+/// Puts so many keys; how many were refused because the disk is full.
+fn refused(cluster: &mut Cluster, puts: usize) -> usize {
+    let is_refused = |cluster: &mut Cluster, n| match cluster.ask(0, put(&format!("k{n}"), &"w".repeat(1_000))) {
+        Ok(_) => false,
+        Err(Status::DiskFull) => true,
+        Err(status) => panic!("{status:?}"),
+    };
+    (0..puts).filter(|n| is_refused(cluster, *n)).count()
+}
+
+fn compact(cluster: &mut Cluster) {
+    let revision = cluster.node(0).view().revision();
+    let compact = Request::Compact(pb::CompactionRequest { revision, physical: true });
+    assert!(matches!(cluster.ask(0, compact), Ok(Response::Compact(_))));
+}
+
+#[test]
+fn a_full_disk_does_not_keep_a_state_from_being_written_down() {
+    let mut cluster = on_a_full_disk(300);
+    let before = cluster.marks(0, Mark::CheckpointDurable);
+    let count = refused(&mut cluster, 400);
+    assert!(count > 100, "{count}");
+    assert!(cluster.marks(0, Mark::CheckpointDurable) > before);
+    assert!(cluster.marked(0, Mark::ReserveSpent));
+    assert!(cluster.node(0).status().is_disk_full);
+    let Ok(Response::Status(status)) = cluster.ask(0, Request::Status(pb::StatusRequest {})) else { panic!() };
+    assert_eq!(status.errors, [Status::DiskFull.message()]);
+    for n in 0..300 {
+        assert!(cluster.ask(0, delete(&format!("k{n}"))).is_ok());
+    }
+    compact(&mut cluster);
+    cluster.run_ms(5_000);
+    assert!(!cluster.node(0).status().is_disk_full);
+    assert_eq!(refused(&mut cluster, 50), 0);
+}
+
+#[test]
+fn on_a_small_disk_deleting_a_part_makes_room_for_as_much() {
+    for room_bytes in (500_000..1_000_000).step_by(50_000) {
+        let mut cluster = Cluster::new(1, |_| {});
+        cluster.leader();
+        cluster.room_bytes = room_bytes;
+        let taken = 2_000 - refused(&mut cluster, 2_000);
+        // Two segments, and the state twice.
+        assert!(taken * 2 * 1_100 > (room_bytes - 128_000) / 3 * 2, "{taken} of {room_bytes}");
+        for n in 0..taken / 3 {
+            assert!(cluster.ask(0, delete(&format!("k{n}"))).is_ok());
+        }
+        compact(&mut cluster);
+        cluster.run_ms(5_000);
+        assert_eq!(refused(&mut cluster, taken / 6), 0, "with {room_bytes}");
+    }
+}
+
+#[test]
+fn whoever_compacts_writes_on_for_ever_on_a_disk_that_others_have_filled() {
+    let mut cluster = on_a_full_disk(20);
+    for round in 0..100 {
+        assert_eq!(refused(&mut cluster, 20), 0, "in round {round}");
+        compact(&mut cluster);
+    }
+    cluster.kill(0);
+    cluster.open(0);
+    cluster.leader();
+    assert_eq!(refused(&mut cluster, 20), 0);
+}
+
+#[test]
+fn there_is_room_for_many_deletions_and_for_elections_however_long_a_disk_is_full() {
+    let mut cluster = on_a_full_disk(300);
+    refused(&mut cluster, 400);
+    for n in 0..5_000 {
+        assert!(cluster.ask(0, delete(&format!("k{}", 200 + n % 100))).is_ok(), "deletion {n}");
+        if n == 100 {
+            compact(&mut cluster);
+        }
+        if n % 500 == 0 {
+            cluster.kill(0);
+            cluster.open(0);
+            cluster.leader();
+        }
+    }
+}
+
+#[test]
+fn a_disk_with_room_is_not_called_full_while_the_first_checkpoint_after_a_start_is_written() {
+    let mut cluster = Cluster::new(1, |config| config.checkpoint_entries = 10_000);
+    cluster.leader();
+    assert_eq!(refused(&mut cluster, 500), 0);
+    cluster.kill(0);
+    let config = cluster.config_mut(0);
+    (config.checkpoint_entries, config.checkpoint_chunk_bytes) = (100, 4 << 10);
+    let before = cluster.marks(0, Mark::CheckpointBegun);
+    cluster.open(0);
+    cluster.leader();
+    assert_eq!(refused(&mut cluster, 200), 0);
+    assert!(cluster.marks(0, Mark::CheckpointBegun) > before, "there was one meanwhile");
+}

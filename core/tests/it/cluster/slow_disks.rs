@@ -1,0 +1,84 @@
+//! Disks that take two seconds for each sync: what clients ask for is done in time, and nobody is deposed over it.
+
+use std::collections::BTreeMap;
+
+use detcd_core::Role;
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::{CallId, Term};
+
+use crate::cluster::{get, put};
+use detcd_core::testing::cluster::Cluster;
+
+/// How long each sync takes.
+const SYNC_MS: u64 = 2_000;
+
+fn terms(cluster: &Cluster) -> Vec<Term> {
+    (0..cluster.nodes.len()).map(|at| cluster.node(at).status().term).collect()
+}
+
+/// Calls so often, at one member after the other, and waits for all answers; how long the slowest one took.
+fn slowest_ms(cluster: &mut Cluster, calls: usize, pause_ms: u64, request: impl Fn(usize) -> Request) -> u64 {
+    let mut begun: BTreeMap<CallId, u64> = BTreeMap::new();
+    let (mut slowest_ms, mut made) = (0, 0);
+    while made < calls || !begun.is_empty() {
+        if made < calls && cluster.now_ms.is_multiple_of(pause_ms) {
+            begun.insert(cluster.call(made % cluster.nodes.len(), request(made)), cluster.now_ms);
+            made += 1;
+        }
+        cluster.run_ms(1);
+        for (call, answer) in std::mem::take(&mut cluster.answers) {
+            let begun_ms = begun.remove(&call).expect("it was called");
+            assert!(answer.is_ok(), "{answer:?}");
+            slowest_ms = slowest_ms.max(cluster.now_ms - begun_ms);
+        }
+    }
+    slowest_ms
+}
+
+#[test]
+fn a_write_waits_for_its_own_sync_and_for_the_one_before_it() {
+    for size in [1, 3] {
+        let mut cluster = Cluster::new(size, |_| {});
+        cluster.leader();
+        let before = terms(&cluster);
+        cluster.sync_ms = SYNC_MS;
+        let one_by_one_ms = slowest_ms(&mut cluster, 20, 3_100, |_| put("k", "v"));
+        assert!(one_by_one_ms < SYNC_MS + 100, "{one_by_one_ms}");
+        let together_ms = slowest_ms(&mut cluster, 500, 70, |n| put(&format!("k{n}"), "v"));
+        assert!(together_ms < 2 * SYNC_MS + 100, "{together_ms}");
+        assert_eq!(terms(&cluster), before, "nobody is deposed");
+    }
+}
+
+#[test]
+fn reads_and_renewals_do_not_wait_for_what_is_being_written() {
+    let mut cluster = Cluster::new(3, |_| {});
+    cluster.leader();
+    assert!(cluster.ask(0, Request::LeaseGrant(pb::LeaseGrantRequest { id: 5, ttl: 5 })).is_ok());
+    cluster.sync_ms = SYNC_MS;
+    let slowest_ms = slowest_ms(&mut cluster, 300, 100, |n| match n % 3 {
+        0 => get("k"),
+        _ => Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 5 }),
+    });
+    assert!(slowest_ms < 300, "{slowest_ms}");
+    let alive = cluster.ask(1, Request::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id: 5, keys: false }));
+    assert!(matches!(&alive, Ok(Response::LeaseTimeToLive(lease)) if lease.ttl > 0), "{alive:?}");
+}
+
+#[test]
+fn members_that_begin_on_slow_disks_elect_a_leader_in_time() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(3, |config| config.seed = seed);
+        (0..3).for_each(|at| cluster.kill(at));
+        cluster.disks.iter_mut().for_each(BTreeMap::clear);
+        cluster.sync_ms = SYNC_MS;
+        (0..3).for_each(|at| cluster.open(at));
+        let begun_ms = cluster.now_ms;
+        while cluster.nodes.iter().flatten().all(|node| node.status().role != Role::Leader) {
+            cluster.run_ms(100);
+            assert!(cluster.now_ms - begun_ms < 25_000, "a log takes ten seconds to begin, and a campaign five");
+        }
+        slowest_ms(&mut cluster, 10, 500, |_| put("k", "v"));
+    }
+}

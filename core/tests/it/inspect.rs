@@ -1,0 +1,152 @@
+//! What is found in a data directory is what a member has that starts on it; and of a damaged one, what a member had
+//! at some time, as late as can be.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use detcd_core::api::Request;
+use detcd_core::backup::{BackupWriter, Inspected, Revisions, inspect, restore, write_member};
+use detcd_core::digest::Digest;
+use detcd_core::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
+use detcd_core::testing::cluster::{Cluster, snapshots_soon};
+use detcd_core::types::{LogIndex, Term};
+use detcd_core::{DiskAction, DiskError, DiskReply, HaltReason, Listing, Node, NodeConfig, Note, Trial, seed};
+
+type Disk = BTreeMap<String, Vec<u8>>;
+
+fn listing(disk: &Disk) -> Listing {
+    Listing { files: disk.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect() }
+}
+
+fn read(disk: &Disk, file: &str, offset: u64, len: u64) -> Bytes {
+    let bytes = &disk[file];
+    let start = bytes.len().min(offset as usize);
+    Bytes::copy_from_slice(&bytes[start..bytes.len().min(start + len as usize)])
+}
+
+fn inspected(disk: &Disk) -> Inspected {
+    inspect(&listing(disk), &|file, offset, len| Ok(read(disk, file, offset, len)))
+}
+
+/// Members that wrote some keys, with leases, a compaction and checkpoints.
+fn used(size: usize) -> Cluster {
+    let mut cluster = Cluster::new(size, |config: &mut NodeConfig| {
+        snapshots_soon(config);
+        config.wal_segment_bytes = 4 << 10;
+        config.checkpoint_growth_percent = 30;
+    });
+    let leader = cluster.leader();
+    cluster.ask(leader, Request::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 9_000 })).expect("a lease");
+    for number in 0..70 {
+        let (key, lease) = (format!("key {}", number % 9).into(), if number % 4 == 0 { 5 } else { 0 });
+        let put = PutRequest { key, value: vec![b'v'; number * 3].into(), lease, ..PutRequest::default() };
+        cluster.ask(leader, Request::Put(put)).expect("it writes");
+    }
+    cluster.ask(leader, Request::Compact(CompactionRequest { revision: 40, physical: false })).expect("it compacts");
+    cluster.run_ms(1_000);
+    cluster
+}
+
+#[test]
+fn what_is_found_is_what_the_member_had() {
+    for size in [1, 3] {
+        let cluster = used(size);
+        for at in 0..size {
+            let found = inspected(&cluster.disks[at]);
+            let (view, status) = (cluster.node(at).view(), cluster.node(at).status());
+            assert_eq!(found.damage, None);
+            assert!(!found.checkpoints.is_empty() && found.checkpoints.iter().all(|file| file.damage.is_none()));
+            assert_eq!(found.log.owner, Some((status.member, view.cluster_id())));
+            let newest = found.newest.expect("there is a state");
+            assert_eq!((newest.view.digest(), newest.term, newest.unknown), (view.digest(), status.term, None));
+        }
+    }
+}
+
+#[test]
+fn without_a_checkpoint_the_state_is_made_from_the_founding_on() {
+    let mut cluster = Cluster::new(3, |_| {});
+    cluster.leader();
+    cluster.run_ms(3_000);
+    let newest = inspected(&cluster.disks[0]).newest.expect("there is a log");
+    assert_eq!(newest.view.digest(), cluster.node(0).view().digest());
+    assert!(inspected(&Disk::new()).newest.is_none(), "nothing is in an empty directory");
+}
+
+#[test]
+fn a_damaged_checkpoint_costs_nothing_that_the_log_still_has() {
+    let mut cluster = Cluster::new(1, |config: &mut NodeConfig| {
+        snapshots_soon(config);
+        config.checkpoint_growth_percent = 0;
+    });
+    cluster.leader();
+    for _ in 0..50 {
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+        cluster.ask(0, Request::Put(put)).expect("it writes");
+    }
+    let mut disk = cluster.disks[0].clone();
+    let found = inspected(&disk);
+    let newest = &found.checkpoints[0];
+    disk.get_mut(&newest.file).expect("it is there")[newest.size_bytes as usize / 2] ^= 1;
+    let found = inspected(&disk);
+    assert!(found.checkpoints[0].damage.is_some());
+    assert_eq!(found.newest.expect("the log has it all").view.revision(), 51);
+}
+
+#[test]
+fn a_disk_without_room_for_the_log_is_told_when_a_member_is_written() {
+    let config = Cluster::new(1, |_| {}).config_mut(0).clone();
+    let mut writer = BackupWriter::new(used(1).node(0).view(), Term(2));
+    let backup: Vec<u8> = std::iter::from_fn(|| writer.next_piece(1 << 20)).flatten().collect();
+    let read = |offset: u64, bytes| Some(backup.get(offset as usize..)?.get(..bytes)?.to_vec());
+    let view = restore(&read, &config, Revisions::default()).expect("a backup").view();
+    let mut perform = |action: DiskAction| match action {
+        DiskAction::Allocate { file, .. } if file.starts_with("member/wal/") => Err(DiskError::NoSpace),
+        _ => Ok(DiskReply::Done),
+    };
+    let written = write_member(&config, &view, &mut perform);
+    assert!(matches!(written, Err(HaltReason::Disk { error, .. }) if error == "no space left on device"));
+}
+
+/// Damage that a disk may do, drawn by number: a file that is cut off, a sector that is lost, or a changed byte.
+fn damage(disk: &mut Disk, number: u64) -> String {
+    let draw = |what, bound: usize| seed::draw_below(7, &[number, what], bound as u64) as usize;
+    let file = disk.keys().nth(draw(0, disk.len())).expect("one of them").clone();
+    let bytes = disk.get_mut(&file).expect("one of them");
+    let at = draw(1, bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1));
+    match draw(2, 4) {
+        0 => bytes.truncate(at),
+        1 => bytes.iter_mut().skip(at / 512 * 512).take(512).for_each(|byte| *byte = 0),
+        _ => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << draw(3, 8)),
+    }
+    format!("{file} damaged at {at}, draw {number}")
+}
+
+#[test]
+fn whatever_is_damaged_what_is_found_was_there_and_is_all_there_if_a_member_starts() {
+    for size in [1, 3] {
+        let mut cluster = used(size);
+        let applied = |note: &Note| match note {
+            Note::Applied { index, state, .. } => Some((*index, *state)),
+            _ => None,
+        };
+        let states: BTreeSet<(LogIndex, Digest)> = cluster.notes.iter().flatten().filter_map(applied).collect();
+        let (whole, disk) = (cluster.node(0).view(), cluster.disks[0].clone());
+        for number in 0..500 {
+            let mut disk = disk.clone();
+            let damage = damage(&mut disk, number);
+            let found = inspected(&disk);
+            let newest = found.newest.map(|newest| (newest.view.applied(), newest.view.digest()));
+            assert!(newest.is_none_or(|newest| states.contains(&newest)), "{damage}: {newest:?} never was");
+            let config = cluster.config_mut(0).clone();
+            match Node::try_open(config, listing(&disk), &|file, offset, len| Ok(read(&disk, file, offset, len))) {
+                Trial::Halts(reason) | Trial::BeginsAnew(reason) => {
+                    let is_told = found.damage.is_some() || found.checkpoints.iter().any(|file| file.damage.is_some());
+                    assert!(is_told, "{damage}: {reason}");
+                }
+                Trial::GoesOn if found.damage.is_some() => {}
+                Trial::GoesOn => assert_eq!(newest, Some((whole.applied(), whole.digest())), "{damage}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! Integration tests of the core, through its public API.
+
+mod cluster;
+mod decoding;
+mod identity;
+mod inspect;
+mod locks;
+mod membership;
+mod old_disks;
+mod repair;
+mod store_model;
+mod survivors;
+mod transcripts;

@@ -1,0 +1,294 @@
+//! A cluster loses its quorum for good, and the member that is left goes on alone with all that it has.
+
+use std::cell::RefCell;
+
+use detcd_core::api::{Request, Response};
+use detcd_core::backup::Survivor;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::testing::cluster::{Cluster, snapshots_soon};
+use detcd_core::types::NodeId;
+use detcd_core::wal::{Recovery, WalConfig};
+use detcd_core::{
+    DiskAction, DiskError, DiskReply, HaltReason, Listing, NodeConfig, Readiness, Role, StoreView, Unheard,
+};
+
+fn put(cluster: &mut Cluster, at: usize, value: &str) {
+    let put = pb::PutRequest { key: "k".into(), value: value.to_owned().into(), ..Default::default() };
+    cluster.ask(at, Request::Put(put)).expect("a write");
+}
+
+fn value(cluster: &mut Cluster, at: usize) -> String {
+    let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+    let Ok(Response::Range(range)) = cluster.ask(at, Request::Range(range)) else { panic!("it reads alone") };
+    range.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap()).unwrap_or_default()
+}
+
+/// What etcd's tools compare: the hash of all keys with their history.
+fn hash(cluster: &mut Cluster, at: usize) -> u32 {
+    match cluster.ask(at, Request::HashKv(pb::HashKvRequest { revision: 0 })) {
+        Ok(Response::HashKv(response)) => response.hash,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn listing(cluster: &Cluster, at: usize) -> Listing {
+    Listing { files: cluster.disks[at].iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect() }
+}
+
+/// What a member that is down has, and who it would go on without.
+fn survivor(cluster: &mut Cluster, at: usize) -> Result<(Survivor, Vec<u64>), HaltReason> {
+    let (config, listing) = (cluster.config_mut(at).clone(), listing(cluster, at));
+    let cluster = RefCell::new(cluster);
+    let read = |file: &str, offset, len| match cluster
+        .borrow_mut()
+        .disk(at, DiskAction::Read { file: file.into(), offset, len })
+    {
+        DiskReply::Data(bytes) => Ok(bytes),
+        DiskReply::Done => unreachable!("a read gives data"),
+    };
+    let survivor = Survivor::find(&config, &listing, &read)?;
+    let others = survivor.others().map(|member| member.id).collect();
+    Ok((survivor, others))
+}
+
+/// Lets a member that is down go on alone; the disk does so many things for it, and then no more.
+fn force(cluster: &mut Cluster, at: usize, actions: usize) -> Result<StoreView, HaltReason> {
+    let (survivor, _) = survivor(cluster, at)?;
+    let (config, mut left) = (cluster.config_mut(at).clone(), actions);
+    survivor.go_on_alone(&config, &mut |action| {
+        left = left.checked_sub(1).ok_or(DiskError::Io("it was killed".to_string()))?;
+        Ok(cluster.disk(at, action))
+    })
+}
+
+/// Three members that have met, with leases, an alarm and a history.
+fn used(adjust: impl Fn(&mut NodeConfig)) -> Cluster {
+    let mut cluster = Cluster::new(3, adjust);
+    cluster.leader();
+    cluster.run_ms(3_000);
+    let leader = cluster.leader();
+    cluster.ask(leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 5, ttl: 9_000 })).expect("a lease");
+    for number in 0..40 {
+        let (key, lease) = (format!("key {}", number % 9).into(), if number % 4 == 0 { 5 } else { 0 });
+        let put = pb::PutRequest { key, value: vec![b'v'; number].into(), lease, ..Default::default() };
+        cluster.ask(leader, Request::Put(put)).expect("it writes");
+    }
+    let alarm = pb::AlarmRequest { action: 1, member_id: 2, alarm: pb::AlarmType::Nospace.into() };
+    cluster.ask(leader, Request::Alarm(alarm)).expect("an alarm");
+    cluster.run_ms(1_000);
+    cluster
+}
+
+fn lose_all(cluster: &mut Cluster) {
+    (0..3).for_each(|at| cluster.kill(at));
+}
+
+fn join(cluster: &mut Cluster, at: usize) -> usize {
+    let new = cluster.nodes.len();
+    let peer_ur_ls = vec![format!("http://m{new}:2380")];
+    let request = pb::MemberAddRequest { peer_ur_ls, is_learner: false, id: new as u64 + 1 };
+    cluster.ask(at, Request::MemberAdd(request)).expect("it may grow");
+    cluster.join(at, |_| {});
+    cluster.open(new);
+    cluster.run_ms(5_000);
+    assert_eq!(cluster.node(new).status().readiness, Readiness::Ready);
+    new
+}
+
+#[test]
+fn the_last_member_goes_on_with_everything_and_the_cluster_grows_again() {
+    let mut cluster = used(snapshots_soon);
+    let (before, hash) = (cluster.node(1).view(), hash(&mut cluster, 1));
+    lose_all(&mut cluster);
+    assert_eq!(survivor(&mut cluster, 1).expect("it is whole").1, [1, 3]);
+    let after = force(&mut cluster, 1, usize::MAX).expect("it goes on");
+    assert_eq!((after.revision(), after.compacted()), (before.revision(), before.compacted()));
+    assert_eq!(after.alarms(), before.alarms());
+    assert!(survivor(&mut cluster, 1).expect("it is whole").1.is_empty(), "there is nobody left to go on without");
+    cluster.open(1);
+    assert_eq!(cluster.leader(), 1);
+    assert_eq!(self::hash(&mut cluster, 1), hash, "the same keys at the same revisions");
+    let disarm = pb::AlarmRequest { action: 2, member_id: 2, alarm: pb::AlarmType::Nospace.into() };
+    cluster.ask(1, Request::Alarm(disarm)).expect("it is put off");
+    let lease = pb::LeaseTimeToLiveRequest { id: 5, keys: true };
+    let Ok(Response::LeaseTimeToLive(lease)) = cluster.ask(1, Request::LeaseTimeToLive(lease)) else { panic!() };
+    assert!(lease.granted_ttl == 9_000 && !lease.keys.is_empty(), "{lease:?}");
+    let newest = [join(&mut cluster, 1), join(&mut cluster, 1)];
+    put(&mut cluster, newest[0], "three again");
+    cluster.run_ms(500);
+    assert_eq!(value(&mut cluster, newest[1]), "three again");
+}
+
+/// Two members come back that were given up; they have a quorum of the former cluster.
+fn expect_two_histories(mut cluster: Cluster) {
+    lose_all(&mut cluster);
+    force(&mut cluster, 0, usize::MAX).expect("it goes on");
+    (0..3).for_each(|at| cluster.open(at));
+    cluster.run_ms(5_000);
+    put(&mut cluster, 0, "new");
+    put(&mut cluster, 1, "former");
+    cluster.run_ms(20_000);
+    assert_eq!([0, 1, 2].map(|at| value(&mut cluster, at)), ["new", "former", "former"]);
+    assert_eq!(cluster.node(0).status().role, Role::Leader);
+    assert!(cluster.halted.iter().all(Option::is_none));
+    let unheard = |at: usize| cluster.node(at).status().unheard;
+    assert!(matches!(unheard(0), Some((_, Unheard::OtherFounding))), "{:?}", unheard(0));
+}
+
+#[test]
+fn former_members_that_come_back_keep_their_history_and_both_sides_say_so() {
+    let mut cluster = used(|_| {});
+    put_off_alarm(&mut cluster);
+    expect_two_histories(cluster);
+
+    let mut cluster = used(|_| {});
+    lose_all(&mut cluster);
+    force(&mut cluster, 0, usize::MAX).expect("it goes on");
+    (0..2).for_each(|at| cluster.open(at));
+    cluster.run_ms(5_000);
+    assert_eq!(cluster.node(1).status().unheard, Some((NodeId(1), Unheard::OtherFounding)));
+    cluster.kill(1);
+    cluster.run_ms(11_000);
+    assert_eq!(cluster.node(0).status().unheard, None, "who is gone is not spoken of for ever");
+}
+
+#[test]
+fn former_members_of_a_cluster_that_had_no_founding_yet_are_not_listened_to_either() {
+    let mut cluster = used(|config| config.version = 1);
+    put_off_alarm(&mut cluster);
+    (0..3).for_each(|at| cluster.config_mut(at).version = detcd_core::config::CLUSTER_VERSION);
+    expect_two_histories(cluster);
+}
+
+fn put_off_alarm(cluster: &mut Cluster) {
+    let disarm = pb::AlarmRequest { action: 2, member_id: 2, alarm: pb::AlarmType::Nospace.into() };
+    cluster.ask(0, Request::Alarm(disarm)).expect("it is put off");
+}
+
+#[test]
+fn a_write_is_kept_that_only_the_lost_leader_knew_to_be_acknowledged() {
+    let mut cluster = Cluster::new(3, |_| {});
+    cluster.leader();
+    cluster.run_ms(3_000);
+    let leader = cluster.leader();
+    let survivor = (leader + 1) % 3;
+    cluster.kill((leader + 2) % 3);
+    let request = pb::PutRequest { key: "k".into(), value: "acknowledged".into(), ..Default::default() };
+    // An append to each of the others, and nothing that tells of the commit.
+    cluster.filter({
+        let mut appends = 0;
+        move |kind| {
+            appends += usize::from(kind == "append");
+            usize::from(appends <= 2 && kind != "heartbeat")
+        }
+    });
+    let call = cluster.call(leader, Request::Put(request));
+    while cluster.answers.remove(&call).is_none() {
+        cluster.run_ms(1);
+    }
+    lose_all(&mut cluster);
+    let (config, files) = (cluster.config_mut(survivor).clone(), listing(&cluster, survivor));
+    let disk = cluster.disks[survivor].clone();
+    let read = |file: &str, offset: u64, len: u64| {
+        let bytes = &disk[file];
+        let end = bytes.len().min((offset + len) as usize);
+        Ok(bytes[end.min(offset as usize)..end].to_vec().into())
+    };
+    let log = Recovery::read(WalConfig::of(&config), &files, &read).expect("it is whole");
+    assert!(log.hard_state.commit < log.last_index(), "the survivor does not know that it was committed");
+    force(&mut cluster, survivor, usize::MAX).expect("it goes on");
+    cluster.filter(|_| 1);
+    cluster.open(survivor);
+    cluster.leader();
+    assert_eq!(value(&mut cluster, survivor), "acknowledged");
+}
+
+#[test]
+fn a_change_of_members_that_was_not_decided_counts_for_nothing() {
+    let mut cluster = Cluster::new(3, |config| config.strict_reconfiguration = false);
+    cluster.leader();
+    cluster.run_ms(3_000);
+    let leader = cluster.leader();
+    let other = (leader + 1) % 3;
+    (0..3).filter(|at| *at != leader).for_each(|at| cluster.kill(at));
+    cluster.call(leader, Request::MemberRemove(pb::MemberRemoveRequest { id: other as u64 + 1 }));
+    cluster.run_ms(100);
+    assert!(cluster.node(leader).status().last > cluster.node(leader).status().commit);
+    cluster.kill(leader);
+    let after = force(&mut cluster, leader, usize::MAX).expect("it goes on");
+    assert!(!after.has_removed(NodeId(other as u64 + 1)) && after.members().count() == 1);
+}
+
+#[test]
+fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or_in_the_new_one() {
+    let mut cluster = used(snapshots_soon);
+    let revision = cluster.node(0).view().revision();
+    lose_all(&mut cluster);
+    let disk = cluster.disks[0].clone();
+    let mut sizes = Vec::new();
+    for actions in 0.. {
+        cluster.disks[0] = disk.clone();
+        let is_done = force(&mut cluster, 0, actions).is_ok();
+        let interrupted = cluster.disks[0].clone();
+        cluster.open(0);
+        cluster.run_ms(3_000);
+        assert_eq!((&cluster.halted[0], cluster.node(0).view().revision()), (&None, revision));
+        sizes.push(cluster.node(0).view().members().count());
+        cluster.kill(0);
+        cluster.disks[0] = interrupted;
+        if survivor(&mut cluster, 0).expect("it is whole").1.is_empty() {
+            assert_eq!(sizes.last(), Some(&1), "who finds nothing to do has been there");
+        } else {
+            force(&mut cluster, 0, usize::MAX).expect("it goes on");
+        }
+        cluster.open(0);
+        assert_eq!(cluster.leader(), 0);
+        assert_eq!((cluster.node(0).view().members().count(), cluster.node(0).view().revision()), (1, revision));
+        cluster.kill(0);
+        if is_done {
+            break;
+        }
+    }
+    assert!(sizes.is_sorted_by(|a, b| a >= b) && sizes.first() == Some(&3) && sizes.last() == Some(&1), "{sizes:?}");
+}
+
+#[test]
+fn on_a_full_disk_it_goes_on_with_the_room_that_it_had_kept_for_the_next_checkpoint() {
+    const RESERVE: &str = "member/snap/reserve.tmp";
+    let mut cluster = used(snapshots_soon);
+    lose_all(&mut cluster);
+    assert!(cluster.disks[1].contains_key(RESERVE));
+    let (survivor, _) = survivor(&mut cluster, 1).expect("it is whole");
+    let config = cluster.config_mut(1).clone();
+    let went_on = survivor.go_on_alone(&config, &mut |action| {
+        let is_full = cluster.disks[1].contains_key(RESERVE);
+        if is_full && matches!(action, DiskAction::Allocate { .. }) {
+            return Err(DiskError::NoSpace);
+        }
+        Ok(cluster.disk(1, action))
+    });
+    went_on.expect("there is room after all");
+    cluster.open(1);
+    assert_eq!(cluster.leader(), 1);
+}
+
+#[test]
+fn who_has_no_data_or_lacks_some_or_was_removed_does_not_go_on_alone() {
+    let mut cluster = Cluster::new(3, |_| {});
+    cluster.leader();
+    cluster.run_ms(3_000);
+    let leader = cluster.leader();
+    let gone = (leader + 1) % 3;
+    cluster.run_ms(5_000);
+    cluster.ask(leader, Request::MemberRemove(pb::MemberRemoveRequest { id: gone as u64 + 1 })).expect("it leaves");
+    cluster.run_ms(3_000);
+    lose_all(&mut cluster);
+    assert_eq!(survivor(&mut cluster, gone).unwrap_err(), HaltReason::Removed);
+
+    let (_, log) = cluster.disks[leader].iter_mut().find(|(name, _)| name.ends_with(".wal")).expect("a log");
+    log[100] ^= 1;
+    assert!(matches!(survivor(&mut cluster, leader), Err(HaltReason::Damaged { .. })));
+
+    cluster.disks[leader].clear();
+    assert!(matches!(survivor(&mut cluster, leader), Err(HaltReason::Foreign { .. })));
+}

@@ -1,0 +1,67 @@
+//! Members that listen for the others elsewhere from a time on.
+
+use std::time::Duration;
+
+use detcd_tests::cluster::{Cluster, free_port};
+
+use crate::members::{add_flags, added, block_on, flag, members, operator, urls, wait_for, write_everywhere};
+
+/// Tells the others, and starts the member anew at another port, with flags that say the same.
+fn relocate(cluster: &mut Cluster, place: usize, told: &[usize]) {
+    let (old, new) = (flag(cluster, place, "--listen-peer-urls"), format!("http://127.0.0.1:{}", free_port()));
+    let others = urls(cluster, told);
+    let id = block_on(operator::id_at(&others, &old));
+    block_on(operator::relocate(&others, id, &new));
+    if cluster.members()[place].pid().is_some() {
+        cluster.terminate(place).expect("it stops");
+    }
+    let founders = flag(cluster, place, "--initial-cluster").replace(&old, &new);
+    let flags =
+        [["--listen-peer-urls", &new], ["--initial-advertise-peer-urls", &new], ["--initial-cluster", &founders]];
+    add_flags(cluster, place, flags.as_flattened());
+    cluster.restart(place).expect("it has its data");
+}
+
+#[test]
+fn members_whose_peer_url_changes_are_reached_there() {
+    let mut cluster = members(2);
+    let (third, _) = added(&mut cluster, &[0, 1]);
+    cluster.restart(third).expect("it joins");
+    write_everywhere(&cluster, &[0, 1, third], "before");
+    // One that has founded the cluster, and one that has joined it.
+    for place in [0, third] {
+        relocate(&mut cluster, place, &[0, 1, third]);
+        write_everywhere(&cluster, &[place, 0, 1, third], &format!("{place} is there"));
+    }
+}
+
+#[test]
+fn a_member_that_is_to_listen_elsewhere_works_where_it_does_until_it_moves() {
+    let mut cluster = members(2);
+    let both = urls(&cluster, &[0, 1]);
+    let id = block_on(operator::id_at(&both, &cluster.members()[0].peer_url()));
+    block_on(operator::relocate(&both, id, &format!("http://127.0.0.1:{}", free_port())));
+    // Longer than a leader stays that hears nobody.
+    std::thread::sleep(Duration::from_secs(3));
+    write_everywhere(&cluster, &[0, 1], "both are there");
+    cluster.kill(0);
+    cluster.restart(0).expect("it starts as before");
+    write_everywhere(&cluster, &[1, 0], "both are there again");
+}
+
+#[test]
+fn a_member_finds_the_others_who_have_all_moved_while_it_was_down() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "before");
+    cluster.terminate(2).expect("it stops");
+    for place in [0, 1] {
+        relocate(&mut cluster, place, &[0, 1]);
+    }
+    write_everywhere(&cluster, &[0, 1], "after");
+    cluster.launch(2).expect("it starts");
+    wait_for("it to have the newest write", || {
+        let own = block_on(crate::members::own_value(&cluster.members()[2].client_url()));
+        own.is_ok_and(|value| value.as_deref() == Some("after"))
+    });
+    write_everywhere(&cluster, &[2, 0, 1], "all are there");
+}

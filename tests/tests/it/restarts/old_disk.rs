@@ -1,0 +1,86 @@
+//! A data directory that comes back as it was a while ago, as from a backup of the whole machine.
+
+use std::process::Command;
+use std::time::Duration;
+
+use detcd_tests::cluster::{Cluster, ClusterOptions};
+use detcd_tests::launch;
+use etcd_client::Client;
+
+use crate::restarts::{block_on, own_value, put, tries, wait_for};
+
+/// Whoever knows for so long that something is committed knows it in its next life, too.
+const KNOWN_WITHIN: Duration = Duration::from_millis(500);
+
+/// Three members that have all written `older`, the first of which leads, and an old copy of the second one's data,
+/// which has nothing later. Gives their places, and where clients reach them.
+fn with_a_copy() -> (Cluster, [usize; 3], [String; 3]) {
+    let mut cluster = Cluster::start(&ClusterOptions::three(launch::detcd())).expect("three members come up");
+    wait_for("the directories to be known", || cluster.has_met());
+    let leads = |at: &usize| block_on(is_leader(&cluster.members()[*at].client_url()));
+    let leader = (0..3).find(leads).expect("somebody leads");
+    let places = [0, 1, 2].map(|next| (leader + next) % 3);
+    let urls = places.map(|at| cluster.members()[at].client_url());
+    block_on(put(&urls[0], "older")).expect("three write");
+    wait_for("the write", || block_on(own_value(&urls[1])).is_ok_and(|value| value.as_deref() == Some("older")));
+    cluster.terminate(places[1]).expect("it stops");
+    let dir = cluster.members()[places[1]].data_dir();
+    let copied = Command::new("cp").arg("-r").arg(&dir).arg(dir.with_extension("old")).status().expect("cp starts");
+    assert!(copied.success());
+    cluster.restart(places[1]).expect("it starts again");
+    (cluster, places, urls)
+}
+
+async fn is_leader(url: &str) -> bool {
+    let mut client = Client::connect([url], None).await.expect("it serves");
+    let status = client.status().await.expect("it tells");
+    status.header().is_some_and(|header| header.member_id() == status.leader())
+}
+
+/// The member begins with the copy the next time.
+fn bring_back(cluster: &mut Cluster, at: usize) {
+    cluster.kill(at);
+    let dir = cluster.members()[at].data_dir();
+    std::fs::remove_dir_all(&dir).expect("it was there");
+    std::fs::rename(dir.with_extension("old"), dir).expect("it was copied");
+}
+
+#[test]
+fn a_member_with_an_old_disk_halts_or_gets_everything_back() {
+    for _ in 0..tries(1) {
+        let (mut cluster, [_, old, _], urls) = with_a_copy();
+        block_on(put(&urls[0], "newer")).expect("three write");
+        wait_for("the write", || block_on(own_value(&urls[1])).is_ok_and(|value| value.as_deref() == Some("newer")));
+        bring_back(&mut cluster, old);
+        cluster.launch(old).expect("it starts");
+        // One who has led since does not know how far it was, and sends it everything.
+        wait_for("the member to halt, or to have everything back", || {
+            cluster.members()[old].log().contains("this member lost data that it had acknowledged")
+                || block_on(own_value(&urls[1])).is_ok_and(|value| value.as_deref() == Some("newer"))
+        });
+        assert_eq!(block_on(own_value(&urls[0])).expect("it reads"), Some("newer".into()));
+    }
+}
+
+#[test]
+fn what_is_lost_over_an_old_disk_is_kept_and_told_by_who_still_has_it() {
+    for _ in 0..tries(1) {
+        let (mut cluster, [knows, old, behind], urls) = with_a_copy();
+        cluster.kill(behind);
+        wait_for("two to write", || block_on(put(&urls[0], "newer")).is_ok());
+        std::thread::sleep(KNOWN_WITHIN);
+        cluster.kill(knows);
+        bring_back(&mut cluster, old);
+        cluster.launch(old).expect("it starts");
+        cluster.restart(behind).expect("two are a quorum");
+        cluster.wait_ready(old).expect("two are a quorum");
+        assert_eq!(block_on(own_value(&urls[2])).expect("it reads"), Some("older".into()), "nobody here can know");
+        block_on(put(&urls[2], "later")).expect("two write");
+        cluster.launch(knows).expect("it starts");
+        wait_for("the one who knows to say so", || {
+            cluster.members()[knows].log().contains("it lacks what this member knows to be committed")
+        });
+        assert_eq!(block_on(own_value(&urls[0])).expect("it reads"), Some("newer".into()));
+        assert_eq!(block_on(own_value(&urls[1])).expect("it reads"), Some("later".into()));
+    }
+}

@@ -1,0 +1,70 @@
+//! A cluster of an earlier version is upgraded one by one, under load.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use detcd_core::config::CLUSTER_VERSION;
+use detcd_tests::cluster::{Cluster, ClusterOptions};
+use detcd_tests::{etcd, launch};
+use etcd_client::Client;
+
+use crate::restarts::rolling::{count, under_load};
+use crate::restarts::{WITHIN, block_on, wait_for};
+
+/// The hash of everything on each member, while nobody writes.
+async fn hashes(urls: &[String]) -> Vec<u32> {
+    let mut hashes = Vec::new();
+    for url in urls {
+        let mut client = Client::connect([url], None).await.expect("it serves");
+        // A read through a quorum: the member has everything then.
+        client.get("k", None).await.expect("it reads");
+        hashes.push(client.hash_kv(0).await.expect("it answers").hash());
+    }
+    hashes
+}
+
+#[test]
+fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
+    let Some(released) = std::env::var_os("DETCD_RELEASED_BIN").map(PathBuf::from) else {
+        return etcd::skipped("an upgrade: DETCD_RELEASED_BIN names no earlier detcd");
+    };
+    let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
+    // Members of 7734d58 are ready before they are listed with their addresses.
+    std::thread::sleep(Duration::from_secs(1));
+    let (earlier, newest) = (cluster.versions().max().expect("three members"), CLUSTER_VERSION);
+    let report = under_load(&mut cluster, "an upgrade", |cluster| {
+        cluster.set_program(launch::detcd());
+        for at in 0..3 {
+            cluster.terminate(at).expect("it stops");
+            cluster.restart(at).expect("it has its data");
+            assert!(at == 2 || cluster.versions().all(|version| version <= earlier), "not all know a newer one");
+            std::thread::sleep(Duration::from_secs(5));
+        }
+    });
+    let Some(report) = report else { return };
+    println!("{} writes, {} events, ended: {}", report["writes"], report["events"], report["ends"]);
+    assert!(count(&report, "events") >= count(&report, "writes") || !report["ends"].is_null(), "{report}");
+    wait_for("the newer version", || cluster.versions().all(|version| version == newest));
+    let all = block_on(hashes(&cluster.endpoints()));
+    assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
+    if earlier == newest {
+        return;
+    }
+
+    // An earlier program takes no part any more, and leaves the data whole (docs/operating.md). The first one cannot
+    // read it; later ones are not listened to.
+    cluster.set_program(released);
+    cluster.terminate(0).expect("it stops");
+    cluster.launch(0).expect("it starts");
+    if earlier == 1 {
+        assert!(!cluster.wait_exit(0, WITHIN).expect("it refuses").success());
+    } else {
+        let is_refused = |log: String| log.contains("it is older than the version of the cluster");
+        wait_for("the leader to refuse it", || cluster.members()[1..].iter().any(|other| is_refused(other.log())));
+        cluster.kill(0);
+    }
+    cluster.set_program(launch::detcd());
+    cluster.restart(0).expect("it has its data");
+    let all = block_on(hashes(&cluster.endpoints()));
+    assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
+}

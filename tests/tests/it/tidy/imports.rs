@@ -1,0 +1,398 @@
+//! Who may use whom: crates among each other, and modules inside core, which no compiler separates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::tidy::expect_none;
+use crate::tidy::source::{CRATES, Source, tree};
+
+/// For each crate, the crates of the workspace that it may use.
+const CRATES_MAY_USE: [(&str, &[&str]); 9] = [
+    ("core", &[]),
+    ("sim", &["detcd-core"]),
+    ("scenarios", &["detcd-core", "detcd-sim"]),
+    ("recording", &["detcd-core"]),
+    ("replay", &["detcd-core", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
+    ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),
+    ("tests", &["detcd", "detcd-core", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
+    ("wire", &[]),
+    ("examples", &[]),
+];
+
+/// Libraries that reach for the world; the crates that are pure do not even name them.
+const WORLDLY: [&str; 10] =
+    ["tokio", "tonic", "hyper", "axum", "rustix", "libc", "rand", "getrandom", "tracing", "tempfile"];
+
+/// The modules of core, floor by floor: each uses only what is below it, and nothing on its own floor.
+const FLOORS: [&[&str]; 8] = [
+    &["digest", "fields", "proto", "seed", "time", "types"],
+    &["config", "in_order", "key_range", "log", "mark", "node_status", "watch_message"],
+    &["contract", "peer"],
+    &["input", "state_machine"],
+    &["effect"],
+    &["disk_queue"],
+    &["api", "consensus", "lease_clock", "locks", "snapshot", "wal", "watch"],
+    &["backup", "node"],
+];
+
+/// The crates whose modules use each other in one direction only.
+const IN_ONE_DIRECTION: [&str; 5] = ["recording", "replay", "scenarios", "sim", "wire"];
+
+/// What a module must not know although it is below, and why.
+const MODULES_MUST_NOT_USE: [(&str, &[&str], &str); 3] = [
+    (
+        "state_machine",
+        &["node_status", "peer", "time"],
+        "what is replicated knows revision, key, lease and user, and not term, leader, peer, disk or time",
+    ),
+    ("consensus", &["contract", "state_machine"], "consensus agrees on entries and does not look into them"),
+    (
+        "locks",
+        &["effect", "input", "state_machine", "time"],
+        "a conversation knows what may be asked of a member, and nothing of how it answers",
+    ),
+];
+
+/// The one file of the store that turns log entries into commands, and so says what entries are made of.
+const READS_ENTRIES: &str = "core/src/state_machine/command.rs";
+
+/// Words that the replicated store must not say. It knows the index that it has applied, so `LogIndex` is none of them.
+const STORE_MUST_NOT_SAY: [&str; 2] = ["Term", "Instant"];
+
+/// Libraries that only one module of core may name.
+const ONLY_IN: [(&str, &str); 2] = [("raft", "consensus"), ("slog", "consensus")];
+
+fn crates_of_others(manifests: &[Source]) -> Vec<String> {
+    let mut offences = Vec::new();
+    for (folder, allowed) in CRATES_MAY_USE {
+        let path = format!("{folder}/Cargo.toml");
+        let Some(manifest) = manifests.iter().find(|source| source.path == path) else { continue };
+        let table: toml::Table = manifest.text.parse().expect("cargo reads this file too");
+        for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
+            let names = table.get(section).and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys);
+            for name in names {
+                if name.starts_with("detcd") && !allowed.contains(&name.as_str()) {
+                    offences.push(format!("{path}: {folder} must not use {name}"));
+                }
+                let pure = matches!(folder, "core" | "sim") && section == "dependencies";
+                if pure && WORLDLY.contains(&name.as_str()) {
+                    offences.push(format!("{path}: {folder} is pure and must not use {name}"));
+                }
+            }
+        }
+    }
+    offences
+}
+
+/// The module of a crate that a file belongs to: the first folder or the file's stem.
+fn module_in<'a>(folder: &str, path: &'a str) -> Option<&'a str> {
+    let inside = path.strip_prefix(folder)?.strip_prefix("/src/")?;
+    let first = inside.split('/').next()?;
+    let stem = first.strip_suffix(".rs").unwrap_or(first);
+    Some(stem.strip_suffix("_tests").unwrap_or(stem)).filter(|stem| *stem != "lib")
+}
+
+fn module_of(path: &str) -> Option<&str> {
+    module_in("core", path)
+}
+
+/// Splits `a::{b, c::d}, e` at the commas that are in no braces.
+fn split_top(list: &str) -> Vec<&str> {
+    let mut parts = Vec::new();
+    let (mut depth, mut start) = (0usize, 0);
+    for (at, byte) in list.bytes().enumerate() {
+        match byte {
+            b'{' => depth += 1,
+            b'}' => depth = depth.saturating_sub(1),
+            b',' if depth == 0 => {
+                parts.push(list[start..at].trim());
+                start = at + 1;
+            }
+            _ => {}
+        }
+    }
+    parts.push(list[start..].trim());
+    parts.retain(|part| !part.is_empty());
+    parts
+}
+
+fn word(text: &str) -> &str {
+    let end = text.bytes().position(|byte| !byte.is_ascii_alphanumeric() && byte != b'_').unwrap_or(text.len());
+    &text[..end]
+}
+
+/// The text of the braces that `rest` begins with, without them.
+fn braced(rest: &str) -> Option<&str> {
+    let mut depth = 0usize;
+    for (at, byte) in rest.bytes().enumerate() {
+        match byte {
+            b'{' => depth += 1,
+            b'}' if depth == 1 => return rest.get(1..at),
+            b'}' => depth = depth.checked_sub(1)?,
+            _ if depth == 0 => return None,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// The first two names of each path that comes after a `crate::tidy::`, be it one path or several in braces.
+fn heads(rest: &str) -> Vec<[&str; 2]> {
+    let tails = |rest| match braced(rest) {
+        Some(list) => split_top(list),
+        None => vec![rest],
+    };
+    let mut heads = Vec::new();
+    for path in tails(rest.trim_start()) {
+        let first = word(path);
+        match path[first.len()..].strip_prefix("::") {
+            Some(more) => heads.extend(tails(more).into_iter().map(|second| [first, word(second)])),
+            None => heads.push([first, ""]),
+        }
+    }
+    heads
+}
+
+/// Every name at the root of its crate that `code`, the code of `source`, reaches for, with its place.
+fn roots_used(source: &Source, code: &str) -> Vec<(usize, [String; 2])> {
+    let mut used = Vec::new();
+    let mut add = |at, rest| used.extend(heads(rest).into_iter().map(|path| (at, path.map(str::to_owned))));
+    for (at, _) in code.match_indices("crate::tidy::") {
+        add(at, &code[at + 7..]);
+    }
+    // How many modules deep the file is: `super` that many times is the root.
+    let inside = source.path.split_once("/src/").map_or("", |(_, inside)| inside).trim_end_matches("/mod.rs");
+    let climb = "super::".repeat(inside.split('/').count());
+    for (at, _) in code.match_indices(&climb) {
+        let continued = code[..at].ends_with("super::") || code[at + climb.len()..].starts_with("super::");
+        if !continued {
+            add(at, &code[at + climb.len()..]);
+        }
+    }
+    used
+}
+
+/// The modules of a crate behind the names that its root passes on: `Node` is `node`'s.
+fn passed_on(folder: &str, tree: &[Source]) -> BTreeMap<String, String> {
+    let mut names = BTreeMap::new();
+    let root = format!("{folder}/src/lib.rs");
+    let Some(root) = tree.iter().find(|source| source.path == root) else { return names };
+    let code = root.code();
+    for (at, _) in code.match_indices("pub use ") {
+        let statement = code[at + 8..].split(';').next().unwrap_or_default();
+        if let Some((module, rest)) = statement.split_once("::") {
+            for [name, _] in heads(rest) {
+                names.insert(name.to_owned(), module.trim().to_owned());
+            }
+        }
+    }
+    names
+}
+
+/// The floor that a module of core stands on. What the root has besides modules, macros, is on none.
+fn floor_of(module: &str) -> Option<usize> {
+    FLOORS.iter().position(|floor| floor.contains(&module))
+}
+
+/// Why `module` must not use `used`, if it must not.
+fn objection(module: &str, used: &str) -> Option<&'static str> {
+    if module == used {
+        return None;
+    }
+    let banned = MODULES_MUST_NOT_USE.iter().find(|rule| rule.0 == module && rule.1.contains(&used));
+    let is_below = floor_of(used) < floor_of(module);
+    banned.map(|rule| rule.2).or((!is_below).then_some("it is not below it"))
+}
+
+fn modules_of_others(tree: &[Source]) -> Vec<String> {
+    let passed_on = passed_on("core", tree);
+    let mut offences = BTreeSet::new();
+    // Tests may look at a module through whatever is above it.
+    let is_test = |source: &Source| source.path.contains("tests");
+    for source in tree.iter().filter(|source| source.is_rust() && !is_test(source)) {
+        let Some(module) = module_of(&source.path) else { continue };
+        if floor_of(module).is_none() {
+            offences.insert(format!("{}: {module} has no floor", source.path));
+        }
+        let code = source.code();
+        let tests = source.text.find("#[cfg(test)]\nmod tests {").unwrap_or(code.len());
+        for (at, [first, _]) in roots_used(source, &code[..tests]) {
+            // `crate::tidy::Role` and `crate::tidy::node_status::Role` are the same.
+            let used = passed_on.get(&first).unwrap_or(&first);
+            if let Some(why) = objection(module, used) {
+                let line = source.line_of(at);
+                offences.insert(format!("{}:{line}: {module} must not use {used}: {why}", source.path));
+            }
+        }
+    }
+    offences.into_iter().collect()
+}
+
+/// The uses that tie modules of a crate into circles; uses in tests do not count.
+fn circles(folder: &str, tree: &[Source]) -> Vec<String> {
+    let passed_on = passed_on(folder, tree);
+    let modules: BTreeSet<&str> = tree.iter().filter_map(|source| module_in(folder, &source.path)).collect();
+    let mut uses = BTreeMap::new();
+    for source in tree.iter().filter(|source| source.is_rust()) {
+        let Some(module) = module_in(folder, &source.path) else { continue };
+        for (at, [first, _]) in roots_used(source, &source.code_without_tests()) {
+            let used = passed_on.get(&first).unwrap_or(&first).clone();
+            if modules.contains(used.as_str()) && used != module {
+                uses.entry((module, used)).or_insert_with(|| format!("{}:{}", source.path, source.line_of(at)));
+            }
+        }
+    }
+    // Who uses nobody that is left, or is used by nobody that is left, is in no circle.
+    loop {
+        let users: BTreeSet<String> = uses.keys().map(|(user, _)| (*user).to_owned()).collect();
+        let used: BTreeSet<String> = uses.keys().map(|(_, used)| used.clone()).collect();
+        let before = uses.len();
+        uses.retain(|(one, other), _| used.contains(*one) && users.contains(other));
+        if uses.len() == before {
+            return uses.iter().map(|((one, other), place)| format!("{place}: {one} uses {other}")).collect();
+        }
+    }
+}
+
+/// Where `name` stands in `code` as a word of its own.
+fn places_of_word<'a>(code: &'a str, name: &'a str) -> impl Iterator<Item = usize> + 'a {
+    let bytes = code.as_bytes();
+    let part_of_word = |byte: Option<&u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+    code.match_indices(name).map(|(at, _)| at).filter(move |at| {
+        let before = at.checked_sub(1).and_then(|before| bytes.get(before));
+        !part_of_word(before) && !part_of_word(bytes.get(at + name.len()))
+    })
+}
+
+fn words_of_others(tree: &[Source]) -> Vec<String> {
+    let mut offences = Vec::new();
+    for source in tree.iter().filter(|source| source.is_rust()) {
+        let Some(module) = module_of(&source.path) else { continue };
+        let code = source.code();
+        if module == "state_machine" && source.path != READS_ENTRIES {
+            for name in STORE_MUST_NOT_SAY {
+                for at in places_of_word(&code, name) {
+                    offences.push(format!("{}:{}: the store must not say {name}", source.path, source.line_of(at)));
+                }
+            }
+        }
+        for (library, home) in ONLY_IN.into_iter().filter(|(_, home)| *home != module) {
+            for at in places_of_word(&code, library) {
+                let path = code[at + library.len()..].starts_with("::") && !code[..at].ends_with("::");
+                if path {
+                    offences.push(format!("{}:{}: only {home} may use {library}", source.path, source.line_of(at)));
+                }
+            }
+        }
+    }
+    offences
+}
+
+#[test]
+fn crates_use_only_whom_they_may() {
+    assert_eq!(CRATES_MAY_USE.map(|(folder, _)| folder), CRATES);
+    expect_none("dependencies between crates", &crates_of_others(&tree()));
+}
+
+#[test]
+fn modules_of_core_use_only_whom_they_may() {
+    expect_none("dependencies between modules of core", &modules_of_others(&tree()));
+}
+
+#[test]
+fn modules_use_each_other_in_one_direction() {
+    let tree = tree();
+    let tied: Vec<String> = IN_ONE_DIRECTION.iter().flat_map(|folder| circles(folder, &tree)).collect();
+    expect_none("uses that tie modules into a circle", &tied);
+}
+
+#[test]
+fn a_circle_is_found_with_the_uses_that_close_it() {
+    let tree = [
+        Source::new("sim/src/lib.rs", "pub use run::{go, Options};\n"),
+        Source::new("sim/src/run.rs", "use crate::tidy::world::World;\n"),
+        Source::new("sim/src/world/mod.rs", "use crate::tidy::{disk::Disk, plan};\n"),
+        Source::new("sim/src/world/host.rs", "use super::World;\nuse super::super::disk::Disk;\n"),
+        Source::new("sim/src/plan.rs", "\nuse crate::tidy::Options;\n"),
+        Source::new("sim/src/disk.rs", "#[cfg(test)]\nmod tests {\nuse crate::tidy::run::go;\n}\n"),
+        Source::new("core/src/disk.rs", "use crate::tidy::world;\n"),
+    ];
+    let expected = [
+        "sim/src/plan.rs:2: plan uses run",
+        "sim/src/run.rs:1: run uses world",
+        "sim/src/world/mod.rs:1: world uses plan",
+    ];
+    assert_eq!(circles("sim", &tree), expected);
+}
+
+/// What reaches for the world in wire outside the one module that may.
+fn worldly_protocol(tree: &[Source]) -> Vec<String> {
+    let mut offences = Vec::new();
+    let is_pure = |source: &&Source| source.path.starts_with("wire/src/") && !source.path.contains("/serving/");
+    for source in tree.iter().filter(is_pure) {
+        let code = source.code();
+        for word in WORLDLY.into_iter().chain(["Instant", "SystemTime"]) {
+            let places = places_of_word(&code, word);
+            offences.extend(places.map(|at| format!("{}:{}: {word}", source.path, source.line_of(at))));
+        }
+    }
+    offences
+}
+
+#[test]
+fn the_protocol_of_wire_is_as_pure_as_core() {
+    let worldly = Source::new("wire/src/connection/mod.rs", "use tokio::time::Instant;\n");
+    assert_eq!(worldly_protocol(&[worldly]).len(), 2);
+    expect_none("uses of the world", &worldly_protocol(&tree()));
+}
+
+#[test]
+fn words_stay_where_they_belong() {
+    expect_none("words in modules that must not know them", &words_of_others(&tree()));
+}
+
+#[test]
+fn forbidden_uses_are_found() {
+    let tree = [
+        Source::new("core/src/lib.rs", "pub use node::{Node, Phase};\npub use time::Instant;\n"),
+        Source::new(
+            "core/src/state_machine/lease.rs",
+            "use crate::tidy::{types, wal::{record, writer}};\nuse crate::tidy::Phase;\n",
+        ),
+        Source::new(
+            "core/src/state_machine/mod.rs",
+            "use super::{types, peer};\nuse crate::tidy::types::{Term, NodeId};\n",
+        ),
+        Source::new("core/src/wal/record.rs", "use super::super::consensus::X;\nuse super::node;\n"),
+        Source::new("core/src/consensus/mod.rs", "use crate::tidy::{node::Node, wal::Writer, types::WriteId};\n"),
+        Source::new(
+            "core/src/node/mod.rs",
+            "use crate::tidy::{wal, consensus};\nuse raft::RawNode;\nuse raftpb::raft::X;\n",
+        ),
+        Source::new("shim/Cargo.toml", "[dependencies]\ndetcd-sim.workspace = true\n"),
+        Source::new("sim/Cargo.toml", "[dependencies]\ntokio.workspace = true\n[dev-dependencies]\ntempfile = \"3\"\n"),
+    ];
+    let modules = modules_of_others(&tree);
+    let expected = [
+        ("core/src/consensus/mod.rs:1", "consensus must not use node"),
+        ("core/src/consensus/mod.rs:1", "consensus must not use wal"),
+        ("core/src/state_machine/lease.rs:1", "state_machine must not use wal"),
+        ("core/src/state_machine/lease.rs:2", "state_machine must not use node"),
+        ("core/src/state_machine/mod.rs:1", "state_machine must not use peer"),
+        ("core/src/wal/record.rs:1", "wal must not use consensus"),
+    ];
+    assert_eq!(modules.len(), expected.len(), "{modules:#?}");
+    for (offence, (place, what)) in modules.iter().zip(expected) {
+        assert!(offence.starts_with(&format!("{place}: {what}: ")), "{offence}");
+    }
+    assert_eq!(
+        words_of_others(&tree),
+        [
+            "core/src/state_machine/mod.rs:2: the store must not say Term",
+            "core/src/node/mod.rs:2: only consensus may use raft"
+        ],
+    );
+    assert_eq!(
+        crates_of_others(&tree),
+        ["sim/Cargo.toml: sim is pure and must not use tokio", "shim/Cargo.toml: shim must not use detcd-sim"],
+    );
+}
