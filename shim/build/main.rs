@@ -1,6 +1,7 @@
 //! Generates what follows from the messages of `detcd-core` and the table of services: their description, with which
 //! the JSON gateway translates, and the clients with which tests call a member.
 
+#[cfg(feature = "rpc")]
 mod clients;
 mod descriptors;
 
@@ -84,6 +85,7 @@ const SERVICES: [(&str, &str, &[Row]); 8] = [
 
 fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo gives an OUT_DIR"));
+    #[cfg(feature = "rpc")]
     fs::write(out.join("services.rs"), clients::generate()).expect("OUT_DIR can be written");
     let messages = Path::new("../core/src/proto");
     fs::write(out.join("descriptors.bin"), descriptors::describe(messages).encode_to_vec()).expect("it can be written");

@@ -46,6 +46,7 @@ pub mod version;
 
 pub use driver::{End, Published};
 
+#[cfg(feature = "rpc")]
 pub mod rpc {
     //! Clients of the gRPC services of the client contract, generated; their messages are [`detcd_core::proto`]'s.
     #![allow(missing_docs, reason = "generated")]

@@ -1,17 +1,13 @@
-//! What crosses the crates of detcd: real clusters of real processes, and the load that drives them.
+//! Support for the tests that cross crates: client histories of real clusters, and the differential test against etcd.
 //!
-//! This crate has no promise to keep towards users: it exists for its tests and for the binary `detcd-load`.
+//! It is not a stable API.
 
 pub mod asking;
-pub mod certificates;
-pub mod cluster;
 pub mod differential;
-pub mod etcd;
-pub mod launch;
-pub mod load;
-pub mod recording;
+pub mod history;
 
 pub use detcd::rpc;
+pub use detcd_harness::{certificates, cluster, etcd, launch};
 
 /// Waits for what a client does.
 ///

@@ -13,4 +13,5 @@ mod members;
 mod real_cluster;
 mod restarts;
 mod security;
+mod server;
 mod tidy;

@@ -10,8 +10,8 @@ use detcd_core::api::Response;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request};
 use detcd_scenarios::history_file::outcome_of_error;
 use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId};
-use detcd_tests::recording::go_on_after;
-use detcd_tests::recording::workload::{Known, Step, draw_step};
+use detcd_tests::history::go_on_after;
+use detcd_tests::history::workload::{Known, Step, draw_step};
 use madsim::net::{Endpoint, TcpStream};
 use madsim::time::{sleep, timeout};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use detcd::driver::End;
 use detcd_core::api::Response;
-use detcd_tests::recording::workload::everything;
+use detcd_tests::history::workload::everything;
 use madsim::runtime::{Handle, NodeHandle, Runtime};
 use madsim::time::{sleep, timeout};
 

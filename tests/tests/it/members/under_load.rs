@@ -6,7 +6,7 @@ use std::time::Duration;
 use detcd_core::seed::draw_below;
 use detcd_scenarios::check;
 use detcd_tests::cluster::{Cluster, ClusterError, ClusterOptions};
-use detcd_tests::recording::{Crowd, Done, Load, RealRun, run_through};
+use detcd_tests::history::{Crowd, Done, Load, RealRun, run_through};
 use detcd_tests::{etcd, launch};
 
 use crate::members::{WITHIN, operator, urls};

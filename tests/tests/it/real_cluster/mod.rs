@@ -19,7 +19,7 @@ use detcd_scenarios::judge::Judge;
 use detcd_sim::check::Violation;
 use detcd_sim::history::{HistoryEvent, Outcome};
 use detcd_tests::cluster::{Cluster, ClusterOptions};
-use detcd_tests::recording::{ETCDCTL_CLIENTS, Plan, RealRun, TimedHistory, run};
+use detcd_tests::history::{ETCDCTL_CLIENTS, Plan, RealRun, TimedHistory, run};
 use detcd_tests::{etcd, launch};
 
 fn plan() -> Plan {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome};
-use detcd_tests::recording::{ETCDCTL_CLIENTS, TimedHistory};
+use detcd_tests::history::{ETCDCTL_CLIENTS, TimedHistory};
 
 /// All of them, each with the name of its lie and the checkers that may be the first to notice.
 pub fn all(history: &TimedHistory, with_etcdctl: bool) -> Vec<(&'static str, &'static [&'static str], TimedHistory)> {

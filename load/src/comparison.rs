@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::memory::Memory;
-use super::report::{Preloaded, Report};
+use crate::memory::Memory;
+use crate::report::{Preloaded, Report};
 
 const MIB: f64 = 1024.0 * 1024.0;
 
@@ -201,8 +201,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::load::operation::Operation;
-    use crate::load::report::Latency;
+    use crate::operation::Operation;
+    use crate::report::Latency;
 
     #[test]
     fn the_median_is_the_middle_or_the_mean_of_the_middle_two() {

@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::operation::watched_keys;
-use super::watcher::WatchStream;
+use crate::operation::watched_keys;
+use crate::watcher::WatchStream;
 
 /// How long all watchers together may take to be told of one write before it counts as failed.
 const DELIVERED_WITHIN: Duration = Duration::from_secs(60);

@@ -42,9 +42,9 @@ pub fn spawn(command: Command) -> io::Result<Child> {
 /// theirs does not reach it.
 ///
 /// # Errors
-/// `detcd-load` does not lie beside the running executable.
+/// The path of the running executable is unknown.
 pub fn dying_with_us(program: &Path) -> io::Result<Command> {
-    let mut command = Command::new(beside_us("detcd-load")?);
+    let mut command = Command::new(launcher()?);
     command.arg(EXEC).arg(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD")) {
         command.env_remove(name);
@@ -73,15 +73,14 @@ pub fn exec(program: &OsString, arguments: &[OsString]) -> io::Error {
     Command::new(program).args(arguments).exec()
 }
 
-/// The path of a binary of this package, which lies beside the running executable or, for a test, one folder above.
-fn beside_us(name: &str) -> io::Result<PathBuf> {
+/// Returns the path of `detcd-load`: the running executable, unless that is a test.
+fn launcher() -> io::Result<PathBuf> {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let own = std::env::current_exe()?;
-    own.ancestors()
-        .skip(1)
-        .take(2)
-        .map(|folder| folder.join(name))
-        .find(|path| path.is_file())
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{name} is not beside {}", own.display())))
+    if !own.parent().is_some_and(|directory| directory.ends_with("deps")) {
+        return Ok(own);
+    }
+    Ok(BUILT.get_or_init(|| programs("detcd-load", &["detcd-load"]).join("detcd-load")).clone())
 }
 
 /// The `detcd` to test: the one that the environment variable `DETCD_BIN` names, else the workspace's own.

@@ -6,7 +6,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::rpc::lease_client::LeaseClient;
+use detcd::rpc::lease_client::LeaseClient;
 
 /// Long enough that none ends while it is measured: revokes would be paid for by other operations.
 const TTL_S: i64 = 24 * 3600;

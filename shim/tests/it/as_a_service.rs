@@ -59,10 +59,7 @@ async fn idle_connections_leave_files_for_the_disk() {
     const FILES: usize = 60;
     let folder = tempfile::tempdir().expect("a folder");
     let log = folder.path().join("log");
-    let port = {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        free.local_addr().expect("an address").port()
-    };
+    let port = detcd_harness::cluster::free_port();
     let program = format!(
         "ulimit -n {FILES}; exec {} --data-dir {} --snapshot-count 10 --listen-client-urls http://127.0.0.1:{port} \
          --advertise-client-urls http://127.0.0.1:{port} --listen-peer-urls http://127.0.0.1:0 --log-level debug",

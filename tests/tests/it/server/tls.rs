@@ -9,8 +9,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-use super::certificates::{Authority, Identity};
 use super::*;
+use detcd_tests::certificates::{Authority, Identity};
 
 #[expect(deprecated, reason = "as the server")]
 /// Asks for a page. What the server said, or nothing if it did not let the client in.
@@ -49,8 +49,8 @@ async fn only_clients_with_a_certificate_that_counts_are_let_in() {
     let (ours, foreign) = (Authority::new("ours"), Authority::new("foreign"));
     let mut plan = Plan::new(1);
     let port = plan.client_ports[0];
-    let for_probes = free_ports(1)[0];
-    let folder = plan.folder.path();
+    let for_probes = free_port();
+    let folder = plan.cluster.folder();
     let server = ours.sign(&["127.0.0.1", "localhost"], |_| {});
     let certificate = write(folder, "server.crt", &server.certificate);
     let key = write(folder, "server.key", &server.key);
@@ -125,7 +125,7 @@ async fn a_member_can_make_its_own_certificate_and_shows_it_again() {
     for _ in 0..2 {
         let member = plan.start(0).await;
         ready(&member).await;
-        let folder = plan.data_dir(0).join("fixtures/client");
+        let folder = plan.cluster.members()[0].data_dir().join("fixtures/client");
         certificates.push(std::fs::read_to_string(folder.join("cert.pem")).expect("a certificate"));
         assert_eq!(ask(port, &Authority::new("nobody"), None).await, None, "nobody vouches for it");
         stop(member).await;
@@ -137,7 +137,7 @@ async fn a_member_can_make_its_own_certificate_and_shows_it_again() {
 async fn a_port_that_is_named_with_tls_and_without_has_both() {
     let (ours, mut plan) = (Authority::new("ours"), Plan::new(1));
     let port = plan.client_ports[0];
-    let flags = ours.flags(plan.folder.path(), &[""], &ours.sign(&["127.0.0.1"], |_| {})).join(" ");
+    let flags = ours.flags(plan.cluster.folder(), &[""], &ours.sign(&["127.0.0.1"], |_| {})).join(" ");
     plan.more = format!("{flags} --listen-client-urls https://127.0.0.1:{port},http://127.0.0.1:{port}");
     let member = plan.start(0).await;
     ready(&member).await;

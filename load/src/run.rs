@@ -13,14 +13,14 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use super::client::{Client, Task};
-use super::cpu::CpuMeter;
-use super::fan_out::FanOut;
-use super::operation::Operation;
-use super::preload::Preload;
-use super::report::{Latency, Preloaded, Report};
-use super::shape::{Shape, TooFewKeys};
-use super::tls::TlsFiles;
+use crate::client::{Client, Task};
+use crate::cpu::CpuMeter;
+use crate::fan_out::FanOut;
+use crate::operation::Operation;
+use crate::preload::Preload;
+use crate::report::{Latency, Preloaded, Report};
+use crate::shape::{Shape, TooFewKeys};
+use crate::tls::TlsFiles;
 
 /// The longest latency that is told from longer ones.
 const MAX_LATENCY_US: u64 = 60_000_000;
@@ -79,7 +79,7 @@ pub struct LoadOptions {
 }
 
 /// Reads a number of seconds.
-pub(super) fn positive_seconds(text: &str) -> Result<f64, String> {
+pub(crate) fn positive_seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(seconds) if seconds > 0.0 && seconds <= 1e6 => Ok(seconds),
         _ => Err("seconds are a number above 0 and up to 1000000".to_owned()),
@@ -147,7 +147,7 @@ pub fn preload(options: &LoadOptions) -> Result<Preloaded, LoadError> {
 
 /// Does something on threads of its own, until it is over or a signal asks to end: then what was started is taken
 /// back by whoever holds it, as after any other error.
-pub(super) fn on_threads<T>(threads: u32, work: impl Future<Output = Result<T, LoadError>>) -> Result<T, LoadError> {
+pub(crate) fn on_threads<T>(threads: u32, work: impl Future<Output = Result<T, LoadError>>) -> Result<T, LoadError> {
     let threads = usize::try_from(threads).expect("u32 fits");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     runtime.block_on(async {
@@ -267,7 +267,7 @@ async fn preload_over(options: &LoadOptions, channels: &[Channel]) -> Result<u64
 }
 
 /// Opens `count` connections that go round the endpoints.
-pub(super) async fn connect(endpoints: &[String], tls: &TlsFiles, count: usize) -> Result<Vec<Channel>, LoadError> {
+pub(crate) async fn connect(endpoints: &[String], tls: &TlsFiles, count: usize) -> Result<Vec<Channel>, LoadError> {
     let mut channels = Vec::new();
     for endpoint in endpoints.iter().cycle().take(count) {
         let url = if endpoint.contains("://") { endpoint.clone() } else { format!("http://{endpoint}") };

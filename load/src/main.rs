@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use detcd_tests::launch;
-use detcd_tests::load::bench::{BenchOptions, compare};
-use detcd_tests::load::{CpuMeter, LoadOptions, run};
+use detcd_harness::launch;
+use detcd_load::bench::{BenchOptions, compare};
+use detcd_load::{CpuMeter, LoadOptions, run};
 
 /// Drives an etcd-compatible cluster in a closed loop and measures throughput, latency and processor time.
 #[derive(Debug, Parser)]

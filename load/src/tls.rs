@@ -20,7 +20,7 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     /// Reads them, if there are any.
-    pub(super) fn read(&self) -> Result<Option<ClientTlsConfig>, String> {
+    pub(crate) fn read(&self) -> Result<Option<ClientTlsConfig>, String> {
         let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
         let Some(authority) = &self.cacert else { return Ok(None) };
         let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(authority)?));

@@ -100,7 +100,7 @@ mod tests {
     /// What is pinned, what detcd says to be, and what the list of known differences is for are one version.
     #[test]
     fn the_etcd_that_is_built_is_the_one_that_detcd_says_to_be() {
-        let module = include_str!("../etcd/go.mod");
+        let module = include_str!("../../tests/etcd/go.mod");
         for program in ["server", "etcdctl", "etcdutl"] {
             let pinned = format!("go.etcd.io/etcd/{program}/v3 v{VERSION} ");
             assert!(module.contains(&pinned), "tests/etcd/go.mod does not require {pinned}");

@@ -23,7 +23,7 @@ const RANGE: (&str, &str) = ("k/0100", "k/0200");
 
 impl Etcdctl {
     /// Watches until the run is over.
-    pub(in crate::recording) fn watch(self, over: &AtomicBool) {
+    pub(in crate::history) fn watch(self, over: &AtomicBool) {
         // From the first revision on: from which one a watcher without a start begins, etcdctl does not print.
         let mut start_revision = 2;
         while !over.load(Ordering::Acquire) {

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use bytes::Bytes;
 
+use crate::history::workload::{Step, end};
+use crate::history::{ANSWER_WITHIN, CONNECT_WITHIN};
 use crate::launch;
-use crate::recording::workload::{Step, end};
-use crate::recording::{ANSWER_WITHIN, CONNECT_WITHIN};
 
 /// An etcdctl that talks to `endpoints` and prints JSON; its command and arguments have still to come.
 pub(super) fn etcdctl(program: &Path, endpoints: &str) -> Command {

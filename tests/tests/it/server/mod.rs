@@ -1,7 +1,5 @@
 //! Whole members in one process, reached by gRPC and HTTP as clients reach them.
 
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use detcd::End;
@@ -16,6 +14,7 @@ use detcd::rpc::maintenance_client::MaintenanceClient;
 use detcd::rpc::watch_client::WatchClient;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_tests::cluster::{Cluster, ClusterOptions, free_port};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -24,81 +23,41 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-#[path = "../../tests/src/certificates.rs"]
-mod certificates;
-#[path = "cluster/errors.rs"]
 mod errors;
-#[path = "cluster/gateway.rs"]
 mod gateway;
-#[path = "cluster/hostile.rs"]
 mod hostile;
-#[path = "cluster/ports.rs"]
 mod ports;
-#[path = "cluster/tls.rs"]
 mod tls;
 
 /// How long anything may take that does happen, on a machine that does much else.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Ports that nobody listens on, below those that the system gives to outgoing connections, so that nobody takes one
-/// before its member has it, or while its member is down. Nor does another test: each keeps the same numbers for UDP,
-/// as a sign.
-fn free_ports(count: usize) -> Vec<u16> {
-    const FIRST: u32 = 20_000;
-    const COUNT: u32 = 12_000;
-    static TAKEN: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
-    let mut taken = TAKEN.lock().expect("nobody panics with it");
-    // Processes that run side by side begin apart.
-    let own = std::process::id() % COUNT * 97 + u32::try_from(taken.len()).expect("few ports");
-    let port = |offset| u16::try_from(FIRST + (own + offset) % COUNT).expect("a port");
-    let take = |port: &u16| {
-        let sign = UdpSocket::bind((Ipv4Addr::LOCALHOST, *port));
-        let is_free = sign.is_ok() && TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-        taken.extend(sign.ok().filter(|_| is_free));
-        is_free
-    };
-    (0..COUNT).map(port).filter(take).take(count).collect()
-}
-
-/// Where the members of a cluster are.
+/// A cluster laid out by the harness, whose members run in this process.
 struct Plan {
-    folder: tempfile::TempDir,
-    peer_ports: Vec<u16>,
+    cluster: Cluster,
     client_ports: Vec<u16>,
+    /// Further flags for all members.
     more: String,
-    /// What it says of the cluster: this member is all.
+    /// Whether `--initial-cluster` lists only the member itself.
     names_no_others: bool,
 }
 
 impl Plan {
     fn new(members: usize) -> Plan {
-        let mut peer_ports = free_ports(2 * members);
-        let client_ports = peer_ports.split_off(members);
-        let folder = tempfile::tempdir().expect("a folder");
-        Plan { folder, peer_ports, client_ports, more: String::new(), names_no_others: false }
+        let options = ClusterOptions { members, ..ClusterOptions::three(detcd_tests::launch::detcd()) };
+        let cluster = Cluster::prepare(&options).expect("a directory and ports");
+        let client_ports = cluster.members().iter().map(|member| member.client_port()).collect();
+        Plan { cluster, client_ports, more: String::new(), names_no_others: false }
     }
 
     fn config(&self, member: usize) -> Config {
-        let named = |name: &usize| *name == member || !self.names_no_others;
-        let url_of = |name: usize| format!("m{name}=http://127.0.0.1:{}", self.peer_ports[name]);
-        let cluster: Vec<_> = (0..self.peer_ports.len()).filter(named).map(url_of).collect();
-        let (peer, client) = (self.peer_ports[member], self.client_ports[member]);
-        let arguments = format!(
-            "--name m{member} --data-dir {data} --listen-peer-urls http://127.0.0.1:{peer} \
-            --initial-advertise-peer-urls http://127.0.0.1:{peer} --listen-client-urls http://127.0.0.1:{client} \
-            --advertise-client-urls http://127.0.0.1:{client} --initial-cluster {cluster} {more}",
-            data = self.data_dir(member).display(),
-            cluster = cluster.join(","),
-            more = self.more,
-        );
-        match flags::parse(arguments.split_whitespace().map(String::from), []) {
+        let member = &self.cluster.members()[member];
+        let alone = self.names_no_others.then(|| format!("--initial-cluster={}={}", member.name(), member.peer_url()));
+        let more = self.more.split_whitespace().map(String::from);
+        match flags::parse(member.arguments().iter().cloned().chain(alone).chain(more), []) {
             Ok(Command::Run(given)) => Config::new(&given).expect("a good configuration"),
             other => panic!("{other:?}"),
         }
-    }
-
-    fn data_dir(&self, member: usize) -> std::path::PathBuf {
-        self.folder.path().join(format!("m{member}"))
     }
 
     async fn start(&self, member: usize) -> Member {
@@ -187,7 +146,7 @@ async fn a_single_member_keeps_what_it_acknowledged_over_a_restart() {
     let members = ClusterClient::new(channel).member_list(pb::MemberListRequest::default()).await.expect("members");
     let members = members.into_inner().members;
     assert_eq!(members.len(), 1);
-    assert_eq!(members[0].name, "m0");
+    assert_eq!(members[0].name, "m1");
     assert_eq!(members[0].client_ur_ls, [format!("http://127.0.0.1:{}", plan.client_ports[0])]);
     stop(member).await;
 
@@ -229,7 +188,7 @@ async fn health_and_version_are_served_beside_grpc() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_are_answered_as_etcd_answers_them_on_a_port_of_their_own_too() {
-    let port = free_ports(1)[0];
+    let port = free_port();
     let plan = Plan { more: format!("--listen-metrics-urls http://127.0.0.1:{port}"), ..Plan::new(1) };
     let member = plan.start(0).await;
     ready(&member).await;
@@ -593,7 +552,7 @@ async fn a_member_that_is_ready_is_listed_with_its_address() {
     ready(&members[2]).await;
     let mut client = ClusterClient::new(plan.channel(2).await);
     let list = client.member_list(pb::MemberListRequest::default()).await.expect("listed").into_inner();
-    let listed = list.members.iter().find(|member| member.name == "m2").expect("it is a member");
+    let listed = list.members.iter().find(|member| member.name == "m3").expect("it is a member");
     assert_eq!(listed.client_ur_ls, [format!("http://127.0.0.1:{}", plan.client_ports[2])]);
     for member in members {
         stop(member).await;

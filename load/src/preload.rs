@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::operation::{key, put};
-use crate::rpc::kv_client::KvClient;
+use crate::operation::{key, put};
+use detcd::rpc::kv_client::KvClient;
 
 /// One transaction carries at most about this many bytes: servers refuse those above 1.5 MiB.
 const BATCH_BYTES_MAX: usize = 1 << 20;

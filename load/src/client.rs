@@ -5,12 +5,12 @@ use detcd_core::proto::etcdserverpb as pb;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::fan_out::FanOut;
-use super::lease::{KeptLease, grant};
-use super::operation::{Operation, key, put, range, read_and_write, watched_key};
-use super::watcher::Watcher;
-use crate::rpc::kv_client::KvClient;
-use crate::rpc::lease_client::LeaseClient;
+use crate::fan_out::FanOut;
+use crate::lease::{KeptLease, grant};
+use crate::operation::{Operation, key, put, range, read_and_write, watched_key};
+use crate::watcher::Watcher;
+use detcd::rpc::kv_client::KvClient;
+use detcd::rpc::lease_client::LeaseClient;
 
 /// What the clients of a run have in common.
 #[derive(Clone)]

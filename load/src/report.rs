@@ -6,7 +6,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use super::operation::Operation;
+use crate::operation::Operation;
 
 /// Latencies of the operations that succeeded, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]

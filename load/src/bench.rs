@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use detcd_core::proto::etcdserverpb as pb;
 
-use super::comparison::{Comparison, MemberSize, OperationComparison, Pair, Series, SizeComparison};
-use super::cpu::CpuMeter;
-use super::memory::Memory;
-use super::operation::Operation;
-use super::report::{Preloaded, Report};
-use super::run::{LoadError, LoadOptions, connect, on_threads, positive_seconds, preload, run};
-use super::shape::{Shape, TooFewKeys};
-use super::tls::TlsFiles;
-use crate::certificates::Authority;
-use crate::cluster::{Cluster, ClusterError, ClusterOptions};
-use crate::etcd;
-use crate::rpc::maintenance_client::MaintenanceClient;
+use crate::comparison::{Comparison, MemberSize, OperationComparison, Pair, Series, SizeComparison};
+use crate::cpu::CpuMeter;
+use crate::memory::Memory;
+use crate::operation::Operation;
+use crate::report::{Preloaded, Report};
+use crate::run::{LoadError, LoadOptions, connect, on_threads, positive_seconds, preload, run};
+use crate::shape::{Shape, TooFewKeys};
+use crate::tls::TlsFiles;
+use detcd::rpc::maintenance_client::MaintenanceClient;
+use detcd_harness::certificates::Authority;
+use detcd_harness::cluster::{Cluster, ClusterError, ClusterOptions};
+use detcd_harness::etcd;
 
 /// Keys are drawn from this many if nothing is said and fewer are preloaded.
 const KEY_SPACE: u64 = 10_000;

@@ -120,6 +120,11 @@ impl MemberProcess {
         self.folder.join(format!("{}.etcd", self.name))
     }
 
+    /// Returns the loopback port on which it serves clients.
+    pub fn client_port(&self) -> u16 {
+        self.client_port
+    }
+
     /// Where clients reach it.
     pub fn client_url(&self) -> String {
         format!("{}://127.0.0.1:{}", self.schemes[0], self.client_port)

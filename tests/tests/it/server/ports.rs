@@ -82,7 +82,7 @@ async fn health(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_come_by_either_family_and_by_a_socket() {
     let mut plan = Plan::new(1);
-    let path = plan.folder.path().join("clients.sock");
+    let path = plan.cluster.folder().join("clients.sock");
     let port = plan.client_ports[0];
     plan.more = format!(
         "--listen-client-urls http://0.0.0.0:{port},unix://{0} --advertise-client-urls unix://{0}",

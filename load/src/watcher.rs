@@ -7,7 +7,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::rpc::watch_client::WatchClient;
+use detcd::rpc::watch_client::WatchClient;
 
 /// A watch stream of one client; it lives as long as this.
 pub struct WatchStream {

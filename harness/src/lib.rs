@@ -1,0 +1,8 @@
+//! Runs clusters of real detcd or etcd processes on loopback: ports, data directories, certificates, signals, logs.
+//!
+//! The tests and `detcd-load bench` share it. It is not a stable API.
+
+pub mod certificates;
+pub mod cluster;
+pub mod etcd;
+pub mod launch;
