@@ -1,0 +1,224 @@
+# The sections that only `.ci/run full` runs. Sourced by .ci/run.
+
+# The last released main, from which `upgrade` starts.
+released=404a566028d6cb6fc24a8fc3fc486540e1240f4b
+
+# Two planted bugs are found and shrunk, and the report of one is checked in a browser.
+section_zoo() {
+    programs
+    target/debug/zoo --shrink --seed 0 --seconds 15 watch-drops-one-event compacted-revision-unreadable
+    heading "zoo: the report in a browser"
+    local missing=()
+    command -v chromium >/dev/null || missing+=(chromium)
+    command -v npm >/dev/null || missing+=(nodejs npm)
+    apt_install "${missing[@]}"
+    target/zoo/bin/watch-drops-one-event/detcd-replay report target/zoo/failures/watch-drops-one-event/*.shrunk.json \
+        --html target/zoo/report.html
+    replay/page/check target/zoo/report.html
+}
+
+# The catalogue on fixed seeds, a few seeds twice to check determinism, and a crash at every step of a small run.
+section_catalogue() {
+    # The zoo's build of the unpatched tree is nearly as fast as a release build, if this run has made it.
+    local sim=target/zoo/bin/clean/detcd-sim
+    if ! grep -q '^zoo  *ok' "$results"; then
+        cargo build --locked --release --bin detcd-sim
+        sim=target/release/detcd-sim
+    fi
+    $sim list
+    $sim run --seeds 0..40 --out target/ci/failures
+    $sim run --seeds 0..5 --verify-determinism --out target/ci/failures
+    heading "crash points"
+    local node
+    for node in 1 2 3; do
+        $sim crashpoints scenarios/tests/crashpoints.toml --seed 1 --node $node --max 5000 \
+            --out target/ci/failures
+    done
+}
+
+# Kills, pauses and restarts for a minute under load; the simulator's checkers verify the history.
+section_real() {
+    DETCD_REAL_CLUSTER=long integration real_cluster::
+}
+
+# More random requests than in `test`, against the etcd that `packages` builds.
+section_differential() {
+    needs_etcd
+    DETCD_DIFFERENTIAL=20000 integration differential::
+    heading "differential: three members"
+    DETCD_DIFFERENTIAL=5000 DETCD_DIFFERENTIAL_MEMBERS=3 integration differential::
+}
+
+# A rolling upgrade under load from the last released main.
+section_upgrade() {
+    needs_etcd
+    local tree=target/released/$released
+    if [ ! -e $tree/Cargo.toml ]; then
+        git cat-file -e $released || { echo "commit $released is missing; try git fetch --unshallow"; return 1; }
+        mkdir -p $tree
+        git archive $released | tar --extract --directory $tree
+    fi
+    (cd $tree && cargo build --locked --profile unoptimised --package detcd --target-dir target)
+    DETCD_RELEASED_BIN=$PWD/$tree/target/unoptimised/detcd integration restarts::upgrade::
+}
+
+# Runs the cross-crate tests that match a filter. Fails if none matches, or if one is skipped.
+integration() {
+    programs
+    local log=target/ci/integration.log
+    cargo test --locked --workspace --test it -- --nocapture "$1" 2>&1 | tee $log
+    grep -q '^test result: ok. [1-9]' $log || { echo "no test matches $1"; return 1; }
+    ! grep '^SKIPPED' $log
+}
+
+needs_etcd() {
+    section_packages >/dev/null
+}
+
+# Clients in other languages, the guides, etcdctl and Patroni. The package lists are updated in any case:
+# tests/clients/run downloads Debian's old etcdctl without installing it.
+section_clients() {
+    needs_etcd
+    local missing=() built=target/clients
+    command -v curl >/dev/null || missing+=(curl)
+    command -v javac >/dev/null || missing+=(default-jdk-headless)
+    command -v mvn >/dev/null || missing+=(maven)
+    command -v npm >/dev/null || missing+=(nodejs npm)
+    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
+    command -v initdb >/dev/null || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
+    as_root apt-get update -qq
+    [ ${#missing[@]} -eq 0 ] || as_root apt-get install -y -qq --no-install-recommends "${missing[@]}"
+    programs
+    tests/clients/run target/debug/detcd
+    heading "the guides"
+    tests/operating target/debug/detcd target/ci/etcd
+    tests/operating target/debug/detcd target/ci/etcd docs/security.md
+    heading "etcdctl in front of detcd and of etcd"
+    tests/etcdctl/compare target/debug/detcd target/ci/etcd/etcd target/ci/etcd/etcdctl
+    heading "PostgreSQL under Patroni"
+    tests/clients/patroni target/debug/detcd
+    heading "lints of these clients"
+    local scripts=(tests/clients tests/clients/patroni tests/etcdctl/compare)
+    $built/python/bin/ruff check --no-cache --line-length 120 "${scripts[@]}"
+    $built/python/bin/ruff format --no-cache --check --line-length 120 "${scripts[@]}"
+    (cd $built/node && npx eslint .)
+}
+
+# Installs and removes the Debian packages, builds the image as far as is possible without Docker, and starts members
+# from the Kubernetes manifests.
+section_packaging() {
+    needs_etcd
+    programs
+    packaging/check target/debug/detcd
+}
+
+# Bans, licences and sources of all dependencies. Advisories are left out: they change without a commit.
+section_deny() {
+    local -x PATH=$PATH:$PWD/target/ci/deny/bin
+    local version=0.19.0
+    if ! command -v cargo-deny >/dev/null; then
+        if command -v micromamba >/dev/null; then
+            micromamba create --quiet --yes --prefix "$PWD/target/ci/deny" --channel conda-forge cargo-deny=$version
+        else
+            cargo install --locked --debug --root target/ci/deny cargo-deny@$version
+        fi
+    fi
+    cargo deny --locked check bans licenses sources
+}
+
+# mypy on the Python that is not a test.
+section_types() {
+    packaging/typecheck
+}
+
+# The members under madsim, and one pass of the benchmark that compares simulator hosts. madsim simulates only in a
+# build with its cfg flag.
+section_madsim() {
+    local -x RUSTFLAGS="${RUSTFLAGS:-} --cfg madsim" CARGO_TARGET_DIR=target/madsim
+    cargo test --locked --profile unoptimised -p detcd-tests --test madsim -- --nocapture
+    heading "one raft-rs cluster on three hosts"
+    cargo test --locked --profile unoptimised -p detcd-sim --bench hosts
+    heading "lints of what only this build has"
+    cargo clippy --locked --profile unoptimised -p detcd-tests -p detcd-sim --test madsim --bench hosts -- -D warnings
+}
+
+# Each fuzz target for a few seconds, with the coverage instrumentation of cargo-fuzz but no sanitizer, which needs
+# a nightly compiler.
+section_fuzz() {
+    command -v c++ >/dev/null || apt_install g++
+    local host flags=(--cfg fuzzing -Cpasses=sancov-module) option source name
+    host=$(rustc --print host-tuple)
+    for option in level=4 inline-8bit-counters pc-table trace-compares; do
+        flags+=("-Cllvm-args=-sanitizer-coverage-$option")
+    done
+    RUSTFLAGS=${flags[*]} cargo build --locked --manifest-path fuzz/Cargo.toml --target "$host" --target-dir target/fuzz
+    for source in fuzz/fuzz_targets/*.rs; do
+        name=$(basename "$source" .rs)
+        "target/fuzz/$host/debug/$name" -max_total_time=5 -artifact_prefix="target/fuzz/$name-" \
+            2>"target/fuzz/$name.log" || { tail -n 40 "target/fuzz/$name.log"; return 1; }
+        echo "$name: $(tail -n 1 "target/fuzz/$name.log")"
+    done
+}
+
+# What users get from the repository's URL alone, without a checkout.
+section_install() (
+    needs_etcd
+    url=file://$PWD rev=$(git rev-parse HEAD) built=$PWD/target/elsewhere
+    place=$(mktemp -d)
+    trap 'rm -r "$place"' EXIT
+    heading "the core in the program that a released example showed, and the simulator beside it"
+    library tests/released/three_nodes.rs "$place/released" PROTOC="$PWD/.cargo/protoc" \
+        <<<"detcd-sim = { git = \"$url\", rev = \"$rev\" }"
+    heading "the core in a program with our substitutes, which need no protoc"
+    sed -n '/^\[patch.crates-io\]/,/^$/p' Cargo.toml | sed "s|path = .*|git = \"$url\", rev = \"$rev\" }|" |
+        library core/examples/three_nodes.rs "$place/substitutes"
+    heading "the simulator, the replay tool and the load generator, installed and run"
+    testbed
+    heading "the server, installed and started"
+    server
+)
+
+elsewhere() {
+    local sysroot
+    sysroot=$(rustc --print sysroot)
+    env --unset=PROTOC --chdir="$1" PATH="$sysroot/bin:$PATH" "${@:2}"
+}
+
+# Builds and runs a program in a directory of its own; stdin is appended to its Cargo.toml.
+library() {
+    mkdir -p "$2/src"
+    cp "$1" "$2/src/main.rs"
+    {
+        printf '[package]\nname = "somebodys"\nedition = "2024"\n[dependencies]\nbytes = "1"\n'
+        printf 'detcd-core = { git = "%s", rev = "%s" }\n' "$url" "$rev"
+        cat
+    } >"$2/Cargo.toml"
+    elsewhere "$2" CARGO_TARGET_DIR="$built" "${@:3}" cargo run --quiet | tee "$2/said"
+    grep -q "member 3.*hello" "$2/said"
+}
+
+server() (
+    elsewhere "$place" cargo install --quiet --locked --profile unoptimised --target-dir "$built" \
+        --root "$place" --git "$url" --rev "$rev" detcd
+    cd "$place"
+    read -r client peer < <(python3 -c 'import socket
+both = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
+print(*(one.getsockname()[1] for one in both))')
+    client=http://127.0.0.1:$client peer=http://127.0.0.1:$peer
+    bin/detcd --data-dir data --listen-client-urls "$client" --advertise-client-urls "$client" \
+        --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" --initial-cluster "default=$peer" 2>log &
+    trap 'kill %1; wait' EXIT
+    timeout 30 bash -c 'until grep -q "ready to serve" log; do sleep 0.1; done' || { cat log; exit 1; }
+    "$OLDPWD/target/ci/etcd/etcdctl" --endpoints "$client" put installed anywhere
+    [ "$("$OLDPWD/target/ci/etcd/etcdctl" --endpoints "$client" get installed --print-value-only)" = anywhere ]
+    bin/detcd-load --endpoints "$client" --clients 4 --seconds 1
+)
+
+testbed() (
+    elsewhere "$place" cargo install --quiet --locked --profile unoptimised --target-dir "$built" \
+        --root "$place" --git "$url" --rev "$rev" detcd-scenarios detcd-replay detcd-load
+    cd "$place"
+    bin/detcd-sim list
+    bin/detcd-sim run calm --seed 1
+    bin/detcd-replay run calm:1
+)

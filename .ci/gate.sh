@@ -1,0 +1,84 @@
+# The sections of the gate. Sourced by .ci/run.
+
+# Builds the programs as `cargo test --workspace` does: another selection of packages would resolve other features and
+# recompile most dependencies.
+programs() {
+    cargo build --locked --workspace --bins --tests
+}
+
+# Installs a C compiler, and builds etcd, etcdctl and etcdutl with Go, at the version that tests/etcd/go.mod pins.
+# They are rebuilt only when the module changes.
+section_packages() {
+    local missing=() built=target/ci/etcd
+    command -v cc >/dev/null || missing+=(gcc libc6-dev)
+    command -v openssl >/dev/null || missing+=(openssl)
+    command -v go >/dev/null || missing+=(golang-go)
+    apt_install "${missing[@]}"
+    if ! cmp -s tests/etcd/go.sum $built/go.sum || ! cmp -s tests/etcd/steady/main.go $built/steady.go; then
+        mkdir -p $built
+        # From 1.21 on, Go downloads the toolchain that the module requires.
+        [ -n "$(go env GOTOOLCHAIN)" ] || {
+            echo "$(go version) is too old to build etcd: 1.21 or newer is required (https://go.dev/dl)"
+            return 1
+        }
+        local -x CGO_ENABLED=0 GOTOOLCHAIN=auto
+        go -C tests/etcd build -trimpath -o "$PWD/$built/etcd" go.etcd.io/etcd/server/v3
+        go -C tests/etcd build -trimpath -o "$PWD/$built/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
+        go -C tests/etcd build -trimpath -o "$PWD/$built/" ./steady
+        cp tests/etcd/go.sum $built/
+        cp tests/etcd/steady/main.go $built/steady.go
+    fi
+    $built/etcd --version
+    $built/etcdctl version
+    $built/etcdutl version
+}
+
+section_format() {
+    cargo fmt --all --check
+    [ -z "$(gofmt -l tests/etcd | tee /dev/stderr)" ]
+}
+
+# Also checks that the bans of clippy.toml take effect, on a crate that violates them.
+section_lint() {
+    cargo clippy --workspace --all-targets --locked -- -D warnings
+    go -C tests/etcd vet ./...
+    heading "lint: the bans of clippy.toml"
+    local bad=target/ci/bans output banned
+    mkdir -p "$bad/src"
+    printf '[package]\nname = "bans"\nedition = "2024"\n[workspace]\n' >"$bad/Cargo.toml"
+    cat >"$bad/src/lib.rs" <<'RUST'
+pub fn hashed() -> std::collections::HashMap<u8, u8> { Default::default() }
+pub fn clock() -> std::time::Instant { std::time::Instant::now() }
+pub fn float() -> f64 { 0.0 }
+pub fn file() -> bool { std::fs::read("x").is_ok() }
+pub fn socket() -> bool { std::net::TcpListener::bind("x").is_ok() }
+pub fn thread() { std::thread::sleep(std::time::Duration::ZERO) }
+RUST
+    touch "$bad/src/lib.rs"
+    output=$(CLIPPY_CONF_DIR=$PWD CARGO_TARGET_DIR=$bad/target \
+        cargo clippy --quiet --manifest-path "$bad/Cargo.toml" 2>&1 || true)
+    for banned in std::collections::HashMap std::time::Instant f64 std::fs::read std::net::TcpListener \
+        std::thread::sleep; do
+        grep -q "disallowed.*\`$banned\`" <<<"$output" || {
+            printf 'clippy.toml does not ban %s:\n%s\n' "$banned" "$output"
+            return 1
+        }
+    done
+    echo "clippy rejects each of them"
+}
+
+section_docs() {
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+}
+
+# The README's test command.
+section_test() {
+    cargo test --workspace --locked --no-fail-fast
+}
+
+# A few seeds of each scenario, with the binary that `test` has built. The seeds are fixed, so a failure is due to the
+# change; `cargo run --release` draws fresh ones.
+section_scenarios() {
+    programs
+    target/debug/detcd-sim run --seeds 0..3 --out target/ci/failures
+}
