@@ -15,3 +15,10 @@ mod restarts;
 mod security;
 mod server;
 mod tidy;
+
+/// A plain build cannot run the madsim tests. This reports that, and checks that CI runs them.
+#[test]
+fn the_madsim_tests_run_in_a_section_of_ci() {
+    assert!(include_str!("../../../.ci/full.sh").contains("--cfg madsim"));
+    detcd_tests::etcd::skipped("the members under madsim; run them with `.ci/run madsim`");
+}

@@ -49,24 +49,24 @@ known! {
     /// Of all alarms that are on.
     OrderOfAlarms => "Order of leases, of their keys, and of alarms";
     /// Only with several members, and after an election that one of the servers had.
-    LeaseOfFormerLeader => "Leases and a change of leader";
+    LeaseOfFormerLeader => "Lease TTL after a leader change";
     /// One second more or less.
-    SecondBoundary => "Seconds that a lease has left";
+    SecondBoundary => "Remaining lease TTL";
     /// The id alone.
-    DrawnLease => "Ids of new leases";
+    DrawnLease => "IDs of new leases";
     /// Such a transaction is asked of us, and etcd is shown it where it is not executed.
-    Overlap => "One write for each key";
+    Overlap => "Duplicate keys in a transaction";
     /// The code and the two numbers are the same.
-    WordsOfGrpc => "Words of gRPC";
+    WordsOfGrpc => "gRPC error wording";
     /// Of events that were history when their watcher was created, or happened while it caught up. The headers of
     /// synced watchers are equal.
-    HeaderOfHistory => "Revision of old events";
+    HeaderOfHistory => "Header revision during catch-up";
     /// Only with several members: the header names the last revision that is told together.
-    HeaderOfBatch => "Events told together";
+    HeaderOfBatch => "Event batching";
     /// The hash alone, and only after a compaction.
     HashOfEmpty => "Hash of an empty history";
     /// Which of two reasons is given.
-    AlarmBeforeTtl => "TTL before alarms";
+    AlarmBeforeTtl => "Invalid TTL during an alarm";
 }
 
 /// How often each known difference was met.

@@ -6,24 +6,31 @@ use crate::tidy::expect_none;
 use crate::tidy::source::{CRATES, Source, tree};
 
 /// For each crate, the crates of the workspace that it may use.
-const CRATES_MAY_USE: [(&str, &[&str]); 9] = [
+const CRATES_MAY_USE: [(&str, &[&str]); 13] = [
     ("core", &[]),
     ("sim", &["detcd-core"]),
-    ("scenarios", &["detcd-core", "detcd-sim"]),
-    ("recording", &["detcd-core"]),
+    ("history", &["detcd-core", "detcd-sim"]),
+    ("scenarios", &["detcd-core", "detcd-history", "detcd-sim", "detcd-source-digest"]),
+    ("recording", &["detcd-core", "detcd-source-digest"]),
     ("replay", &["detcd-core", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
     ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),
-    ("tests", &["detcd", "detcd-core", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("wire", &[]),
+    ("harness", &["detcd-core"]),
+    ("load", &["detcd", "detcd-core", "detcd-harness"]),
+    ("tests", &["detcd", "detcd-core", "detcd-harness", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("examples", &[]),
+    ("source-digest", &[]),
 ];
+
+/// Further dev-dependencies that a crate may have. One on the crate itself enables a feature for its tests.
+const TESTS_MAY_USE: [(&str, &str); 3] = [("core", "detcd-core"), ("shim", "detcd"), ("shim", "detcd-harness")];
 
 /// Libraries that reach for the world; the crates that are pure do not even name them.
 const WORLDLY: [&str; 10] =
     ["tokio", "tonic", "hyper", "axum", "rustix", "libc", "rand", "getrandom", "tracing", "tempfile"];
 
 /// The modules of core, floor by floor: each uses only what is below it, and nothing on its own floor.
-const FLOORS: [&[&str]; 8] = [
+const FLOORS: [&[&str]; 9] = [
     &["digest", "fields", "proto", "seed", "time", "types"],
     &["config", "in_order", "key_range", "log", "mark", "node_status", "watch_message"],
     &["contract", "peer"],
@@ -32,10 +39,11 @@ const FLOORS: [&[&str]; 8] = [
     &["disk_queue"],
     &["api", "consensus", "lease_clock", "locks", "snapshot", "wal", "watch"],
     &["backup", "node"],
+    &["testing"],
 ];
 
 /// The crates whose modules use each other in one direction only.
-const IN_ONE_DIRECTION: [&str; 5] = ["recording", "replay", "scenarios", "sim", "wire"];
+const IN_ONE_DIRECTION: [&str; 6] = ["history", "recording", "replay", "scenarios", "sim", "wire"];
 
 /// What a module must not know although it is below, and why.
 const MODULES_MUST_NOT_USE: [(&str, &[&str], &str); 3] = [
@@ -70,7 +78,8 @@ fn crates_of_others(manifests: &[Source]) -> Vec<String> {
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let names = table.get(section).and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys);
             for name in names {
-                if name.starts_with("detcd") && !allowed.contains(&name.as_str()) {
+                let for_tests = section == "dev-dependencies" && TESTS_MAY_USE.contains(&(folder, name));
+                if name.starts_with("detcd") && !allowed.contains(&name.as_str()) && !for_tests {
                     offences.push(format!("{path}: {folder} must not use {name}"));
                 }
                 let pure = matches!(folder, "core" | "sim") && section == "dependencies";
@@ -343,6 +352,26 @@ fn the_protocol_of_wire_is_as_pure_as_core() {
     let worldly = Source::new("wire/src/connection/mod.rs", "use tokio::time::Instant;\n");
     assert_eq!(worldly_protocol(&[worldly]).len(), 2);
     expect_none("uses of the world", &worldly_protocol(&tree()));
+}
+
+/// Uses of `#[path]` that leave the file's directory: dependencies that no `Cargo.toml` shows.
+fn borrowed_sources(tree: &[Source]) -> Vec<String> {
+    let mut offences = Vec::new();
+    for source in tree.iter().filter(|source| source.is_rust()) {
+        for (at, _) in source.code().match_indices("#[path") {
+            if source.text[at..].lines().next().is_some_and(|line| line.contains("..")) {
+                offences.push(format!("{}:{}", source.path, source.line_of(at)));
+            }
+        }
+    }
+    offences
+}
+
+#[test]
+fn no_source_is_borrowed_from_another_crate() {
+    let text = "#[path = \"a_tests.rs\"]\nmod tests;\n#[path = \"../../sim/src/b.rs\"]\nmod b;\n";
+    assert_eq!(borrowed_sources(&[Source::new("core/src/a.rs", text)]), ["core/src/a.rs:3"]);
+    expect_none("sources borrowed with #[path]", &borrowed_sources(&tree()));
 }
 
 #[test]

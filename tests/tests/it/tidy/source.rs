@@ -4,7 +4,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The folders of the workspace's crates.
-pub const CRATES: [&str; 9] = ["core", "sim", "scenarios", "recording", "replay", "shim", "tests", "wire", "examples"];
+pub const CRATES: [&str; 13] = [
+    "core",
+    "sim",
+    "history",
+    "scenarios",
+    "recording",
+    "replay",
+    "shim",
+    "wire",
+    "harness",
+    "load",
+    "tests",
+    "examples",
+    "source-digest",
+];
 
 /// One file of the tree.
 #[derive(Clone, Debug)]
