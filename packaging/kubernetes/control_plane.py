@@ -1,10 +1,10 @@
-"""Tries the members as the store of a control plane that kubeadm has set up:
+"""Tests detcd as the store of a control plane that kubeadm has set up:
 
     unshare --net python3 control_plane.py BINARY KUBERNETES DIR
 
-KUBERNETES is a folder with kubeadm and kube-apiserver. kubeadm makes certificates and static pods below DIR. Its pod of
-etcd has to be etcd.yaml but for the image, and to pass its probes. Then its kube-apiserver works on three such members,
-whose leader is killed. The node's address is on a loopback that is this program's own, thanks to `unshare`.
+KUBERNETES is a directory with kubeadm and kube-apiserver. kubeadm generates certificates and static pods under DIR. Its
+etcd pod must equal etcd.yaml except for the image, and must pass its probes. Then a kube-apiserver runs on three such
+members while their leader is killed. The node's address is on the loopback interface of a private network namespace.
 """
 
 import base64
@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from start import PATIENCE_S, Pod, image
+from start import TIMEOUT_S, Pod, image
 
 NODE = "192.0.2.10"
 OBJECTS = f"https://{NODE}:6443/api/v1/namespaces/kube-system/configmaps"
@@ -33,9 +33,9 @@ NUMBERS = (1, 2, 3)
 
 
 def set_up(kubeadm: Path, node: Path) -> None:
-    """Has kubeadm write what it writes on a first node, whose root is a folder."""
+    """Has kubeadm generate the files of a first control-plane node, with `node` as the root directory."""
     version = subprocess.check_output([kubeadm, "version", "--output=short"], text=True).strip()
-    settings = [
+    settings: list[dict[str, Any]] = [
         {"kind": "ClusterConfiguration", "kubernetesVersion": version},
         {
             "kind": "InitConfiguration",
@@ -47,15 +47,16 @@ def set_up(kubeadm: Path, node: Path) -> None:
     (node / "settings").write_text(yaml.dump_all(one | {"apiVersion": "kubeadm.k8s.io/v1beta4"} for one in settings))
     for phase in ("certs all", "kubeconfig super-admin", "etcd local", "control-plane apiserver"):
         subprocess.check_output([kubeadm, "init", "phase", *phase.split(), "--rootfs", node, "--config=/settings"])
-    print(f"kubeadm {version} has made certificates and static pods")
+    print(f"kubeadm {version} generated certificates and static pods")
 
 
 def static_pod(node: Path, name: str) -> dict[str, Any]:
-    return yaml.safe_load((node / f"etc/kubernetes/manifests/{name}.yaml").read_text())
+    pod: dict[str, Any] = yaml.safe_load((node / f"etc/kubernetes/manifests/{name}.yaml").read_text())
+    return pod
 
 
 def with_flags(spec: dict[str, Any], flags: dict[str, str]) -> dict[str, Any]:
-    """A pod in which some flags have other values."""
+    """Returns a copy of the pod spec with the given flags overridden."""
     spec = copy.deepcopy(spec)
     (container,) = spec["containers"]
     kept = [word for word in container["command"] if word.partition("=")[0] not in flags]
@@ -64,7 +65,7 @@ def with_flags(spec: dict[str, Any], flags: dict[str, str]) -> dict[str, Any]:
 
 
 def one_of_three(spec: dict[str, Any], number: int, node: Path) -> Pod:
-    """The members share the node, so each has its number behind its ports."""
+    """Returns one of three members. They share the node, so each appends its number to its ports."""
     spec = json.loads(re.sub(r"\b(2379|2380|2381)\b", rf"\g<1>{number}", json.dumps(spec)))
     name = f"etcd-{number}"
     founders = ",".join(f"etcd-{founder}=https://{NODE}:2380{founder}" for founder in NUMBERS)
@@ -88,24 +89,26 @@ class Administrator:
         self.tls.load_cert_chain(pair)
         self.created: list[str] = []
         revision = self.listed()["metadata"]["resourceVersion"]
-        self.watch = self.ask(f"labelSelector=tried&watch=true&resourceVersion={revision}")
+        self.watch = self.request(f"labelSelector=tried&watch=true&resourceVersion={revision}")
 
-    def ask(self, query: str, body: bytes | None = None) -> http.client.HTTPResponse:
+    def request(self, query: str, body: bytes | None = None) -> http.client.HTTPResponse:
         request = urllib.request.Request(f"{OBJECTS}?{query}", body, {"Content-Type": "application/json"})
-        return urllib.request.urlopen(request, timeout=PATIENCE_S, context=self.tls)
+        response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=TIMEOUT_S, context=self.tls)
+        return response
 
     def listed(self) -> dict[str, Any]:
-        with self.ask("labelSelector=tried") as answer:
-            return json.load(answer)
+        with self.request("labelSelector=tried") as response:
+            objects: dict[str, Any] = json.load(response)
+        return objects
 
     def create(self) -> None:
-        """Tries until the next object is there. An attempt that failed may have made it."""
+        """Retries until the next object exists. A failed attempt may still have created it."""
         name = f"object-{len(self.created):04}"
         body = json.dumps({"metadata": {"name": name, "labels": {"tried": "yes"}}}).encode()
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         for attempt in itertools.count():
             try:
-                self.ask("timeout=2s", body).close()
+                self.request("timeout=2s", body).close()
                 break
             except urllib.error.HTTPError as error:
                 if error.code == http.HTTPStatus.CONFLICT and attempt > 0:
@@ -115,7 +118,7 @@ class Administrator:
         self.created.append(name)
 
     def work(self, when: str) -> None:
-        """Creates objects. The one watch tells each of them once and in order, and a list has all there ever were."""
+        """Creates objects. The watch must report each once and in order, and a list must return all so far."""
         begin = time.monotonic()
         for _ in range(OBJECTS_OF_A_STEP):
             self.create()
@@ -128,10 +131,10 @@ class Administrator:
 
 
 def alone(programs: Path, node: Path) -> None:
-    """kubeadm's pod, as it is."""
+    """Runs kubeadm's etcd pod unchanged, as a single member."""
     theirs, ours = static_pod(node, "etcd"), yaml.safe_load(Path(__file__).with_name("etcd.yaml").read_text())
     theirs["spec"]["containers"][0]["image"] = ours["spec"]["containers"][0]["image"]
-    assert theirs == ours | {"status": {}}, f"etcd.yaml is not what kubeadm makes:\n{yaml.dump(theirs)}"
+    assert theirs == ours | {"status": {}}, f"etcd.yaml differs from what kubeadm generates:\n{yaml.dump(theirs)}"
     with contextlib.closing(Pod("etcd", NODE, theirs["spec"], node)) as member:
         member.start(programs)
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
@@ -139,7 +142,7 @@ def alone(programs: Path, node: Path) -> None:
         member.stop()
 
 
-def through_a_death(programs: Path, kubernetes: Path, node: Path) -> None:
+def survive_leader_crash(programs: Path, kubernetes: Path, node: Path) -> None:
     members = [one_of_three(static_pod(node, "etcd")["spec"], number, node) for number in NUMBERS]
     flags = {"--etcd-servers": ",".join(f"https://{NODE}:2379{number}" for number in NUMBERS)}
     server = Pod("kube-apiserver", NODE, with_flags(static_pod(node, "kube-apiserver")["spec"], flags), node)
@@ -154,11 +157,11 @@ def through_a_death(programs: Path, kubernetes: Path, node: Path) -> None:
         administrator.work("with three members")
         (leader,) = filter(leads, members)
         leader.close()
-        administrator.work(f"from the moment that the leader {leader.name} is killed")
+        administrator.work(f"after killing the leader {leader.name}")
         server.wait_for("readinessProbe")
         leader.start(programs)
         leader.wait_for("readinessProbe")
-        administrator.work("when it is back")
+        administrator.work("after its restart")
 
 
 def main(binary: Path, kubernetes: Path, data: Path) -> None:
@@ -167,7 +170,7 @@ def main(binary: Path, kubernetes: Path, data: Path) -> None:
     programs, node = image(binary, data), data / "node"
     set_up(kubernetes / "kubeadm", node)
     alone(programs, node)
-    through_a_death(programs, kubernetes, node)
+    survive_leader_crash(programs, kubernetes, node)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""Starts the members of a StatefulSet on this machine, asks their probes, and updates them one after the other:
+"""Starts the members of a StatefulSet on this machine, checks their probes, and performs a rolling update:
 
     unshare --net --mount python3 start.py BINARY MANIFEST DIR
 
-The commands are the manifest's. Only what a cluster gives is made up: each pod has an address on the loopback, another
-one after its update, and a folder below DIR for its data. The names of pods stand in /etc/hosts. That file and all
-ports are this program's own, thanks to `unshare`.
+The commands come from the manifest. Only what Kubernetes provides is emulated: each pod gets a loopback address, a new
+one after its update, and a data directory under DIR. Pod names resolve through /etc/hosts. `unshare` keeps that file
+and all ports private to this program.
 """
 
 import re
@@ -20,12 +20,12 @@ from typing import Any
 
 import yaml
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 NAMESPACE = "default"
 
 
 class Pod:
-    """One container, whose volumes and log are below `root`."""
+    """A pod with one container, whose volumes and log are stored under `root`."""
 
     def __init__(self, name: str, address: str, spec: dict[str, Any], root: Path) -> None:
         self.name, self.address, self.root = name, address, root
@@ -35,7 +35,7 @@ class Pod:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, programs: Path) -> None:
-        """Runs what the container runs, with the variables that Kubernetes puts in."""
+        """Runs the container's command, expanding variables as Kubernetes does."""
         fields = {"metadata.name": self.name, "metadata.namespace": NAMESPACE}
         variables: dict[str, str] = {}
 
@@ -62,14 +62,15 @@ class Pod:
         return f"{scheme}://{asked.get('host', self.address)}:{ports[asked['port']]}{asked['path']}"
 
     def wait_for(self, probe: str) -> None:
-        """Asks until the answer is 200. Like the kubelet, it takes any certificate."""
+        """Polls a probe until it returns 200. Like the kubelet, it accepts any certificate."""
+        assert self.process, f"{self.name} was not started"
         url, tls = self.url(probe), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + TIMEOUT_S
         while True:
             try:
                 with urllib.request.urlopen(url, timeout=5, context=tls) as answer:
-                    print(f"{self.name}: {probe} {url} says {answer.read().decode().strip()}")
+                    print(f"{self.name}: {probe} {url} returns {answer.read().decode().strip()}")
                     return
             except OSError as error:
                 if time.monotonic() > end or self.process.poll() is not None:
@@ -77,18 +78,19 @@ class Pod:
             time.sleep(0.2)
 
     def stop(self) -> None:
+        assert self.process, f"{self.name} was not started"
         self.process.terminate()
-        assert self.process.wait(PATIENCE_S) == -signal.SIGTERM, self.process.returncode
+        assert self.process.wait(TIMEOUT_S) == -signal.SIGTERM, self.process.returncode
 
     def close(self) -> None:
-        """Ends it with SIGKILL, if it runs."""
+        """Kills the process with SIGKILL if it is running."""
         if self.process:
             self.process.kill()
             self.process.wait()
 
 
 def image(binary: Path, data: Path) -> Path:
-    """Makes a folder in which the program has the names that it has in the image."""
+    """Returns a new directory with the binary under both names that it has in the image."""
     programs = data / "bin"
     programs.mkdir()
     for name in ("detcd", "etcd"):
