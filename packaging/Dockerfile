@@ -1,16 +1,16 @@
-# An image with detcd and the libraries that it needs, from the root of this repository:
+# An image with detcd and its shared libraries. Build it from the root of the repository:
 #
 #     docker build --file packaging/Dockerfile --tag detcd:0.1.0 .
 
 FROM rust:1.95.0-slim-trixie AS build
 WORKDIR /source
 COPY . .
-RUN CARGO_PROFILE_RELEASE_STRIP=debuginfo cargo build --release --locked --package detcd \
+RUN CARGO_PROFILE_DIST_STRIP=debuginfo cargo build --profile dist --locked --package detcd \
     && mkdir -p /image/bin /image/data \
-    && cp target/release/detcd /image/bin/ \
+    && cp target/dist/detcd /image/bin/ \
     && ln -s detcd /image/bin/etcd
 
-# It has no versions, but what Debian 13 has today.
+# This image has no version tags; it tracks Debian 13.
 # hadolint ignore=DL3006
 FROM gcr.io/distroless/cc-debian13
 COPY --from=build /image/bin/ /usr/local/bin/
@@ -19,7 +19,7 @@ COPY --from=build --chown=65532:65532 /image/data/ /var/lib/detcd/
 WORKDIR /var/lib/detcd
 VOLUME /var/lib/detcd
 EXPOSE 2379 2380
-# So that a published port works. Flags count more, and so do a container's own variables.
+# Listen on all interfaces, so that a published port works. Flags and the container's variables override this.
 ENV ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379
 # No entry point: a container's command begins with `etcd`, as with etcd's own image.
 CMD ["etcd"]

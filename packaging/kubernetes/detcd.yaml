@@ -1,5 +1,5 @@
-# Three members, with a disk each. Clients in the cluster connect to http://detcd:2379, and everybody who can reach that
-# may read and write everything. Three members are written out in --initial-cluster: `replicas` alone adds none.
+# Three members, each with its own volume. Clients connect to http://detcd:2379, and anyone who can reach it can read
+# and write every key. The members are listed in --initial-cluster, so raising `replicas` alone does not add one.
 
 apiVersion: v1
 kind: Service
@@ -11,7 +11,7 @@ spec:
   ports:
   - {name: client, port: 2379}
 ---
-# A name for each member. They have to find each other before they are ready.
+# A DNS name for each member. Members must resolve each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -43,7 +43,7 @@ metadata:
 spec:
   serviceName: detcd-members
   replicas: 3
-  # The first one waits for a second.
+  # The first member cannot become ready without a quorum.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: detcd}
@@ -119,5 +119,5 @@ spec:
       accessModes: [ReadWriteOnce]
       resources:
         requests:
-          # Four times what the keys and their history may take, which is 2 GiB.
+          # Four times the default storage quota of 2 GiB.
           storage: 8Gi

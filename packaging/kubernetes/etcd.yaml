@@ -1,4 +1,4 @@
-# The static pod that kubeadm 1.34 makes of etcd, for a control plane whose store is detcd: only the image differs.
+# The etcd static pod that kubeadm 1.34 generates, with only the image changed to detcd.
 #
 # node-1 and 192.0.2.10 stand for the node's name and address.
 apiVersion: v1
