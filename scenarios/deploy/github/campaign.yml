@@ -1,4 +1,4 @@
-# A campaign in 8 shards for 5 hours every night, each night on seeds of its own, and a summary of all shards.
+# Runs a nightly campaign in 8 shards for 5 hours, on a new seed range each night, and merges the results.
 name: campaign
 on:
   schedule:
@@ -16,10 +16,10 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: build
-        run: cargo build --release --locked -p detcd-scenarios -p detcd-replay
+        run: cargo build --profile dist --locked -p detcd-scenarios -p detcd-replay
       - name: run
         run: >-
-          target/release/detcd-sim run
+          target/dist/detcd-sim run
           --campaign campaign/shard-${{ matrix.shard }}
           --seeds ${{ github.run_number }}000000000..${{ github.run_number }}999999999
           --shard ${{ matrix.shard }}/8
@@ -38,10 +38,10 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: build
-        run: cargo build --release --locked -p detcd-scenarios
+        run: cargo build --profile dist --locked -p detcd-scenarios
       - uses: actions/download-artifact@v4
         with:
           path: campaign
           merge-multiple: true
       - name: merge
-        run: target/release/detcd-sim merge campaign/shard-*/results.jsonl
+        run: target/dist/detcd-sim merge campaign/shard-*/results.jsonl

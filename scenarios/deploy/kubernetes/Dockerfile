@@ -1,10 +1,11 @@
-# docker build -f scenarios/deploy/kubernetes/Dockerfile --build-arg COMMIT="$(git log -1 --format='%ct %H')" -t detcd-sim .
+# docker build -f scenarios/deploy/kubernetes/Dockerfile \
+#     --build-arg COMMIT="$(git log -1 --format='%ct %H')" -t detcd-sim .
 FROM rust:1.95-bookworm AS build
 ARG COMMIT=
 WORKDIR /detcd
 COPY . .
-RUN DETCD_COMMIT="$COMMIT" cargo build --release --locked -p detcd-scenarios -p detcd-replay
+RUN DETCD_COMMIT="$COMMIT" cargo build --profile dist --locked -p detcd-scenarios -p detcd-replay
 
 FROM debian:bookworm-slim
-COPY --from=build /detcd/target/release/detcd-sim /detcd/target/release/detcd-replay /usr/local/bin/
+COPY --from=build /detcd/target/dist/detcd-sim /detcd/target/dist/detcd-replay /usr/local/bin/
 ENTRYPOINT ["detcd-sim"]

@@ -1,5 +1,5 @@
-# A campaign in 16 shards of 4 cores for 8 hours. Each index keeps its results on the shared volume and goes on there after
-# an eviction; a shard that found something is not run again.
+# Runs a campaign in 16 shards of 4 cores for 8 hours. Each shard stores its results on the shared volume and resumes
+# from them after an eviction. A shard that found a failure is not retried.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

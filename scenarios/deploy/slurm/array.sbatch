@@ -1,5 +1,5 @@
 #!/bin/bash
-# A campaign in 64 shards of 8 cores for 8 hours: sbatch scenarios/deploy/slurm/array.sbatch
+# Runs a campaign in 64 shards of 8 cores for 8 hours: sbatch scenarios/deploy/slurm/array.sbatch
 #SBATCH --job-name=detcd-campaign
 #SBATCH --array=1-64
 #SBATCH --cpus-per-task=8
@@ -10,8 +10,8 @@
 #SBATCH --output=detcd-campaign-%A-%a.txt
 set -eu
 
-# Once for all shards: cargo build --release --locked -p detcd-scenarios -p detcd-replay
-detcd_sim=${DETCD_SIM:-target/release/detcd-sim}
+# Build once, before submitting: cargo build --profile dist --locked -p detcd-scenarios -p detcd-replay
+detcd_sim=${DETCD_SIM:-target/dist/detcd-sim}
 campaign=${DETCD_CAMPAIGN:-campaign-$SLURM_ARRAY_JOB_ID}
 
 exec "$detcd_sim" run \
