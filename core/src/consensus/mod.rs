@@ -5,7 +5,7 @@
 //! apply, and messages that may leave now.
 
 mod carried;
-mod changing;
+mod conf_change;
 mod convert;
 mod election;
 mod log_cache;

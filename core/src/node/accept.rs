@@ -2,7 +2,7 @@
 
 use super::clients::calls::Kind;
 use super::clients::reads::{LeaseOp, Waiter};
-use super::early::Early;
+use super::deferred::Early;
 use super::member::Member;
 use super::store::hashes::Asker;
 use crate::api::read::{self, Reading};

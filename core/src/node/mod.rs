@@ -11,25 +11,25 @@
 //! 5. answered: `clients/answer` tells the client.
 
 mod accept;
-mod admission;
+mod authorization;
 mod clients;
-mod comparing;
-mod directory;
-mod early;
-mod handover;
-mod leaving;
+mod context;
+mod corruption_check;
+mod deferred;
+mod directory_id;
+mod dry_run;
+mod leadership_transfer;
 mod log;
 mod member;
 mod opening;
-mod own;
 mod peers;
 mod reconfiguration;
+mod removal;
 mod snapshots;
 mod status;
 mod stopping;
 mod store;
-mod streams;
-mod trial;
+mod watch_streams;
 
 use crate::config::NodeConfig;
 use crate::contract::Status;
@@ -39,9 +39,9 @@ use crate::node_status::{NodeStatus, Phase, Wakeup};
 use crate::state_machine::StoreView;
 use crate::time::Instant;
 
+pub use self::dry_run::Trial;
 use self::member::Member;
 use self::opening::{Opened, Opening};
-pub use self::trial::Trial;
 
 /// A cluster member without its body: the driver supplies time, bytes and seeds, and carries out the effects.
 pub struct Node {

@@ -16,8 +16,8 @@ use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
 use crate::wal::{Anew, CutTail, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
 
-use super::directory::{self, Numbering};
-use super::early::Shown;
+use super::deferred::Shown;
+use super::directory_id::{self, Numbering};
 use super::member::MemberStart;
 use super::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
@@ -121,7 +121,7 @@ impl Opening {
             total_bytes,
             config,
             own_name,
-            directories: directory::numbers_of(listing),
+            directories: directory_id::numbers_of(listing),
         };
         let opening = Box::new(Opening { reading, stage: Stage::Log(Box::new(recovery)) });
         out.notes.push(Note::Phase(opening.phase()));

@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use super::clients::calls::Kind;
 use super::clients::reads::{LeaseOp, Waiter};
+use super::context::PeerCall;
 use super::member::Member;
-use super::own::PeerCall;
 use super::{Life, Node};
 use crate::config::NodeConfig;
 use crate::contract::{Caller, Request, Response};

@@ -3,26 +3,26 @@
 //! A write goes through here forwards: it is proposed (`propose`), by another member if this one follows
 //! (`forward_proposals`), and answered (`answer`) when it is applied.
 
-pub(crate) mod answer;
 pub(crate) mod calls;
-pub(crate) mod causes;
-pub(crate) mod confirm;
 pub(crate) mod forward;
 pub(crate) mod forward_proposals;
 pub(crate) mod lease_ops;
 pub(crate) mod proposals;
 pub(crate) mod propose;
+pub(crate) mod read_index;
 pub(crate) mod reads;
+pub(crate) mod respond;
+pub(crate) mod timeouts;
 
 use crate::contract::{Caller, Request};
-use crate::node::clients::answer::{Compacting, LeaseReply};
 use crate::node::clients::calls::Calls;
-use crate::node::clients::causes::Causes;
 use crate::node::clients::forward_proposals::{Forwarded, ForwardsInFlight};
 use crate::node::clients::lease_ops::ForwardedLeaseOps;
 use crate::node::clients::proposals::{Judged, Proposals};
 use crate::node::clients::reads::Reads;
-use crate::node::own::Own;
+use crate::node::clients::respond::{Compacting, LeaseReply};
+use crate::node::clients::timeouts::Causes;
+use crate::node::context::Own;
 use crate::node::store::Store;
 use crate::types::CallId;
 

@@ -5,7 +5,7 @@
 //! until its index is applied here. Renewing a lease and asking for its remaining time are confirmed like reads.
 
 use crate::contract::ReadRequest;
-use crate::node::own::PeerCall;
+use crate::node::context::PeerCall;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, Revision, Term};
 

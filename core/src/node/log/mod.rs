@@ -2,7 +2,7 @@
 //!
 //! A proposal that is taken here is durable when its write is, and committed when a quorum has it.
 
-pub(crate) mod room;
+pub(crate) mod disk_space;
 pub(crate) mod writes;
 
 use crate::consensus::{Batch, Consensus, Outgoing, Refusal, entry_digest};
@@ -11,8 +11,8 @@ use crate::disk_queue::DiskQueue;
 use crate::effect::{Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
+use crate::node::context::Own;
 use crate::node::log::writes::WritesInFlight;
-use crate::node::own::Own;
 use crate::node_status::Role;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId, Term, WriteId};

@@ -9,8 +9,8 @@
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, HaltReason};
 use crate::input::{DiskError, DiskReply};
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::node::snapshots::checkpoint::stored_bytes;
 use crate::node::store::Store;
 use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE};

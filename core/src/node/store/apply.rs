@@ -3,8 +3,8 @@
 use crate::effect::{Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::node::clients::Clients;
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::node::store::Store;
 use crate::seed;
 use crate::state_machine::{Asker, Command, LeaseChange};

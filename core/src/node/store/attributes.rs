@@ -3,8 +3,8 @@
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::OwnProposal;
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::types::{LogIndex, NodeId};

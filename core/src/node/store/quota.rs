@@ -12,7 +12,7 @@ use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::OwnProposal;
-use crate::node::own::Own;
+use crate::node::context::Own;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::Command;

@@ -1,8 +1,8 @@
 //! The version of the cluster: what every member knows, and so may be proposed, sent and written.
 
 use crate::node::clients::Clients;
+use crate::node::context::{Own, request_id};
 use crate::node::log::Log;
-use crate::node::own::{Own, request_id};
 use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;

@@ -3,8 +3,8 @@
 use crate::effect::{Note, Outputs};
 use crate::node::clients::Clients;
 use crate::node::clients::reads::Waiter;
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::node::store::Store;
 use crate::proto::detcdpeer as pb;
 use crate::types::LogIndex;

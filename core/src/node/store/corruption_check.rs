@@ -1,6 +1,6 @@
 //! What the members have is compared: the hashes of their histories up to one revision (contract, section 1.5 CORRUPT).
 //!
-//! The leader does so when a member has found out that its state is another one ([`super::lineage`]); and again and
+//! The leader does so when a member has found out that its state is another one ([`super::divergence`]); and again and
 //! again, with the present history and with what the last compaction left behind, each as often as is configured. Who
 //! differs from a quorum gets the alarm. If no quorum has one hash, nobody can tell who is right, and the alarm is of
 //! member 0, as in etcd. A member that has just started may compare itself with the others, before it serves clients.
@@ -14,8 +14,8 @@ use crate::effect::{HaltReason, Note, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::OwnProposal;
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::node::store::hashes::Asker;

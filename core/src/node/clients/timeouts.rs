@@ -8,8 +8,8 @@ use crate::contract::Status;
 use crate::effect::{Effect, Outputs};
 use crate::node::clients::Clients;
 use crate::node::clients::calls::Kind;
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::time::Instant;
 use crate::types::NodeId;
 

@@ -9,8 +9,8 @@
 use crate::config::HASHES_ARE_TOLD_SINCE;
 use crate::digest::Digest;
 use crate::effect::Outputs;
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::node::store::Store;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use crate::consensus;
 use crate::consensus::Carried;
 use crate::log::EntryKind;
+use crate::node::context::Own;
 use crate::node::log::Log;
-use crate::node::own::Own;
 use crate::state_machine::Command;
 use crate::wal::Claim;
 

@@ -1,6 +1,6 @@
 //! What clients say on their watch streams, on its way to the watchers.
 
-use super::early::Early;
+use super::deferred::Early;
 use super::member::Member;
 use crate::contract::{Caller, Status};
 use crate::effect::{Effect, Outputs};
