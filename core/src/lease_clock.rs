@@ -375,7 +375,7 @@ impl LeaseClock {
     ///
     /// At most 500 at once and 1000 within any second; the others come with a later call, as does a lease whose revoke
     /// was not applied for 3 s. Nothing on a member that does not lead.
-    pub fn expired(&mut self, now: Instant, out: &mut Vec<LeaseId>) {
+    pub fn poll_expired(&mut self, now: Instant, out: &mut Vec<LeaseId>) {
         let room = self.revokes.room(now).min(REVOKES_PER_BATCH_MAX);
         let mut count = 0;
         while count < room
@@ -392,7 +392,7 @@ impl LeaseClock {
         self.revokes.took(now, count);
     }
 
-    /// The revoke of an expired lease could not be proposed: [`LeaseClock::expired`] says it again at `again_at`.
+    /// The revoke of an expired lease could not be proposed: [`LeaseClock::poll_expired`] says it again at `again_at`.
     pub fn not_proposed(&mut self, id: LeaseId, again_at: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             let was_due = self.orders.due.remove(&(lease.due, id));
@@ -407,7 +407,7 @@ impl LeaseClock {
     ///
     /// At most 1000 at once and within any second; the others come with a later call. A lease that has its full time
     /// left gets none. Nothing on a member that does not lead.
-    pub fn checkpoints_due(&mut self, now: Instant, out: &mut Vec<(LeaseId, i64)>) {
+    pub fn poll_checkpoints(&mut self, now: Instant, out: &mut Vec<(LeaseId, i64)>) {
         let room = self.checkpoints.room(now).min(CHECKPOINTS_PER_BATCH_MAX);
         let mut count = 0;
         while count < room
@@ -427,7 +427,7 @@ impl LeaseClock {
         self.checkpoints.took(now, count);
     }
 
-    /// A checkpoint of a lease could not be proposed: [`LeaseClock::checkpoints_due`] says it again at `again_at`.
+    /// A checkpoint of a lease could not be proposed: [`LeaseClock::poll_checkpoints`] says it again at `again_at`.
     pub fn not_checkpointed(&mut self, id: LeaseId, again_at: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             assert!(lease.checkpoint.next_at.is_none(), "none is planned while one is under way");
@@ -437,7 +437,7 @@ impl LeaseClock {
         }
     }
 
-    /// When [`LeaseClock::expired`] or [`LeaseClock::checkpoints_due`] has something to say next; nothing if there are
+    /// When [`LeaseClock::poll_expired`] or [`LeaseClock::poll_checkpoints`] has something to say next; nothing if there are
     /// no deadlines.
     pub fn next_wakeup(&self) -> Option<Instant> {
         let revoke = self.orders.due.first().map(|(due, _)| self.revokes.not_before(*due));

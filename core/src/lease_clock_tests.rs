@@ -43,7 +43,7 @@ fn leading(leases: &[(i64, i64)]) -> LeaseClock {
 
 fn expired(clock: &mut LeaseClock, now: Instant) -> Vec<i64> {
     let mut out = Vec::new();
-    clock.expired(now, &mut out);
+    clock.poll_expired(now, &mut out);
     out.into_iter().map(|id| id.0).collect()
 }
 
@@ -306,7 +306,7 @@ fn checkpointing(leases: &[(i64, LeaseTime)]) -> LeaseClock {
 
 fn checkpoints(clock: &mut LeaseClock, now: Instant) -> Vec<(i64, i64)> {
     let mut out = Vec::new();
-    clock.checkpoints_due(now, &mut out);
+    clock.poll_checkpoints(now, &mut out);
     out.into_iter().map(|(id, remaining_s)| (id.0, remaining_s)).collect()
 }
 
@@ -519,7 +519,7 @@ impl Leaders {
     /// Proposes what is due, and says which lease would end before its time.
     fn propose(&mut self) -> Option<i64> {
         let mut out = Vec::new();
-        self.clock.checkpoints_due(self.now, &mut out);
+        self.clock.poll_checkpoints(self.now, &mut out);
         self.log.extend(out.into_iter().map(|(id, remaining_s)| Proposed::Checkpoint(id.0, remaining_s, self.applied)));
         let ended = expired(&mut self.clock, self.now);
         self.log.extend(ended.iter().map(|id| Proposed::Revoke(*id)));

@@ -15,17 +15,17 @@ pub(super) struct ElectionDraws {
     /// What was drawn last, and for which term and campaign: it is asked for again and again.
     last: (Term, u64, usize),
     /// For how many ticks the clock of elections stands still yet.
-    still_ticks: usize,
+    paused_ticks: usize,
 }
 
 /// The clock of elections stands still for so many election timeouts at most when a vote is durable.
-const STILL_ELECTION_TIMEOUTS_MAX: usize = 8;
+const PAUSE_ELECTION_TIMEOUTS_MAX: usize = 8;
 
 impl ElectionDraws {
     /// Draws for one life of a member: timeouts from `ticks_min` to just below twice that.
     pub(super) fn new(seed: u64, node: NodeId, boot: u64, ticks_min: usize) -> ElectionDraws {
         let mut draws =
-            ElectionDraws { seed, node, boot, campaign: 0, ticks_min, last: (Term(0), 0, 0), still_ticks: 0 };
+            ElectionDraws { seed, node, boot, campaign: 0, ticks_min, last: (Term(0), 0, 0), paused_ticks: 0 };
         draws.last.2 = draws.draw(Term(0));
         draws
     }
@@ -39,13 +39,13 @@ impl ElectionDraws {
     /// durable. If that takes longer than an election timeout on every disk, and the clock goes on, each campaign is
     /// over before anybody has voted. So the clock waits for this member's disk; and a candidate's twice as long for
     /// those of the others, who may have something else to write first.
-    pub(super) fn stand_still(&mut self, is_vote_durable: bool, is_candidate: bool) -> bool {
+    pub(super) fn tick_pause(&mut self, is_vote_durable: bool, is_candidate: bool) -> bool {
         if !is_vote_durable {
-            self.still_ticks = (self.still_ticks + 2).min(STILL_ELECTION_TIMEOUTS_MAX * self.ticks_min);
+            self.paused_ticks = (self.paused_ticks + 2).min(PAUSE_ELECTION_TIMEOUTS_MAX * self.ticks_min);
             return true;
         }
-        self.still_ticks = if is_candidate { self.still_ticks.saturating_sub(1) } else { 0 };
-        self.still_ticks > 0
+        self.paused_ticks = if is_candidate { self.paused_ticks.saturating_sub(1) } else { 0 };
+        self.paused_ticks > 0
     }
 
     /// The election timeout in ticks that holds in `term` until the next campaign.
@@ -83,13 +83,13 @@ mod tests {
     #[test]
     fn a_candidate_waits_for_votes_in_proportion_to_what_its_own_took() {
         let mut draws = ElectionDraws::new(1, NodeId(1), 1, 10);
-        let still = |draws: &mut ElectionDraws| (0..).take_while(|_| draws.stand_still(true, true)).count();
+        let still = |draws: &mut ElectionDraws| (0..).take_while(|_| draws.tick_pause(true, true)).count();
         assert_eq!(still(&mut draws), 0, "its disk is fast");
-        assert!((0..20).all(|_| draws.stand_still(false, true)));
+        assert!((0..20).all(|_| draws.tick_pause(false, true)));
         assert_eq!(still(&mut draws), 39);
-        assert!((0..1_000).all(|_| draws.stand_still(false, true)));
+        assert!((0..1_000).all(|_| draws.tick_pause(false, true)));
         assert_eq!(still(&mut draws), 79, "nobody waits for ever");
-        assert!(draws.stand_still(false, false));
-        assert!(!draws.stand_still(true, false), "who has voted for another one waits for nobody");
+        assert!(draws.tick_pause(false, false));
+        assert!(!draws.tick_pause(true, false), "who has voted for another one waits for nobody");
     }
 }

@@ -1,7 +1,7 @@
 //! Consensus on raft-rs, fenced. The only place that knows raft-rs.
 //!
 //! raft-rs is used as published. Everything it asks of its driver (persist before this, apply before that, never call
-//! in between) is honoured here and is invisible outside: the node sees [`Batch`]es of entries to write and entries to
+//! in between) is honoured here and is invisible outside: the node sees [`RaftReady`]es of entries to write and entries to
 //! apply, and messages that may leave now.
 
 mod carried;
@@ -52,6 +52,17 @@ pub(crate) struct Start {
     pub(crate) lost_until: Option<Term>,
 }
 
+/// Raft's volatile state: the role and the leader, together with the term that they belong to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SoftState {
+    /// This member's role.
+    pub(crate) role: Role,
+    /// The current term, which may not be durable yet.
+    pub(crate) term: Term,
+    /// The leader of that term, or 0 if none is known.
+    pub(crate) leader: NodeId,
+}
+
 /// A message for another member.
 pub(crate) struct Outgoing {
     /// To whom.
@@ -66,7 +77,7 @@ pub(crate) struct Outgoing {
 
 /// What one `Ready` of raft-rs asks for.
 #[derive(Default)]
-pub(crate) struct Batch {
+pub(crate) struct RaftReady {
     /// Entries to write, overwriting what has their indexes.
     pub(crate) entries: Vec<Entry>,
     /// A hard state to write with them.
@@ -81,7 +92,7 @@ pub(crate) struct Batch {
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// With a snapshot: the last entry of the log that it replaces.
     pub(crate) replaced_last: LogIndex,
-    ready: u64,
+    number: u64,
     /// The first and the last of the entries to write, and the term of the last: the entries themselves are handed to
     /// the log before consensus hears that they were.
     span: Option<(LogIndex, LogIndex, Term)>,
@@ -189,14 +200,14 @@ impl Consensus {
     // ---- looking ----
 
     /// The member's role, term and leader.
-    pub(crate) fn standing(&self) -> (Role, Term, NodeId) {
+    pub(crate) fn soft_state(&self) -> SoftState {
         let role = match self.raw.raft.state {
             StateRole::Follower => Role::Follower,
             StateRole::PreCandidate => Role::PreCandidate,
             StateRole::Candidate => Role::Candidate,
             StateRole::Leader => Role::Leader,
         };
-        (role, Term(self.raw.raft.term), NodeId(self.raw.raft.leader_id))
+        SoftState { role, term: Term(self.raw.raft.term), leader: NodeId(self.raw.raft.leader_id) }
     }
 
     /// Whether this member leads.
@@ -330,9 +341,9 @@ impl Consensus {
             return;
         }
         let leads = self.is_leader();
-        let (role, term, _) = self.standing();
+        let SoftState { role, term, .. } = self.soft_state();
         let has_voted = self.outbox.knows_durably(term, NodeId(self.raw.raft.vote));
-        if !leads && self.draws.stand_still(has_voted, role == Role::Candidate) {
+        if !leads && self.draws.tick_pause(has_voted, role == Role::Candidate) {
             return;
         }
         if self.raw.tick() && !leads {
@@ -348,7 +359,7 @@ impl Consensus {
         }
         let received = wire::decode(bytes).map_err(|_| Rejected::Malformed("not a raft message"))?;
         let message = &received.message;
-        let (_, term, leader) = self.standing();
+        let SoftState { term, leader, .. } = self.soft_state();
         let here = validate::Here { node: self.node, term, leader, last: self.last() };
         validate::check(&here, from, message).map_err(|refused| match refused {
             validate::Refused::Malformed(what) => Rejected::Malformed(what),
@@ -416,7 +427,7 @@ impl Consensus {
         self.step(received.message);
     }
 
-    /// Starts a round that confirms leadership; it comes back in [`Batch::reads`], or never. `round` is not used twice
+    /// Starts a round that confirms leadership; it comes back in [`RaftReady::reads`], or never. `round` is not used twice
     /// in a life. Only for a leader that has committed in its term: raft-rs drops others silently.
     pub(crate) fn confirm(&mut self, round: u64) {
         assert!(self.installing.is_none() && self.leads_with_commit(), "only a leader that knows confirms");
@@ -457,50 +468,51 @@ impl Consensus {
 
     // ---- draining ----
 
-    /// Whether [`Consensus::next_batch`] would give one.
+    /// Whether [`Consensus::next_ready`] would give one.
     pub(crate) fn has_work(&self) -> bool {
         self.installing.is_none() && self.raw.has_ready()
     }
 
     /// The next batch, if there is one. Its write must be reported by [`Consensus::wrote`] before anything else.
-    pub(crate) fn next_batch(&mut self) -> Option<Batch> {
+    pub(crate) fn next_ready(&mut self) -> Option<RaftReady> {
         if self.installing.is_some() || !self.raw.has_ready() {
             return None;
         }
-        let mut ready = self.raw.ready();
-        assert_eq!(ready.number(), self.last_ready + 1, "every Ready is taken");
-        self.last_ready = ready.number();
-        let mut batch = Batch { ready: ready.number(), must_sync: ready.must_sync(), ..Batch::default() };
-        batch.hard_state = ready.hs().map(convert::hard_state_from_raft);
-        batch.reads = ready.take_read_states().iter().filter_map(|read| self.round_of(read)).collect();
-        batch.entries = self.raw.mut_store().complete(ready.take_entries());
-        self.raw.mut_store().append(&batch.entries);
-        let ends = batch.entries.first().zip(batch.entries.last());
-        batch.span = ends.map(|(first, last)| (first.index, last.index, last.term));
-        let immediate = self.frames(ready.take_messages());
-        batch.later = self.frames(ready.take_persisted_messages());
-        if ready.snapshot().get_metadata().index > 0 {
-            self.begin_install(ready, immediate, &mut batch);
-            return Some(batch);
+        let mut raw_ready = self.raw.ready();
+        assert_eq!(raw_ready.number(), self.last_ready + 1, "every Ready is taken");
+        self.last_ready = raw_ready.number();
+        let mut ready =
+            RaftReady { number: raw_ready.number(), must_sync: raw_ready.must_sync(), ..RaftReady::default() };
+        ready.hard_state = raw_ready.hs().map(convert::hard_state_from_raft);
+        ready.reads = raw_ready.take_read_states().iter().filter_map(|read| self.round_of(read)).collect();
+        ready.entries = self.raw.mut_store().complete(raw_ready.take_entries());
+        self.raw.mut_store().append(&ready.entries);
+        let ends = ready.entries.first().zip(ready.entries.last());
+        ready.span = ends.map(|(first, last)| (first.index, last.index, last.term));
+        let immediate = self.frames(raw_ready.take_messages());
+        ready.later = self.frames(raw_ready.take_persisted_messages());
+        if raw_ready.snapshot().get_metadata().index > 0 {
+            self.begin_install(raw_ready, immediate, &mut ready);
+            return Some(ready);
         }
-        let (_, term, _) = self.standing();
+        let term = self.soft_state().term;
         if self.outbox.knows_durably(term, NodeId(self.raw.raft.vote)) {
             self.send(immediate);
             // A follower says with it that it follows, and nothing of its log. Were it to wait for a slow disk, the
             // leader would take its followers for gone.
-            let heard = batch.later.extract_if(.., |message| message.kind == "heartbeat-reply").collect();
+            let heard = ready.later.extract_if(.., |message| message.kind == "heartbeat-reply").collect();
             self.send(heard);
         } else {
-            batch.later.splice(0..0, immediate);
+            ready.later.splice(0..0, immediate);
         }
-        batch.committed = self.committed(&ready.take_committed_entries());
-        self.raw.advance_append_async(ready);
-        Some(batch)
+        ready.committed = self.committed(&raw_ready.take_committed_entries());
+        self.raw.advance_append_async(raw_ready);
+        Some(ready)
     }
 
     /// The batch was handed to the log writer: `write` carries it if it has to be durable.
-    pub(crate) fn wrote(&mut self, batch: &mut Batch, write: Option<WriteId>) {
-        let later = std::mem::take(&mut batch.later);
+    pub(crate) fn wrote(&mut self, ready: &mut RaftReady, write: Option<WriteId>) {
+        let later = std::mem::take(&mut ready.later);
         if let Some((_, _, held)) = &mut self.installing {
             held.extend(later);
             return;
@@ -508,15 +520,15 @@ impl Consensus {
         if let Some(write) = write {
             self.outbox.push(InFlight {
                 write,
-                ready: batch.ready,
-                entries: batch.span.map(|(first, last, _)| (first, last)),
-                last_term: batch.span.map(|(_, _, term)| term),
-                hard_state: batch.hard_state,
+                ready: ready.number,
+                entries: ready.span.map(|(first, last, _)| (first, last)),
+                last_term: ready.span.map(|(_, _, term)| term),
+                hard_state: ready.hard_state,
                 messages: later,
             });
-        } else if let Err(free) = self.outbox.attach(later, batch.ready) {
+        } else if let Err(free) = self.outbox.attach(later, ready.number) {
             self.send(free);
-            self.raw.on_persist_ready(batch.ready);
+            self.raw.on_persist_ready(ready.number);
             self.fix_election_timeout();
         }
     }
@@ -606,15 +618,15 @@ impl Consensus {
         (!self.has(&meta)).then_some(meta)
     }
 
-    fn begin_install(&mut self, ready: raft::Ready, immediate: Vec<Outgoing>, batch: &mut Batch) {
-        assert!(ready.committed_entries().is_empty(), "nothing is committed beside a snapshot");
-        assert!(batch.entries.is_empty(), "nothing is appended beside a snapshot");
-        let meta = convert::meta_from_raft(ready.snapshot().get_metadata());
-        batch.replaced_last = self.last();
+    fn begin_install(&mut self, raw_ready: raft::Ready, immediate: Vec<Outgoing>, ready: &mut RaftReady) {
+        assert!(raw_ready.committed_entries().is_empty(), "nothing is committed beside a snapshot");
+        assert!(ready.entries.is_empty(), "nothing is appended beside a snapshot");
+        let meta = convert::meta_from_raft(raw_ready.snapshot().get_metadata());
+        ready.replaced_last = self.last();
         self.raw.mut_store().install(meta.clone());
-        batch.snapshot = Some(meta.clone());
-        batch.must_sync = true;
-        self.installing = Some((ready, meta, immediate));
+        ready.snapshot = Some(meta.clone());
+        ready.must_sync = true;
+        self.installing = Some((raw_ready, meta, immediate));
     }
 
     fn round_of(&self, read: &raft::ReadState) -> Option<(u64, LogIndex)> {

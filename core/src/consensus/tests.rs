@@ -49,7 +49,7 @@ impl Bench {
     /// Drains everything; writes are issued and stay in flight. Committed entries are applied at once.
     fn drain(&mut self) {
         self.consensus.append_proposed();
-        while let Some(mut batch) = self.consensus.next_batch() {
+        while let Some(mut batch) = self.consensus.next_ready() {
             let write = batch.must_sync.then(|| {
                 self.last_write += 1;
                 WriteId(self.last_write)
@@ -119,7 +119,7 @@ impl Bench {
     }
 
     fn acknowledge(&mut self, from: u64, index: LogIndex) {
-        let term = self.consensus.standing().1;
+        let term = self.consensus.soft_state().term;
         let mut reply = message(MessageType::MsgAppendResponse, from, self.consensus.node.0, term);
         reply.index = index.0;
         self.receive(reply).unwrap();
@@ -184,7 +184,7 @@ fn leadership_is_not_taken_over_while_entries_are_unsynced() {
     assert_eq!(follower.receive(hand_over.clone()), Err(Rejected::Busy));
     follower.sync();
     assert_eq!(follower.receive(hand_over), Ok(()));
-    assert_eq!(follower.consensus.standing().1, Term(6));
+    assert_eq!(follower.consensus.soft_state().term, Term(6));
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn a_leader_confirms_reads_only_when_it_has_committed_in_its_term() {
     leader.consensus.confirm(2);
     leader.drain();
     assert_eq!(leader.reads, vec![]);
-    let term = leader.consensus.standing().1;
+    let term = leader.consensus.soft_state().term;
     let mut late = message(MessageType::MsgHeartbeatResponse, 2, 1, term);
     late.context = [1u64.to_le_bytes(), 1u64.to_le_bytes()].concat();
     leader.receive(late).unwrap();
@@ -360,7 +360,7 @@ fn a_snapshot_attempt_that_is_reported_lost_is_made_again() {
     leader.sync();
     leader.acknowledge(2, LogIndex(4));
     leader.consensus.compact(LogIndex(4));
-    let term = leader.consensus.standing().1;
+    let term = leader.consensus.soft_state().term;
     let refusal = |index: u64| {
         let mut reply = message(MessageType::MsgAppendResponse, 3, 1, term);
         (reply.reject, reply.index, reply.reject_hint) = (true, index, 0);
@@ -409,7 +409,7 @@ fn an_election_timeout_is_a_function_of_the_seed() {
         let mut follower = Bench::new(Consensus::open(&config, start));
         (1..100).find(|_| {
             follower.tick(1);
-            follower.consensus.standing().0 == Role::PreCandidate
+            follower.consensus.soft_state().role == Role::PreCandidate
         })
     };
     let drawn: Vec<_> = (0..20).map(|seed| ticks_to_campaign(seed, 1)).collect();
@@ -438,11 +438,11 @@ fn an_announced_snapshot_is_fetched_before_raft_rs_sees_it() {
     assert_eq!((meta.index, meta.term), (LogIndex(20), Term(4)));
 
     follower.consensus.receive_fetched(&announced.encode_to_vec());
-    let mut batch = follower.consensus.next_batch().expect("it installs");
+    let mut batch = follower.consensus.next_ready().expect("it installs");
     assert_eq!(batch.snapshot.as_ref().map(|meta| meta.index), Some(LogIndex(20)));
     follower.consensus.wrote(&mut batch, Some(WriteId(1)));
     follower.consensus.tick();
-    assert!(follower.consensus.next_batch().is_none(), "nothing may happen meanwhile");
+    assert!(follower.consensus.next_ready().is_none(), "nothing may happen meanwhile");
     assert_eq!(follower.receive(append(2, 1, 5, (20, 4), vec![entry(21, 5)])), Err(Rejected::Busy));
     follower.consensus.installed(batch.hard_state);
     follower.drain();
@@ -462,7 +462,7 @@ fn follower_with_two_entries() -> Bench {
 
 /// What a follower hands to its disk next.
 fn data_written(follower: &mut Bench) -> Vec<(u64, Vec<u8>)> {
-    let batch = follower.consensus.next_batch().expect("there are entries to write");
+    let batch = follower.consensus.next_ready().expect("there are entries to write");
     batch.entries.iter().map(|entry| (entry.index.0, entry.data.to_vec())).collect()
 }
 
@@ -564,7 +564,7 @@ fn a_message_takes_along_no_more_data_than_a_message_may_have_and_the_rest_follo
     leader.consensus.propose(Bytes::from(vec![4; 60])).unwrap();
     leader.drain();
     assert_eq!(data_sent(&mut leader), [4], "raft-rs believes that all of it was sent");
-    let mut refused = message(MessageType::MsgAppendResponse, 2, 1, leader.consensus.standing().1);
+    let mut refused = message(MessageType::MsgAppendResponse, 2, 1, leader.consensus.soft_state().term);
     (refused.index, refused.reject, refused.reject_hint) = (first.0 + 3, true, first.0 + 1);
     leader.receive(refused).unwrap();
     leader.sync();

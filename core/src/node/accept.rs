@@ -15,7 +15,7 @@ use crate::types::{CallId, LeaseId};
 
 impl Member {
     /// A client calls.
-    pub(super) fn call(
+    pub(super) fn validate_and_accept(
         &mut self,
         call: CallId,
         caller: Caller,
@@ -40,7 +40,7 @@ impl Member {
         self.clients.calls.begin(call, caller, deadline, kind);
         match request.check(&Limits::of(&self.own.config)) {
             Ok(()) if self.early.has_to_wait(&request) => self.early.wait(Early::Call(call, request)),
-            Ok(()) => self.take(call, request, out),
+            Ok(()) => self.check_learner_restriction(call, request, out),
             Err(status) => self.clients.reply(call, Err(status), out),
         }
     }
@@ -54,7 +54,9 @@ impl Member {
         }
         for early in self.early.admit() {
             match early {
-                Early::Call(call, request) if self.clients.calls.wants(call) => self.take(call, request, out),
+                Early::Call(call, request) if self.clients.calls.wants(call) => {
+                    self.check_learner_restriction(call, request, out)
+                }
                 Early::Call(..) => {}
                 Early::Stream(stream, op) => self.stream_now(stream, op, out),
             }
@@ -62,7 +64,7 @@ impl Member {
     }
 
     /// A request has its turn. A learner tells what it has, and no more: clients are to go to the others.
-    fn take(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+    fn check_learner_restriction(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         let is_for_all = match &request {
             Request::Status(_) => true,
             Request::Range(range) => range.serializable,
@@ -71,7 +73,7 @@ impl Member {
         if self.log.consensus.learns() && !is_for_all {
             return self.clients.reply(call, Err(Status::NotForLearner), out);
         }
-        self.admit(call, request, out);
+        self.authorize_and_dispatch(call, request, out);
     }
 
     fn read(&mut self, call: CallId, reading: Reading, out: &mut Outputs) {
@@ -80,14 +82,14 @@ impl Member {
                 self.clients.read_now(&self.own, &self.log, &self.store, call, request, out)
             }
             Reading::Confirmed(request) => {
-                let (_, since, _) = self.log.consensus.standing();
+                let since = self.log.consensus.soft_state().term;
                 self.clients.reads.arrive(Waiter::Read { call, request, since });
             }
         }
     }
 
-    fn propose(&mut self, call: CallId, request: Request, out: &mut Outputs) {
-        self.clients.propose(&self.own, &mut self.store, call, request, out);
+    fn queue_proposal(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+        self.clients.queue_proposal(&self.own, &mut self.store, call, request, out);
     }
 
     fn keep_lease_alive(&mut self, call: CallId, request: pb::LeaseKeepAliveRequest, _: &mut Outputs) {
@@ -127,26 +129,26 @@ impl Member {
     }
 }
 
-macro_rules! define_route {
+macro_rules! define_dispatch {
     ($($name:ident: $variant:ident($message:ident => $response:ident)
         $effect:ident, for $who:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
         impl Member {
             /// Hands a request that was checked to whom the table names.
-            pub(super) fn route(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+            pub(super) fn dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
                 match request {
-                    $(Request::$variant(request) => route!(self, call, request, out, $variant, $($by)+),)+
+                    $(Request::$variant(request) => dispatch!(self, call, request, out, $variant, $($by)+),)+
                 }
             }
         }
     };
 }
 
-macro_rules! route {
+macro_rules! dispatch {
     ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, log $field:ident) => {
-        $member.propose($call, Request::$variant($request), $out)
+        $member.queue_proposal($call, Request::$variant($request), $out)
     };
     ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, auth $change:ident) => {
-        $member.propose_edit($call, Request::$variant($request), $out)
+        $member.queue_auth_change($call, Request::$variant($request), $out)
     };
     ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, view $read:ident) => {
         $member.read($call, read::$read($request), $out)
@@ -154,7 +156,7 @@ macro_rules! route {
     ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, view $read:ident or log $field:ident) => {
         match read::$read($request) {
             Ok(reading) => $member.read($call, reading, $out),
-            Err(request) => $member.propose($call, Request::$variant(request), $out),
+            Err(request) => $member.queue_proposal($call, Request::$variant(request), $out),
         }
     };
     ($member:ident, $call:ident, $request:ident, $out:ident, $variant:ident, $who:ident $function:ident) => {
@@ -162,4 +164,4 @@ macro_rules! route {
     };
 }
 
-requests!(define_route);
+requests!(define_dispatch);

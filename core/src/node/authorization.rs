@@ -22,9 +22,9 @@ pub(super) struct EarlyEdit {
 
 impl Member {
     /// Lets a request go its way, if its caller may ask for it.
-    pub(super) fn admit(&mut self, call: CallId, request: Request, out: &mut Outputs) {
-        match self.permits(call, &request) {
-            Ok(()) => self.route(call, request, out),
+    pub(super) fn authorize_and_dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+        match self.check_permission(call, &request) {
+            Ok(()) => self.dispatch(call, request, out),
             Err(refusal) if self.doubts(&request, refusal) => {
                 self.clients.reads.arrive(Waiter::Doubted { call, request: Box::new(request) });
             }
@@ -35,10 +35,10 @@ impl Member {
     /// Judges those for whom this member has made sure that it knows everything.
     pub(super) fn admit_doubted(&mut self, out: &mut Outputs) {
         for (call, request) in std::mem::take(&mut self.clients.doubted) {
-            match self.permits(call, &request) {
+            match self.check_permission(call, &request) {
                 Ok(()) if self.clients.calls.wants(call) => {
                     out.mark(Mark::RefusalWithdrawn);
-                    self.route(call, request, out);
+                    self.dispatch(call, request, out);
                 }
                 Ok(()) => {}
                 Err(refusal) => self.clients.reply(call, Err(refusal), out),
@@ -46,7 +46,7 @@ impl Member {
         }
     }
 
-    fn permits(&mut self, call: CallId, request: &Request) -> Result<(), Status> {
+    fn check_permission(&mut self, call: CallId, request: &Request) -> Result<(), Status> {
         let view = self.store.state.as_view();
         if !view.auth().is_enabled() {
             return Ok(());
@@ -67,12 +67,12 @@ impl Member {
             Request::Hash(_) | Request::HashKv(_) => true,
             _ => false,
         };
-        let (_, _, leader) = self.log.consensus.standing();
+        let leader = self.log.consensus.soft_state().leader;
         !is_answered_alone || (refusal == Status::InvalidAuthToken && leader != NodeId(0))
     }
 
     /// Proposes a change of users, roles or tokens, as soon as all members know what that is.
-    pub(super) fn propose_edit(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+    pub(super) fn queue_auth_change(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         let until = self.own.now + self.own.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
         self.try_edit(EarlyEdit { call, request, until }, out);
     }
@@ -88,7 +88,7 @@ impl Member {
 
     fn try_edit(&mut self, edit: EarlyEdit, out: &mut Outputs) {
         if self.store.state.as_view().knows_users() {
-            self.clients.propose(&self.own, &mut self.store, edit.call, edit.request, out);
+            self.clients.queue_proposal(&self.own, &mut self.store, edit.call, edit.request, out);
         } else if edit.until <= self.own.now {
             self.clients.reply(edit.call, Err(Status::NotCapable), out);
         } else {

@@ -29,7 +29,7 @@ impl Member {
     /// Answers who has waited for the member that leads now, and forgets who waits no more. An attempt that failed is
     /// made again at the next tick.
     pub(super) fn advance_handovers(&mut self, is_tick: bool, out: &mut Outputs) {
-        let (_, _, leader) = self.log.consensus.standing();
+        let leader = self.log.consensus.soft_state().leader;
         for Handover { call, to } in std::mem::take(&mut self.handovers) {
             if to == leader {
                 self.clients.reply(call, Ok(Response::MoveLeader(pb::MoveLeaderResponse { header: None })), out);

@@ -1,7 +1,7 @@
 //! A member that takes part: its parts, and the way of an input through them.
 
 use crate::config::NodeConfig;
-use crate::consensus::{Consensus, Outgoing, Rejected, Start};
+use crate::consensus::{Consensus, Outgoing, Rejected, SoftState, Start};
 use crate::contract::{Caller, Status};
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
@@ -76,7 +76,7 @@ pub(super) struct Member {
     /// The promotion that this member asks for itself.
     pub(super) promotion: OwnProposal,
     /// The role, term and leader that observers were told last.
-    standing: (Role, Term, NodeId),
+    soft_state: SoftState,
     next_tick: Instant,
     pub(super) stopping: Option<Stopping>,
     pub(super) leaving: Option<Leaving>,
@@ -97,7 +97,7 @@ impl Member {
             log: Log::new(Consensus::open(&config, consensus), writer, disk),
             store: Store::new(&config, state, now),
             snapshots: Snapshots::new(checkpoints),
-            standing: (Role::Follower, Term(0), NodeId(0)),
+            soft_state: SoftState { role: Role::Follower, term: Term(0), leader: NodeId(0) },
             next_tick: now + config.heartbeat_interval,
             stopping: None,
             leaving: None,
@@ -131,9 +131,13 @@ impl Member {
             Input::Wakeup => {}
             Input::Peer { from, frame } => self.frame(from, frame, out),
             Input::Link { peer, up } => self.link(peer, up, out),
-            Input::Removed { by } => self.is_dismissed(by, out),
-            Input::Call { call, deadline, request } => self.call(call, Caller::Nobody, deadline, request, out),
-            Input::CallBy { caller, call, deadline, request } => self.call(call, caller, deadline, request, out),
+            Input::Removed { by } => self.on_removal_reported(by, out),
+            Input::Call { call, deadline, request } => {
+                self.validate_and_accept(call, Caller::Nobody, deadline, request, out)
+            }
+            Input::CallBy { caller, call, deadline, request } => {
+                self.validate_and_accept(call, caller, deadline, request, out)
+            }
             Input::Cancel { call } => {
                 self.clients.calls.finish(call);
             }
@@ -188,7 +192,7 @@ impl Member {
         if self.log_is_stopped() {
             return Wakeup { at: Instant::NEVER, why: "the last writes" };
         }
-        if !self.store.unapplied.is_empty() && !self.log.is_learning_commit() {
+        if !self.store.unapplied.is_empty() && !self.log.is_syncing_commit() {
             return Wakeup { at: now, why: "entries to apply" };
         }
         if self.store.watches.has_work() {
@@ -227,7 +231,7 @@ impl Member {
         if let Err(unheard) = self.peers.hear(self.own.now, self.store.state.as_view(), &speaker) {
             return self.refuse_to_hear(&speaker, unheard, &body, out);
         }
-        self.is_needed();
+        self.postpone_exit();
         // A founding gets its number when all members have been heard, and so was this one.
         let may_be_emptied = !self.own.config.joins && self.is_empty();
         if speaker.founding != 0 && self.own.speaker.founding == 0 && may_be_emptied {
@@ -243,7 +247,7 @@ impl Member {
             Body::ForwardReply(reply) => self.clients.answered(&self.own, reply, out),
             Body::SnapshotFetch(fetch) => self.snapshots.snapshot_fetched(&self.own, &mut self.log, from, &fetch, out),
             Body::SnapshotChunk(chunk) => self.snapshots.snapshot_chunk(&self.own, &mut self.log, from, chunk, out),
-            Body::Unknown(unknown) => self.is_unknown(from, unknown),
+            Body::Unknown(unknown) => self.on_unknown_directory(from, unknown),
             Body::Hello(hello) => self.store.compare_state(from, &hello),
             Body::HashRequest(request) => self.store.hashes.ask(Asker::Member(from), request.revision),
             Body::HashReply(reply) => self.store.comparison.told(from, reply),
@@ -273,7 +277,7 @@ impl Member {
 
     /// Another member knows this one with another data directory. If this one is empty, that is the right one. Else
     /// there are two histories.
-    fn is_unknown(&mut self, from: NodeId, unknown: pb::UnknownDirectory) {
+    fn on_unknown_directory(&mut self, from: NodeId, unknown: pb::UnknownDirectory) {
         if unknown.directory != self.own.speaker.directory {
             return;
         }
@@ -351,7 +355,7 @@ impl Member {
                     out.mark(Mark::RoomCameBack);
                 }
                 if let Some(write) = progress.durable {
-                    self.durable(write, out);
+                    self.on_wal_durable(write, out);
                 }
             }
             Ok(_) => {
@@ -362,11 +366,11 @@ impl Member {
         }
     }
 
-    fn durable(&mut self, write: WriteId, out: &mut Outputs) {
+    fn on_wal_durable(&mut self, write: WriteId, out: &mut Outputs) {
         let (_, term, vote) = self.log.consensus.durable();
         let was_repairing = self.log.consensus.is_repairing();
-        self.log.durable(write);
-        self.snapshots.checkpoint_mark_durable(&mut self.log, write, out);
+        self.log.on_durable(write);
+        self.snapshots.on_snapshot_record_durable(&mut self.log, write, out);
         if !self.snapshots.install_durable(&self.own, &mut self.log, &mut self.store, write, out) {
             self.log.consensus.persisted(write);
         }
@@ -398,7 +402,8 @@ impl Member {
             self.log.hand_on_when_stalled(&self.own, out);
             // Room for small proposals may be left when larger ones are refused: it is asked for more in any case.
             self.log.writer.retry_allocate(&mut self.log.disk);
-            self.log.write_mark_sometimes();
+            self.log.write_watermark();
+            self.log.advance_ticks();
             self.snapshots.sending_tick(&self.own, &mut self.log, out);
             self.clients.forget_unwanted(&self.own);
             if !self.handovers.is_empty() {
@@ -419,7 +424,7 @@ impl Member {
             self.compare_data(out);
         }
         self.clients.end_overdue(&self.own, &self.log, out);
-        let (_, term, _) = self.log.consensus.standing();
+        let term = self.log.consensus.soft_state().term;
         self.clients.reads.give_up_stale(self.own.now, term);
         self.store.expire_leases(&self.own, &mut self.clients, &mut self.log, out);
         self.store.checkpoint_leases(&self.own, &mut self.clients, &mut self.log);
@@ -470,7 +475,7 @@ impl Member {
             self.own.send_peer(leader, Body::Hello(pb::Hello { differs: true, ..pb::Hello::default() }), out);
         }
         self.learn_founding();
-        self.note_standing(out);
+        self.observe_soft_state(out);
         if !self.early.is_over() {
             self.admit_early(out);
         }
@@ -499,7 +504,7 @@ impl Member {
         }
         let offered = self.snapshots.install_when_quiet(&mut self.log);
         // Asked before the way through all that a batch may need: at most steps there is none.
-        let installs = self.log.consensus.has_work() && self.take_batches(out);
+        let installs = self.log.consensus.has_work() && self.process_readies(out);
         if offered && !installs {
             self.snapshots.install_refused(&self.own, &mut self.log, out);
         }
@@ -507,34 +512,33 @@ impl Member {
 
     /// Takes the batches that there are. Whether the last one has a snapshot, that is installed before anything else.
     #[inline(never)]
-    fn take_batches(&mut self, out: &mut Outputs) -> bool {
-        while let Some(mut batch) = self.log.consensus.next_batch() {
+    fn process_readies(&mut self, out: &mut Outputs) -> bool {
+        while let Some(mut ready) = self.log.consensus.next_ready() {
             // What stands in the batch was done in the role that the member has now: observers hear of that first.
-            self.note_standing(out);
-            if let Some(meta) = batch.snapshot.clone() {
-                self.snapshots.install_begin(&self.own, &mut self.log, &mut self.store, &mut batch, meta, out);
-                self.clients.proposals.lose_sight();
+            self.observe_soft_state(out);
+            if let Some(meta) = ready.snapshot.clone() {
+                self.snapshots.install_begin(&self.own, &mut self.log, &mut self.store, &mut ready, meta, out);
+                self.clients.proposals.set_snapshot_barrier();
                 return true;
             }
-            self.log.write(&self.own, &mut batch, out);
+            self.log.write(&self.own, &mut ready, out);
             self.take_outgoing(out);
-            for (round, index) in std::mem::take(&mut batch.reads) {
+            for (round, index) in std::mem::take(&mut ready.reads) {
                 self.clients.confirm_round(round, index, out);
             }
-            self.store.unapplied.extend(std::mem::take(&mut batch.committed));
+            self.store.unapplied.extend(std::mem::take(&mut ready.committed));
         }
         false
     }
 
-    fn note_standing(&mut self, out: &mut Outputs) {
-        let standing = self.log.consensus.standing();
-        if standing == self.standing {
+    fn observe_soft_state(&mut self, out: &mut Outputs) {
+        let soft_state = self.log.consensus.soft_state();
+        if soft_state == self.soft_state {
             return;
         }
-        let (before, _, _) = self.standing;
-        let (role, term, leader) = standing;
-        let led_term = self.standing.1;
-        self.standing = standing;
+        let SoftState { role: before, term: led_term, .. } = self.soft_state;
+        let SoftState { role, term, leader } = soft_state;
+        self.soft_state = soft_state;
         self.clients.causes.leader(leader, self.own.now);
         out.notes.push(Note::Role { role, term, leader });
         self.clients.reads.unpark();
@@ -558,9 +562,7 @@ impl Member {
         while let Some(message) = self.log.outgoing.get_mut(place) {
             let to = message.to;
             match message.snapshot.take() {
-                Some(meta)
-                    if !self.snapshots.snapshot_leaves(&self.own, &mut self.log, &self.store, to, &meta, out) =>
-                {
+                Some(meta) if !self.snapshots.begin_sending(&self.own, &mut self.log, &self.store, to, &meta, out) => {
                     drop(self.log.outgoing.remove(place))
                 }
                 Some(_) | None => place += 1,

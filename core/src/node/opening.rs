@@ -406,7 +406,7 @@ impl Reading {
             return Ok(());
         };
         let founders = self.founders_meta();
-        let newest = recovered.marks.iter().rev().find(|mark| mark.index > LogIndex(0)).unwrap_or(&founders);
+        let newest = recovered.marks.iter().rev().find(|record| record.index > LogIndex(0)).unwrap_or(&founders);
         if !newest.conf_state.elects_without_one() {
             let what =
                 format!("{rot}, in what may have been acknowledged; too few other voters are there to repair it");
@@ -489,20 +489,20 @@ impl Reading {
     /// Removes what no restart would begin with. Returns the marked checkpoints that the newest one has taken the place
     /// of. They go when the log is durable as it was read: until then the newest one's mark may be lost, and a restart
     /// would begin with an older one.
-    fn remove_leftovers(&mut self, marks: &[SnapshotMeta], checkpoint: Option<&SnapshotMeta>) -> Vec<FileName> {
+    fn remove_leftovers(&mut self, records: &[SnapshotMeta], checkpoint: Option<&SnapshotMeta>) -> Vec<FileName> {
         let mut superseded = Vec::new();
-        let marked = |term, index| marks.iter().any(|mark| (mark.term, mark.index) == (term, index));
+        let is_recorded = |term, index| records.iter().any(|record| (record.term, record.index) == (term, index));
         for (file, _) in std::mem::take(&mut self.checkpoint_files) {
             let name = parse_checkpoint_name(&file);
             let newer = |index| checkpoint.is_none_or(|newest| index > newest.index);
             let is_leftover = match name {
                 Some((term, index)) => {
                     let begins_here = checkpoint.is_some_and(|newest| (newest.term, newest.index) == (term, index));
-                    !begins_here && (!marked(term, index) || !newer(index))
+                    !begins_here && (!is_recorded(term, index) || !newer(index))
                 }
                 None => file.ends_with(".tmp"),
             };
-            if is_leftover && name.is_some_and(|(term, index)| marked(term, index)) {
+            if is_leftover && name.is_some_and(|(term, index)| is_recorded(term, index)) {
                 superseded.push(file);
             } else if is_leftover {
                 self.disk.issue(DiskAction::Remove { file });

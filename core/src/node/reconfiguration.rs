@@ -62,17 +62,17 @@ impl Member {
         let action = if is_learner { MemberAction::AddLearner } else { MemberAction::AddVoter };
         // Whoever serves clients has chosen an id.
         let id = if id == 0 { self.draw_member_id(call) } else { NodeId(id) };
-        self.propose_change(call, id, action(attributes), out);
+        self.queue_member_change(call, id, action(attributes), out);
     }
 
     /// Somebody is to leave.
     pub(super) fn remove_member(&mut self, call: CallId, request: pb::MemberRemoveRequest, out: &mut Outputs) {
-        self.propose_change(call, NodeId(request.id), MemberAction::Remove, out);
+        self.queue_member_change(call, NodeId(request.id), MemberAction::Remove, out);
     }
 
     /// A learner is to vote.
     pub(super) fn promote_member(&mut self, call: CallId, request: pb::MemberPromoteRequest, out: &mut Outputs) {
-        self.propose_change(call, NodeId(request.id), MemberAction::Promote, out);
+        self.queue_member_change(call, NodeId(request.id), MemberAction::Promote, out);
     }
 
     fn draw_member_id(&self, call: CallId) -> NodeId {
@@ -80,7 +80,7 @@ impl Member {
         NodeId(seed::draw(self.own.config.seed, &place) | 1)
     }
 
-    fn propose_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
+    fn queue_member_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
         if node_id == NodeId(0) {
             return self.clients.reply(call, Err(Status::MemberNotFound), out);
         }
@@ -99,7 +99,7 @@ impl Member {
 
     /// Whether nobody leads, and this member is not connected to enough others to change that.
     fn is_cut_off(&self) -> bool {
-        let (_, _, leader) = self.log.consensus.standing();
+        let leader = self.log.consensus.soft_state().leader;
         let voters = &self.log.consensus.applied().conf_state.voters;
         let own = self.own.config.node_id;
         let is_reached = |id: &&NodeId| **id == own || self.clients.causes.is_connected(**id);
@@ -122,7 +122,7 @@ impl Member {
         let can = self.store.state.as_view().version() >= MEMBERS_CHANGE_SINCE;
         for early in std::mem::take(&mut self.early_changes) {
             if can {
-                self.propose_change(early.call, early.node_id, early.action, out);
+                self.queue_member_change(early.call, early.node_id, early.action, out);
             } else if early.until <= self.own.now && early.action == MemberAction::Remove {
                 self.insert_change(early.call, early.node_id, early.action, out);
             } else if early.until <= self.own.now {
@@ -136,7 +136,7 @@ impl Member {
     /// A learner that is to be promoted as soon as it may be asks for that itself, again and again.
     pub(super) fn seek_promotion(&mut self) {
         let Own { config, is_stopping, .. } = &self.own;
-        let (_, _, leader) = self.log.consensus.standing();
+        let leader = self.log.consensus.soft_state().leader;
         let wants = config.seeks_promotion && !is_stopping && self.log.consensus.learns() && leader != NodeId(0);
         if !wants || self.clients.is_under_way(&self.own, self.promotion) {
             return;
@@ -144,7 +144,7 @@ impl Member {
         let (proposer, action) = (config.node_id, MemberAction::Promote);
         let caller = self.store.state.as_view().member_as_caller();
         let change = MemberChange { proposer, id: 0, node_id: proposer, action, caller };
-        self.promotion = self.clients.propose_own_change(&self.own, self.promotion, change);
+        self.promotion = self.clients.queue_internal_change(&self.own, self.promotion, change);
     }
 }
 

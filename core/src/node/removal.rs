@@ -29,12 +29,12 @@ pub(super) struct Leaving {
 
 impl Member {
     /// Another member knows that this one was removed.
-    pub(super) fn is_dismissed(&mut self, by: NodeId, out: &mut Outputs) {
+    pub(super) fn on_removal_reported(&mut self, by: NodeId, out: &mut Outputs) {
         self.begin_leaving(out).told_by.insert(by);
     }
 
     /// Somebody speaks to this member, who may need its vote.
-    pub(super) fn is_needed(&mut self) {
+    pub(super) fn postpone_exit(&mut self) {
         let until = self.leaves_at();
         if let Some(leaving) = &mut self.leaving {
             leaving.until = until;

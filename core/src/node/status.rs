@@ -1,5 +1,6 @@
 //! What a member tells of itself: to whoever drives it, and to clients who ask for its status.
 
+use crate::consensus::SoftState;
 use crate::contract::Status;
 use crate::node::member::Member;
 use crate::node_status::{NodeStatus, Phase};
@@ -9,7 +10,7 @@ use crate::types::NodeId;
 impl Member {
     /// A look from outside.
     pub(super) fn status(&self) -> NodeStatus {
-        let (role, term, leader) = self.log.consensus.standing();
+        let SoftState { role, term, leader } = self.log.consensus.soft_state();
         NodeStatus {
             phase: self.phase(),
             member: self.own.config.node_id,

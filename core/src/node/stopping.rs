@@ -49,7 +49,7 @@ impl Member {
         let Some(stopping) = &mut self.stopping else { return };
         if !stopping.log_stopped {
             let consensus = &self.log.consensus;
-            let (_, _, leader) = consensus.standing();
+            let leader = consensus.soft_state().leader;
             let waits_for_successor = self.own.now < stopping.successor_until
                 && !consensus.applied().conf_state.is_alone()
                 && (consensus.is_leader() || leader != NodeId(0) && consensus.applied().index < stopping.logged);

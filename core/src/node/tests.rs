@@ -92,7 +92,7 @@ fn a_leader_refuses_reads_of_other_members_beyond_a_bound() {
     cluster.filter(|kind| usize::from(kind != "heartbeat"));
     let (cluster_id, to, term) = {
         let member = member(&mut cluster, leader);
-        (member.own.config.cluster_id, member.own.config.node_id, member.log.consensus.standing().1)
+        (member.own.config.cluster_id, member.own.config.node_id, member.log.consensus.soft_state().term)
     };
     let from = NodeId((leader as u64 + 1) % 3 + 1);
     let speaker = member(&mut cluster, (leader + 1) % 3).own.speaker;

@@ -1,5 +1,6 @@
 //! Requests between members: a follower asks the leader of one term on behalf of its clients.
 
+use crate::consensus::SoftState;
 use crate::contract::{Caller, Status};
 use crate::effect::Outputs;
 use crate::mark::Mark;
@@ -18,7 +19,7 @@ use crate::types::{LeaseId, LogIndex, NodeId, Term};
 impl Clients {
     /// Sends everything that waits for a leader to the leader, if this member follows one.
     pub(crate) fn forward_waiting(&mut self, own: &Own, log: &Log, store: &Store, peers: &Peers, out: &mut Outputs) {
-        let (_, term, leader) = log.consensus.standing();
+        let SoftState { term, leader, .. } = log.consensus.soft_state();
         self.take_back_lease_ops(own, term);
         if !log.follows(own) {
             return;

@@ -42,7 +42,7 @@ pub(crate) struct ForwardsInFlight {
     /// In the order in which they left.
     messages: Vec<Message>,
     /// How many proposals had left their leader when the messages were last looked through.
-    looked_at: u64,
+    seen_changes: u64,
 }
 
 /// A message with proposals.
@@ -56,15 +56,15 @@ struct Message {
 
 impl ForwardsInFlight {
     /// Whether as many as may be are unanswered by the leader of `term`.
-    fn are_full(&mut self, term: Term, now: Instant, max: usize, proposals: &Proposals) -> bool {
+    fn prune_and_check_full(&mut self, term: Term, now: Instant, max: usize, proposals: &Proposals) -> bool {
         if self.term != term {
             *self = ForwardsInFlight { term, ..ForwardsInFlight::default() };
         }
         let is_over = |message: &Message| now >= message.until;
-        let is_changed = self.looked_at != proposals.left_leaders() || self.messages.iter().any(is_over);
+        let is_changed = self.seen_changes != proposals.forwarded_changes() || self.messages.iter().any(is_over);
         if self.messages.len() >= max && is_changed {
             self.messages.retain(|message| !is_over(message) && proposals.is_forwarded(message.last_sequence));
-            self.looked_at = proposals.left_leaders();
+            self.seen_changes = proposals.forwarded_changes();
         }
         self.messages.len() >= max
     }
@@ -95,7 +95,7 @@ impl Clients {
             return;
         }
         let max = own.config.forwards_in_flight_max.max(1);
-        if !self.forwards.are_full(term, own.now, max, &self.proposals) {
+        if !self.forwards.prune_and_check_full(term, own.now, max, &self.proposals) {
             let mut waiting = self.proposals.waiting(term);
             if peers.version_of(leader, own.now, own.config.election_timeout) < Some(MEMBERS_CHANGE_SINCE) {
                 // It would take a change of the members for something else.

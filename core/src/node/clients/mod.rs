@@ -18,7 +18,7 @@ use crate::contract::{Caller, Request};
 use crate::node::clients::calls::Calls;
 use crate::node::clients::forward_proposals::{Forwarded, ForwardsInFlight};
 use crate::node::clients::lease_ops::ForwardedLeaseOps;
-use crate::node::clients::proposals::{Judged, Proposals};
+use crate::node::clients::proposals::{ForwardDedup, Proposals};
 use crate::node::clients::reads::Reads;
 use crate::node::clients::respond::{Compacting, LeaseReply};
 use crate::node::clients::timeouts::Causes;
@@ -35,7 +35,7 @@ pub(crate) struct Clients {
     /// What this member wants in the log, for its clients or for itself.
     pub(crate) proposals: Proposals,
     forwards: ForwardsInFlight,
-    pub(crate) judged: Judged,
+    pub(crate) judged: ForwardDedup,
     /// What others forwarded while leadership was being handed on.
     held: Vec<Forwarded>,
     pub(crate) forwarded_lease_ops: ForwardedLeaseOps,

@@ -67,9 +67,9 @@ pub(crate) struct Proposals {
     /// The newest term of which an entry was applied.
     applied_term: Term,
     /// What became of those up to this sequence may stand in a snapshot, where nobody sees it.
-    unseen_until: u64,
+    snapshot_barrier: u64,
     /// How often one was at [`Place::Forwarded`] and is not there any more, or is anew.
-    left_leaders: u64,
+    forwarded_changes: u64,
 }
 
 impl Proposals {
@@ -119,7 +119,7 @@ impl Proposals {
 
     fn placed(&mut self, sequence: u64, place: Place) -> &Proposal {
         let proposal = self.open.get_mut(sequence).expect("only open proposals are placed");
-        self.left_leaders += u64::from(proposal.place.is_forwarded());
+        self.forwarded_changes += u64::from(proposal.place.is_forwarded());
         unlist(&mut self.waiting, &mut self.again, sequence, proposal.place);
         proposal.place = place;
         match place {
@@ -136,14 +136,14 @@ impl Proposals {
 
     /// An entry of this term is about to be applied. What was proposed in an earlier one, and was not applied, never
     /// will be: it waits for a leader again.
-    pub(crate) fn applies(&mut self, term: Term) {
+    pub(crate) fn requeue_lost(&mut self, term: Term) {
         if term == self.applied_term {
             return;
         }
         self.applied_term = term;
         let lost = |(sequence, proposal): (u64, &Proposal)| match proposal.place {
             Place::Appended { term: asked } | Place::Forwarded { term: asked, .. } if asked < term => {
-                (sequence > self.unseen_until).then_some((sequence, asked))
+                (sequence > self.snapshot_barrier).then_some((sequence, asked))
             }
             _ => None,
         };
@@ -154,14 +154,14 @@ impl Proposals {
     }
 
     /// A snapshot takes the place of entries that this member does not see.
-    pub(crate) fn lose_sight(&mut self) {
-        self.unseen_until = self.last_sequence;
+    pub(crate) fn set_snapshot_barrier(&mut self) {
+        self.snapshot_barrier = self.last_sequence;
     }
 
     /// The proposal is over: applied, or refused, or nobody waits for it.
     pub(crate) fn remove(&mut self, sequence: u64) -> Option<Proposal> {
         let proposal = self.open.remove(sequence)?;
-        self.left_leaders += u64::from(proposal.place.is_forwarded());
+        self.forwarded_changes += u64::from(proposal.place.is_forwarded());
         unlist(&mut self.waiting, &mut self.again, sequence, proposal.place);
         Some(proposal)
     }
@@ -212,8 +212,8 @@ impl Proposals {
 
     /// How often a proposal that a leader was asked for was refused, applied, forgotten or sent again: what
     /// [`Proposals::is_forwarded`] says is the same as long as this is.
-    pub(crate) fn left_leaders(&self) -> u64 {
-        self.left_leaders
+    pub(crate) fn forwarded_changes(&self) -> u64 {
+        self.forwarded_changes
     }
 
     /// When the next forwarded proposal is to be sent again.
@@ -247,7 +247,7 @@ fn unlist(
 /// Which proposals a leader has judged in its term, so that a message that comes twice is appended once, and a refusal
 /// is final: whoever gets one may propose elsewhere.
 #[derive(Default)]
-pub(crate) struct Judged {
+pub(crate) struct ForwardDedup {
     term: Term,
     by_member: BTreeMap<NodeId, Window>,
 }
@@ -275,10 +275,10 @@ struct Window {
 /// answer and reports an unknown outcome.
 const WINDOW: usize = 1 << 16;
 
-impl Judged {
+impl ForwardDedup {
     /// This member begins to lead.
     pub(crate) fn begin(&mut self, term: Term) {
-        *self = Judged { term, by_member: BTreeMap::new() };
+        *self = ForwardDedup { term, by_member: BTreeMap::new() };
     }
 
     /// Takes note of a forwarded proposal for the leader of `term`.
@@ -320,12 +320,12 @@ mod tests {
         };
         let forwarded = |term| Place::Forwarded { term: Term(term), again_at: Instant::NEVER };
         let unseen = proposed(&mut proposals, forwarded(3));
-        proposals.lose_sight();
+        proposals.set_snapshot_barrier();
         let lost = [forwarded(3), Place::Appended { term: Term(3) }].map(|place| proposed(&mut proposals, place));
         let asked = proposed(&mut proposals, forwarded(4));
-        proposals.applies(Term(3));
+        proposals.requeue_lost(Term(3));
         assert!(proposals.none_waiting());
-        proposals.applies(Term(4));
+        proposals.requeue_lost(Term(4));
         assert_eq!(proposals.all_waiting(), lost);
         assert!(proposals.waiting(Term(3)).is_empty(), "its leader is not to be asked again");
         assert!(proposals.is_forwarded(unseen) && proposals.is_forwarded(asked));
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_forwarded_proposal_is_new_once_a_term() {
-        let mut judged = Judged::default();
+        let mut judged = ForwardDedup::default();
         assert_eq!(judged.judge(Term(3), NodeId(2), 1, 7), Verdict::NotMine, "a term of a former life");
         judged.begin(Term(3));
         assert_eq!(judged.judge(Term(3), NodeId(2), 1, 7), Verdict::New);
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn what_fell_out_of_the_window_counts_as_judged() {
-        let mut judged = Judged::default();
+        let mut judged = ForwardDedup::default();
         judged.begin(Term(1));
         for sequence in 10..10 + WINDOW as u64 + 1 {
             assert_eq!(judged.judge(Term(1), NodeId(2), 1, sequence), Verdict::New);

@@ -31,7 +31,14 @@ impl OwnProposal {
 
 impl Clients {
     /// Proposes a write. Everything that is not a function of the state is settled here and travels in the entry.
-    pub(crate) fn propose(&mut self, own: &Own, store: &mut Store, call: CallId, request: Request, out: &mut Outputs) {
+    pub(crate) fn queue_proposal(
+        &mut self,
+        own: &Own,
+        store: &mut Store,
+        call: CallId,
+        request: Request,
+        out: &mut Outputs,
+    ) {
         let cost_bytes = request.cost_bytes();
         if cost_bytes > 0 && store.reaches_quota(own, cost_bytes) {
             return store.refuse_for_quota(own, self, call, request, out);
@@ -44,11 +51,11 @@ impl Clients {
         };
         let entry =
             validate::propose(request, &self.identify(store, call), proposal).expect("only writes are proposed");
-        self.propose_entry(own, Some(call), sequence, entry, out);
+        self.queue_entry(own, Some(call), sequence, entry, out);
     }
 
     /// Proposes an entry under a sequence that nothing else has.
-    fn propose_entry(
+    fn queue_entry(
         &mut self,
         own: &Own,
         call: Option<CallId>,
@@ -78,7 +85,7 @@ impl Clients {
         if self.proposals.none_waiting() || !log.consensus.is_leader() || log.consensus.hands_on() {
             return;
         }
-        let (_, term, _) = log.consensus.standing();
+        let term = log.consensus.soft_state().term;
         for sequence in self.proposals.all_waiting() {
             let proposal = self.proposals.get(sequence).expect("listed");
             let data = proposal.data.clone();
@@ -112,7 +119,12 @@ impl Clients {
     }
 
     /// Proposes a change of the members in the place of `before`, which is given up. `change` gets its id.
-    pub(crate) fn propose_own_change(&mut self, own: &Own, before: OwnProposal, change: MemberChange) -> OwnProposal {
+    pub(crate) fn queue_internal_change(
+        &mut self,
+        own: &Own,
+        before: OwnProposal,
+        change: MemberChange,
+    ) -> OwnProposal {
         if let Some((sequence, _)) = before.asked {
             self.proposals.remove(sequence);
         }
@@ -123,7 +135,7 @@ impl Clients {
     }
 
     /// Proposes `entry` in the place of `before`, which is given up.
-    pub(crate) fn propose_own(
+    pub(crate) fn queue_internal(
         &mut self,
         own: &Own,
         before: OwnProposal,
@@ -135,7 +147,7 @@ impl Clients {
         }
         let sequence = self.proposals.next_sequence();
         let header = etcd::RequestHeader { id: request_id(own.boot, sequence), ..entry.header.unwrap_or_default() };
-        self.propose_entry(own, None, sequence, etcd::InternalRaftRequest { header: Some(header), ..entry }, out);
+        self.queue_entry(own, None, sequence, etcd::InternalRaftRequest { header: Some(header), ..entry }, out);
         OwnProposal { asked: Some((sequence, own.now + own.config.request_timeout())) }
     }
 }

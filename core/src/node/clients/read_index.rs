@@ -17,7 +17,7 @@ impl Clients {
             return;
         }
         if self.reads.wants_round() && !log.consensus.is_installing() && log.consensus.leads_with_commit() {
-            let (_, term, _) = log.consensus.standing();
+            let term = log.consensus.soft_state().term;
             let id = self.proposals.next_sequence();
             self.reads.start_round(id, term, own.now + own.config.election_timeout);
             log.consensus.confirm(id);

@@ -67,7 +67,7 @@ impl Clients {
             return;
         }
         let unasked = self.proposals.give_up_unasked(|call| self.calls.wants(call));
-        let (_, _, leader) = log.consensus.standing();
+        let leader = log.consensus.soft_state().leader;
         for (call, kind) in overdue {
             let status = match kind {
                 _ if unasked.contains(&call) => Status::DeadlineExceeded,
@@ -85,7 +85,7 @@ impl Clients {
         if self.causes.elected_at.is_some_and(|elected| begun < elected && elected < begun + election) {
             return Status::TimeoutLeaderFail;
         }
-        let (_, _, leader) = log.consensus.standing();
+        let leader = log.consensus.soft_state().leader;
         let connected = if leader == own.config.node_id {
             let voters = &log.consensus.applied().conf_state.voters;
             let reached = |id: &&NodeId| **id == leader || self.causes.was_connected(**id, begun);

@@ -18,7 +18,7 @@ use crate::wal::Claim;
 const ENTRY_OVERHEAD_BYTES: u64 = 80;
 
 /// What the mark of a snapshot takes in the log, with the configuration of a large cluster.
-const MARK_BYTES_MAX: u64 = 1 << 10;
+const SNAPSHOT_RECORD_BYTES_MAX: u64 = 1 << 10;
 
 /// A leader without room that has handed leadership on, and got it back, keeps it for this many election timeouts: its
 /// successors have no room either, and somebody has to take the deletions.
@@ -43,7 +43,7 @@ impl Log {
         match consensus::carried(message) {
             Carried::Nothing => true,
             // Its mark is all that goes into this log, and the log before it goes; its file asks for room of its own.
-            Carried::Snapshot => self.writer.has_room_for(MARK_BYTES_MAX, Claim::Relief),
+            Carried::Snapshot => self.writer.has_room_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief),
             Carried::Entries(entries) => {
                 let bytes = entries.iter().map(|entry| room_of(entry.data.len())).sum();
                 let relief = entries.iter().all(|entry| is_relief(entry.kind, &entry.data));

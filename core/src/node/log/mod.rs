@@ -5,7 +5,7 @@
 pub(crate) mod disk_space;
 pub(crate) mod writes;
 
-use crate::consensus::{Batch, Consensus, Outgoing, Refusal, entry_digest};
+use crate::consensus::{Consensus, Outgoing, RaftReady, Refusal, SoftState, entry_digest};
 use crate::contract::Status;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{Note, Outputs};
@@ -34,7 +34,7 @@ pub(crate) enum Unproposed {
 }
 
 /// How many ticks lie between two synced marks of the log, if it has grown.
-const MARK_INTERVAL_TICKS: u64 = 10;
+const WATERMARK_SYNC_INTERVAL_TICKS: u64 = 10;
 
 /// The log, in memory and on the disk.
 pub(crate) struct Log {
@@ -46,7 +46,7 @@ pub(crate) struct Log {
     /// When the writes were handed to the disk that are not durable yet, oldest first.
     pub(crate) writes: WritesInFlight,
     /// Up to where it is durable that the log is committed.
-    known_commit: LogIndex,
+    durable_commit: LogIndex,
     /// The write that carries more of that.
     commit_write: Option<(WriteId, LogIndex)>,
     pub(crate) ticks: u64,
@@ -64,7 +64,7 @@ impl Log {
     /// The log that the disk held.
     pub(crate) fn new(consensus: Consensus, writer: wal::Writer, disk: DiskQueue) -> Log {
         Log {
-            known_commit: consensus.commit(),
+            durable_commit: consensus.commit(),
             commit_write: None,
             consensus,
             outgoing: Vec::new(),
@@ -81,13 +81,13 @@ impl Log {
 
     /// Whether this member leads that term, and goes on doing so.
     pub(crate) fn leads_in(&self, own: &Own, asked: Term) -> bool {
-        let (_, term, _) = self.consensus.standing();
+        let term = self.consensus.soft_state().term;
         self.consensus.is_leader() && asked == term && !own.is_stopping
     }
 
     /// Whether another member leads, as far as this one knows.
     pub(crate) fn follows(&self, own: &Own) -> bool {
-        let (role, _, leader) = self.consensus.standing();
+        let SoftState { role, leader, .. } = self.consensus.soft_state();
         role != Role::Leader && leader != NodeId(0) && leader != own.config.node_id
     }
 
@@ -126,41 +126,41 @@ impl Log {
 
     /// Whether this member knows durably that an entry is committed, and so knows it in its next life, too. If it does
     /// not, it sees to it. What was applied and is not known any more may be missed: who was removed is gone by then.
-    pub(crate) fn knows_commit(&mut self, own: &Own, index: LogIndex) -> bool {
-        if self.known_commit < index && self.commit_write.is_none() {
+    pub(crate) fn ensure_commit_durable(&mut self, own: &Own, index: LogIndex) -> bool {
+        if self.durable_commit < index && self.commit_write.is_none() {
             let write = self.writer.sync_state();
             self.writes.begin(write, own.now);
             self.commit_write = Some((write, self.consensus.commit()));
         }
-        self.known_commit >= index
+        self.durable_commit >= index
     }
 
     /// Whether an entry that is committed waits for that to be durable.
-    pub(crate) fn is_learning_commit(&self) -> bool {
+    pub(crate) fn is_syncing_commit(&self) -> bool {
         self.commit_write.is_some()
     }
 
     /// Everything up to and including `write` is durable.
-    pub(crate) fn durable(&mut self, write: WriteId) {
-        self.writes.durable(write);
+    pub(crate) fn on_durable(&mut self, write: WriteId) {
+        self.writes.on_durable(write);
         if let Some((_, commit)) = self.commit_write.take_if(|(waited_for, _)| *waited_for <= write) {
-            self.known_commit = commit;
+            self.durable_commit = commit;
         }
     }
 
     /// Hands a batch to the disk. What it carries is durable when the write is.
-    pub(crate) fn write(&mut self, own: &Own, batch: &mut Batch, out: &mut Outputs) {
+    pub(crate) fn write(&mut self, own: &Own, ready: &mut RaftReady, out: &mut Outputs) {
         let appended =
             |entry: &Entry| Note::Appended { index: entry.index, term: entry.term, entry: entry_digest(entry) };
-        out.notes.extend(batch.entries.iter().map(appended));
-        let empty = batch.entries.is_empty() && batch.hard_state.is_none();
-        let entries = std::mem::take(&mut batch.entries);
-        let write = (!empty).then(|| self.writer.append(entries, batch.hard_state, None));
-        let waits = write.filter(|write| batch.must_sync && *write > self.writer.durable());
+        out.notes.extend(ready.entries.iter().map(appended));
+        let empty = ready.entries.is_empty() && ready.hard_state.is_none();
+        let entries = std::mem::take(&mut ready.entries);
+        let write = (!empty).then(|| self.writer.append(entries, ready.hard_state, None));
+        let waits = write.filter(|write| ready.must_sync && *write > self.writer.durable());
         if let Some(write) = waits {
             self.writes.begin(write, own.now);
         }
-        self.consensus.wrote(batch, waits);
+        self.consensus.wrote(ready, waits);
     }
 
     /// Lets the next batch of proposals go: if this member's disk may write it, if nothing else waits for being
@@ -176,13 +176,17 @@ impl Log {
 
     /// Records how far the log is durable, so that damage below is told from a torn tail: at every tick for the case
     /// that the process dies, and with a sync now and then for the case that the power fails.
-    pub(crate) fn write_mark_sometimes(&mut self) {
-        if self.ticks.is_multiple_of(MARK_INTERVAL_TICKS) {
+    pub(crate) fn write_watermark(&mut self) {
+        if self.ticks.is_multiple_of(WATERMARK_SYNC_INTERVAL_TICKS) {
             self.writer.write_mark(&mut self.disk);
         } else {
             self.writer.note_mark(&mut self.disk);
         }
         self.writer.write_rest();
+    }
+
+    /// Advances the tick counter, which paces watermark fsyncs, state digests and retries after a full disk.
+    pub(crate) fn advance_ticks(&mut self) {
         self.ticks += 1;
     }
 
@@ -191,7 +195,7 @@ impl Log {
     pub(crate) fn hand_on_when_stalled(&mut self, own: &Own, out: &mut Outputs) {
         let patience = own.config.election_timeout;
         let (durable, ..) = self.consensus.durable();
-        let stalled = self.writes.are_stalled(own.now, self.consensus.commit() > durable, patience);
+        let stalled = self.writes.detect_stall(own.now, self.consensus.commit() > durable, patience);
         // An attempt is given up after an election timeout. Before the next one, what came meanwhile is proposed:
         // others can acknowledge it.
         let tried_lately = self.handed_on_at.is_some_and(|at| own.now - at < 2 * patience);

@@ -31,7 +31,7 @@ impl WritesInFlight {
     }
 
     /// Everything up to and including `write` is durable.
-    pub(crate) fn durable(&mut self, write: WriteId) {
+    pub(crate) fn on_durable(&mut self, write: WriteId) {
         while self.open.front().is_some_and(|(oldest, _)| *oldest <= write) {
             self.open.pop_front();
         }
@@ -39,7 +39,7 @@ impl WritesInFlight {
 
     /// Whether this disk stalls: the oldest one has been under way for longer than `patience`, and others took it much
     /// faster. To be asked again and again; `is_elsewhere` says that a quorum has entries which are not durable here.
-    pub(crate) fn are_stalled(&mut self, now: Instant, is_elsewhere: bool, patience: Duration) -> bool {
+    pub(crate) fn detect_stall(&mut self, now: Instant, is_elsewhere: bool, patience: Duration) -> bool {
         let Some(begun) = self.oldest().filter(|_| is_elsewhere) else { return false };
         let seen = match self.elsewhere {
             Some((of, seen)) if of == begun => seen,
@@ -69,13 +69,13 @@ mod tests {
         writes.begin(WriteId(2), at(20));
         writes.begin(WriteId(3), at(20));
         writes.begin(WriteId(4), at(30));
-        writes.durable(WriteId(1));
+        writes.on_durable(WriteId(1));
         assert_eq!(writes.oldest(), Some(at(20)), "an older write says nothing about this one");
-        writes.durable(WriteId(2));
+        writes.on_durable(WriteId(2));
         assert_eq!(writes.oldest(), Some(at(20)), "two of one time are over together");
-        writes.durable(WriteId(3));
+        writes.on_durable(WriteId(3));
         assert_eq!(writes.oldest(), Some(at(30)));
-        writes.durable(WriteId(4));
+        writes.on_durable(WriteId(4));
         assert_eq!(writes.oldest(), None);
     }
 
@@ -85,7 +85,7 @@ mod tests {
         let first_stalled_s = |others_take_s: u64| {
             let mut writes = WritesInFlight::default();
             writes.begin(WriteId(1), at(0));
-            (0..60).find(|s| writes.are_stalled(at(s * 1_000), *s >= others_take_s, patience))
+            (0..60).find(|s| writes.detect_stall(at(s * 1_000), *s >= others_take_s, patience))
         };
         assert_eq!([0, 1, 2, 100].map(first_stalled_s), [Some(2), Some(5), Some(9), None]);
     }

@@ -49,7 +49,7 @@ pub(crate) struct Checkpoints {
     not_before_tick: u64,
     writing: Option<Writing>,
     /// A durable file whose mark is on its way to the log.
-    marking: Option<(WriteId, SnapshotMeta)>,
+    pending_record: Option<(WriteId, SnapshotMeta)>,
 }
 
 struct Writing {
@@ -72,7 +72,7 @@ impl Checkpoints {
             version: state.as_view().version(),
             not_before_tick: 0,
             writing: None,
-            marking: None,
+            pending_record: None,
         }
     }
 
@@ -89,11 +89,11 @@ impl Checkpoints {
     /// Those whose files are there, or are being written.
     pub(super) fn kept(&self) -> impl Iterator<Item = &SnapshotMeta> {
         let writing = self.writing.as_ref().map(|writing| &writing.meta);
-        self.newest.iter().chain(self.marking.as_ref().map(|(_, meta)| meta)).chain(writing)
+        self.newest.iter().chain(self.pending_record.as_ref().map(|(_, meta)| meta)).chain(writing)
     }
 
     fn is_busy(&self) -> bool {
-        self.writing.is_some() || self.marking.is_some()
+        self.writing.is_some() || self.pending_record.is_some()
     }
 }
 
@@ -215,7 +215,7 @@ impl Snapshots {
                 FileProgress::Complete => {
                     let written = self.checkpoints.writing.take().expect("looked at");
                     out.effects.push(Effect::Discard(Garbage(written.chunks.into_view())));
-                    self.checkpoint_mark(own, log, written.meta);
+                    self.append_snapshot_record(own, log, written.meta);
                     return Ok(());
                 }
             }
@@ -237,10 +237,10 @@ impl Snapshots {
     }
 
     /// The file of a checkpoint is durable under its name: the log gets its mark.
-    fn checkpoint_mark(&mut self, own: &Own, log: &mut Log, meta: SnapshotMeta) {
+    fn append_snapshot_record(&mut self, own: &Own, log: &mut Log, meta: SnapshotMeta) {
         let write = log.writer.append([], None, Some(meta.clone()));
         log.writes.begin(write, own.now);
-        self.checkpoints.marking = Some((write, meta));
+        self.checkpoints.pending_record = Some((write, meta));
     }
 
     /// A snapshot was installed; its mark is on its way to the log.
@@ -254,19 +254,19 @@ impl Snapshots {
     ) {
         self.checkpoint_abandon(log, out);
         self.checkpoints.began(state);
-        if let Some((_, older)) = self.checkpoints.marking.take() {
+        if let Some((_, older)) = self.checkpoints.pending_record.take() {
             log.disk.issue(DiskAction::Remove { file: checkpoint_name(older.term, older.index).into() });
         }
-        self.checkpoints.marking = Some((write, meta));
+        self.checkpoints.pending_record = Some((write, meta));
     }
 
     /// Everything up to `write` is durable in the log: what a newly marked checkpoint makes superfluous goes.
-    pub(crate) fn checkpoint_mark_durable(&mut self, log: &mut Log, write: WriteId, out: &mut Outputs) {
-        let marked = self.checkpoints.marking.as_ref().is_some_and(|(mark, _)| *mark <= write);
-        if !marked {
+    pub(crate) fn on_snapshot_record_durable(&mut self, log: &mut Log, write: WriteId, out: &mut Outputs) {
+        let is_recorded = self.checkpoints.pending_record.as_ref().is_some_and(|(record, _)| *record <= write);
+        if !is_recorded {
             return;
         }
-        let (_, meta) = self.checkpoints.marking.take().expect("looked at");
+        let (_, meta) = self.checkpoints.pending_record.take().expect("looked at");
         if let Some(older) = self.checkpoints.newest.replace(meta.clone()) {
             assert!(older.index < meta.index, "checkpoints do not go back");
             log.disk.issue(DiskAction::Remove { file: checkpoint_name(older.term, older.index).into() });

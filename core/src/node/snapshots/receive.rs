@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::send;
-use crate::consensus::Batch;
+use crate::consensus::RaftReady;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply};
@@ -267,7 +267,7 @@ impl Snapshots {
             && !fetch.is_whole
         {
             if log.consensus.has(&fetch.announced.meta) {
-                return self.receiving_is_needless(own, log, out);
+                return self.receiving_cancel_redundant(own, log, out);
             }
             if fetch.waits_for_sender() && fetch.give_up_at <= own.now {
                 out.mark(Mark::SnapshotSenderGivenUp);
@@ -403,7 +403,7 @@ impl Snapshots {
     fn received_file_complete(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_mut().expect("its file is complete");
         if log.consensus.has(&fetch.announced.meta) {
-            return self.receiving_is_needless(own, log, out);
+            return self.receiving_cancel_redundant(own, log, out);
         }
         let Stage::Finishing(state) = std::mem::replace(&mut fetch.stage, Stage::begun()) else {
             unreachable!("the file was being finished");
@@ -412,7 +412,7 @@ impl Snapshots {
     }
 
     /// The log has by itself what is being fetched. raft-rs says so to the leader, which may wait for it.
-    fn receiving_is_needless(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    fn receiving_cancel_redundant(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
         let Some(fetch) = &self.receiving.fetch else { return };
         let message = fetch.announced.message.clone();
         self.install_refused(own, log, out);
@@ -456,22 +456,22 @@ impl Snapshots {
         own: &Own,
         log: &mut Log,
         store: &mut Store,
-        batch: &mut Batch,
+        ready: &mut RaftReady,
         meta: SnapshotMeta,
         out: &mut Outputs,
     ) {
         let fetch = self.receiving.fetch.take().expect("only loaded snapshots are announced to raft-rs");
         let Stage::Loaded(state) = fetch.stage else { unreachable!("it is loaded") };
         assert_eq!(fetch.announced.meta, meta, "the snapshot that was loaded is the one that is installed");
-        out.mark(if batch.replaced_last > meta.index { Mark::SnapshotOverLongerLog } else { Mark::SnapshotInstalled });
+        out.mark(if ready.replaced_last > meta.index { Mark::SnapshotOverLongerLog } else { Mark::SnapshotInstalled });
         out.notes.push(Note::Installing { index: meta.index, term: meta.term });
         store.unapplied.clear();
-        let hard_state = batch.hard_state;
+        let hard_state = ready.hard_state;
         let write = log.writer.append([], hard_state, Some(meta.clone()));
         log.writes.begin(write, own.now);
         self.checkpoint_replaced(log, &state, write, meta.clone(), out);
         self.receiving.installing = Some(Installing { write, hard_state, from: fetch.announced.from, meta, state });
-        log.consensus.wrote(batch, Some(write));
+        log.consensus.wrote(ready, Some(write));
     }
 
     /// Everything up to `write` is durable: true if that was a snapshot's mark. Then the state is replaced, and

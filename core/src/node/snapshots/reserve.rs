@@ -154,7 +154,7 @@ impl Reserve {
             return Err(HaltReason::Disk { what: format!("keep room in {RESERVE_FILE}"), error: error.clone() });
         }
         match std::mem::take(&mut self.stage) {
-            Stage::Growing(_, size_bytes) => self.has_grown(size_bytes, result.is_ok(), log),
+            Stage::Growing(_, size_bytes) => self.on_allocated(size_bytes, result.is_ok(), log),
             Stage::Syncing(_) => {
                 self.stage = Stage::SyncingDir(log.disk.issue(DiskAction::SyncDir { dir: CHECKPOINT_DIR.into() }));
             }
@@ -164,7 +164,7 @@ impl Reserve {
         Ok(ReserveProgress::Kept)
     }
 
-    fn has_grown(&mut self, size_bytes: u64, is_done: bool, log: &mut Log) {
+    fn on_allocated(&mut self, size_bytes: u64, is_done: bool, log: &mut Log) {
         self.is_denied = !is_done;
         if is_done {
             (self.bytes, self.refused_bytes) = (size_bytes, None);

@@ -68,7 +68,7 @@ impl Sending {
 impl Snapshots {
     /// raft-rs announces a snapshot of the state as it stands to `to`; false if the state has moved on meanwhile, and
     /// the announcement must not leave.
-    pub(crate) fn snapshot_leaves(
+    pub(crate) fn begin_sending(
         &mut self,
         own: &Own,
         log: &mut Log,
@@ -105,7 +105,7 @@ impl Snapshots {
         let attempt = self.sending.to.get_mut(&from);
         let attempt = attempt.filter(|attempt| (attempt.meta.index.0, attempt.meta.term.0) == (index, term));
         let Some(attempt) = attempt else {
-            return snapshot_is_gone(own, from, fetch, out);
+            return reply_snapshot_gone(own, from, fetch, out);
         };
         if fetch.room == 0 {
             attempt.until = until;
@@ -126,7 +126,7 @@ impl Snapshots {
                 self.sending.forget(from, out);
                 log.consensus.snapshot_sent(from, false);
                 out.mark(Mark::SnapshotAttemptOutdated);
-                snapshot_is_gone(own, from, fetch, out);
+                reply_snapshot_gone(own, from, fetch, out);
             }
         }
     }
@@ -174,7 +174,7 @@ fn sending_until(own: &Own) -> Instant {
     own.now + own.config.election_timeout * PATIENCE_ELECTION_TIMEOUTS
 }
 
-fn snapshot_is_gone(own: &Own, to: NodeId, fetch: &pb::SnapshotFetch, out: &mut Outputs) {
+fn reply_snapshot_gone(own: &Own, to: NodeId, fetch: &pb::SnapshotFetch, out: &mut Outputs) {
     let pb::SnapshotFetch { index, term, chunk, .. } = *fetch;
     let gone = pb::SnapshotChunk { index, term, chunk, gone: true, ..Default::default() };
     own.send_peer(to, Body::SnapshotChunk(gone), out);

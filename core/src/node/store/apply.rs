@@ -61,7 +61,7 @@ impl Store {
                 break;
             }
             budget = budget.saturating_sub(cost);
-            if entry.kind == EntryKind::ConfChange && !log.knows_commit(own, entry.index) {
+            if entry.kind == EntryKind::ConfChange && !log.ensure_commit_durable(own, entry.index) {
                 self.unapplied.push_front(entry);
                 break;
             }
@@ -92,16 +92,16 @@ impl Store {
             out.notes.push(Note::Applying(entry.clone()));
         }
         self.begin_lease_clock(own, entry);
-        clients.proposals.applies(entry.term);
+        clients.proposals.requeue_lost(entry.term);
         let proposal = own.sequence_of(command);
         let waits = |sequence: &u64| clients.proposals.get(*sequence).is_some_and(|proposal| proposal.call.is_some());
         let asker = if proposal.as_ref().is_some_and(waits) { Asker::Waits } else { Asker::IsElsewhere };
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
         let judged_at = self.is_noted(command).then(|| self.state.as_view().revision());
-        let standing = self.state.as_view().auth().standing();
+        let auth_before = self.state.as_view().auth().standing();
         let applied = self.state.apply_for(entry.index, command, asker);
-        if standing != self.state.as_view().auth().standing() {
+        if auth_before != self.state.as_view().auth().standing() {
             self.review_watchers(out);
         }
         if let Some(revision) = judged_at {

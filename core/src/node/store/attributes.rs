@@ -40,7 +40,7 @@ impl Store {
             self.attributes.done_in = version;
             return;
         }
-        let (_, _, leader) = log.consensus.standing();
+        let leader = log.consensus.soft_state().leader;
         if leader == NodeId(0) || clients.is_under_way(own, self.attributes.proposal) {
             return;
         }
@@ -52,6 +52,6 @@ impl Store {
             }),
             ..Default::default()
         };
-        self.attributes.proposal = clients.propose_own(own, self.attributes.proposal, entry, out);
+        self.attributes.proposal = clients.queue_internal(own, self.attributes.proposal, entry, out);
     }
 }

@@ -66,13 +66,13 @@ impl Compactor {
 
     /// Looks at the revision, at `now`: up to which one to compact, if it is time to. What is proposed counts as done
     /// when it is found compacted at a later look; else it is asked for again.
-    fn look(&mut self, now: Instant, revision: Revision, compacted: Revision) -> Option<Revision> {
+    fn poll(&mut self, now: Instant, revision: Revision, compacted: Revision) -> Option<Revision> {
         if now < self.next_at {
             return None;
         }
         let wanted = match self.mode {
             AutoCompaction::Off => None,
-            AutoCompaction::Periodic(period) => self.look_periodically(now, period, revision, compacted),
+            AutoCompaction::Periodic(period) => self.poll_periodic(now, period, revision, compacted),
             AutoCompaction::Revisions { kept, every } => {
                 self.next_at = now + every.max(BETWEEN_MIN);
                 Some(revision - kept)
@@ -82,7 +82,7 @@ impl Compactor {
     }
 
     /// Compacts at the oldest sample, which is as old as the period or a little older.
-    fn look_periodically(
+    fn poll_periodic(
         &mut self,
         now: Instant,
         period: Duration,
@@ -116,7 +116,7 @@ impl Store {
     /// Takes a sample if it is time to, and proposes a compaction if one is due and this member leads.
     pub(crate) fn compact_automatically(&mut self, own: &Own, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         let view = self.state.as_view();
-        let Some(revision) = self.compactor.look(own.now, view.revision(), view.compacted()) else { return };
+        let Some(revision) = self.compactor.poll(own.now, view.revision(), view.compacted()) else { return };
         let leads = log.tends_store(own);
         // While the cluster counts as corrupt it would be refused: to ask again and again would only fill the log.
         if !leads || view.is_corrupt() || clients.is_under_way(own, self.compactor.proposal) {
@@ -126,7 +126,7 @@ impl Store {
         let compaction = Some(etcd::CompactionRequest { revision, physical: false });
         let header = Some(view.member_as_caller().header(0));
         let entry = etcd::InternalRaftRequest { header, compaction, ..Default::default() };
-        self.compactor.proposal = clients.propose_own(own, self.compactor.proposal, entry, out);
+        self.compactor.proposal = clients.queue_internal(own, self.compactor.proposal, entry, out);
         let sequence = self.compactor.proposal.sequence().expect("it was proposed");
         out.notes.push(Note::CompactionProposed { revision, request: request_id(own.boot, sequence) });
     }
@@ -147,7 +147,7 @@ mod tests {
         let mut compactor = Compactor::new(mode, minute(0));
         let (mut compacted, mut asked) = (-1, Vec::new());
         for at in 0..=minutes {
-            if let Some(revision) = compactor.look(minute(at), at as Revision + 1, compacted) {
+            if let Some(revision) = compactor.poll(minute(at), at as Revision + 1, compacted) {
                 asked.push((at, revision));
                 compacted = revision;
             }
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn the_period_counts_from_the_first_sample() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(Duration::from_secs(600)), minute(0));
-        let wanted: Vec<_> = (4..16).map(|at| compactor.look(minute(at), at as Revision, -1)).collect();
+        let wanted: Vec<_> = (4..16).map(|at| compactor.poll(minute(at), at as Revision, -1)).collect();
         assert_eq!(wanted[..10], [None; 10]);
         assert_eq!(wanted[10..], [Some(4), Some(4)]);
     }
@@ -187,12 +187,12 @@ mod tests {
     fn what_is_not_done_is_asked_for_again() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(Duration::from_secs(600)), minute(0));
         for at in 0..10 {
-            assert_eq!(compactor.look(minute(at), at as Revision + 5, -1), None);
+            assert_eq!(compactor.poll(minute(at), at as Revision + 5, -1), None);
         }
         for at in 10..14 {
-            let wanted = compactor.look(minute(at), at as Revision + 5, -1);
+            let wanted = compactor.poll(minute(at), at as Revision + 5, -1);
             assert_eq!(wanted, Some((at as Revision - 6).max(5)), "nobody did it yet");
         }
-        assert_eq!(compactor.look(minute(14), 19, 7), None, "it is done, and the next is due in a period");
+        assert_eq!(compactor.poll(minute(14), 19, 7), None, "it is done, and the next is due in a period");
     }
 }

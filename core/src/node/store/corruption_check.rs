@@ -40,7 +40,7 @@ impl Timer {
         Timer { every, next_at: now + every.unwrap_or_default() }
     }
 
-    fn is_due(&mut self, now: Instant) -> bool {
+    fn poll(&mut self, now: Instant) -> bool {
         let Some(every) = self.every.filter(|_| now >= self.next_at) else { return false };
         self.next_at = now + every;
         true
@@ -97,14 +97,14 @@ impl Comparison {
     }
 
     /// What to compare now, if it is time to.
-    fn due(&mut self, now: Instant, view: &StoreView, compaction: Option<Revision>) -> Option<Round> {
+    fn poll_round(&mut self, now: Instant, view: &StoreView, compaction: Option<Revision>) -> Option<Round> {
         let wanted_by = self.wanted_by.take().filter(|_| now >= self.wanted_from);
         if wanted_by.is_some() {
             self.wanted_from = now + PATIENCE;
         }
-        let history = (self.history.is_due(now) || wanted_by.is_some()).then(|| view.revision());
+        let history = (self.history.poll(now) || wanted_by.is_some()).then(|| view.revision());
         let revision =
-            history.or_else(|| compaction.filter(|revision| *revision > self.agreed && self.compaction.is_due(now)))?;
+            history.or_else(|| compaction.filter(|revision| *revision > self.agreed && self.compaction.poll(now)))?;
         Some(Round { wanted_by, ..Round::new(revision, now, PATIENCE) })
     }
 }
@@ -115,7 +115,7 @@ impl Round {
     }
 
     /// Whether one of `members` has to be waited for. They are asked, and after a while once more.
-    fn waits_for(&mut self, own: &Own, members: impl Iterator<Item = NodeId>, out: &mut Outputs) -> bool {
+    fn poll_members(&mut self, own: &Own, members: impl Iterator<Item = NodeId>, out: &mut Outputs) -> bool {
         let silent: Vec<NodeId> = members.filter(|member| !self.told.contains_key(member)).collect();
         if silent.is_empty() || own.now >= self.until {
             return false;
@@ -174,7 +174,7 @@ impl Store {
         }
         let compaction = self.hashes.last_compaction();
         if self.comparison.round.is_none()
-            && let Some(round) = self.comparison.due(own.now, view, compaction)
+            && let Some(round) = self.comparison.poll_round(own.now, view, compaction)
         {
             self.hashes.ask(Asker::Member(own.config.node_id), round.revision);
             self.comparison.round = Some(round);
@@ -182,7 +182,7 @@ impl Store {
         let lately = own.config.election_timeout;
         let is_there =
             |member: &NodeId| *member == own.config.node_id || peers.version_of(*member, own.now, lately).is_some();
-        let mut waits = |round: &mut Round| round.waits_for(own, members(view).filter(is_there), out);
+        let mut waits = |round: &mut Round| round.poll_members(own, members(view).filter(is_there), out);
         if let Some(round) = self.comparison.round.take_if(|round| !waits(round)) {
             self.conclude(own, clients, &round, out);
         }
@@ -220,7 +220,7 @@ impl Store {
             let header = Some(self.state.as_view().member_as_caller().header(0));
             let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
             // Each is a proposal of its own; if one is lost, the next comparison has the same result.
-            clients.propose_own(own, OwnProposal::default(), entry, out);
+            clients.queue_internal(own, OwnProposal::default(), entry, out);
         }
     }
 
@@ -235,7 +235,7 @@ impl Store {
             self.hashes.ask(Asker::Member(own.config.node_id), view.revision());
             Round::new(view.revision(), own.now, own.config.request_timeout())
         });
-        if round.waits_for(own, members(view), out) {
+        if round.poll_members(own, members(view), out) {
             return None;
         }
         let revision = round.revision;

@@ -30,7 +30,7 @@ impl Store {
             return;
         }
         let mut due = Vec::new();
-        self.leases.checkpoints_due(own.now, &mut due);
+        self.leases.poll_checkpoints(own.now, &mut due);
         if !due.is_empty() && !self.propose_lease_checkpoint(own, clients, log, &due, &Caller::Nobody) {
             for (lease, _) in due {
                 self.leases.not_checkpointed(lease, own.now + own.config.heartbeat_interval);
@@ -110,8 +110,8 @@ impl Store {
             return;
         }
         let mut expired = Vec::new();
-        self.leases.expired(own.now, &mut expired);
-        let (_, term, _) = log.consensus.standing();
+        self.leases.poll_expired(own.now, &mut expired);
+        let term = log.consensus.soft_state().term;
         for lease in expired {
             let is_resumed = self.leases.is_resumed(lease);
             let id = request_id(own.boot, clients.proposals.next_sequence());

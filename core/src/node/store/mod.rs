@@ -101,7 +101,7 @@ impl Store {
 
     /// The header of this member's responses.
     pub(crate) fn header(&self, own: &Own, log: &Log) -> ResponseHeader {
-        let (_, term, _) = log.consensus.standing();
+        let term = log.consensus.soft_state().term;
         ResponseHeader {
             cluster_id: own.config.cluster_id.0,
             member_id: own.config.node_id.0,

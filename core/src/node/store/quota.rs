@@ -75,7 +75,7 @@ impl Store {
         }
         for (call, request) in std::mem::take(&mut self.quota.waiting) {
             if clients.calls.wants(call) {
-                clients.propose(own, self, call, request, out);
+                clients.queue_proposal(own, self, call, request, out);
             }
         }
     }
@@ -94,7 +94,7 @@ impl Store {
         let reached =
             etcd::QuotaReached { member_id: own.config.node_id.0, quota_bytes: own.config.quota_bytes, cost_bytes };
         let entry = etcd::InternalRaftRequest { quota_reached: Some(reached), ..Default::default() };
-        self.quota.alarm = clients.propose_own(own, self.quota.alarm, entry, out);
+        self.quota.alarm = clients.queue_internal(own, self.quota.alarm, entry, out);
         self.quota.next_alarm = own.now + own.config.heartbeat_interval;
     }
 }

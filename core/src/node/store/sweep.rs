@@ -37,7 +37,7 @@ impl Store {
             self.sweep.next_at = own.now + own.config.sweep_interval.max(SLICE_INTERVAL_MIN);
             let sweep = Some(etcd::SweepRequest { records: own.config.sweep_records });
             let entry = etcd::InternalRaftRequest { sweep, ..Default::default() };
-            self.sweep.slice = clients.propose_own(own, self.sweep.slice, entry, out);
+            self.sweep.slice = clients.queue_internal(own, self.sweep.slice, entry, out);
         }
     }
 }

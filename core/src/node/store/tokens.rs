@@ -84,6 +84,6 @@ impl Store {
         used.truncate(TOLD_MAX);
         let auth = Some(AuthChange::Tokens(TokenUpkeep { used, idle_since: idle_since.unwrap_or_default().0 }));
         let entry = InternalRaftRequest { auth, ..Default::default() };
-        clock.proposal = clients.propose_own(own, clock.proposal, entry, out);
+        clock.proposal = clients.queue_internal(own, clock.proposal, entry, out);
     }
 }
