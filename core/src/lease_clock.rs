@@ -120,7 +120,7 @@ impl Pace {
     }
 
     /// How many more may be proposed at `now`.
-    fn room(&mut self, now: Instant) -> usize {
+    fn budget(&mut self, now: Instant) -> usize {
         while self.proposed.front().is_some_and(|(at, _)| *at + RATE_WINDOW <= now) {
             self.proposed.pop_front();
         }
@@ -241,7 +241,7 @@ impl LeaseClock {
     }
 
     /// Whether leases are still to be taken in or let go: then call [`LeaseClock::adopt_some`] and
-    /// [`LeaseClock::let_go_some`] again soon.
+    /// [`LeaseClock::release_some`] again soon.
     pub fn has_work(&self) -> bool {
         self.adopting.is_some() || !self.over.is_empty()
     }
@@ -275,7 +275,7 @@ impl LeaseClock {
     }
 
     /// Lets a slice of what former leaderships left behind go.
-    pub fn let_go_some(&mut self) {
+    pub fn release_some(&mut self) {
         let Some(Past { leases, orders }) = self.over.last_mut() else { return };
         for _ in 0..LEASES_PER_SLICE {
             leases.pop_first();
@@ -376,9 +376,9 @@ impl LeaseClock {
     /// At most 500 at once and 1000 within any second; the others come with a later call, as does a lease whose revoke
     /// was not applied for 3 s. Nothing on a member that does not lead.
     pub fn poll_expired(&mut self, now: Instant, out: &mut Vec<LeaseId>) {
-        let room = self.revokes.room(now).min(REVOKES_PER_BATCH_MAX);
+        let budget = self.revokes.budget(now).min(REVOKES_PER_BATCH_MAX);
         let mut count = 0;
-        while count < room
+        while count < budget
             && let Some(&(due, id)) = self.orders.due.first()
             && due <= now
         {
@@ -408,9 +408,9 @@ impl LeaseClock {
     /// At most 1000 at once and within any second; the others come with a later call. A lease that has its full time
     /// left gets none. Nothing on a member that does not lead.
     pub fn poll_checkpoints(&mut self, now: Instant, out: &mut Vec<(LeaseId, i64)>) {
-        let room = self.checkpoints.room(now).min(CHECKPOINTS_PER_BATCH_MAX);
+        let budget = self.checkpoints.budget(now).min(CHECKPOINTS_PER_BATCH_MAX);
         let mut count = 0;
-        while count < room
+        while count < budget
             && let Some(&(next_at, id)) = self.orders.checkpoints.first()
             && next_at <= now
         {

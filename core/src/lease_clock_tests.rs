@@ -290,7 +290,7 @@ fn a_leadership_takes_its_leases_in_by_slices_and_knows_those_that_are_asked_for
     assert_eq!(clock.remaining(LeaseId(1), at_s(12)), Remaining::NotLeading);
     let mut slices = 0;
     while clock.has_work() {
-        clock.let_go_some();
+        clock.release_some();
         slices += 1;
     }
     assert_eq!(slices, 3);

@@ -18,7 +18,7 @@ use crate::log::{Entry, EntryKind};
 impl Consensus {
     /// Whether a change may be proposed now. raft-rs would put an empty entry in the place of one that comes too early.
     pub(crate) fn may_change(&self) -> bool {
-        let is_free = self.installing.is_none() && !self.hands_on();
+        let is_free = self.installing.is_none() && !self.is_transferring_leadership();
         is_free && self.leads_with_commit() && !self.raw.raft.has_pending_conf()
     }
 

@@ -20,7 +20,7 @@ const ETCD_UPDATE: i32 = 2;
 
 /// An entry as the rest of the core knows it; not for one whose data stands elsewhere.
 pub(super) fn entry_from_raft(entry: eraftpb::Entry) -> Entry {
-    assert!(!wire::is_elsewhere(&entry), "its data stands elsewhere");
+    assert!(!wire::is_stub(&entry), "its data stands elsewhere");
     let kind = match entry.entry_type {
         1 => EntryKind::ConfChange,
         2 => EntryKind::ConfChangeV2,
@@ -37,7 +37,7 @@ pub(super) fn entry_from_raft(entry: eraftpb::Entry) -> Entry {
 #[inline]
 pub(super) fn entry_to_raft(entry: &Entry) -> eraftpb::Entry {
     if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
-        return wire::elsewhere(entry.term, entry.index);
+        return wire::stub(entry.term, entry.index);
     }
     all_to_raft(entry)
 }

@@ -6,7 +6,7 @@ use crate::seed;
 use crate::types::{NodeId, Term};
 
 /// The place of this member's draws.
-pub(super) struct ElectionDraws {
+pub(super) struct ElectionTimeouts {
     seed: u64,
     node: NodeId,
     boot: u64,
@@ -21,13 +21,13 @@ pub(super) struct ElectionDraws {
 /// The clock of elections stands still for so many election timeouts at most when a vote is durable.
 const PAUSE_ELECTION_TIMEOUTS_MAX: usize = 8;
 
-impl ElectionDraws {
+impl ElectionTimeouts {
     /// Draws for one life of a member: timeouts from `ticks_min` to just below twice that.
-    pub(super) fn new(seed: u64, node: NodeId, boot: u64, ticks_min: usize) -> ElectionDraws {
-        let mut draws =
-            ElectionDraws { seed, node, boot, campaign: 0, ticks_min, last: (Term(0), 0, 0), paused_ticks: 0 };
-        draws.last.2 = draws.draw(Term(0));
-        draws
+    pub(super) fn new(seed: u64, node: NodeId, boot: u64, ticks_min: usize) -> ElectionTimeouts {
+        let mut timeouts =
+            ElectionTimeouts { seed, node, boot, campaign: 0, ticks_min, last: (Term(0), 0, 0), paused_ticks: 0 };
+        timeouts.last.2 = timeouts.draw(Term(0));
+        timeouts
     }
 
     /// A campaign began; the next timeout is another one.
@@ -57,8 +57,8 @@ impl ElectionDraws {
     }
 
     fn draw(&self, term: Term) -> usize {
-        let place = [self.node.0, self.boot, term.0, self.campaign];
-        let extra = seed::draw_below(self.seed, &place, self.ticks_min as u64);
+        let key = [self.node.0, self.boot, term.0, self.campaign];
+        let extra = seed::draw_below(self.seed, &key, self.ticks_min as u64);
         self.ticks_min + usize::try_from(extra).expect("below a usize")
     }
 }
@@ -69,27 +69,27 @@ mod tests {
 
     #[test]
     fn timeouts_differ_between_campaigns_and_stay_in_bounds() {
-        let mut draws = ElectionDraws::new(1, NodeId(1), 1, 10);
+        let mut timeouts = ElectionTimeouts::new(1, NodeId(1), 1, 10);
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..100 {
-            let ticks = draws.ticks(Term(4));
+            let ticks = timeouts.ticks(Term(4));
             assert!((10..20).contains(&ticks));
             seen.insert(ticks);
-            draws.campaigned();
+            timeouts.campaigned();
         }
         assert!(seen.len() >= 8, "{seen:?}");
     }
 
     #[test]
     fn a_candidate_waits_for_votes_in_proportion_to_what_its_own_took() {
-        let mut draws = ElectionDraws::new(1, NodeId(1), 1, 10);
-        let still = |draws: &mut ElectionDraws| (0..).take_while(|_| draws.tick_pause(true, true)).count();
-        assert_eq!(still(&mut draws), 0, "its disk is fast");
-        assert!((0..20).all(|_| draws.tick_pause(false, true)));
-        assert_eq!(still(&mut draws), 39);
-        assert!((0..1_000).all(|_| draws.tick_pause(false, true)));
-        assert_eq!(still(&mut draws), 79, "nobody waits for ever");
-        assert!(draws.tick_pause(false, false));
-        assert!(!draws.tick_pause(true, false), "who has voted for another one waits for nobody");
+        let mut timeouts = ElectionTimeouts::new(1, NodeId(1), 1, 10);
+        let still = |timeouts: &mut ElectionTimeouts| (0..).take_while(|_| timeouts.tick_pause(true, true)).count();
+        assert_eq!(still(&mut timeouts), 0, "its disk is fast");
+        assert!((0..20).all(|_| timeouts.tick_pause(false, true)));
+        assert_eq!(still(&mut timeouts), 39);
+        assert!((0..1_000).all(|_| timeouts.tick_pause(false, true)));
+        assert_eq!(still(&mut timeouts), 79, "nobody waits for ever");
+        assert!(timeouts.tick_pause(false, false));
+        assert!(!timeouts.tick_pause(true, false), "who has voted for another one waits for nobody");
     }
 }

@@ -50,7 +50,7 @@ impl LogCache {
         if payloads.is_empty() {
             return;
         }
-        let mut owned = self.own(payloads);
+        let mut owned = self.copy_to_block(payloads);
         for payload in payloads {
             let data = owned.split_to(payload.data.len());
             self.keep_one(payload.term, payload.index, data);
@@ -59,18 +59,18 @@ impl LogCache {
 
     fn keep_one(&mut self, term: Term, index: LogIndex, data: Bytes) {
         if self.fresh.back().is_some_and(|last| last.index >= index) {
-            let place = self.fresh.partition_point(|kept| kept.index < index);
-            if (self.fresh[place].index, self.fresh[place].term) == (index, term) {
+            let offset = self.fresh.partition_point(|kept| kept.index < index);
+            if (self.fresh[offset].index, self.fresh[offset].term) == (index, term) {
                 return;
             }
-            self.fresh.truncate(place);
+            self.fresh.truncate(offset);
         }
         self.fresh.push_back(Entry { term, index, kind: EntryKind::Normal, data });
     }
 
     /// The data of entries, one after the other, in memory of the log: the buffer that it came in may be larger, and
     /// entries that came one after the other are forgotten one after the other.
-    fn own(&mut self, payloads: &[Payload<'_>]) -> Bytes {
+    fn copy_to_block(&mut self, payloads: &[Payload<'_>]) -> Bytes {
         let len = payloads.iter().map(|payload| payload.data.len()).sum();
         let is_long = len > BLOCK_BYTES / 4;
         if !is_long && self.block.capacity() < len {
@@ -89,7 +89,7 @@ impl LogCache {
     /// The data of an entry was never kept.
     pub(super) fn complete(&mut self, entries: Vec<eraftpb::Entry>) -> Vec<Entry> {
         let complete = |entry: eraftpb::Entry| {
-            if !wire::is_elsewhere(&entry) {
+            if !wire::is_stub(&entry) {
                 return convert::entry_from_raft(entry);
             }
             let (index, term) = (LogIndex(entry.index), Term(entry.term));
@@ -222,8 +222,8 @@ impl Storage for LogCache {
         assert!(high <= self.last().0 + 1, "raft-rs asked for entries {low}..{high} of a log that ends before");
         let max_size = max_size.into().map_or(u64::MAX, |max| max.min(self.read_bytes_max));
         let mut size = 0;
-        let place = |index: u64| usize::try_from(index - first).expect("the log fits in memory");
-        let wanted = self.entries.range(place(low)..place(high.max(low)));
+        let offset = |index: u64| usize::try_from(index - first).expect("the log fits in memory");
+        let wanted = self.entries.range(offset(low)..offset(high.max(low)));
         let mut entries = Vec::with_capacity(wanted.len().min(wire::ENTRIES_AT_ONCE));
         for entry in wanted {
             size += entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES;

@@ -24,7 +24,7 @@ use raft::{ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 
 pub(crate) use self::carried::{Carried, carried};
 pub(crate) use self::convert::entry_digest;
-use self::election::ElectionDraws;
+use self::election::ElectionTimeouts;
 use self::log_cache::LogCache;
 use self::outbox::{InFlight, Outbox};
 use self::repair::Repair;
@@ -138,7 +138,7 @@ pub(crate) struct Consensus {
     speaker: Speaker,
     node: NodeId,
     boot: u64,
-    draws: ElectionDraws,
+    timeouts: ElectionTimeouts,
     outbox: Outbox,
     outgoing: Vec<Outgoing>,
     /// Entries of messages that were encoded lately.
@@ -179,7 +179,7 @@ impl Consensus {
             speaker: Speaker { cluster: config.cluster_id, member: config.node_id, ..Speaker::default() },
             node: config.node_id,
             boot: start.boot,
-            draws: ElectionDraws::new(config.seed, config.node_id, start.boot, election_ticks),
+            timeouts: ElectionTimeouts::new(config.seed, config.node_id, start.boot, election_ticks),
             outbox: Outbox::new(hard_state, last),
             outgoing: Vec::new(),
             encoded: EncodedEntries::default(),
@@ -223,7 +223,7 @@ impl Consensus {
     }
 
     /// Whether this member is one that only learns.
-    pub(crate) fn learns(&self) -> bool {
+    pub(crate) fn is_learner(&self) -> bool {
         self.applied().conf_state.learners.contains(&self.node)
     }
 
@@ -273,7 +273,7 @@ impl Consensus {
     }
 
     /// Whether the log has what that snapshot stands for, so that raft-rs would not install it.
-    pub(crate) fn has(&self, meta: &SnapshotMeta) -> bool {
+    pub(crate) fn contains(&self, meta: &SnapshotMeta) -> bool {
         meta.index <= self.commit() || self.term_of(meta.index) == Some(meta.term)
     }
 
@@ -322,7 +322,7 @@ impl Consensus {
     }
 
     /// From now on the member says this of itself.
-    pub(crate) fn speak_as(&mut self, speaker: Speaker) {
+    pub(crate) fn set_identity(&mut self, speaker: Speaker) {
         self.speaker = speaker;
     }
 
@@ -330,7 +330,7 @@ impl Consensus {
     pub(crate) fn campaign_if_alone(&mut self) {
         let conf = &self.applied().conf_state;
         if conf.is_alone() && conf.voters[0] == self.node && !self.is_repairing() && self.raw.campaign().is_ok() {
-            self.draws.campaigned();
+            self.timeouts.campaigned();
             self.fix_election_timeout();
         }
     }
@@ -342,12 +342,12 @@ impl Consensus {
         }
         let leads = self.is_leader();
         let SoftState { role, term, .. } = self.soft_state();
-        let has_voted = self.outbox.knows_durably(term, NodeId(self.raw.raft.vote));
-        if !leads && self.draws.tick_pause(has_voted, role == Role::Candidate) {
+        let has_voted = self.outbox.is_vote_durable(term, NodeId(self.raw.raft.vote));
+        if !leads && self.timeouts.tick_pause(has_voted, role == Role::Candidate) {
             return;
         }
         if self.raw.tick() && !leads {
-            self.draws.campaigned();
+            self.timeouts.campaigned();
         }
         self.fix_election_timeout();
     }
@@ -360,7 +360,7 @@ impl Consensus {
         let received = wire::decode(bytes).map_err(|_| Rejected::Malformed("not a raft message"))?;
         let message = &received.message;
         let SoftState { term, leader, .. } = self.soft_state();
-        let here = validate::Here { node: self.node, term, leader, last: self.last() };
+        let here = validate::LocalState { node: self.node, term, leader, last: self.last() };
         validate::check(&here, from, message).map_err(|refused| match refused {
             validate::Refused::Malformed(what) => Rejected::Malformed(what),
             validate::Refused::ProvesLoss { commit } => Rejected::ProvesLoss(format!(
@@ -374,8 +374,8 @@ impl Consensus {
         if message.msg_type == MessageType::MsgTimeoutNow as i32 && !self.outbox.is_empty() {
             return Err(Rejected::Busy);
         }
-        let judged_by = if self.newcomer.is_some() { Repair::ALL_AT_STAKE } else { self.repair };
-        if !judged_by.allows(message.msg_type) {
+        let restriction = if self.newcomer.is_some() { Repair::ALL_AT_STAKE } else { self.repair };
+        if !restriction.allows(message.msg_type) {
             return Err(Rejected::Busy);
         }
         if message.msg_type == MessageType::MsgAppend as i32
@@ -404,10 +404,10 @@ impl Consensus {
         let snapshot = message.snapshot.iter().filter_map(|snapshot| snapshot.metadata.as_ref());
         let (before, entries) = ((message.index, message.log_term), message.entries.iter());
         let begins = message.msg_type == MessageType::MsgAppend as i32;
-        let places = begins.then_some(before).into_iter().chain(entries.map(|entry| (entry.index, entry.term)));
-        let places = places.chain(snapshot.map(|meta| (meta.index, meta.term)));
+        let positions = begins.then_some(before).into_iter().chain(entries.map(|entry| (entry.index, entry.term)));
+        let positions = positions.chain(snapshot.map(|meta| (meta.index, meta.term)));
         let known = |index| log.term(index).ok().filter(|term| *term != 0);
-        places
+        positions
             .take_while(|(index, _)| *index <= log.committed)
             .any(|(index, term)| known(index).is_some_and(|own| own != term))
     }
@@ -415,9 +415,9 @@ impl Consensus {
     /// Whether raft-rs has the entry of this data in its log and has not handed it on yet.
     fn is_taken(&self, payload: &wire::Payload<'_>) -> bool {
         let unstable = self.raw.raft.raft_log.unstable();
-        let place = payload.index.0.checked_sub(unstable.offset).and_then(|place| usize::try_from(place).ok());
-        let entry = place.and_then(|place| unstable.entries.get(place));
-        entry.is_some_and(|entry| wire::is_elsewhere(entry) && entry.term == payload.term.0)
+        let offset = payload.index.0.checked_sub(unstable.offset).and_then(|offset| usize::try_from(offset).ok());
+        let entry = offset.and_then(|offset| unstable.entries.get(offset));
+        entry.is_some_and(|entry| wire::is_stub(entry) && entry.term == payload.term.0)
     }
 
     /// Takes a snapshot message whose snapshot has been fetched and is durable, or that turned out not to be needed.
@@ -429,7 +429,7 @@ impl Consensus {
 
     /// Starts a round that confirms leadership; it comes back in [`RaftReady::reads`], or never. `round` is not used twice
     /// in a life. Only for a leader that has committed in its term: raft-rs drops others silently.
-    pub(crate) fn confirm(&mut self, round: u64) {
+    pub(crate) fn read_index(&mut self, round: u64) {
         assert!(self.installing.is_none() && self.leads_with_commit(), "only a leader that knows confirms");
         let mut context = Vec::with_capacity(16);
         context.extend(self.boot.to_le_bytes());
@@ -439,7 +439,7 @@ impl Consensus {
     }
 
     /// Hands leadership to `to`, if it can catch up in time.
-    pub(crate) fn transfer(&mut self, to: NodeId) {
+    pub(crate) fn transfer_leadership(&mut self, to: NodeId) {
         if self.installing.is_none() && self.is_leader() {
             // The successor gets what was gathered before it is asked to campaign; later it would be lost.
             self.append_proposed();
@@ -473,7 +473,7 @@ impl Consensus {
         self.installing.is_none() && self.raw.has_ready()
     }
 
-    /// The next batch, if there is one. Its write must be reported by [`Consensus::wrote`] before anything else.
+    /// The next batch, if there is one. Its write must be reported by [`Consensus::submitted_to_wal`] before anything else.
     pub(crate) fn next_ready(&mut self) -> Option<RaftReady> {
         if self.installing.is_some() || !self.raw.has_ready() {
             return None;
@@ -496,7 +496,7 @@ impl Consensus {
             return Some(ready);
         }
         let term = self.soft_state().term;
-        if self.outbox.knows_durably(term, NodeId(self.raw.raft.vote)) {
+        if self.outbox.is_vote_durable(term, NodeId(self.raw.raft.vote)) {
             self.send(immediate);
             // A follower says with it that it follows, and nothing of its log. Were it to wait for a slow disk, the
             // leader would take its followers for gone.
@@ -511,7 +511,7 @@ impl Consensus {
     }
 
     /// The batch was handed to the log writer: `write` carries it if it has to be durable.
-    pub(crate) fn wrote(&mut self, ready: &mut RaftReady, write: Option<WriteId>) {
+    pub(crate) fn submitted_to_wal(&mut self, ready: &mut RaftReady, write: Option<WriteId>) {
         let later = std::mem::take(&mut ready.later);
         if let Some((_, _, held)) = &mut self.installing {
             held.extend(later);
@@ -547,7 +547,7 @@ impl Consensus {
     }
 
     /// Whether the disk has nothing in flight for consensus: a snapshot may be installed.
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn has_no_writes_in_flight(&self) -> bool {
         self.outbox.is_empty()
     }
 
@@ -599,7 +599,7 @@ impl Consensus {
 
     /// raft-rs draws a timeout of its own at every reset; it reads it at the next tick at the earliest.
     fn fix_election_timeout(&mut self) {
-        let ticks = self.draws.ticks(Term(self.raw.raft.term));
+        let ticks = self.timeouts.ticks(Term(self.raw.raft.term));
         self.raw.raft.set_randomized_election_timeout(ticks);
     }
 
@@ -615,7 +615,7 @@ impl Consensus {
             return None;
         }
         let meta = convert::meta_from_raft(message.get_snapshot().get_metadata());
-        (!self.has(&meta)).then_some(meta)
+        (!self.contains(&meta)).then_some(meta)
     }
 
     fn begin_install(&mut self, raw_ready: raft::Ready, immediate: Vec<Outgoing>, ready: &mut RaftReady) {

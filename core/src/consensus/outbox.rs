@@ -43,7 +43,7 @@ pub(super) struct Outbox {
     in_flight: VecDeque<InFlight>,
     /// The newest `Ready` whose completion is known but not yet told to raft-rs, because a later write in flight
     /// overwrites its entries.
-    untold: Option<u64>,
+    unreported: Option<u64>,
     durable_term: Term,
     durable_vote: NodeId,
     durable_last: LogIndex,
@@ -54,7 +54,7 @@ impl Outbox {
     pub(super) fn new(hard_state: HardState, last: LogIndex) -> Outbox {
         Outbox {
             in_flight: VecDeque::new(),
-            untold: None,
+            unreported: None,
             durable_term: hard_state.term,
             durable_vote: hard_state.vote,
             durable_last: last,
@@ -79,7 +79,7 @@ impl Outbox {
     }
 
     /// Whether a message made under this term and vote may leave at once.
-    pub(super) fn knows_durably(&self, term: Term, vote: NodeId) -> bool {
+    pub(super) fn is_vote_durable(&self, term: Term, vote: NodeId) -> bool {
         self.durable_term == term && self.durable_vote == vote
     }
 
@@ -116,15 +116,15 @@ impl Outbox {
                 self.durable_last = last;
                 (done_last, last_term) = (Some(last), done.last_term);
             }
-            self.untold = Some(done.ready);
+            self.unreported = Some(done.ready);
         }
-        Completed { messages, persisted: self.tell(done_last), last_term }
+        Completed { messages, persisted: self.take_reportable(done_last), last_term }
     }
 
     /// A snapshot is durable and replaces the log, and with it the hard state of its `Ready`.
     pub(super) fn installed(&mut self, last: LogIndex, hard_state: Option<HardState>) {
         assert!(self.in_flight.is_empty(), "a snapshot is installed when the disk is quiet");
-        self.untold = None;
+        self.unreported = None;
         self.durable_last = last;
         if let Some(state) = hard_state {
             self.durable_term = state.term;
@@ -135,9 +135,9 @@ impl Outbox {
     /// raft-rs checks a completion by (index, term) alone. When a later write in flight overwrites the completed
     /// entries with others and a still later one brings the first back, that check passes although the disk may
     /// pass through the version in between: so such a completion waits for the writes that overlap it.
-    fn tell(&mut self, done_last: Option<LogIndex>) -> Option<u64> {
-        let last = done_last.or(self.untold.map(|_| self.durable_last))?;
+    fn take_reportable(&mut self, done_last: Option<LogIndex>) -> Option<u64> {
+        let last = done_last.or(self.unreported.map(|_| self.durable_last))?;
         let is_overlapped = self.first_in_flight().is_some_and(|first| first <= last);
-        if is_overlapped { None } else { self.untold.take() }
+        if is_overlapped { None } else { self.unreported.take() }
     }
 }

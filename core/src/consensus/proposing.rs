@@ -14,7 +14,7 @@ impl Consensus {
     /// Takes a proposal for the next batch, if this member leads. Should it stop leading before, the proposal is lost,
     /// like an entry that no other member has got yet.
     pub(crate) fn propose(&mut self, data: Bytes) -> Result<(), Refusal> {
-        if self.installing.is_some() || !self.is_leader() || self.hands_on() {
+        if self.installing.is_some() || !self.is_leader() || self.is_transferring_leadership() {
             return Err(Refusal::NotLeader);
         }
         let term = Term(self.raw.raft.term);
@@ -34,7 +34,7 @@ impl Consensus {
     }
 
     /// Whether this member is handing leadership on: it takes nothing more until that is done, or has failed.
-    pub(crate) fn hands_on(&self) -> bool {
+    pub(crate) fn is_transferring_leadership(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
@@ -60,7 +60,7 @@ impl Consensus {
         if !self.is_leader() || self.uncommitted.0 != term {
             self.take_proposed();
         }
-        if self.installing.is_some() || self.hands_on() {
+        if self.installing.is_some() || self.is_transferring_leadership() {
             return;
         }
         let proposed = self.take_proposed();
@@ -87,7 +87,7 @@ impl Consensus {
         // raft-rs fills in term and index.
         let entry = |data: &Bytes| match data.len() {
             0 => eraftpb::Entry::default(),
-            _ => wire::elsewhere(Term(0), LogIndex(0)),
+            _ => wire::stub(Term(0), LogIndex(0)),
         };
         let entries = batch.iter().map(entry).collect();
         let mut proposal = eraftpb::Message { from: self.node.0, entries, ..Default::default() };

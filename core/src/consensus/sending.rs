@@ -36,12 +36,12 @@ impl EncodedEntries {
     /// Makes room for a message that begins with the entry at `index`, and says where its bytes begin. Of more than is
     /// kept, only what the message itself can use stays: the same one goes to all followers, however long it is.
     fn begin(&mut self, index: u64) -> usize {
-        match self.place(index) {
-            Some(place) if self.bytes.len() <= KEPT_BYTES_MAX => self.start_of(place),
-            Some(place) if place < self.kept.len() => {
-                let start = self.start_of(place);
+        match self.offset(index) {
+            Some(offset) if self.bytes.len() <= KEPT_BYTES_MAX => self.start_of(offset),
+            Some(offset) if offset < self.kept.len() => {
+                let start = self.start_of(offset);
                 self.bytes.drain(..start);
-                self.kept.drain(..place);
+                self.kept.drain(..offset);
                 self.kept.iter_mut().for_each(|kept| kept.end -= start);
                 self.first = index;
                 0
@@ -57,16 +57,16 @@ impl EncodedEntries {
 
     /// This entry, if it is encoded already.
     fn kept(&self, entry: &eraftpb::Entry) -> Option<Kept> {
-        let kept = self.kept.get(self.place(entry.index)?)?;
+        let kept = self.kept.get(self.offset(entry.index)?)?;
         (kept.term == entry.term).then_some(*kept)
     }
 
     /// Encodes `entry`, which has this data and is not kept; the entries before it in the message come before it here.
     fn put(&mut self, entry: &eraftpb::Entry, data: &[u8]) -> Kept {
-        let place = self.place(entry.index).expect("the entries of a message have one index after the other");
+        let offset = self.offset(entry.index).expect("the entries of a message have one index after the other");
         // The log may have had others from there on.
-        self.bytes.truncate(self.start_of(place));
-        self.kept.truncate(place);
+        self.bytes.truncate(self.start_of(offset));
+        self.kept.truncate(offset);
         wire::encode_entry(entry, data, &mut self.bytes);
         let kept = Kept { term: entry.term, data_bytes: data.len() as u64, end: self.bytes.len() };
         self.kept.push(kept);
@@ -74,13 +74,13 @@ impl EncodedEntries {
     }
 
     /// Where the entry at `index` stands, or would stand next.
-    fn place(&self, index: u64) -> Option<usize> {
-        let place = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        (place <= self.kept.len()).then_some(place)
+    fn offset(&self, index: u64) -> Option<usize> {
+        let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        (offset <= self.kept.len()).then_some(offset)
     }
 
-    fn start_of(&self, place: usize) -> usize {
-        place.checked_sub(1).map_or(0, |before| self.kept[before].end)
+    fn start_of(&self, offset: usize) -> usize {
+        offset.checked_sub(1).map_or(0, |before| self.kept[before].end)
     }
 }
 
@@ -137,7 +137,7 @@ impl Consensus {
 
     /// The data of an entry of raft-rs's, which stands in the log.
     fn data<'a>(&'a self, entry: &'a eraftpb::Entry) -> Option<&'a [u8]> {
-        if wire::is_elsewhere(entry) {
+        if wire::is_stub(entry) {
             let whole = self.raw.store().entry(LogIndex(entry.index), Term(entry.term))?;
             Some(&whole.data)
         } else {
@@ -167,7 +167,7 @@ mod tests {
     fn a_long_message_is_encoded_once_and_lets_go_of_what_is_before_it() {
         let mut encoded = EncodedEntries::default();
         let data = vec![7; KEPT_BYTES_MAX / 3];
-        let entry = |index| wire::elsewhere(Term(2), LogIndex(index));
+        let entry = |index| wire::stub(Term(2), LogIndex(index));
         let mut message = |first: u64| {
             let start = encoded.begin(first);
             let before = encoded.kept.len();
@@ -193,7 +193,7 @@ mod tests {
                 let start = encoded.begin(first);
                 let (mut end, mut expected) = (start, Vec::new());
                 for index in first..first + count {
-                    let entry = wire::elsewhere(Term(term), LogIndex(index));
+                    let entry = wire::stub(Term(term), LogIndex(index));
                     let data = [index as u8, term as u8].repeat(if long { KEPT_BYTES_MAX / 8 } else { 3 });
                     end = end_of(&mut encoded, &entry, &data);
                     expected.extend(alone(&entry, &data));

@@ -56,7 +56,7 @@ impl Bench {
             });
             self.reads.extend(std::mem::take(&mut batch.reads));
             let committed = std::mem::take(&mut batch.committed);
-            self.consensus.wrote(&mut batch, write);
+            self.consensus.submitted_to_wal(&mut batch, write);
             for entry in &committed {
                 self.consensus.apply_conf_change(entry);
                 self.consensus.applied_to(entry.index, entry.term);
@@ -342,8 +342,8 @@ fn a_leader_confirms_reads_only_when_it_has_committed_in_its_term() {
     leader.acknowledge(2, LogIndex(4));
     assert!(leader.consensus.leads_with_commit());
 
-    leader.consensus.confirm(1);
-    leader.consensus.confirm(2);
+    leader.consensus.read_index(1);
+    leader.consensus.read_index(2);
     leader.drain();
     assert_eq!(leader.reads, vec![]);
     let term = leader.consensus.soft_state().term;
@@ -440,7 +440,7 @@ fn an_announced_snapshot_is_fetched_before_raft_rs_sees_it() {
     follower.consensus.receive_fetched(&announced.encode_to_vec());
     let mut batch = follower.consensus.next_ready().expect("it installs");
     assert_eq!(batch.snapshot.as_ref().map(|meta| meta.index), Some(LogIndex(20)));
-    follower.consensus.wrote(&mut batch, Some(WriteId(1)));
+    follower.consensus.submitted_to_wal(&mut batch, Some(WriteId(1)));
     follower.consensus.tick();
     assert!(follower.consensus.next_ready().is_none(), "nothing may happen meanwhile");
     assert_eq!(follower.receive(append(2, 1, 5, (20, 4), vec![entry(21, 5)])), Err(Rejected::Busy));

@@ -8,7 +8,7 @@ use crate::types::{LogIndex, NodeId, Term};
 const TERM_MAX: u64 = 1 << 62;
 
 /// What the check knows of the member.
-pub(super) struct Here {
+pub(super) struct LocalState {
     /// This member.
     pub(super) node: NodeId,
     /// Its term.
@@ -32,7 +32,7 @@ pub(super) enum Refused {
 }
 
 /// Checks a message that the network says comes from `from`.
-pub(super) fn check(here: &Here, from: NodeId, message: &Message) -> Result<(), Refused> {
+pub(super) fn check(here: &LocalState, from: NodeId, message: &Message) -> Result<(), Refused> {
     require(MessageType::is_valid(message.msg_type), "unknown message type")?;
     let kind = message.get_msg_type();
     require(message.from == from.0, "sender does not match the frame")?;
@@ -84,7 +84,7 @@ fn check_append(message: &Message) -> Result<(), Refused> {
     Ok(())
 }
 
-fn check_heartbeat(here: &Here, message: &Message) -> Result<(), Refused> {
+fn check_heartbeat(here: &LocalState, message: &Message) -> Result<(), Refused> {
     // A leader never tells a member to commit more than that member acknowledged to it in this term.
     if message.term >= here.term.0 && message.commit > here.last.0 {
         return Err(Refused::ProvesLoss { commit: LogIndex(message.commit) });
@@ -92,7 +92,7 @@ fn check_heartbeat(here: &Here, message: &Message) -> Result<(), Refused> {
     Ok(())
 }
 
-fn check_append_reply(here: &Here, message: &Message) -> Result<(), Refused> {
+fn check_append_reply(here: &LocalState, message: &Message) -> Result<(), Refused> {
     if message.term != here.term.0 {
         return Ok(());
     }
@@ -118,7 +118,7 @@ mod tests {
 
     use super::*;
 
-    const HERE: Here = Here { node: NodeId(1), term: Term(5), leader: NodeId(2), last: LogIndex(10) };
+    const HERE: LocalState = LocalState { node: NodeId(1), term: Term(5), leader: NodeId(2), last: LogIndex(10) };
 
     fn message(kind: MessageType) -> Message {
         Message { msg_type: kind as i32, from: 2, to: 1, term: 5, ..Default::default() }

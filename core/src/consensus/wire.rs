@@ -2,7 +2,7 @@
 //! inside raft-rs.
 //!
 //! raft-rs copies an entry's data each time that the entry passes from one of its hands to the next, some five times
-//! on each member. So it is given the entries without their data, marked by [`is_elsewhere`]; the log cache keeps the
+//! on each member. So it is given the entries without their data, marked by [`is_stub`]; the log cache keeps the
 //! data, and it is put in when a message leaves and taken out when one arrives.
 
 use bytes::Bytes;
@@ -35,13 +35,13 @@ pub(super) const ENTRIES_AT_ONCE: usize = 256;
 const NUMBERS: usize = 13;
 
 /// An entry for raft-rs whose data stands elsewhere.
-pub(super) fn elsewhere(term: Term, index: LogIndex) -> eraftpb::Entry {
+pub(super) fn stub(term: Term, index: LogIndex) -> eraftpb::Entry {
     // A field that raft-rs itself does not use any more, and never sets.
     eraftpb::Entry { term: term.0, index: index.0, sync_log: true, ..Default::default() }
 }
 
 /// Whether an entry of raft-rs's has its data elsewhere.
-pub(super) fn is_elsewhere(entry: &eraftpb::Entry) -> bool {
+pub(super) fn is_stub(entry: &eraftpb::Entry) -> bool {
     entry.sync_log
 }
 
@@ -133,7 +133,7 @@ impl Received<'_> {
         let entries = self.message.entries.into_iter();
         entries
             .map(|entry| {
-                if is_elsewhere(&entry) {
+                if is_stub(&entry) {
                     let Payload { term, index, data } = payloads.next().expect("one for each entry that is marked");
                     Entry { term, index, kind: EntryKind::Normal, data: Bytes::copy_from_slice(data) }
                 } else {
@@ -218,7 +218,7 @@ fn decode_entry<'a>(
     } else {
         let (term, index) = (Term(term), LogIndex(index));
         payloads.push(Payload { term, index, data });
-        entries.push(eraftpb::Entry { context, ..elsewhere(term, index) });
+        entries.push(eraftpb::Entry { context, ..stub(term, index) });
     }
     Ok(())
 }

@@ -56,7 +56,7 @@ fn message() -> impl Strategy<Value = eraftpb::Message> {
 /// The message that [`decode`] took apart, as one again.
 fn whole(mut received: Received<'_>) -> eraftpb::Message {
     let mut payloads = received.payloads.drain(..);
-    for entry in received.message.entries.iter_mut().filter(|entry| is_elsewhere(entry)) {
+    for entry in received.message.entries.iter_mut().filter(|entry| is_stub(entry)) {
         let payload = payloads.next().expect("one for each mark");
         assert_eq!((payload.term.0, payload.index.0), (entry.term, entry.index));
         assert!(entry.data.is_empty() && entry.entry_type == 0);
@@ -123,9 +123,9 @@ proptest! {
     ) {
         let mut bytes = message.encode_to_vec();
         prop_assume!(!bytes.is_empty());
-        for (place, byte) in spoil {
-            let place = place.index(bytes.len());
-            bytes[place] = byte;
+        for (offset, byte) in spoil {
+            let offset = offset.index(bytes.len());
+            bytes[offset] = byte;
         }
         if is_cut {
             bytes.truncate(cut.index(bytes.len()));

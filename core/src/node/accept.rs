@@ -2,9 +2,9 @@
 
 use super::clients::calls::Kind;
 use super::clients::reads::{LeaseOp, Waiter};
-use super::deferred::Early;
+use super::deferred::Deferred;
 use super::member::Member;
-use super::store::hashes::Asker;
+use super::store::hashes::HashRequester;
 use crate::api::read::{self, Reading};
 use crate::contract::validate::Limits;
 use crate::contract::{Caller, ReadRequest, Request, Response, Status, requests};
@@ -23,42 +23,42 @@ impl Member {
         request: Request,
         out: &mut Outputs,
     ) {
-        if self.own.is_stopping {
+        if self.ctx.is_stopping {
             out.effects.push(Effect::Reply { call, result: Err(Status::Stopped) });
             return;
         }
-        if self.clients.calls.len() >= self.own.config.calls_waiting_max {
+        if self.clients.calls.len() >= self.ctx.config.calls_waiting_max {
             out.effects.push(Effect::Reply { call, result: Err(Status::TooManyRequests) });
             return;
         }
-        let deadline = deadline.min(self.own.now + self.own.config.request_timeout());
+        let deadline = deadline.min(self.ctx.now + self.ctx.config.request_timeout());
         let kind = match &request {
             Request::LeaseKeepAlive(_) => Kind::KeepAlive,
-            _ if request.is_write() => Kind::Write { begun: self.own.now },
+            _ if request.is_write() => Kind::Write { begun: self.ctx.now },
             _ => Kind::Read,
         };
         self.clients.calls.begin(call, caller, deadline, kind);
-        match request.check(&Limits::of(&self.own.config)) {
-            Ok(()) if self.early.has_to_wait(&request) => self.early.wait(Early::Call(call, request)),
+        match request.check(&Limits::of(&self.ctx.config)) {
+            Ok(()) if self.deferred.must_defer(&request) => self.deferred.push(Deferred::Call(call, request)),
             Ok(()) => self.check_learner_restriction(call, request, out),
             Err(status) => self.clients.reply(call, Err(status), out),
         }
     }
 
     /// Those who came too early have their turn, as far as the member is ready for them.
-    pub(super) fn admit_early(&mut self, out: &mut Outputs) {
-        self.store.publish_attributes(&self.own, &mut self.clients, &self.log, out);
+    pub(super) fn release_deferred(&mut self, out: &mut Outputs) {
+        self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
         // A snapshot is shown when it is installed.
         if !self.log.consensus.is_installing() {
-            self.early.learn(self.log.consensus.applied(), self.store.listed_in() > 0);
+            self.deferred.update_progress(self.log.consensus.applied(), self.store.listed_in() > 0);
         }
-        for early in self.early.admit() {
-            match early {
-                Early::Call(call, request) if self.clients.calls.wants(call) => {
+        for deferred in self.deferred.take_ready() {
+            match deferred {
+                Deferred::Call(call, request) if self.clients.calls.is_pending(call) => {
                     self.check_learner_restriction(call, request, out)
                 }
-                Early::Call(..) => {}
-                Early::Stream(stream, op) => self.stream_now(stream, op, out),
+                Deferred::Call(..) => {}
+                Deferred::Stream(stream, op) => self.stream_now(stream, op, out),
             }
         }
     }
@@ -70,7 +70,7 @@ impl Member {
             Request::Range(range) => range.serializable,
             _ => false,
         };
-        if self.log.consensus.learns() && !is_for_all {
+        if self.log.consensus.is_learner() && !is_for_all {
             return self.clients.reply(call, Err(Status::NotForLearner), out);
         }
         self.authorize_and_dispatch(call, request, out);
@@ -79,42 +79,42 @@ impl Member {
     fn read(&mut self, call: CallId, reading: Reading, out: &mut Outputs) {
         match reading {
             Reading::AsItStands(request) => {
-                self.clients.read_now(&self.own, &self.log, &self.store, call, request, out)
+                self.clients.read_now(&self.ctx, &self.log, &self.store, call, request, out)
             }
             Reading::Confirmed(request) => {
                 let since = self.log.consensus.soft_state().term;
-                self.clients.reads.arrive(Waiter::Read { call, request, since });
+                self.clients.reads.enqueue(Waiter::Read { call, request, since });
             }
         }
     }
 
     fn queue_proposal(&mut self, call: CallId, request: Request, out: &mut Outputs) {
-        self.clients.queue_proposal(&self.own, &mut self.store, call, request, out);
+        self.clients.queue_proposal(&self.ctx, &mut self.store, call, request, out);
     }
 
     fn keep_lease_alive(&mut self, call: CallId, request: pb::LeaseKeepAliveRequest, _: &mut Outputs) {
         let revision = self.store.state.as_view().revision();
         let op = LeaseOp::KeepAlive { lease: LeaseId(request.id), revision };
-        self.clients.reads.arrive(Waiter::Lease { call, op });
+        self.clients.reads.enqueue(Waiter::Lease { call, op });
     }
 
     fn ask_time_to_live(&mut self, call: CallId, request: pb::LeaseTimeToLiveRequest, _: &mut Outputs) {
-        self.clients.reads.arrive(Waiter::Lease { call, op: LeaseOp::TimeToLive(request) });
+        self.clients.reads.enqueue(Waiter::Lease { call, op: LeaseOp::TimeToLive(request) });
     }
 
     fn list_leases(&mut self, call: CallId, _: pb::LeaseLeasesRequest, out: &mut Outputs) {
         let (by_deadline, caller) = (self.store.leases.by_deadline(), self.clients.calls.caller(call));
         let request = ReadRequest::LeaseLeases { by_deadline, caller };
-        self.clients.read_now(&self.own, &self.log, &self.store, call, request, out);
+        self.clients.read_now(&self.ctx, &self.log, &self.store, call, request, out);
     }
 
     /// What a compaction left behind may have to be waited for, longer than requests may; the rest is read.
     fn hash_kv(&mut self, call: CallId, request: pb::HashKvRequest, out: &mut Outputs) {
         if self.store.hashes.has_compaction(request.revision) {
-            self.clients.calls.let_wait(call);
-            self.store.hashes.ask(Asker::Client(call), request.revision);
+            self.clients.calls.clear_deadline(call);
+            self.store.hashes.request(HashRequester::Client(call), request.revision);
         } else {
-            self.clients.read_now(&self.own, &self.log, &self.store, call, ReadRequest::HashKv(request), out);
+            self.clients.read_now(&self.ctx, &self.log, &self.store, call, ReadRequest::HashKv(request), out);
         }
     }
 

@@ -14,7 +14,7 @@ use crate::time::Instant;
 use crate::types::{CallId, NodeId};
 
 /// A change of users or roles that waits for the cluster to have a version that knows them.
-pub(super) struct EarlyEdit {
+pub(super) struct DeferredAuthChange {
     call: CallId,
     request: Request,
     until: Instant,
@@ -25,18 +25,18 @@ impl Member {
     pub(super) fn authorize_and_dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         match self.check_permission(call, &request) {
             Ok(()) => self.dispatch(call, request, out),
-            Err(refusal) if self.doubts(&request, refusal) => {
-                self.clients.reads.arrive(Waiter::Doubted { call, request: Box::new(request) });
+            Err(refusal) if self.needs_recheck(&request, refusal) => {
+                self.clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
             }
             Err(refusal) => self.clients.reply(call, Err(refusal), out),
         }
     }
 
     /// Judges those for whom this member has made sure that it knows everything.
-    pub(super) fn admit_doubted(&mut self, out: &mut Outputs) {
-        for (call, request) in std::mem::take(&mut self.clients.doubted) {
+    pub(super) fn reauthorize(&mut self, out: &mut Outputs) {
+        for (call, request) in std::mem::take(&mut self.clients.to_reauthorize) {
             match self.check_permission(call, &request) {
-                Ok(()) if self.clients.calls.wants(call) => {
+                Ok(()) if self.clients.calls.is_pending(call) => {
                     out.mark(Mark::RefusalWithdrawn);
                     self.dispatch(call, request, out);
                 }
@@ -52,13 +52,13 @@ impl Member {
             return Ok(());
         }
         let caller = self.clients.calls.caller(call);
-        self.store.token_clock.shown(view, &caller);
+        self.store.token_clock.record_use(view, &caller);
         view.permits(&caller, request)
     }
 
     /// What this member answers alone it also refuses alone. Only a token is good on every member at once, as long as
     /// there is a leader to ask.
-    fn doubts(&self, request: &Request, refusal: Status) -> bool {
+    fn needs_recheck(&self, request: &Request, refusal: Status) -> bool {
         let is_answered_alone = match request {
             Request::Range(range) => range.serializable,
             Request::Txn(txn) => validate::is_serializable(txn),
@@ -73,26 +73,26 @@ impl Member {
 
     /// Proposes a change of users, roles or tokens, as soon as all members know what that is.
     pub(super) fn queue_auth_change(&mut self, call: CallId, request: Request, out: &mut Outputs) {
-        let until = self.own.now + self.own.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
-        self.try_edit(EarlyEdit { call, request, until }, out);
+        let until = self.ctx.now + self.ctx.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
+        self.try_auth_change(DeferredAuthChange { call, request, until }, out);
     }
 
     /// Proposes those that came too early, or gives them up.
-    pub(super) fn propose_early_edits(&mut self, out: &mut Outputs) {
-        for edit in std::mem::take(&mut self.early_edits) {
-            if self.clients.calls.wants(edit.call) {
-                self.try_edit(edit, out);
+    pub(super) fn retry_deferred_auth_changes(&mut self, out: &mut Outputs) {
+        for edit in std::mem::take(&mut self.deferred_auth_changes) {
+            if self.clients.calls.is_pending(edit.call) {
+                self.try_auth_change(edit, out);
             }
         }
     }
 
-    fn try_edit(&mut self, edit: EarlyEdit, out: &mut Outputs) {
+    fn try_auth_change(&mut self, edit: DeferredAuthChange, out: &mut Outputs) {
         if self.store.state.as_view().knows_users() {
-            self.clients.queue_proposal(&self.own, &mut self.store, edit.call, edit.request, out);
-        } else if edit.until <= self.own.now {
+            self.clients.queue_proposal(&self.ctx, &mut self.store, edit.call, edit.request, out);
+        } else if edit.until <= self.ctx.now {
             self.clients.reply(edit.call, Err(Status::NotCapable), out);
         } else {
-            self.early_edits.push(edit);
+            self.deferred_auth_changes.push(edit);
         }
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct PeerCall {
 }
 
 /// A member by itself. What all its parts may look at, and none changes.
-pub(super) struct Own {
+pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
     /// Which life of this member this is.
     pub(super) boot: u64,
@@ -51,7 +51,7 @@ pub(super) struct Own {
     pub(super) is_stopping: bool,
 }
 
-impl Own {
+impl NodeContext {
     /// An entry's bytes. Its proposer's member id is in the field that etcd no longer uses.
     pub(super) fn encode_entry(&self, mut entry: etcd::InternalRaftRequest) -> bytes::Bytes {
         entry.id = self.config.node_id.0;
@@ -60,9 +60,9 @@ impl Own {
 
     /// The name and client URLs that it goes by.
     pub(super) fn attributes(&self) -> etcd::MemberAttributes {
-        let own = self.config.members.iter().find(|member| member.id == self.config.node_id);
+        let this_member = self.config.members.iter().find(|member| member.id == self.config.node_id);
         etcd::MemberAttributes {
-            name: own.map(|member| member.name.clone()).unwrap_or_default(),
+            name: this_member.map(|member| member.name.clone()).unwrap_or_default(),
             client_urls: self.config.client_urls.clone(),
         }
     }
@@ -80,7 +80,7 @@ impl Own {
     }
 
     /// Asks the leader of a term.
-    pub(super) fn ask(
+    pub(super) fn forward_request(
         &self,
         to: NodeId,
         term: Term,
@@ -88,11 +88,11 @@ impl Own {
         what: pb::forward_request::What,
         out: &mut Outputs,
     ) {
-        self.ask_for(&Caller::Nobody, to, term, sequence, what, out);
+        self.forward_request_for(&Caller::Nobody, to, term, sequence, what, out);
     }
 
     /// Asks the leader of a term on behalf of a client.
-    pub(super) fn ask_for(
+    pub(super) fn forward_request_for(
         &self,
         caller: &Caller,
         to: NodeId,
@@ -114,23 +114,23 @@ impl Own {
         out.effects.push(Effect::Send { to, kind, frame });
     }
 
-    /// Did nothing of what `asked` wants under `sequence`, and never will.
+    /// Did nothing of what `request` wants under `sequence`, and never will.
     pub(super) fn refuse_peer(
         &self,
         to: NodeId,
-        asked: &pb::ForwardRequest,
+        request: &pb::ForwardRequest,
         sequence: u64,
         reason: Reason,
         out: &mut Outputs,
     ) {
-        let refused = pb::Refused { reason: reason.into(), term: asked.term };
+        let refused = pb::Refused { reason: reason.into(), term: request.term };
         let what = Some(pb::forward_reply::What::Refused(refused));
-        self.send_peer(to, Body::ForwardReply(pb::ForwardReply { boot: asked.boot, sequence, what }), out);
+        self.send_peer(to, Body::ForwardReply(pb::ForwardReply { boot: request.boot, sequence, what }), out);
     }
 
     /// Answers a forwarded request.
-    pub(super) fn answer_peer(&self, asker: &PeerCall, what: pb::forward_reply::What, out: &mut Outputs) {
-        let PeerCall { peer, boot, sequence, .. } = *asker;
+    pub(super) fn reply_to_peer(&self, requester: &PeerCall, what: pb::forward_reply::What, out: &mut Outputs) {
+        let PeerCall { peer, boot, sequence, .. } = *requester;
         self.send_peer(peer, Body::ForwardReply(pb::ForwardReply { boot, sequence, what: Some(what) }), out);
     }
 }

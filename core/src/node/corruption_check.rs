@@ -6,12 +6,12 @@ use crate::effect::Outputs;
 impl Member {
     /// Goes on with what there is to compare.
     pub(super) fn compare_data(&mut self, out: &mut Outputs) {
-        if !self.early.wants_comparison() {
-            return self.store.compare_members(&self.own, &mut self.clients, &self.log, &self.peers, out);
+        if !self.deferred.wants_comparison() {
+            return self.store.compare_members(&self.ctx, &mut self.clients, &self.log, &self.peers, out);
         }
-        match self.store.compare_itself(&self.own, out) {
+        match self.store.compare_itself(&self.ctx, out) {
             None => {}
-            Some(Ok(())) => self.early.compared(),
+            Some(Ok(())) => self.deferred.set_compared(),
             Some(Err(reason)) => self.halt(reason),
         }
     }

@@ -17,11 +17,11 @@ use crate::node_status::Readiness;
 use crate::types::{CallId, LogIndex, StreamId, Term};
 
 /// How many of those who waited have their turn in one step.
-const ADMITTED_PER_STEP: usize = 256;
+const RELEASED_PER_STEP: usize = 256;
 
 /// What a member may have shown in an earlier life.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct ReadBarrier {
     /// The last entry of its log; `None` if that need not be all.
     pub(crate) last: Option<LogIndex>,
     /// No entry that it may have shown is of a later term.
@@ -29,7 +29,7 @@ pub(crate) struct Shown {
 }
 
 /// Something that a client wants.
-pub(crate) enum Early {
+pub(crate) enum Deferred {
     /// An answer.
     Call(CallId, Request),
     /// Something of its stream.
@@ -37,33 +37,39 @@ pub(crate) enum Early {
 }
 
 /// Who came too early, in the order in which they came.
-pub(crate) struct EarlyClients {
-    shown: Shown,
+pub(crate) struct DeferredQueue {
+    read_barrier: ReadBarrier,
     /// It has applied all that it may have shown.
-    has_all: bool,
+    is_past_barrier: bool,
     /// Its data is that of the others, as far as it has to know that.
     is_compared: bool,
     is_listed: bool,
-    waiting: Vec<Early>,
+    waiting: Vec<Deferred>,
 }
 
-impl EarlyClients {
+impl DeferredQueue {
     /// Of a member that has just been opened.
-    pub(crate) fn new(shown: Shown, compares: bool) -> EarlyClients {
-        EarlyClients { shown, has_all: false, is_compared: !compares, is_listed: false, waiting: Vec::new() }
+    pub(crate) fn new(read_barrier: ReadBarrier, compares: bool) -> DeferredQueue {
+        DeferredQueue {
+            read_barrier,
+            is_past_barrier: false,
+            is_compared: !compares,
+            is_listed: false,
+            waiting: Vec::new(),
+        }
     }
 
     fn is_caught_up(&self) -> bool {
-        self.has_all && self.is_compared
+        self.is_past_barrier && self.is_compared
     }
 
     /// Whether its data has to be compared now: it has everything, and clients wait for nothing else.
     pub(crate) fn wants_comparison(&self) -> bool {
-        self.has_all && !self.is_compared
+        self.is_past_barrier && !self.is_compared
     }
 
     /// Its data is that of the others.
-    pub(crate) fn compared(&mut self) {
+    pub(crate) fn set_compared(&mut self) {
         self.is_compared = true;
     }
 
@@ -77,13 +83,13 @@ impl EarlyClients {
     }
 
     /// Whether there is nothing left to do here.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.readiness() == Readiness::Ready && self.waiting.is_empty()
     }
 
     /// Whether this request has to wait. What a member knows of itself it tells at any time, and a write is answered
     /// when it is applied, after all that was there before.
-    pub(crate) fn has_to_wait(&self, request: &Request) -> bool {
+    pub(crate) fn must_defer(&self, request: &Request) -> bool {
         match request {
             Request::Status(_) | Request::Defragment(_) => false,
             Request::MemberList(_) => self.readiness() < Readiness::Ready,
@@ -94,7 +100,7 @@ impl EarlyClients {
 
     /// Whether what belongs to a stream has to wait, if only for what came before it.
     pub(crate) fn holds_streams(&self) -> bool {
-        !self.is_caught_up() || self.waiting.iter().any(|early| matches!(early, Early::Stream(..)))
+        !self.is_caught_up() || self.waiting.iter().any(|deferred| matches!(deferred, Deferred::Stream(..)))
     }
 
     /// How many wait.
@@ -103,28 +109,28 @@ impl EarlyClients {
     }
 
     /// Somebody waits.
-    pub(crate) fn wait(&mut self, early: Early) {
-        self.waiting.push(early);
+    pub(crate) fn push(&mut self, deferred: Deferred) {
+        self.waiting.push(deferred);
     }
 
     /// Forgets whom nobody wants to be answered any more.
-    pub(crate) fn retain(&mut self, wanted: impl Fn(&Early) -> bool) {
+    pub(crate) fn retain(&mut self, wanted: impl Fn(&Deferred) -> bool) {
         self.waiting.retain(wanted);
     }
 
     /// The state machine stands there now, and the replicated list of members may have this one.
-    pub(crate) fn learn(&mut self, applied: &SnapshotMeta, is_listed: bool) {
-        let Shown { last, term } = self.shown;
-        self.has_all |= applied.term > term || last.is_some_and(|last| applied.index >= last);
+    pub(crate) fn update_progress(&mut self, applied: &SnapshotMeta, is_listed: bool) {
+        let ReadBarrier { last, term } = self.read_barrier;
+        self.is_past_barrier |= applied.term > term || last.is_some_and(|last| applied.index >= last);
         self.is_listed |= is_listed;
     }
 
     /// Some whose turn it is.
-    pub(crate) fn admit(&mut self) -> Vec<Early> {
-        let (is_caught_up, is_listed, mut admitted) = (self.is_caught_up(), self.is_listed, 0);
-        let has_turn = |early: &mut Early| {
-            let has_turn = admitted < ADMITTED_PER_STEP && is_caught_up && (is_listed || !asks_for_members(early));
-            admitted += usize::from(has_turn);
+    pub(crate) fn take_ready(&mut self) -> Vec<Deferred> {
+        let (is_caught_up, is_listed, mut released) = (self.is_caught_up(), self.is_listed, 0);
+        let has_turn = |deferred: &mut Deferred| {
+            let has_turn = released < RELEASED_PER_STEP && is_caught_up && (is_listed || !asks_for_members(deferred));
+            released += usize::from(has_turn);
             has_turn
         };
         self.waiting.extract_if(.., has_turn).collect()
@@ -132,12 +138,12 @@ impl EarlyClients {
 
     /// Whether somebody has a turn.
     pub(crate) fn has_work(&self) -> bool {
-        self.is_caught_up() && self.waiting.iter().any(|early| self.is_listed || !asks_for_members(early))
+        self.is_caught_up() && self.waiting.iter().any(|deferred| self.is_listed || !asks_for_members(deferred))
     }
 }
 
-fn asks_for_members(early: &Early) -> bool {
-    matches!(early, Early::Call(_, Request::MemberList(_)))
+fn asks_for_members(deferred: &Deferred) -> bool {
+    matches!(deferred, Deferred::Call(_, Request::MemberList(_)))
 }
 
 #[cfg(test)]
@@ -150,9 +156,9 @@ mod tests {
     }
 
     fn caught_up(last: Option<u64>, index: u64, term: u64) -> bool {
-        let mut early = EarlyClients::new(Shown { last: last.map(LogIndex), term: Term(5) }, false);
-        early.learn(&applied(index, term), true);
-        early.readiness() == Readiness::Ready
+        let mut deferred = DeferredQueue::new(ReadBarrier { last: last.map(LogIndex), term: Term(5) }, false);
+        deferred.update_progress(&applied(index, term), true);
+        deferred.readiness() == Readiness::Ready
     }
 
     #[test]
@@ -166,24 +172,24 @@ mod tests {
 
     #[test]
     fn who_asks_for_the_members_waits_for_this_one_to_be_listed_and_holds_up_nobody_else() {
-        let mut early = EarlyClients::new(Shown { last: Some(LogIndex(1)), term: Term(1) }, false);
+        let mut deferred = DeferredQueue::new(ReadBarrier { last: Some(LogIndex(1)), term: Term(1) }, false);
         let range = || Request::Range(pb::RangeRequest::default());
         let members = || Request::MemberList(pb::MemberListRequest::default());
         let status = Request::Status(pb::StatusRequest::default());
-        assert!(early.has_to_wait(&range()) && early.has_to_wait(&members()) && !early.has_to_wait(&status));
-        early.wait(Early::Call(CallId(1), members()));
-        for call in 2..=ADMITTED_PER_STEP as u64 + 2 {
-            early.wait(Early::Call(CallId(call), range()));
+        assert!(deferred.must_defer(&range()) && deferred.must_defer(&members()) && !deferred.must_defer(&status));
+        deferred.push(Deferred::Call(CallId(1), members()));
+        for call in 2..=RELEASED_PER_STEP as u64 + 2 {
+            deferred.push(Deferred::Call(CallId(call), range()));
         }
-        assert!(early.admit().is_empty() && !early.has_work());
-        early.learn(&applied(1, 1), false);
-        assert!(!early.has_to_wait(&range()) && early.has_to_wait(&members()));
-        assert_eq!(early.admit().len(), ADMITTED_PER_STEP);
-        assert!(early.has_work());
-        assert_eq!(early.admit().len(), 1);
-        assert!(!early.has_work());
-        early.learn(&applied(1, 1), true);
-        assert!(matches!(early.admit()[..], [Early::Call(CallId(1), _)]));
-        assert!(early.is_over());
+        assert!(deferred.take_ready().is_empty() && !deferred.has_work());
+        deferred.update_progress(&applied(1, 1), false);
+        assert!(!deferred.must_defer(&range()) && deferred.must_defer(&members()));
+        assert_eq!(deferred.take_ready().len(), RELEASED_PER_STEP);
+        assert!(deferred.has_work());
+        assert_eq!(deferred.take_ready().len(), 1);
+        assert!(!deferred.has_work());
+        deferred.update_progress(&applied(1, 1), true);
+        assert!(matches!(deferred.take_ready()[..], [Deferred::Call(CallId(1), _)]));
+        assert!(deferred.is_done());
     }
 }

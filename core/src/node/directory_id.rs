@@ -13,7 +13,7 @@ use crate::wal::WAL_DIR;
 const EXTENSION: &str = ".directory";
 
 /// Sees to it that the files of a directory tell its number, and no other.
-pub(super) struct Numbering {
+pub(super) struct DirectoryId {
     number: u64,
     /// The others know it, so that a later life learns it without the file.
     is_known: bool,
@@ -26,18 +26,18 @@ enum Stage {
     Done,
 }
 
-impl Numbering {
+impl DirectoryId {
     /// The directory has `number`, or none if that is 0; its files tell those that were `found`. A start on an empty
     /// directory may have left one, before its data was brought back.
-    pub(super) fn begin(found: &[u64], number: u64, is_known: bool, disk: &mut DiskQueue) -> Numbering {
+    pub(super) fn begin(found: &[u64], number: u64, is_known: bool, disk: &mut DiskQueue) -> DirectoryId {
         for other in found.iter().filter(|other| **other != number) {
             disk.issue(DiskAction::Remove { file: file_of(*other) });
         }
         if number == 0 || found.contains(&number) {
-            return Numbering { number, is_known, stage: Stage::Done };
+            return DirectoryId { number, is_known, stage: Stage::Done };
         }
         let op = disk.issue(DiskAction::Allocate { file: file_of(number), size_bytes: 0 });
-        Numbering { number, is_known, stage: Stage::Creating(op) }
+        DirectoryId { number, is_known, stage: Stage::Creating(op) }
     }
 
     /// The number; 0 if there was no room for the file, so that a later life would not know it.

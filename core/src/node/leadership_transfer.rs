@@ -7,7 +7,7 @@ use crate::proto::etcdserverpb as pb;
 use crate::types::{CallId, NodeId};
 
 /// A client that waits for another leader.
-pub(super) struct Handover {
+pub(super) struct LeadershipTransfer {
     call: CallId,
     to: NodeId,
 }
@@ -21,23 +21,23 @@ impl Member {
         } else if !self.log.consensus.applied().conf_state.voters.contains(&to) {
             self.clients.reply(call, Err(Status::BadLeaderTransferee), out);
         } else {
-            self.handovers.push(Handover { call, to });
-            self.log.consensus.transfer(to);
+            self.transfers.push(LeadershipTransfer { call, to });
+            self.log.consensus.transfer_leadership(to);
         }
     }
 
     /// Answers who has waited for the member that leads now, and forgets who waits no more. An attempt that failed is
     /// made again at the next tick.
-    pub(super) fn advance_handovers(&mut self, is_tick: bool, out: &mut Outputs) {
+    pub(super) fn advance_transfers(&mut self, is_tick: bool, out: &mut Outputs) {
         let leader = self.log.consensus.soft_state().leader;
-        for Handover { call, to } in std::mem::take(&mut self.handovers) {
+        for LeadershipTransfer { call, to } in std::mem::take(&mut self.transfers) {
             if to == leader {
                 self.clients.reply(call, Ok(Response::MoveLeader(pb::MoveLeaderResponse { header: None })), out);
-            } else if self.clients.calls.wants(call) {
-                if is_tick && !self.log.consensus.hands_on() {
-                    self.log.consensus.transfer(to);
+            } else if self.clients.calls.is_pending(call) {
+                if is_tick && !self.log.consensus.is_transferring_leadership() {
+                    self.log.consensus.transfer_leadership(to);
                 }
-                self.handovers.push(Handover { call, to });
+                self.transfers.push(LeadershipTransfer { call, to });
             }
         }
     }

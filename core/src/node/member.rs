@@ -8,22 +8,22 @@ use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply, Input};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
-use crate::node::authorization::EarlyEdit;
+use crate::node::authorization::DeferredAuthChange;
 use crate::node::clients::Clients;
-use crate::node::clients::propose::OwnProposal;
-use crate::node::context::Own;
-use crate::node::deferred::{Early, EarlyClients, Shown};
-use crate::node::leadership_transfer::Handover;
+use crate::node::clients::propose::InternalProposal;
+use crate::node::context::NodeContext;
+use crate::node::deferred::{Deferred, DeferredQueue, ReadBarrier};
+use crate::node::leadership_transfer::LeadershipTransfer;
 use crate::node::log::Log;
 use crate::node::peers::Peers;
-use crate::node::reconfiguration::EarlyChange;
+use crate::node::reconfiguration::DeferredMemberChange;
 use crate::node::removal::Leaving;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node::snapshots::receive::Announced;
 use crate::node::stopping::Stopping;
 use crate::node::store::Store;
-use crate::node::store::hashes::Asker;
+use crate::node::store::hashes::HashRequester;
 use crate::node_status::{Role, Unheard, Wakeup};
 use crate::peer::{self, Body, Speaker};
 use crate::proto::detcdpeer as pb;
@@ -43,13 +43,13 @@ pub(super) struct MemberStart {
     /// The number of its data directory.
     pub(super) directory: u64,
     /// What it may have shown before.
-    pub(super) shown: Shown,
+    pub(super) read_barrier: ReadBarrier,
     /// Damaged files that stay until it has everything back.
-    pub(super) spoiled: Vec<FileName>,
+    pub(super) damaged_files: Vec<FileName>,
 }
 
 /// Why a member is over.
-pub(super) enum Over {
+pub(super) enum Exit {
     /// It stopped cleanly.
     Stopped,
     /// It must not go on.
@@ -61,32 +61,33 @@ const STATE_INTERVAL_TICKS: u64 = 10;
 
 /// A member that takes part.
 pub(super) struct Member {
-    pub(super) own: Own,
+    pub(super) ctx: NodeContext,
     pub(super) clients: Clients,
     pub(super) log: Log,
     pub(super) store: Store,
     pub(super) snapshots: Snapshots,
     pub(super) peers: Peers,
-    pub(super) early: EarlyClients,
-    pub(super) handovers: Vec<Handover>,
-    pub(super) early_changes: Vec<EarlyChange>,
-    pub(super) early_edits: Vec<EarlyEdit>,
+    pub(super) deferred: DeferredQueue,
+    pub(super) transfers: Vec<LeadershipTransfer>,
+    pub(super) deferred_member_changes: Vec<DeferredMemberChange>,
+    pub(super) deferred_auth_changes: Vec<DeferredAuthChange>,
     /// Damaged files that stay until it has everything back.
-    spoiled: Vec<FileName>,
+    damaged_files: Vec<FileName>,
     /// The promotion that this member asks for itself.
-    pub(super) promotion: OwnProposal,
+    pub(super) promotion: InternalProposal,
     /// The role, term and leader that observers were told last.
     soft_state: SoftState,
     next_tick: Instant,
     pub(super) stopping: Option<Stopping>,
     pub(super) leaving: Option<Leaving>,
-    pub(super) over: Option<Over>,
+    pub(super) exit: Option<Exit>,
 }
 
 impl Member {
     /// A member over what its disk held; it takes part from now on.
     pub(super) fn new(start: MemberStart, now: Instant, out: &mut Outputs) -> Member {
-        let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, shown, spoiled } = start;
+        let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, read_barrier, damaged_files } =
+            start;
         assert_eq!(state.as_view().applied(), consensus.applied.index, "log and state begin at one place");
         let boot = consensus.boot;
         // Members of the first version know nothing of what comes after their ids.
@@ -101,19 +102,19 @@ impl Member {
             next_tick: now + config.heartbeat_interval,
             stopping: None,
             leaving: None,
-            over: None,
-            early: EarlyClients::new(shown, config.compares_itself),
-            own: Own { config, boot, now, speaker, is_stopping: false },
+            exit: None,
+            deferred: DeferredQueue::new(read_barrier, config.compares_itself),
+            ctx: NodeContext { config, boot, now, speaker, is_stopping: false },
             peers: Peers::default(),
-            handovers: Vec::new(),
-            early_changes: Vec::new(),
-            early_edits: Vec::new(),
-            spoiled,
-            promotion: OwnProposal::default(),
+            transfers: Vec::new(),
+            deferred_member_changes: Vec::new(),
+            deferred_auth_changes: Vec::new(),
+            damaged_files,
+            promotion: InternalProposal::default(),
         };
-        member.log.consensus.speak_as(speaker);
+        member.log.consensus.set_identity(speaker);
         member.log.consensus.campaign_if_alone();
-        member.learn_founding();
+        member.refresh_incarnation_id();
         out.notes.push(Note::Phase(member.phase()));
         let SnapshotMeta { index, conf_state: conf, .. } = member.log.consensus.applied().clone();
         out.notes.push(Note::Configured { index, conf });
@@ -122,15 +123,15 @@ impl Member {
     }
 
     /// Takes one input; says whether it was the last.
-    pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Over> {
-        self.own.now = now;
+    pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Exit> {
+        self.ctx.now = now;
         if self.log_is_stopped() {
             return self.step_stopped(input, out);
         }
         match input {
             Input::Wakeup => {}
-            Input::Peer { from, frame } => self.frame(from, frame, out),
-            Input::Link { peer, up } => self.link(peer, up, out),
+            Input::Peer { from, frame } => self.on_frame(from, frame, out),
+            Input::Link { peer, up } => self.on_link(peer, up, out),
             Input::Removed { by } => self.on_removal_reported(by, out),
             Input::Call { call, deadline, request } => {
                 self.validate_and_accept(call, Caller::Nobody, deadline, request, out)
@@ -141,23 +142,23 @@ impl Member {
             Input::Cancel { call } => {
                 self.clients.calls.finish(call);
             }
-            Input::Stream { stream, op } => self.stream(stream, op, out),
+            Input::Stream { stream, op } => self.on_stream_op(stream, op, out),
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
-            Input::HandOn => self.hand_on(),
+            Input::HandOn => self.transfer_to_successor(),
             Input::Stop => self.begin_stop(out),
         }
-        if let Some(over) = self.over.take() {
+        if let Some(exit) = self.exit.take() {
             // Nothing may follow, and nothing that is still withheld may leave.
-            return Some(over);
+            return Some(exit);
         }
-        self.pass_time(out);
+        self.run_timers(out);
         self.settle(out);
-        self.over.take()
+        self.exit.take()
     }
 
     /// The last writes of a log that takes no more.
-    fn step_stopped(&mut self, input: Input, out: &mut Outputs) -> Option<Over> {
+    fn step_stopped(&mut self, input: Input, out: &mut Outputs) -> Option<Exit> {
         match input {
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Call { call, .. } | Input::CallBy { call, .. } => {
@@ -173,13 +174,13 @@ impl Member {
             | Input::HandOn
             | Input::Stop => {}
         }
-        if let Some(over) = self.over.take() {
-            return Some(over);
+        if let Some(exit) = self.exit.take() {
+            return Some(exit);
         }
         self.log.writer.flush(&mut self.log.disk);
         self.log.disk.drain(out);
         self.finish_stop(out);
-        self.over.take()
+        self.exit.take()
     }
 
     /// The store as applied.
@@ -201,7 +202,7 @@ impl Member {
         if self.store.leases.has_work() {
             return Wakeup { at: now, why: "leases of a leadership" };
         }
-        if self.early.has_work() {
+        if self.deferred.has_work() {
             return Wakeup { at: now, why: "clients who came early" };
         }
         let never = |at: Option<Instant>| at.unwrap_or(Instant::NEVER);
@@ -209,7 +210,7 @@ impl Member {
             .or(never(self.clients.calls.next_deadline()), "deadline of a call")
             .or(never(self.clients.reads.next_wakeup()), "read round")
             .or(
-                never(self.clients.proposals.next_again().filter(|_| self.log.follows(&self.own))),
+                never(self.clients.proposals.next_again().filter(|_| self.log.follows(&self.ctx))),
                 "forwarded proposal",
             )
             .or(never(self.clients.forwarded_lease_ops.next_again()), "forwarded lease operation")
@@ -217,60 +218,65 @@ impl Member {
                 never(self.store.leases.next_wakeup().filter(|_| self.log.consensus.leads_with_commit())),
                 "lease deadline",
             )
-            .or(never(self.store.next_sweep(&self.own, &self.clients, &self.log)), "sweep")
+            .or(never(self.store.next_sweep(&self.ctx, &self.clients, &self.log)), "sweep")
             .or(self.store.compactor.next_at(), "automatic compaction")
             .or(never(self.store.watches.next_wakeup()), "watch progress")
             .or(never(self.snapshots.receiving.next_wakeup()), "snapshot to fetch")
     }
 
-    fn frame(&mut self, from: NodeId, frame: bytes::Bytes, out: &mut Outputs) {
-        let Ok((speaker, body)) = peer::decode(self.own.config.cluster_id, from, self.own.config.node_id, frame) else {
+    fn on_frame(&mut self, from: NodeId, frame: bytes::Bytes, out: &mut Outputs) {
+        let Ok((speaker, body)) = peer::decode(self.ctx.config.cluster_id, from, self.ctx.config.node_id, frame) else {
             out.mark(Mark::MalformedFrame);
             return;
         };
-        if let Err(unheard) = self.peers.hear(self.own.now, self.store.state.as_view(), &speaker) {
-            return self.refuse_to_hear(&speaker, unheard, &body, out);
+        if let Err(unheard) = self.peers.record_and_check(self.ctx.now, self.store.state.as_view(), &speaker) {
+            return self.reject_peer(&speaker, unheard, &body, out);
         }
         self.postpone_exit();
         // A founding gets its number when all members have been heard, and so was this one.
-        let may_be_emptied = !self.own.config.joins && self.is_empty();
-        if speaker.founding != 0 && self.own.speaker.founding == 0 && may_be_emptied {
+        let may_be_emptied = !self.ctx.config.joins && self.is_empty();
+        if speaker.founding != 0 && self.ctx.speaker.founding == 0 && may_be_emptied {
             self.log.consensus.abstain_as_newcomer();
             // It gives no vote, by which the other one would learn of its directory.
-            self.own.send_peer(from, Body::Hello(pb::Hello::default()), out);
+            self.ctx.send_peer(from, Body::Hello(pb::Hello::default()), out);
         }
         match body {
-            Body::Raft(bytes) => self.raft_message(from, bytes, out),
-            Body::Forward(request) => {
-                self.clients.asked(&self.own, &mut self.log, &self.store, &self.peers, (from, &request), out)
-            }
-            Body::ForwardReply(reply) => self.clients.answered(&self.own, reply, out),
-            Body::SnapshotFetch(fetch) => self.snapshots.snapshot_fetched(&self.own, &mut self.log, from, &fetch, out),
-            Body::SnapshotChunk(chunk) => self.snapshots.snapshot_chunk(&self.own, &mut self.log, from, chunk, out),
+            Body::Raft(bytes) => self.on_raft_message(from, bytes, out),
+            Body::Forward(request) => self.clients.on_forward_request(
+                &self.ctx,
+                &mut self.log,
+                &self.store,
+                &self.peers,
+                (from, &request),
+                out,
+            ),
+            Body::ForwardReply(reply) => self.clients.on_forward_reply(&self.ctx, reply, out),
+            Body::SnapshotFetch(fetch) => self.snapshots.snapshot_fetched(&self.ctx, &mut self.log, from, &fetch, out),
+            Body::SnapshotChunk(chunk) => self.snapshots.snapshot_chunk(&self.ctx, &mut self.log, from, chunk, out),
             Body::Unknown(unknown) => self.on_unknown_directory(from, unknown),
             Body::Hello(hello) => self.store.compare_state(from, &hello),
-            Body::HashRequest(request) => self.store.hashes.ask(Asker::Member(from), request.revision),
-            Body::HashReply(reply) => self.store.comparison.told(from, reply),
+            Body::HashRequest(request) => self.store.hashes.request(HashRequester::Member(from), request.revision),
+            Body::HashReply(reply) => self.store.comparison.on_reply(from, reply),
         }
     }
 
     /// Says nothing to a member that it does not listen to, but who it is, or why, so that the operator of that one
     /// knows.
-    fn refuse_to_hear(&self, speaker: &Speaker, unheard: Unheard, body: &Body, out: &mut Outputs) {
+    fn reject_peer(&self, speaker: &Speaker, unheard: Unheard, body: &Body, out: &mut Outputs) {
         match unheard {
             Unheard::OlderVersion => out.mark(Mark::OlderMember),
             Unheard::OtherFounding | Unheard::OtherHistory => {
                 out.mark(Mark::OtherFounding);
                 // Who is no member here would not learn of it otherwise.
                 if !matches!(body, Body::Hello(_)) {
-                    self.own.send_peer(speaker.member, Body::Hello(pb::Hello::default()), out);
+                    self.ctx.send_peer(speaker.member, Body::Hello(pb::Hello::default()), out);
                 }
             }
             Unheard::LostHistory => out.mark(Mark::LostHistory),
             Unheard::OtherDirectory => {
                 out.mark(Mark::OtherDirectory);
                 let directory = speaker.directory;
-                self.own.send_peer(speaker.member, Body::Unknown(pb::UnknownDirectory { directory }), out);
+                self.ctx.send_peer(speaker.member, Body::Unknown(pb::UnknownDirectory { directory }), out);
             }
         }
     }
@@ -278,44 +284,44 @@ impl Member {
     /// Another member knows this one with another data directory. If this one is empty, that is the right one. Else
     /// there are two histories.
     fn on_unknown_directory(&mut self, from: NodeId, unknown: pb::UnknownDirectory) {
-        if unknown.directory != self.own.speaker.directory {
+        if unknown.directory != self.ctx.speaker.directory {
             return;
         }
         if self.is_empty() {
             self.halt(HaltReason::Bootstrapped { by: from });
         } else {
-            self.peers.parts_with(from, Unheard::OtherHistory);
+            self.peers.record_divergence(from, Unheard::OtherHistory);
         }
     }
 
     /// A leader does not have the history that this member knows to be committed.
-    fn part_with(&mut self, leader: NodeId, out: &mut Outputs) {
-        self.peers.parts_with(leader, Unheard::LostHistory);
+    fn reject_diverged_leader(&mut self, leader: NodeId, out: &mut Outputs) {
+        self.peers.record_divergence(leader, Unheard::LostHistory);
         out.mark(Mark::LostHistory);
     }
 
     /// Whether its log holds nothing but the founders.
     fn is_empty(&self) -> bool {
-        self.log.consensus.last().0 <= self.own.config.members.len() as u64
+        self.log.consensus.last().0 <= self.ctx.config.members.len() as u64
     }
 
     /// What the state says of the founding goes with each message.
-    fn learn_founding(&mut self) {
+    fn refresh_incarnation_id(&mut self) {
         let founding = self.store.state.as_view().founding();
-        if self.own.speaker.founding != founding {
-            self.own.speaker.founding = founding;
-            self.log.consensus.speak_as(self.own.speaker);
+        if self.ctx.speaker.founding != founding {
+            self.ctx.speaker.founding = founding;
+            self.log.consensus.set_identity(self.ctx.speaker);
         }
     }
 
-    fn raft_message(&mut self, from: NodeId, bytes: bytes::Bytes, out: &mut Outputs) {
+    fn on_raft_message(&mut self, from: NodeId, bytes: bytes::Bytes, out: &mut Outputs) {
         if self.snapshots.receiving.is_loaded() {
             // A loaded snapshot waits for the log to be quiet.
             return;
         }
-        if self.log.writer.lacks_room() && !self.log.has_room_to_receive(&bytes) {
+        if self.log.writer.lacks_room() && !self.log.has_space_to_receive(&bytes) {
             // Taking it would promise room that is not there; silence costs the leader a retry.
-            self.log.has_refused_for_room = true;
+            self.log.has_refused_for_space = true;
             out.mark(Mark::EntriesWithoutRoom);
             return;
         }
@@ -324,21 +330,21 @@ impl Member {
             Err(Rejected::Malformed(_)) => out.mark(Mark::MalformedRaftMessage),
             Err(Rejected::NeedsSnapshot(leads_in, meta)) => {
                 self.snapshots.snapshot_announced(
-                    &self.own,
+                    &self.ctx,
                     &mut self.log,
                     Announced { from, leads_in, meta: *meta, message: bytes },
                     out,
                 );
             }
-            Err(Rejected::LacksCommitted) => self.part_with(from, out),
+            Err(Rejected::LacksCommitted) => self.reject_diverged_leader(from, out),
             Err(Rejected::ProvesLoss(what)) => self.halt(HaltReason::LostAcknowledged { what }),
         }
     }
 
-    fn link(&mut self, peer: NodeId, up: bool, out: &mut Outputs) {
-        self.clients.causes.link(peer, up, self.own.now);
+    fn on_link(&mut self, peer: NodeId, up: bool, out: &mut Outputs) {
+        self.clients.timeout_causes.link(peer, up, self.ctx.now);
         if up {
-            self.store.tell_state(&self.own, &self.log, Some(peer), out);
+            self.store.send_state_digest(&self.ctx, &self.log, Some(peer), out);
         } else {
             self.log.consensus.unreachable(peer);
         }
@@ -351,7 +357,7 @@ impl Member {
                 if progress.rotated {
                     out.mark(Mark::SegmentRotated);
                 }
-                if progress.regained_room && std::mem::take(&mut self.log.has_refused_for_room) {
+                if progress.regained_room && std::mem::take(&mut self.log.has_refused_for_space) {
                     out.mark(Mark::RoomCameBack);
                 }
                 if let Some(write) = progress.durable {
@@ -359,7 +365,7 @@ impl Member {
                 }
             }
             Ok(_) => {
-                if let Err(reason) = self.snapshots.file_done(&self.own, &mut self.log, op, result, out) {
+                if let Err(reason) = self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out) {
                     self.halt(reason);
                 }
             }
@@ -371,14 +377,14 @@ impl Member {
         let was_repairing = self.log.consensus.is_repairing();
         self.log.on_durable(write);
         self.snapshots.on_snapshot_record_durable(&mut self.log, write, out);
-        if !self.snapshots.install_durable(&self.own, &mut self.log, &mut self.store, write, out) {
+        if !self.snapshots.install_durable(&self.ctx, &mut self.log, &mut self.store, write, out) {
             self.log.consensus.persisted(write);
         }
         let (index, durable_term, durable_vote) = self.log.consensus.durable();
         out.notes.push(Note::Durable { index, term: durable_term, vote: durable_vote });
         if was_repairing && !self.log.consensus.is_repairing() {
             out.mark(Mark::RepairOver);
-            for file in self.spoiled.drain(..).filter(|file| !self.snapshots.uses(file)) {
+            for file in self.damaged_files.drain(..).filter(|file| !self.snapshots.uses(file)) {
                 self.log.disk.issue(DiskAction::Remove { file });
             }
             out.notes.push(Note::Phase(self.phase()));
@@ -390,69 +396,69 @@ impl Member {
 
     /// Nothing may follow.
     pub(super) fn halt(&mut self, reason: HaltReason) {
-        self.over.get_or_insert(Over::Halted(reason));
+        self.exit.get_or_insert(Exit::Halted(reason));
     }
 
-    fn pass_time(&mut self, out: &mut Outputs) {
-        if self.own.now >= self.next_tick {
+    fn run_timers(&mut self, out: &mut Outputs) {
+        if self.ctx.now >= self.next_tick {
             // A late member does not tick twice for what it missed: others waited only once.
-            self.next_tick = self.own.now + self.own.config.heartbeat_interval;
+            self.next_tick = self.ctx.now + self.ctx.config.heartbeat_interval;
             self.log.consensus.tick();
             self.clients.reads.unpark();
-            self.log.hand_on_when_stalled(&self.own, out);
+            self.log.transfer_leadership_if_stalled(&self.ctx, out);
             // Room for small proposals may be left when larger ones are refused: it is asked for more in any case.
             self.log.writer.retry_allocate(&mut self.log.disk);
             self.log.write_watermark();
             self.log.advance_ticks();
-            self.snapshots.sending_tick(&self.own, &mut self.log, out);
-            self.clients.forget_unwanted(&self.own);
-            if !self.handovers.is_empty() {
-                self.advance_handovers(true, out);
+            self.snapshots.sending_tick(&self.ctx, &mut self.log, out);
+            self.clients.forget_unwanted(&self.ctx);
+            if !self.transfers.is_empty() {
+                self.advance_transfers(true, out);
             }
             let calls = &self.clients.calls;
-            self.early.retain(|early| !matches!(early, Early::Call(call, _) if !calls.wants(*call)));
-            self.store.publish_attributes(&self.own, &mut self.clients, &self.log, out);
-            self.ask_who_knows(out);
+            self.deferred.retain(|deferred| !matches!(deferred, Deferred::Call(call, _) if !calls.is_pending(*call)));
+            self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+            self.poll_removal_status(out);
             if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
-                self.store.tell_state(&self.own, &self.log, None, out);
+                self.store.send_state_digest(&self.ctx, &self.log, None, out);
             }
-            self.propose_early_changes(out);
-            self.propose_early_edits(out);
-            self.store.keep_tokens(&self.own, &mut self.clients, &self.log, out);
-            self.seek_promotion();
-            self.store.raise_version(&self.own, &mut self.clients, &mut self.log, &self.peers);
+            self.retry_deferred_member_changes(out);
+            self.retry_deferred_auth_changes(out);
+            self.store.maintain_tokens(&self.ctx, &mut self.clients, &self.log, out);
+            self.request_own_promotion();
+            self.store.raise_version(&self.ctx, &mut self.clients, &mut self.log, &self.peers);
             self.compare_data(out);
         }
-        self.clients.end_overdue(&self.own, &self.log, out);
+        self.clients.end_overdue(&self.ctx, &self.log, out);
         let term = self.log.consensus.soft_state().term;
-        self.clients.reads.give_up_stale(self.own.now, term);
-        self.store.expire_leases(&self.own, &mut self.clients, &mut self.log, out);
-        self.store.checkpoint_leases(&self.own, &mut self.clients, &mut self.log);
-        self.store.compact_automatically(&self.own, &mut self.clients, &self.log, out);
-        let header = self.store.header(&self.own, &self.log);
-        self.store.watches.wake(self.own.now, self.store.state.as_view(), &header, out);
-        self.snapshots.receiving_wakeup(&self.own, &mut self.log, out);
+        self.clients.reads.give_up_stale(self.ctx.now, term);
+        self.store.expire_leases(&self.ctx, &mut self.clients, &mut self.log, out);
+        self.store.checkpoint_leases(&self.ctx, &mut self.clients, &mut self.log);
+        self.store.compact_automatically(&self.ctx, &mut self.clients, &self.log, out);
+        let header = self.store.header(&self.ctx, &self.log);
+        self.store.watches.wake(self.ctx.now, self.store.state.as_view(), &header, out);
+        self.snapshots.receiving_wakeup(&self.ctx, &mut self.log, out);
     }
 
     /// Carries everything that the input set off as far as it goes now.
     fn settle(&mut self, out: &mut Outputs) {
         loop {
             self.settle_round(out);
-            if self.over.is_some() {
+            if self.exit.is_some() {
                 return;
             }
-            if !self.clients.doubted.is_empty() {
-                self.admit_doubted(out);
+            if !self.clients.to_reauthorize.is_empty() {
+                self.reauthorize(out);
             } else if !self.log.consensus.has_work() {
                 break;
             }
         }
-        self.store.leases.adopt_some(self.own.now, |after| self.store.state.as_view().leases_after(after));
-        self.store.leases.let_go_some();
-        let header = self.store.header(&self.own, &self.log);
-        self.store.watches.pump(self.store.state.as_view(), &header, self.own.now, out);
-        self.snapshots.trim_log(&self.own, &mut self.log, &self.store);
-        self.snapshots.checkpoint_step(&self.own, &mut self.log, &self.store, out);
+        self.store.leases.adopt_some(self.ctx.now, |after| self.store.state.as_view().leases_after(after));
+        self.store.leases.release_some();
+        let header = self.store.header(&self.ctx, &self.log);
+        self.store.watches.pump(self.store.state.as_view(), &header, self.ctx.now, out);
+        self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
+        self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
         self.log.writer.flush(&mut self.log.disk);
         self.send_outgoing(out);
         self.log.disk.drain(out);
@@ -465,48 +471,48 @@ impl Member {
     #[inline(never)]
     fn settle_round(&mut self, out: &mut Outputs) {
         self.drain_consensus(out);
-        let Member { own, clients, log, store, snapshots, .. } = self;
-        match store.apply_some(own, clients, log, out) {
+        let Member { ctx, clients, log, store, snapshots, .. } = self;
+        match store.apply_some(ctx, clients, log, out) {
             Ok(applied) => snapshots.checkpoints.applied(applied),
             Err(index) => self.halt(HaltReason::Unknown { index }),
         }
-        if let Some(leader) = self.store.lineage.take_other() {
+        if let Some(leader) = self.store.divergence.take_diverged() {
             out.mark(Mark::OtherState);
-            self.own.send_peer(leader, Body::Hello(pb::Hello { differs: true, ..pb::Hello::default() }), out);
+            self.ctx.send_peer(leader, Body::Hello(pb::Hello { differs: true, ..pb::Hello::default() }), out);
         }
-        self.learn_founding();
+        self.refresh_incarnation_id();
         self.observe_soft_state(out);
-        if !self.early.is_over() {
-            self.admit_early(out);
+        if !self.deferred.is_done() {
+            self.release_deferred(out);
         }
-        if !self.handovers.is_empty() {
-            self.advance_handovers(false, out);
+        if !self.transfers.is_empty() {
+            self.advance_transfers(false, out);
         }
-        let Member { own, clients, log, store, peers, .. } = self;
-        store.keep_quota(own, clients, out);
-        store.advance_sweep(own, clients, log, out);
-        store.advance_hashes(own, clients, log, out);
+        let Member { ctx, clients, log, store, peers, .. } = self;
+        store.enforce_quota(ctx, clients, out);
+        store.advance_sweep(ctx, clients, log, out);
+        store.advance_hashes(ctx, clients, log, out);
         clients.answer_swept(store, out);
-        clients.propose_held(own, log, store, peers, out);
-        clients.propose_waiting(own, log, store, peers, out);
-        log.append_proposed(own);
-        clients.forward_waiting(own, log, store, peers, out);
-        clients.advance_reads(own, log, store, out);
-        clients.reply_keep_alives(own, log, store, out);
+        clients.propose_held(ctx, log, store, peers, out);
+        clients.propose_waiting(ctx, log, store, peers, out);
+        log.append_proposed(ctx);
+        clients.forward_waiting(ctx, log, store, peers, out);
+        clients.advance_reads(ctx, log, store, out);
+        clients.reply_keep_alives(ctx, log, store, out);
     }
 
     fn drain_consensus(&mut self, out: &mut Outputs) {
         if let Some((from, offered)) = self.snapshots.receiving.loaded()
             && !self.store.state.as_view().may_lead_to(offered.as_view())
         {
-            self.part_with(from, out);
+            self.reject_diverged_leader(from, out);
             self.snapshots.receiving_abandon(&mut self.log, out);
         }
         let offered = self.snapshots.install_when_quiet(&mut self.log);
         // Asked before the way through all that a batch may need: at most steps there is none.
         let installs = self.log.consensus.has_work() && self.process_readies(out);
         if offered && !installs {
-            self.snapshots.install_refused(&self.own, &mut self.log, out);
+            self.snapshots.install_refused(&self.ctx, &mut self.log, out);
         }
     }
 
@@ -517,14 +523,14 @@ impl Member {
             // What stands in the batch was done in the role that the member has now: observers hear of that first.
             self.observe_soft_state(out);
             if let Some(meta) = ready.snapshot.clone() {
-                self.snapshots.install_begin(&self.own, &mut self.log, &mut self.store, &mut ready, meta, out);
+                self.snapshots.install_begin(&self.ctx, &mut self.log, &mut self.store, &mut ready, meta, out);
                 self.clients.proposals.set_snapshot_barrier();
                 return true;
             }
-            self.log.write(&self.own, &mut ready, out);
+            self.log.write(&self.ctx, &mut ready, out);
             self.take_outgoing(out);
             for (round, index) in std::mem::take(&mut ready.reads) {
-                self.clients.confirm_round(round, index, out);
+                self.clients.on_read_index(round, index, out);
             }
             self.store.unapplied.extend(std::mem::take(&mut ready.committed));
         }
@@ -539,41 +545,41 @@ impl Member {
         let SoftState { role: before, term: led_term, .. } = self.soft_state;
         let SoftState { role, term, leader } = soft_state;
         self.soft_state = soft_state;
-        self.clients.causes.leader(leader, self.own.now);
+        self.clients.timeout_causes.leader(leader, self.ctx.now);
         out.notes.push(Note::Role { role, term, leader });
         self.clients.reads.unpark();
-        let leads_anew = role == Role::Leader && (before != Role::Leader || term != led_term);
-        if before == Role::Leader && (role != Role::Leader || leads_anew) {
+        let is_new_leader = role == Role::Leader && (before != Role::Leader || term != led_term);
+        if before == Role::Leader && (role != Role::Leader || is_new_leader) {
             self.store.leases.step_down();
             self.store.leads_in = None;
             self.clients.reads.step_down();
             self.snapshots.sending.forget_all(out);
         }
-        if leads_anew {
-            self.clients.judged.begin(term);
+        if is_new_leader {
+            self.clients.dedup.begin(term);
             self.store.leads_in = Some(term);
         }
     }
 
     /// Takes the messages that may leave. A snapshot among them is one of the state as it stands now.
     fn take_outgoing(&mut self, out: &mut Outputs) {
-        let mut place = self.log.outgoing.len();
+        let mut position = self.log.outgoing.len();
         self.log.consensus.take_outgoing(&mut self.log.outgoing);
-        while let Some(message) = self.log.outgoing.get_mut(place) {
+        while let Some(message) = self.log.outgoing.get_mut(position) {
             let to = message.to;
             match message.snapshot.take() {
-                Some(meta) if !self.snapshots.begin_sending(&self.own, &mut self.log, &self.store, to, &meta, out) => {
-                    drop(self.log.outgoing.remove(place))
+                Some(meta) if !self.snapshots.begin_sending(&self.ctx, &mut self.log, &self.store, to, &meta, out) => {
+                    drop(self.log.outgoing.remove(position))
                 }
-                Some(_) | None => place += 1,
+                Some(_) | None => position += 1,
             }
         }
     }
 
     fn send_outgoing(&mut self, out: &mut Outputs) {
         self.take_outgoing(out);
-        let (peers, now, lately) = (&self.peers, self.own.now, self.own.config.election_timeout);
-        let is_heard = |sent: &Outgoing| !peers.is_unheard(sent.to, now, lately);
+        let (peers, now, lately) = (&self.peers, self.ctx.now, self.ctx.config.election_timeout);
+        let is_heard = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
         for Outgoing { to, kind, frame, .. } in self.log.outgoing.drain(..).filter(is_heard) {
             out.effects.push(Effect::Send { to, kind, frame });
         }

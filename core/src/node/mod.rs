@@ -1,6 +1,6 @@
 //! A member behind its one door: opens a data directory, takes part, stops.
 //!
-//! A member has a few parts, and a function says in its signature which of them it may touch: `own` (who it is, and
+//! A member has a few parts, and a function says in its signature which of them it may touch: `ctx` (who it is, and
 //! what time it is), `clients` (who waits for what), `log` (consensus and its way to the disk), `store` (the replicated
 //! state and what hangs on it), `snapshots`. The way of a put through them:
 //!
@@ -46,26 +46,26 @@ use self::opening::{Opened, Opening};
 /// A cluster member without its body: the driver supplies time, bytes and seeds, and carries out the effects.
 pub struct Node {
     now: Instant,
-    life: Life,
+    lifecycle: Lifecycle,
     /// Not before that is a disk asked again that had no room for a log.
     retry_at: Instant,
     /// What the member had last, once it is over; empty before.
     last_view: StoreView,
 }
 
-enum Life {
+enum Lifecycle {
     /// Reading what the disk holds.
     Opening(Box<Opening>),
     /// Taking part, or stopping.
     Serving(Box<Member>),
     /// Stopped or halted.
-    Over,
+    Terminated,
 }
 
 impl Node {
     /// Opens a data directory from the names and sizes of its files; everything else happens in [`Node::step`].
     pub fn open(config: NodeConfig, listing: Listing, now: Instant, out: &mut Outputs) -> Node {
-        let mut node = Node { now, life: Life::Over, retry_at: now, last_view: StoreView::default() };
+        let mut node = Node { now, lifecycle: Lifecycle::Terminated, retry_at: now, last_view: StoreView::default() };
         match Opening::begin(config, &listing, out) {
             Ok(opened) => node.become_opened(opened, out),
             Err(reason) => node.halt(reason, out),
@@ -79,26 +79,26 @@ impl Node {
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         self.now = now;
-        match &mut self.life {
-            Life::Opening(_) => self.step_opening(input, out),
-            Life::Serving(member) => match member.step(now, input, out) {
+        match &mut self.lifecycle {
+            Lifecycle::Opening(_) => self.step_opening(input, out),
+            Lifecycle::Serving(member) => match member.step(now, input, out) {
                 None => {}
-                Some(member::Over::Stopped) => self.stopped(out),
-                Some(member::Over::Halted(reason)) => self.halt(reason, out),
+                Some(member::Exit::Stopped) => self.stopped(out),
+                Some(member::Exit::Halted(reason)) => self.halt(reason, out),
             },
-            Life::Over => refuse(input, out),
+            Lifecycle::Terminated => refuse(input, out),
         }
     }
 
     /// When [`Input::Wakeup`] is wanted next.
     pub fn next_wakeup(&self) -> Wakeup {
-        match &self.life {
-            Life::Serving(member) => member.next_wakeup(self.now),
-            Life::Opening(opening) if opening.waits_for_room().is_some() => {
+        match &self.lifecycle {
+            Lifecycle::Serving(member) => member.next_wakeup(self.now),
+            Lifecycle::Opening(opening) if opening.space_retry_interval().is_some() => {
                 Wakeup { at: self.retry_at, why: "room for the log" }
             }
-            Life::Opening(_) => Wakeup { at: Instant::NEVER, why: "the disk is being read" },
-            Life::Over => Wakeup { at: Instant::NEVER, why: "it is over" },
+            Lifecycle::Opening(_) => Wakeup { at: Instant::NEVER, why: "the disk is being read" },
+            Lifecycle::Terminated => Wakeup { at: Instant::NEVER, why: "it is over" },
         }
     }
 
@@ -106,31 +106,31 @@ impl Node {
     ///
     /// A driver that keeps it no longer than it needs spares the next step copies of what that step writes.
     pub fn view(&self) -> StoreView {
-        match &self.life {
-            Life::Serving(member) => member.view(),
-            Life::Opening(_) | Life::Over => self.last_view.clone(),
+        match &self.lifecycle {
+            Lifecycle::Serving(member) => member.view(),
+            Lifecycle::Opening(_) | Lifecycle::Terminated => self.last_view.clone(),
         }
     }
 
     /// A look from outside.
     pub fn status(&self) -> NodeStatus {
-        match &self.life {
-            Life::Opening(opening) => NodeStatus::of_phase(opening.phase()),
-            Life::Serving(member) => member.status(),
-            Life::Over => NodeStatus::of_phase(Phase::Halted),
+        match &self.lifecycle {
+            Lifecycle::Opening(opening) => NodeStatus::of_phase(opening.phase()),
+            Lifecycle::Serving(member) => member.status(),
+            Lifecycle::Terminated => NodeStatus::of_phase(Phase::Halted),
         }
     }
 
     /// How many watchers the member serves.
     pub fn watcher_count(&self) -> usize {
-        match &self.life {
-            Life::Serving(member) => member.store.watches.watcher_count(),
-            Life::Opening(_) | Life::Over => 0,
+        match &self.lifecycle {
+            Lifecycle::Serving(member) => member.store.watches.watcher_count(),
+            Lifecycle::Opening(_) | Lifecycle::Terminated => 0,
         }
     }
 
     fn step_opening(&mut self, input: Input, out: &mut Outputs) {
-        let Life::Opening(opening) = std::mem::replace(&mut self.life, Life::Over) else {
+        let Lifecycle::Opening(opening) = std::mem::replace(&mut self.lifecycle, Lifecycle::Terminated) else {
             unreachable!("only called while opening");
         };
         match input {
@@ -138,8 +138,8 @@ impl Node {
                 Ok(opened) => self.become_opened(opened, out),
                 Err(reason) => self.halt(reason, out),
             },
-            Input::Wakeup => match opening.waits_for_room().filter(|_| self.now >= self.retry_at) {
-                None => self.life = Life::Opening(opening),
+            Input::Wakeup => match opening.space_retry_interval().filter(|_| self.now >= self.retry_at) {
+                None => self.lifecycle = Lifecycle::Opening(opening),
                 Some(pause) => {
                     self.retry_at = self.now + pause;
                     match opening.retry(out) {
@@ -152,23 +152,23 @@ impl Node {
             Input::Stop => self.stopped(out),
             other => {
                 refuse(other, out);
-                self.life = Life::Opening(opening);
+                self.lifecycle = Lifecycle::Opening(opening);
             }
         }
     }
 
     fn become_opened(&mut self, opened: Opened, out: &mut Outputs) {
         match opened {
-            Opened::NotYet(opening) => self.life = Life::Opening(opening),
+            Opened::NotYet(opening) => self.lifecycle = Lifecycle::Opening(opening),
             Opened::Ready(start) => {
-                self.life = Life::Serving(Box::new(Member::new(*start, self.now, out)));
+                self.lifecycle = Lifecycle::Serving(Box::new(Member::new(*start, self.now, out)));
             }
         }
     }
 
     fn end(&mut self) {
         self.last_view = self.view();
-        self.life = Life::Over;
+        self.lifecycle = Lifecycle::Terminated;
     }
 
     fn stopped(&mut self, out: &mut Outputs) {

@@ -16,8 +16,8 @@ use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
 use crate::wal::{Anew, CutTail, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
 
-use super::deferred::Shown;
-use super::directory_id::{self, Numbering};
+use super::deferred::ReadBarrier;
+use super::directory_id::{self, DirectoryId};
 use super::member::MemberStart;
 use super::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
@@ -41,9 +41,9 @@ struct Reading {
     /// The segments of the log there are, current ones and others.
     segment_files: Vec<FileName>,
     /// What a member that begins anew leaves until it has everything back.
-    spoiled: Vec<FileName>,
-    asked: DiskOp,
-    asked_file: FileName,
+    damaged_files: Vec<FileName>,
+    pending_read: DiskOp,
+    pending_file: FileName,
     read_bytes: u64,
     total_bytes: u64,
 }
@@ -75,12 +75,12 @@ struct LoadingCheckpoint {
 
 struct OpeningWriter {
     writer: Writer,
-    numbering: Numbering,
+    directory_id: DirectoryId,
     /// What has to be durable before the member takes part.
     wait_for: WriteId,
     start: Start,
     state: StateMachine,
-    shown: Shown,
+    read_barrier: ReadBarrier,
     checkpoint: Option<SnapshotMeta>,
     /// Older checkpoints, which are not needed any more when the log is durable.
     superseded: Vec<FileName>,
@@ -113,10 +113,10 @@ impl Opening {
         let reading = Reading {
             checkpoint_files: checkpoint_files.map(|(name, size)| (name.as_str().into(), *size)).collect(),
             segment_files: segments.map(|(name, _)| name.as_str().into()).collect(),
-            spoiled: Vec::new(),
+            damaged_files: Vec::new(),
             disk: DiskQueue::default(),
-            asked: DiskOp(0),
-            asked_file: "".into(),
+            pending_read: DiskOp(0),
+            pending_file: "".into(),
             read_bytes,
             total_bytes,
             config,
@@ -125,7 +125,7 @@ impl Opening {
         };
         let opening = Box::new(Opening { reading, stage: Stage::Log(Box::new(recovery)) });
         out.notes.push(Note::Phase(opening.phase()));
-        opening.go_on(out)
+        opening.advance(out)
     }
 
     /// What is read so far.
@@ -141,14 +141,14 @@ impl Opening {
         out: &mut Outputs,
     ) -> Result<Opened, HaltReason> {
         if let Stage::Writer(opening) = &mut self.stage {
-            if opening.numbering.disk_done(op, &result, &mut self.reading.disk)? {
-                return self.go_on(out);
+            if opening.directory_id.disk_done(op, &result, &mut self.reading.disk)? {
+                return self.advance(out);
             }
             opening.writer.on_disk_done(op, &result, &mut self.reading.disk)?;
-            return self.go_on(out);
+            return self.advance(out);
         }
-        assert_eq!(op, self.reading.asked, "one read at a time");
-        let file = &self.reading.asked_file;
+        assert_eq!(op, self.reading.pending_read, "one read at a time");
+        let file = &self.reading.pending_file;
         let bytes = match result {
             Ok(DiskReply::Data(bytes)) => bytes,
             Ok(DiskReply::Done) => unreachable!("a read gives data"),
@@ -161,13 +161,13 @@ impl Opening {
             Stage::Writer(_) => unreachable!("handled above"),
         };
         if let Err(reason) = fed {
-            self.stage = self.reading.begin_anew(self.stage.anew(), reason, out)?;
+            self.stage = self.reading.begin_rebuild(self.stage.anew(), reason, out)?;
         }
-        self.go_on(out)
+        self.advance(out)
     }
 
     /// How long to wait before the disk is asked again for room that it refused; `None` if it did not.
-    pub(super) fn waits_for_room(&self) -> Option<Duration> {
+    pub(super) fn space_retry_interval(&self) -> Option<Duration> {
         let lacks_room = matches!(&self.stage, Stage::Writer(opening) if opening.writer.lacks_room());
         lacks_room.then_some(self.reading.config.heartbeat_interval)
     }
@@ -177,11 +177,11 @@ impl Opening {
         if let Stage::Writer(opening) = &mut self.stage {
             opening.writer.retry_allocate(&mut self.reading.disk);
         }
-        self.go_on(out)
+        self.advance(out)
     }
 
     /// Goes as far as it can without the disk.
-    fn go_on(mut self: Box<Self>, out: &mut Outputs) -> Result<Opened, HaltReason> {
+    fn advance(mut self: Box<Self>, out: &mut Outputs) -> Result<Opened, HaltReason> {
         loop {
             let reading = &mut self.reading;
             let read = match &mut self.stage {
@@ -200,8 +200,8 @@ impl Opening {
                 }
             };
             if let Some(DiskAction::Read { file, offset, len }) = read {
-                reading.asked_file = file.clone();
-                reading.asked = reading.disk.issue(DiskAction::Read { file, offset, len });
+                reading.pending_file = file.clone();
+                reading.pending_read = reading.disk.issue(DiskAction::Read { file, offset, len });
                 reading.disk.drain(out);
                 return Ok(Opened::NotYet(self));
             }
@@ -223,11 +223,11 @@ impl Opening {
             consensus: opening.start,
             checkpoints: Checkpoints::new(opening.checkpoint, &opening.state),
             state: opening.state,
-            directory: opening.numbering.number(),
-            shown: opening.shown,
+            directory: opening.directory_id.number(),
+            read_barrier: opening.read_barrier,
             writer: opening.writer,
             disk: self.reading.disk,
-            spoiled: self.reading.spoiled,
+            damaged_files: self.reading.damaged_files,
         }
     }
 }
@@ -250,7 +250,7 @@ impl LoadingCheckpoint {
 
 impl OpeningWriter {
     fn is_ready(&self) -> bool {
-        self.writer.is_open() && self.writer.durable() >= self.wait_for && self.numbering.is_done()
+        self.writer.is_open() && self.writer.durable() >= self.wait_for && self.directory_id.is_done()
     }
 }
 
@@ -264,9 +264,9 @@ impl Reading {
                         let anew = recovered.anew();
                         (recovered, anew)
                     }
-                    Err(reason) => return self.begin_anew(anew, reason, out),
+                    Err(reason) => return self.begin_rebuild(anew, reason, out),
                 };
-                self.after_log(recovered, out).or_else(|reason| self.begin_anew(anew, reason, out))
+                self.after_log(recovered, out).or_else(|reason| self.begin_rebuild(anew, reason, out))
             }
             Stage::Checkpoint(loading) => {
                 let anew = loading.recovered.anew();
@@ -279,7 +279,7 @@ impl Reading {
                 };
                 let (meta, state) = match loaded {
                     Ok(loaded) => loaded,
-                    Err(error) => return self.begin_anew(anew, error.in_file(&file), out),
+                    Err(error) => return self.begin_rebuild(anew, error.in_file(&file), out),
                 };
                 let view = state.view();
                 if view.cluster_id() != self.config.cluster_id {
@@ -297,7 +297,7 @@ impl Reading {
     /// The log is read: begins with the newest checkpoint that it marks and goes on from, or with the founders' state.
     fn after_log(&mut self, recovered: Recovered, out: &mut Outputs) -> Result<Stage, HaltReason> {
         if recovered.is_anew() {
-            return Ok(self.open_anew(recovered));
+            return Ok(self.open_for_rebuild(recovered));
         }
         (self.config.node_id, self.config.cluster_id) = (recovered.node_id, recovered.cluster_id);
         if has_founders(&recovered) {
@@ -306,7 +306,7 @@ impl Reading {
         } else {
             self.may_begin()?;
         }
-        self.judge_cut(&recovered, out)?;
+        self.check_cut_tail(&recovered, out)?;
         let size_of = |meta: &SnapshotMeta| self.size_of(&checkpoint_name(meta.term, meta.index));
         if let Some(meta) = recovered.newest_checkpoint(|meta| size_of(meta).is_some()).cloned() {
             let size_bytes = size_of(&meta).expect("its file is there");
@@ -322,8 +322,8 @@ impl Reading {
             let state = StateMachine::introduced(self.config.cluster_id, &self.config.members);
             return Ok(self.open_writer(recovered, None, state));
         }
-        let founding = bootstrap_entries(self.config.cluster_id, &self.config.members);
-        if has_founders(&recovered) && !starts_with(&recovered.entries, &founding) {
+        let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
+        if has_founders(&recovered) && !starts_with(&recovered.entries, &bootstrap) {
             let what = "the log does not begin with the members that founded the cluster".to_string();
             return Err(HaltReason::Foreign { what });
         }
@@ -333,7 +333,12 @@ impl Reading {
 
     /// What the member had is damaged. It begins anew and gets everything back from the others, if they can elect a
     /// leader without it, and if it is known what it must not do until then; otherwise this is the reason to halt.
-    fn begin_anew(&mut self, anew: Option<Anew>, reason: HaltReason, out: &mut Outputs) -> Result<Stage, HaltReason> {
+    fn begin_rebuild(
+        &mut self,
+        anew: Option<Anew>,
+        reason: HaltReason,
+        out: &mut Outputs,
+    ) -> Result<Stage, HaltReason> {
         let Some(anew) = anew.filter(|_| matches!(reason, HaltReason::Damaged { .. })) else { return Err(reason) };
         let conf = anew.conf.clone().unwrap_or_else(|| self.founders_meta().conf_state);
         if !conf.elects_without_one() {
@@ -341,18 +346,22 @@ impl Reading {
         }
         out.mark(Mark::BegunAnew);
         out.notes.push(Note::Damaged(reason));
-        Ok(self.open_anew(anew.into_recovered()))
+        Ok(self.open_for_rebuild(anew.into_recovered()))
     }
 
     /// Opens a log that began anew; all else that is there stays until the member has everything back.
-    fn open_anew(&mut self, recovered: Recovered) -> Stage {
+    fn open_for_rebuild(&mut self, recovered: Recovered) -> Stage {
         let is_former = |file: &FileName| !recovered.has_segment(file);
-        self.spoiled = std::mem::take(&mut self.segment_files).into_iter().filter(is_former).collect();
+        self.damaged_files = std::mem::take(&mut self.segment_files).into_iter().filter(is_former).collect();
         let checkpoints = self.checkpoint_files.extract_if(.., |(file, _)| parse_checkpoint_name(file).is_some());
-        self.spoiled.extend(checkpoints.map(|(file, _)| file));
+        self.damaged_files.extend(checkpoints.map(|(file, _)| file));
         // Ids follow from flags, which may say something else by now: the log knows better.
-        let told = std::mem::replace(&mut self.config.node_id, recovered.node_id);
-        self.config.members.iter_mut().filter(|member| member.id == told).for_each(|own| own.id = recovered.node_id);
+        let configured_id = std::mem::replace(&mut self.config.node_id, recovered.node_id);
+        self.config
+            .members
+            .iter_mut()
+            .filter(|member| member.id == configured_id)
+            .for_each(|own| own.id = recovered.node_id);
         self.config.cluster_id = recovered.cluster_id;
         let state = StateMachine::introduced(self.config.cluster_id, &self.config.members);
         self.open_writer(recovered, None, state)
@@ -398,7 +407,7 @@ impl Reading {
 
     /// A tail that a crash can have torn was never acknowledged, as far as anyone can tell. One that no crash leaves
     /// may have been: then the others have to help, if they can.
-    fn judge_cut(&self, recovered: &Recovered, out: &mut Outputs) -> Result<(), HaltReason> {
+    fn check_cut_tail(&self, recovered: &Recovered, out: &mut Outputs) -> Result<(), HaltReason> {
         let Some(CutTail { file, offset, zero_until, rot }) = &recovered.cut else { return Ok(()) };
         assert!(zero_until > offset, "a cut tail has bytes");
         let Some(rot) = rot else {
@@ -444,11 +453,11 @@ impl Reading {
         } else {
             start.entries = recovered.entries_after(applied.index).to_vec();
         }
-        let shown = self.may_have_shown(&start);
+        let read_barrier = self.read_barrier_of(&start);
         let mut writer = Writer::open(WalConfig::of(&self.config), recovered.start, &mut self.disk);
         let wait_for = if founds {
-            let founding = bootstrap_entries(self.config.cluster_id, &self.config.members);
-            writer.append(founding, Some(start.hard_state), None)
+            let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
+            writer.append(bootstrap, Some(start.hard_state), None)
         } else {
             writer.durable()
         };
@@ -458,24 +467,24 @@ impl Reading {
             .filter(|known| *known != 0);
         let drawn = if version > 1 { seed::draw(seed, &[own.0, start.boot, DIRECTORY]) >> 8 | 1 } else { 0 };
         let number = known.or(self.directories.first().copied()).unwrap_or(drawn);
-        let numbering = Numbering::begin(&self.directories, number, known.is_some(), &mut self.disk);
+        let directory_id = DirectoryId::begin(&self.directories, number, known.is_some(), &mut self.disk);
         Stage::Writer(Box::new(OpeningWriter {
             writer,
-            numbering,
+            directory_id,
             wait_for,
             start,
             state,
-            shown,
+            read_barrier,
             checkpoint,
             superseded,
         }))
     }
 
     /// What clients may have seen of what the disk holds, or of what it held.
-    fn may_have_shown(&self, start: &Start) -> Shown {
+    fn read_barrier_of(&self, start: &Start) -> ReadBarrier {
         let last = start.entries.last().map_or(start.base, |entry| (entry.index, entry.term));
         let knows_all = last.0 > self.founders_meta().index && start.lost_until.is_none();
-        Shown { last: knows_all.then_some(last.0), term: start.lost_until.unwrap_or_default().max(last.1) }
+        ReadBarrier { last: knows_all.then_some(last.0), term: start.lost_until.unwrap_or_default().max(last.1) }
     }
 
     /// Where the founders' state stands: after the conf changes that name them, one each, in term 1.
@@ -532,7 +541,7 @@ fn has_founders(recovered: &Recovered) -> bool {
 
 /// The members that the first entries name: those of term 1, in which nobody ever led.
 fn founders(entries: &[Entry]) -> Vec<Member> {
-    let founding = entries.iter().take_while(|entry| entry.term == Term(1) && entry.kind == EntryKind::ConfChange);
+    let bootstrap = entries.iter().take_while(|entry| entry.term == Term(1) && entry.kind == EntryKind::ConfChange);
     let member = |entry: &Entry| match MemberChange::decode(&entry.data).ok()? {
         MemberChange {
             caller: _,
@@ -542,7 +551,7 @@ fn founders(entries: &[Entry]) -> Vec<Member> {
         } => Some(Member { id, name, peer_urls }),
         _ => None,
     };
-    founding.filter_map(member).collect()
+    bootstrap.filter_map(member).collect()
 }
 
 /// The number of its directory that a member told the others last, if it stands in these entries.
@@ -552,6 +561,6 @@ fn published_directory(entries: &[Entry], own: NodeId) -> Option<u64> {
     published.map(|published| published.directory).find(|directory| *directory != 0)
 }
 
-fn starts_with(entries: &[Entry], founding: &[Entry]) -> bool {
-    entries.len() >= founding.len() && entries.iter().zip(founding).all(|(entry, founder)| entry == founder)
+fn starts_with(entries: &[Entry], bootstrap: &[Entry]) -> bool {
+    entries.len() >= bootstrap.len() && entries.iter().zip(bootstrap).all(|(entry, founder)| entry == founder)
 }

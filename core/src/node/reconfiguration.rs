@@ -25,8 +25,8 @@ use crate::config::MEMBERS_CHANGE_SINCE;
 use crate::contract::{Status, validate};
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
-use crate::node::context::{Own, request_id};
-use crate::node::log::{Log, Unproposed};
+use crate::node::context::{NodeContext, request_id};
+use crate::node::log::{Log, ProposeError};
 use crate::node::member::Member;
 use crate::node::peers::Peers;
 use crate::node::store::Store;
@@ -44,7 +44,7 @@ const MEMBER: u64 = 0x3e;
 pub(super) const AGREED_WITHIN_ELECTION_TIMEOUTS: u32 = 3;
 
 /// A change that waits for the cluster to have a version in which its members can change.
-pub(super) struct EarlyChange {
+pub(super) struct DeferredMemberChange {
     call: CallId,
     node_id: NodeId,
     action: MemberAction,
@@ -76,8 +76,8 @@ impl Member {
     }
 
     fn draw_member_id(&self, call: CallId) -> NodeId {
-        let place = [self.own.config.node_id.0, self.own.boot, MEMBER, call.0];
-        NodeId(seed::draw(self.own.config.seed, &place) | 1)
+        let key = [self.ctx.config.node_id.0, self.ctx.boot, MEMBER, call.0];
+        NodeId(seed::draw(self.ctx.config.seed, &key) | 1)
     }
 
     fn queue_member_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
@@ -85,14 +85,14 @@ impl Member {
             return self.clients.reply(call, Err(Status::MemberNotFound), out);
         }
         let grows = matches!(action, MemberAction::AddVoter(_) | MemberAction::AddLearner(_));
-        if grows && self.own.config.strict_reconfiguration && self.is_cut_off() {
+        if grows && self.ctx.config.strict_reconfiguration && self.is_cut_off() {
             // Who leads would say so, and would be waited for in vain.
             return self.clients.reply(call, Err(Status::Unhealthy), out);
         }
         if self.store.state.as_view().version() < MEMBERS_CHANGE_SINCE {
             // A leader of an older version would take it for something else.
-            let until = self.own.now + self.own.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
-            return self.early_changes.push(EarlyChange { call, node_id, action, until });
+            let until = self.ctx.now + self.ctx.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
+            return self.deferred_member_changes.push(DeferredMemberChange { call, node_id, action, until });
         }
         self.insert_change(call, node_id, action, out);
     }
@@ -101,50 +101,51 @@ impl Member {
     fn is_cut_off(&self) -> bool {
         let leader = self.log.consensus.soft_state().leader;
         let voters = &self.log.consensus.applied().conf_state.voters;
-        let own = self.own.config.node_id;
-        let is_reached = |id: &&NodeId| **id == own || self.clients.causes.is_connected(**id);
+        let own_id = self.ctx.config.node_id;
+        let is_reached = |id: &&NodeId| **id == own_id || self.clients.timeout_causes.is_connected(**id);
         leader == NodeId(0) && voters.iter().filter(is_reached).count() < quorum(voters.len())
     }
 
     fn insert_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
         let sequence = self.clients.proposals.next_sequence();
-        let id = request_id(self.own.boot, sequence);
+        let id = request_id(self.ctx.boot, sequence);
         let caller = self.clients.identify(&self.store, call);
-        let data = MemberChange { proposer: self.own.config.node_id, id, node_id, action, caller }.encode();
-        match validate::check_size(data.len(), &validate::Limits::of(&self.own.config)) {
+        let data = MemberChange { proposer: self.ctx.config.node_id, id, node_id, action, caller }.encode();
+        match validate::check_size(data.len(), &validate::Limits::of(&self.ctx.config)) {
             Ok(()) => self.clients.proposals.insert_change(sequence, Some(call), data),
             Err(status) => self.clients.reply(call, Err(status), out),
         }
     }
 
     /// Proposes the changes that came too early, or gives them up.
-    pub(super) fn propose_early_changes(&mut self, out: &mut Outputs) {
+    pub(super) fn retry_deferred_member_changes(&mut self, out: &mut Outputs) {
         let can = self.store.state.as_view().version() >= MEMBERS_CHANGE_SINCE;
-        for early in std::mem::take(&mut self.early_changes) {
+        for deferred in std::mem::take(&mut self.deferred_member_changes) {
             if can {
-                self.queue_member_change(early.call, early.node_id, early.action, out);
-            } else if early.until <= self.own.now && early.action == MemberAction::Remove {
-                self.insert_change(early.call, early.node_id, early.action, out);
-            } else if early.until <= self.own.now {
-                self.clients.reply(early.call, Err(Status::NotCapable), out);
+                self.queue_member_change(deferred.call, deferred.node_id, deferred.action, out);
+            } else if deferred.until <= self.ctx.now && deferred.action == MemberAction::Remove {
+                self.insert_change(deferred.call, deferred.node_id, deferred.action, out);
+            } else if deferred.until <= self.ctx.now {
+                self.clients.reply(deferred.call, Err(Status::NotCapable), out);
             } else {
-                self.early_changes.push(early);
+                self.deferred_member_changes.push(deferred);
             }
         }
     }
 
     /// A learner that is to be promoted as soon as it may be asks for that itself, again and again.
-    pub(super) fn seek_promotion(&mut self) {
-        let Own { config, is_stopping, .. } = &self.own;
+    pub(super) fn request_own_promotion(&mut self) {
+        let NodeContext { config, is_stopping, .. } = &self.ctx;
         let leader = self.log.consensus.soft_state().leader;
-        let wants = config.seeks_promotion && !is_stopping && self.log.consensus.learns() && leader != NodeId(0);
-        if !wants || self.clients.is_under_way(&self.own, self.promotion) {
+        let wants_promotion =
+            config.seeks_promotion && !is_stopping && self.log.consensus.is_learner() && leader != NodeId(0);
+        if !wants_promotion || self.clients.is_under_way(&self.ctx, self.promotion) {
             return;
         }
         let (proposer, action) = (config.node_id, MemberAction::Promote);
         let caller = self.store.state.as_view().member_as_caller();
         let change = MemberChange { proposer, id: 0, node_id: proposer, action, caller };
-        self.promotion = self.clients.queue_internal_change(&self.own, self.promotion, change);
+        self.promotion = self.clients.queue_internal_change(&self.ctx, self.promotion, change);
     }
 }
 
@@ -152,40 +153,40 @@ impl Clients {
     /// Takes a change of the members for the log, if this member leads and finds it safe.
     pub(crate) fn try_change(
         &self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
         (data, is_strict): (&bytes::Bytes, bool),
-    ) -> Result<(), Unproposed> {
-        if !log.consensus.is_leader() || own.is_stopping {
-            return Err(Unproposed::NotLeader);
+    ) -> Result<(), ProposeError> {
+        if !log.consensus.is_leader() || ctx.is_stopping {
+            return Err(ProposeError::NotLeader);
         }
         let view = store.state.as_view();
-        let change = MemberChange::decode(data).map_err(|_| Unproposed::Unfit(Status::NotCapable))?;
+        let change = MemberChange::decode(data).map_err(|_| ProposeError::Rejected(Status::NotCapable))?;
         if !log.consensus.may_change() {
-            return Err(Unproposed::Later);
+            return Err(ProposeError::Later);
         }
-        let judge = Judge { own, log, view, peers, clients: self, is_strict };
+        let check = ChangeCheck { ctx, log, view, peers, clients: self, is_strict };
         if view.version() < MEMBERS_CHANGE_SINCE {
-            judge.judge_early(&change)?;
+            check.check_before_version_agreed(&change)?;
         }
-        judge.judge(&change)?;
+        check.check_quorum_safety(&change)?;
         let is_alone = log.consensus.applied().conf_state.is_alone();
-        if change.action == MemberAction::Remove && change.node_id == own.config.node_id && !is_alone {
+        if change.action == MemberAction::Remove && change.node_id == ctx.config.node_id && !is_alone {
             // The next leader removes this one: it can tell the others that it is done.
             if let Some(successor) = log.consensus.best_successor() {
-                log.consensus.transfer(successor);
+                log.consensus.transfer_leadership(successor);
             }
-            return Err(Unproposed::Later);
+            return Err(ProposeError::Later);
         }
         log.try_change(data)
     }
 }
 
 /// What a leader looks at.
-struct Judge<'a> {
-    own: &'a Own,
+struct ChangeCheck<'a> {
+    ctx: &'a NodeContext,
     log: &'a Log,
     view: &'a StoreView,
     peers: &'a Peers,
@@ -194,43 +195,43 @@ struct Judge<'a> {
     is_strict: bool,
 }
 
-impl Judge<'_> {
+impl ChangeCheck<'_> {
     /// Before all members are known to know changes, only one that is silent may be removed.
-    fn judge_early(&self, change: &MemberChange) -> Result<(), Unproposed> {
-        if self.leads_anew() {
-            return Err(Unproposed::Later);
+    fn check_before_version_agreed(&self, change: &MemberChange) -> Result<(), ProposeError> {
+        if self.is_new_leader() {
+            return Err(ProposeError::Later);
         }
-        let is_silent = change.node_id != self.own.config.node_id && !self.is_heard(change.node_id);
-        let Own { config, now, .. } = self.own;
+        let is_silent = change.node_id != self.ctx.config.node_id && !self.is_heard(change.node_id);
+        let NodeContext { config, now, .. } = self.ctx;
         let ids = self.view.members().map(|member| NodeId(member.id));
         let mut versions = ids.filter_map(|id| self.peers.version_of(id, *now, config.election_timeout));
         let is_sound = is_silent && versions.all(|version| version >= MEMBERS_CHANGE_SINCE);
-        unfit_if(change.action != MemberAction::Remove || !is_sound, Status::NotCapable)
+        reject_if(change.action != MemberAction::Remove || !is_sound, Status::NotCapable)
     }
 
-    fn judge(&self, change: &MemberChange) -> Result<(), Unproposed> {
+    fn check_quorum_safety(&self, change: &MemberChange) -> Result<(), ProposeError> {
         let member = self.view.members().find(|member| member.id == change.node_id.0);
         match (&change.action, member) {
             (MemberAction::AddLearner(_), _) => {
                 self.may_grow()?;
                 let learners = self.view.members().filter(|member| member.is_learner).count();
-                unfit_if(learners >= self.own.config.learners_max, Status::TooManyLearners)
+                reject_if(learners >= self.ctx.config.learners_max, Status::TooManyLearners)
             }
             (MemberAction::AddVoter(_), _) => {
                 let (started, voters) = self.started(None);
                 // One may become two: nobody could ever join otherwise.
                 let is_second = voters == 1 && started == 1;
                 let lacks_quorum = self.is_strict && !is_second && started < quorum(voters + 1);
-                unfit_if(lacks_quorum, Status::NotEnoughStarted)?;
+                reject_if(lacks_quorum, Status::NotEnoughStarted)?;
                 self.may_grow()
             }
             (MemberAction::Promote, Some(learner)) if learner.is_learner => {
                 let (matched, _) = self.log.consensus.matched(change.node_id).unwrap_or_default();
                 let is_behind =
                     u128::from(matched.0) * 100 < u128::from(self.log.consensus.last().0) * LEARNER_READY_PERCENT;
-                unfit_if(is_behind, Status::LearnerNotReady)?;
+                reject_if(is_behind, Status::LearnerNotReady)?;
                 let (started, voters) = self.started(None);
-                unfit_if(self.is_strict && started + 1 < quorum(voters + 1), Status::NotEnoughStarted)
+                reject_if(self.is_strict && started + 1 < quorum(voters + 1), Status::NotEnoughStarted)
             }
             (MemberAction::Remove, Some(member)) if !member.is_learner && self.is_strict => {
                 self.may_remove(change.node_id)
@@ -240,7 +241,7 @@ impl Judge<'_> {
     }
 
     /// Whether those that are connected are a quorum even if the new member never starts.
-    fn may_grow(&self) -> Result<(), Unproposed> {
+    fn may_grow(&self) -> Result<(), ProposeError> {
         let voters = self.voters().count();
         if !self.is_strict || voters == 1 {
             return Ok(());
@@ -248,10 +249,10 @@ impl Judge<'_> {
         self.unhealthy_if(self.connected(None) < quorum(voters + 1))
     }
 
-    fn may_remove(&self, leaving: NodeId) -> Result<(), Unproposed> {
+    fn may_remove(&self, leaving: NodeId) -> Result<(), ProposeError> {
         let (started, voters) = self.started(Some(leaving));
-        unfit_if(started < quorum(voters), Status::NotEnoughStarted)?;
-        if leaving != self.own.config.node_id && !self.is_heard(leaving) {
+        reject_if(started < quorum(voters), Status::NotEnoughStarted)?;
+        if leaving != self.ctx.config.node_id && !self.is_heard(leaving) {
             // Whoever is down is no loss.
             return Ok(());
         }
@@ -259,16 +260,16 @@ impl Judge<'_> {
     }
 
     /// Whether this member has to hear the others first.
-    fn leads_anew(&self) -> bool {
-        let began = self.clients.causes.elected_at();
-        began.is_some_and(|began| self.own.now - began < self.own.config.election_timeout)
+    fn is_new_leader(&self) -> bool {
+        let began = self.clients.timeout_causes.elected_at();
+        began.is_some_and(|began| self.ctx.now - began < self.ctx.config.election_timeout)
     }
 
-    fn unhealthy_if(&self, is_unhealthy: bool) -> Result<(), Unproposed> {
-        if is_unhealthy && self.leads_anew() {
-            return Err(Unproposed::Later);
+    fn unhealthy_if(&self, is_unhealthy: bool) -> Result<(), ProposeError> {
+        if is_unhealthy && self.is_new_leader() {
+            return Err(ProposeError::Later);
         }
-        unfit_if(is_unhealthy, Status::Unhealthy)
+        reject_if(is_unhealthy, Status::Unhealthy)
     }
 
     fn voters(&self) -> impl Iterator<Item = &pb::Member> {
@@ -288,13 +289,13 @@ impl Judge<'_> {
     }
 
     fn is_heard(&self, member: NodeId) -> bool {
-        let Own { config, now, .. } = self.own;
+        let NodeContext { config, now, .. } = self.ctx;
         self.peers.version_of(member, *now, config.election_timeout).is_some()
     }
 
     fn is_connected(&self, member: NodeId) -> bool {
-        let Own { config, now, .. } = self.own;
-        let is_linked = self.clients.causes.is_connected_for(member, config.healthy_after, *now);
+        let NodeContext { config, now, .. } = self.ctx;
+        let is_linked = self.clients.timeout_causes.is_connected_for(member, config.healthy_after, *now);
         member == config.node_id || self.is_heard(member) && is_linked
     }
 }
@@ -303,6 +304,6 @@ fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-fn unfit_if(is_unfit: bool, status: Status) -> Result<(), Unproposed> {
-    if is_unfit { Err(Unproposed::Unfit(status)) } else { Ok(()) }
+fn reject_if(is_rejected: bool, status: Status) -> Result<(), ProposeError> {
+    if is_rejected { Err(ProposeError::Rejected(status)) } else { Ok(()) }
 }

@@ -17,12 +17,12 @@ use crate::time::Instant;
 use crate::types::NodeId;
 
 /// Whoever needs a vote asks for it more often than once in so many election timeouts.
-const PATIENCE_ELECTION_TIMEOUTS: u32 = 5;
+const IDLE_ELECTION_TIMEOUTS: u32 = 5;
 
 /// A member that was removed.
 pub(super) struct Leaving {
     /// Who has said that it knows.
-    told_by: BTreeSet<NodeId>,
+    confirmed_by: BTreeSet<NodeId>,
     /// When it goes if nobody speaks to it before.
     until: Instant,
 }
@@ -30,7 +30,7 @@ pub(super) struct Leaving {
 impl Member {
     /// Another member knows that this one was removed.
     pub(super) fn on_removal_reported(&mut self, by: NodeId, out: &mut Outputs) {
-        self.begin_leaving(out).told_by.insert(by);
+        self.begin_leaving(out).confirmed_by.insert(by);
     }
 
     /// Somebody speaks to this member, who may need its vote.
@@ -42,38 +42,38 @@ impl Member {
     }
 
     fn leaves_at(&self) -> Instant {
-        self.own.now + self.own.config.election_timeout * PATIENCE_ELECTION_TIMEOUTS
+        self.ctx.now + self.ctx.config.election_timeout * IDLE_ELECTION_TIMEOUTS
     }
 
     fn begin_leaving(&mut self, out: &mut Outputs) -> &mut Leaving {
         if self.leaving.is_none() {
             out.mark(Mark::RemovedMemberStays);
-            self.own.is_stopping = true;
+            self.ctx.is_stopping = true;
             self.store.watches.stop(out);
         }
         let until = self.leaves_at();
-        self.leaving.get_or_insert_with(|| Leaving { told_by: BTreeSet::new(), until })
+        self.leaving.get_or_insert_with(|| Leaving { confirmed_by: BTreeSet::new(), until })
     }
 
     /// Whoever was removed goes, if nobody needs it any more.
     pub(super) fn leave_if_removed(&mut self, out: &mut Outputs) {
-        if self.leaving.is_none() && self.store.state.as_view().has_removed(self.own.config.node_id) {
+        if self.leaving.is_none() && self.store.state.as_view().has_removed(self.ctx.config.node_id) {
             self.begin_leaving(out);
         }
-        let Some(Leaving { told_by, until }) = &self.leaving else { return };
+        let Some(Leaving { confirmed_by, until }) = &self.leaving else { return };
         let voters = &self.log.consensus.applied().conf_state.voters;
-        let others = voters.iter().filter(|id| **id != self.own.config.node_id).count();
-        if told_by.len() > others / 2 || self.own.now >= *until {
+        let others = voters.iter().filter(|id| **id != self.ctx.config.node_id).count();
+        if confirmed_by.len() > others / 2 || self.ctx.now >= *until {
             self.halt(HaltReason::Removed);
         }
     }
 
     /// Whoever knows that this member was removed says so when it speaks.
-    pub(super) fn ask_who_knows(&self, out: &mut Outputs) {
+    pub(super) fn poll_removal_status(&self, out: &mut Outputs) {
         let Some(leaving) = &self.leaving else { return };
         let voters = self.log.consensus.applied().conf_state.voters.iter().copied();
-        for other in voters.filter(|id| *id != self.own.config.node_id && !leaving.told_by.contains(id)) {
-            self.own.send_peer(other, Body::Hello(pb::Hello::default()), out);
+        for other in voters.filter(|id| *id != self.ctx.config.node_id && !leaving.confirmed_by.contains(id)) {
+            self.ctx.send_peer(other, Body::Hello(pb::Hello::default()), out);
         }
     }
 }

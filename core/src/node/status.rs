@@ -13,7 +13,7 @@ impl Member {
         let SoftState { role, term, leader } = self.log.consensus.soft_state();
         NodeStatus {
             phase: self.phase(),
-            member: self.own.config.node_id,
+            member: self.ctx.config.node_id,
             role,
             term,
             leader,
@@ -22,9 +22,9 @@ impl Member {
             last: self.log.consensus.last(),
             durable: self.log.consensus.durable().0,
             state: self.store.state.digest(),
-            unheard: self.peers.unheard(self.own.now, self.own.config.election_timeout),
+            unheard: self.peers.rejected_peer(self.ctx.now, self.ctx.config.election_timeout),
             version: self.store.listed_in(),
-            readiness: self.early.readiness(),
+            readiness: self.deferred.readiness(),
             members: self.store.state.as_view().members_digest(),
             is_disk_full: self.log.is_disk_full(),
         }
@@ -57,7 +57,7 @@ impl Member {
         let size = self.store.state.as_view().logical_bytes().0.max(1);
         let learners = &self.log.consensus.applied().conf_state.learners;
         etcd::StatusResponse {
-            header: Some(self.store.header(&self.own, &self.log)),
+            header: Some(self.store.header(&self.ctx, &self.log)),
             version: crate::contract::VERSION.to_string(),
             db_size: size,
             leader: status.leader.0,
@@ -66,9 +66,9 @@ impl Member {
             raft_applied_index: status.applied.0,
             errors,
             db_size_in_use: size,
-            is_learner: learners.contains(&self.own.config.node_id),
+            is_learner: learners.contains(&self.ctx.config.node_id),
             storage_version: crate::contract::STORAGE_VERSION.to_string(),
-            db_size_quota: self.own.config.quota_bytes,
+            db_size_quota: self.ctx.config.quota_bytes,
             downgrade_info: Some(etcd::DowngradeInfo {}),
         }
     }

@@ -3,7 +3,7 @@
 
 use crate::contract::Status;
 use crate::effect::{Effect, Note, Outputs};
-use crate::node::member::{Member, Over};
+use crate::node::member::{Exit, Member};
 use crate::node_status::Phase;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId};
@@ -22,9 +22,9 @@ pub(super) struct Stopping {
 
 impl Member {
     /// Gives leadership, if this member has it, to the one that has most of the log.
-    pub(super) fn hand_on(&mut self) {
+    pub(super) fn transfer_to_successor(&mut self) {
         if let Some(successor) = self.log.consensus.best_successor().filter(|_| self.log.consensus.is_leader()) {
-            self.log.consensus.transfer(successor);
+            self.log.consensus.transfer_leadership(successor);
         }
     }
 
@@ -36,12 +36,12 @@ impl Member {
         out.notes.push(Note::Phase(Phase::Stopping));
         self.store.watches.stop(out);
         self.snapshots.checkpoint_abandon(&mut self.log, out);
-        self.hand_on();
-        let successor_until = self.own.now + self.own.config.election_timeout;
-        let answers_until = successor_until + self.own.config.election_timeout;
+        self.transfer_to_successor();
+        let successor_until = self.ctx.now + self.ctx.config.election_timeout;
+        let answers_until = successor_until + self.ctx.config.election_timeout;
         let logged = self.log.consensus.last();
         self.stopping = Some(Stopping { successor_until, logged, answers_until, log_stopped: false });
-        self.own.is_stopping = true;
+        self.ctx.is_stopping = true;
     }
 
     /// Goes on stopping as far as it goes now.
@@ -50,10 +50,10 @@ impl Member {
         if !stopping.log_stopped {
             let consensus = &self.log.consensus;
             let leader = consensus.soft_state().leader;
-            let waits_for_successor = self.own.now < stopping.successor_until
+            let waits_for_successor = self.ctx.now < stopping.successor_until
                 && !consensus.applied().conf_state.is_alone()
                 && (consensus.is_leader() || leader != NodeId(0) && consensus.applied().index < stopping.logged);
-            let waits_for_answers = self.clients.calls.len() > 0 && self.own.now < stopping.answers_until;
+            let waits_for_answers = self.clients.calls.len() > 0 && self.ctx.now < stopping.answers_until;
             if waits_for_successor || waits_for_answers || self.log.consensus.is_installing() {
                 return;
             }
@@ -65,7 +65,7 @@ impl Member {
             self.log.disk.drain(out);
         }
         if self.log.writer.is_stopped() {
-            self.over.get_or_insert(Over::Stopped);
+            self.exit.get_or_insert(Exit::Stopped);
         }
     }
 

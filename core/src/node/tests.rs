@@ -13,7 +13,7 @@ use super::clients::calls::Kind;
 use super::clients::reads::{LeaseOp, Waiter};
 use super::context::PeerCall;
 use super::member::Member;
-use super::{Life, Node};
+use super::{Lifecycle, Node};
 use crate::config::NodeConfig;
 use crate::contract::{Caller, Request, Response};
 use crate::effect::{Effect, Outputs};
@@ -26,9 +26,9 @@ use crate::time::Instant;
 use crate::types::{CallId, ClusterId, NodeId};
 
 fn member(cluster: &mut Cluster, at: usize) -> &mut Member {
-    match &mut cluster.nodes[at].as_mut().expect("it lives").life {
-        Life::Serving(member) => member,
-        Life::Opening(_) | Life::Over => panic!("it does not serve"),
+    match &mut cluster.nodes[at].as_mut().expect("it lives").lifecycle {
+        Lifecycle::Serving(member) => member,
+        Lifecycle::Opening(_) | Lifecycle::Terminated => panic!("it does not serve"),
     }
 }
 
@@ -55,12 +55,12 @@ fn the_remaining_time_of_a_lease_is_not_told_by_a_member_whose_clock_stopped_mea
     let (call, until) = (CallId(99), Instant::NEVER);
     member.clients.calls.begin(call, Caller::Nobody, until, Kind::Read);
     member.clients.reads.confirmed_elsewhere(applied, Waiter::Lease { call, op: time_to_live.clone() });
-    let asker = PeerCall { peer: NodeId(9), boot: 1, sequence: 1, until, caller: Caller::Nobody };
-    let forwarded = Waiter::Forwarded { asker, lease: Some(time_to_live) };
+    let requester = PeerCall { peer: NodeId(9), boot: 1, sequence: 1, until, caller: Caller::Nobody };
+    let forwarded = Waiter::Forwarded { requester, lease: Some(time_to_live) };
     member.clients.reads.confirmed_elsewhere(applied, forwarded);
     let mut out = Outputs::default();
-    let Member { own, clients, log, store, .. } = member;
-    clients.advance_reads(own, log, store, &mut out);
+    let Member { ctx, clients, log, store, .. } = member;
+    clients.advance_reads(ctx, log, store, &mut out);
     assert!(out.effects.is_empty(), "{:?}", out.effects);
     assert!(
         member.clients.reads.wants_round(),
@@ -92,10 +92,10 @@ fn a_leader_refuses_reads_of_other_members_beyond_a_bound() {
     cluster.filter(|kind| usize::from(kind != "heartbeat"));
     let (cluster_id, to, term) = {
         let member = member(&mut cluster, leader);
-        (member.own.config.cluster_id, member.own.config.node_id, member.log.consensus.soft_state().term)
+        (member.ctx.config.cluster_id, member.ctx.config.node_id, member.log.consensus.soft_state().term)
     };
     let from = NodeId((leader as u64 + 1) % 3 + 1);
-    let speaker = member(&mut cluster, (leader + 1) % 3).own.speaker;
+    let speaker = member(&mut cluster, (leader + 1) % 3).ctx.speaker;
     let node: &mut Node = cluster.nodes[leader].as_mut().unwrap();
     let mut refused = Vec::new();
     for sequence in 1..=10 {
@@ -193,10 +193,13 @@ impl SlowTransfer {
         });
         cluster.open(behind);
         cluster.run_ms(1);
-        let mut transfer = SlowTransfer { cluster, leader, behind, announced };
-        transfer.repeat_until(|transfer| transfer.is_receiving(), |transfer| transfer.cluster.run_ms(1));
-        transfer.cluster.held[behind] = true;
-        transfer
+        let mut transfer_leadership = SlowTransfer { cluster, leader, behind, announced };
+        transfer_leadership.repeat_until(
+            |transfer_leadership| transfer_leadership.is_receiving(),
+            |transfer_leadership| transfer_leadership.cluster.run_ms(1),
+        );
+        transfer_leadership.cluster.held[behind] = true;
+        transfer_leadership
     }
 
     fn repeat_until(&mut self, done: impl Fn(&mut SlowTransfer) -> bool, step: impl Fn(&mut SlowTransfer)) {
@@ -248,138 +251,161 @@ impl SlowTransfer {
 
 #[test]
 fn a_snapshot_outlives_a_disk_that_stalls_for_longer_than_silence_is_borne() {
-    let mut transfer = SlowTransfer::begin(|_| {});
-    transfer.repeat_until(
-        |transfer| !transfer.is_receiving(),
-        |transfer| {
-            transfer.cluster.ask(transfer.leader, put("later")).unwrap();
-            transfer.cluster.run_ms(6_000);
-            transfer.disk_does_one();
+    let mut transfer_leadership = SlowTransfer::begin(|_| {});
+    transfer_leadership.repeat_until(
+        |transfer_leadership| !transfer_leadership.is_receiving(),
+        |transfer_leadership| {
+            transfer_leadership.cluster.ask(transfer_leadership.leader, put("later")).unwrap();
+            transfer_leadership.cluster.run_ms(6_000);
+            transfer_leadership.disk_does_one();
         },
     );
-    assert!(transfer.cluster.marked(transfer.behind, Mark::SnapshotInstalled));
-    transfer.disk_does_all();
-    transfer.cluster.run_ms(1_000);
-    assert_eq!(transfer.commit(transfer.behind), transfer.commit(transfer.leader));
-    assert_eq!(transfer.announced.get(), 1, "every chunk, the syncs and the rename stalled: it is still the first one");
+    assert!(transfer_leadership.cluster.marked(transfer_leadership.behind, Mark::SnapshotInstalled));
+    transfer_leadership.disk_does_all();
+    transfer_leadership.cluster.run_ms(1_000);
+    assert_eq!(
+        transfer_leadership.commit(transfer_leadership.behind),
+        transfer_leadership.commit(transfer_leadership.leader)
+    );
+    assert_eq!(
+        transfer_leadership.announced.get(),
+        1,
+        "every chunk, the syncs and the rename stalled: it is still the first one"
+    );
 }
 
 #[test]
 fn what_comes_after_a_snapshot_stays_until_its_follower_has_it() {
-    let mut transfer = SlowTransfer::begin(|_| {});
+    let mut transfer_leadership = SlowTransfer::begin(|_| {});
     // Much is written while the snapshot is on its way, and while what was written then is.
-    let SlowTransfer { leader, behind, .. } = transfer;
-    transfer.put(60, 15);
-    transfer.repeat_until(|transfer| !transfer.is_receiving(), |transfer| transfer.disk_does_one());
-    let caught_up = transfer.commit(leader);
-    transfer.repeat_until(
-        |transfer| transfer.commit(behind) >= caught_up,
-        |transfer| {
-            transfer.put(10, 40);
-            transfer.disk_does_one();
+    let SlowTransfer { leader, behind, .. } = transfer_leadership;
+    transfer_leadership.put(60, 15);
+    transfer_leadership.repeat_until(
+        |transfer_leadership| !transfer_leadership.is_receiving(),
+        |transfer_leadership| transfer_leadership.disk_does_one(),
+    );
+    let caught_up = transfer_leadership.commit(leader);
+    transfer_leadership.repeat_until(
+        |transfer_leadership| transfer_leadership.commit(behind) >= caught_up,
+        |transfer_leadership| {
+            transfer_leadership.put(10, 40);
+            transfer_leadership.disk_does_one();
         },
     );
-    assert_eq!(transfer.announced.get(), 1, "the first snapshot is the last one");
+    assert_eq!(transfer_leadership.announced.get(), 1, "the first snapshot is the last one");
     // With that, the log is as short as it was before.
-    transfer.disk_does_all();
-    transfer.cluster.run_ms(1_000);
-    transfer.put(30, 1);
-    transfer.cluster.run_ms(1_000);
-    assert!(transfer.kept() <= 50, "{} entries are kept without need", transfer.kept());
+    transfer_leadership.disk_does_all();
+    transfer_leadership.cluster.run_ms(1_000);
+    transfer_leadership.put(30, 1);
+    transfer_leadership.cluster.run_ms(1_000);
+    assert!(transfer_leadership.kept() <= 50, "{} entries are kept without need", transfer_leadership.kept());
 }
 
 #[test]
 fn what_comes_after_a_snapshot_is_not_kept_for_who_is_gone() {
-    let mut transfer = SlowTransfer::begin(|_| {});
-    let behind = transfer.behind;
-    transfer.put(30, 1);
-    transfer.repeat_until(|transfer| !transfer.is_receiving(), |transfer| transfer.disk_does_one());
-    transfer.cluster.kill(behind);
-    transfer.put(30, 10);
-    assert!(transfer.kept() > 50, "it may come back at once: {}", transfer.kept());
-    transfer.cluster.run_ms(6_000);
-    transfer.put(30, 1);
-    assert!(transfer.kept() <= 50, "{} entries are kept for nobody", transfer.kept());
+    let mut transfer_leadership = SlowTransfer::begin(|_| {});
+    let behind = transfer_leadership.behind;
+    transfer_leadership.put(30, 1);
+    transfer_leadership.repeat_until(
+        |transfer_leadership| !transfer_leadership.is_receiving(),
+        |transfer_leadership| transfer_leadership.disk_does_one(),
+    );
+    transfer_leadership.cluster.kill(behind);
+    transfer_leadership.put(30, 10);
+    assert!(transfer_leadership.kept() > 50, "it may come back at once: {}", transfer_leadership.kept());
+    transfer_leadership.cluster.run_ms(6_000);
+    transfer_leadership.put(30, 1);
+    assert!(transfer_leadership.kept() <= 50, "{} entries are kept for nobody", transfer_leadership.kept());
 }
 
 #[test]
 fn what_comes_after_a_snapshot_is_bounded() {
-    let mut transfer = SlowTransfer::begin(|config| config.catchup_entries = 20);
+    let mut transfer_leadership = SlowTransfer::begin(|config| config.catchup_entries = 20);
     let mut most = 0;
     for _ in 0..40 {
-        transfer.put(30, 1);
-        most = most.max(transfer.kept());
+        transfer_leadership.put(30, 1);
+        most = most.max(transfer_leadership.kept());
     }
     // Eight times what it is otherwise, and no second time for who needs another snapshot in any case.
     assert!((300..=400).contains(&most), "at most {most} entries are kept");
-    assert!(transfer.kept() <= 80, "{} entries are kept for who needs another snapshot", transfer.kept());
-    transfer.disk_does_all();
-    transfer.cluster.run_ms(10_000);
-    assert_eq!(transfer.commit(transfer.behind), transfer.commit(transfer.leader));
+    assert!(
+        transfer_leadership.kept() <= 80,
+        "{} entries are kept for who needs another snapshot",
+        transfer_leadership.kept()
+    );
+    transfer_leadership.disk_does_all();
+    transfer_leadership.cluster.run_ms(10_000);
+    assert_eq!(
+        transfer_leadership.commit(transfer_leadership.behind),
+        transfer_leadership.commit(transfer_leadership.leader)
+    );
 }
 
 #[test]
 fn what_comes_after_a_snapshot_is_bounded_by_bytes() {
     let bytes_max = 500;
-    let mut transfer = SlowTransfer::begin(|config| {
+    let mut transfer_leadership = SlowTransfer::begin(|config| {
         (config.log_bytes_max, config.catchup_entries, config.checkpoint_entries) = (bytes_max, 100_000, 10);
     });
     let mut most = 0;
     for _ in 0..240 {
-        transfer.put(5, 1);
-        most = most.max(member(&mut transfer.cluster, transfer.leader).log.consensus.log_bytes());
+        transfer_leadership.put(5, 1);
+        most = most.max(member(&mut transfer_leadership.cluster, transfer_leadership.leader).log.consensus.log_bytes());
     }
     assert!((7 * bytes_max..9 * bytes_max).contains(&most), "at most {most} bytes are kept");
-    let kept = member(&mut transfer.cluster, transfer.leader).log.consensus.log_bytes();
+    let kept = member(&mut transfer_leadership.cluster, transfer_leadership.leader).log.consensus.log_bytes();
     assert!(kept < 2 * bytes_max, "{kept} bytes are kept for who needs another snapshot");
 }
 
 #[test]
 fn a_lost_acknowledgement_costs_no_second_snapshot() {
-    let mut transfer = SlowTransfer::begin(|_| {});
-    let SlowTransfer { leader, behind, .. } = transfer;
-    transfer.put(30, 1);
-    let again = transfer.announced.clone();
-    transfer.cluster.filter(move |kind| {
+    let mut transfer_leadership = SlowTransfer::begin(|_| {});
+    let SlowTransfer { leader, behind, .. } = transfer_leadership;
+    transfer_leadership.put(30, 1);
+    let again = transfer_leadership.announced.clone();
+    transfer_leadership.cluster.filter(move |kind| {
         again.set(again.get() + usize::from(kind == "snapshot"));
         usize::from(kind != "append-reply")
     });
-    transfer.disk_does_all();
-    transfer.repeat_until(|transfer| !transfer.is_receiving(), |transfer| transfer.cluster.run_ms(1));
-    assert!(transfer.cluster.marked(behind, Mark::SnapshotInstalled));
-    assert!(transfer.commit(behind) < transfer.commit(leader));
-    let again = transfer.announced.clone();
-    transfer.cluster.filter(move |kind| {
+    transfer_leadership.disk_does_all();
+    transfer_leadership.repeat_until(
+        |transfer_leadership| !transfer_leadership.is_receiving(),
+        |transfer_leadership| transfer_leadership.cluster.run_ms(1),
+    );
+    assert!(transfer_leadership.cluster.marked(behind, Mark::SnapshotInstalled));
+    assert!(transfer_leadership.commit(behind) < transfer_leadership.commit(leader));
+    let again = transfer_leadership.announced.clone();
+    transfer_leadership.cluster.filter(move |kind| {
         again.set(again.get() + usize::from(kind == "snapshot"));
         1
     });
-    transfer.put(30, 200);
-    transfer.cluster.run_ms(1_000);
-    assert_eq!(transfer.commit(behind), transfer.commit(leader));
-    assert_eq!(transfer.announced.get(), 1);
+    transfer_leadership.put(30, 200);
+    transfer_leadership.cluster.run_ms(1_000);
+    assert_eq!(transfer_leadership.commit(behind), transfer_leadership.commit(leader));
+    assert_eq!(transfer_leadership.announced.get(), 1);
 }
 
 #[test]
 fn a_snapshot_that_the_log_makes_needless_is_given_up() {
-    let mut transfer = SlowTransfer::begin(|config| {
+    let mut transfer_leadership = SlowTransfer::begin(|config| {
         // Whoever leads next has the whole log.
         config.catchup_entries = if config.node_id == first_leader() { 5 } else { 100_000 };
     });
-    let SlowTransfer { leader, behind, .. } = transfer;
-    transfer.cluster.kill(leader);
-    transfer.repeat_until(
-        |transfer| !transfer.is_receiving(),
-        |transfer| {
-            transfer.cluster.run_ms(50);
+    let SlowTransfer { leader, behind, .. } = transfer_leadership;
+    transfer_leadership.cluster.kill(leader);
+    transfer_leadership.repeat_until(
+        |transfer_leadership| !transfer_leadership.is_receiving(),
+        |transfer_leadership| {
+            transfer_leadership.cluster.run_ms(50);
             // Its vote has to become durable, and chunks do not come any more.
-            (0..4).for_each(|_| transfer.disk_does_one());
+            (0..4).for_each(|_| transfer_leadership.disk_does_one());
         },
     );
-    assert!(transfer.cluster.marked(behind, Mark::SnapshotNotNeeded));
-    assert!(!transfer.cluster.marked(behind, Mark::SnapshotInstalled));
-    transfer.disk_does_all();
-    let leader = transfer.cluster.leader();
-    assert_eq!(transfer.commit(behind), transfer.commit(leader));
+    assert!(transfer_leadership.cluster.marked(behind, Mark::SnapshotNotNeeded));
+    assert!(!transfer_leadership.cluster.marked(behind, Mark::SnapshotInstalled));
+    transfer_leadership.disk_does_all();
+    let leader = transfer_leadership.cluster.leader();
+    assert_eq!(transfer_leadership.commit(behind), transfer_leadership.commit(leader));
 }
 
 /// Who leads first in a cluster of three.

@@ -1,6 +1,6 @@
 //! What clients say on their watch streams, on its way to the watchers.
 
-use super::deferred::Early;
+use super::deferred::Deferred;
 use super::member::Member;
 use crate::contract::{Caller, Status};
 use crate::effect::{Effect, Outputs};
@@ -10,17 +10,17 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::types::StreamId;
 
 impl Member {
-    pub(super) fn stream(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
+    pub(super) fn on_stream_op(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
         match op {
-            StreamOp::Request(_) | StreamOp::RequestBy(..) if self.early.holds_streams() => {
-                if self.early.len() < self.own.config.calls_waiting_max {
-                    self.early.wait(Early::Stream(stream, op));
+            StreamOp::Request(_) | StreamOp::RequestBy(..) if self.deferred.holds_streams() => {
+                if self.deferred.len() < self.ctx.config.calls_waiting_max {
+                    self.deferred.push(Deferred::Stream(stream, op));
                 } else {
                     self.store.watches.end(stream, Status::TooManyRequests, out);
                 }
             }
             StreamOp::Close => {
-                self.early.retain(|early| !matches!(early, Early::Stream(of, _) if *of == stream));
+                self.deferred.retain(|deferred| !matches!(deferred, Deferred::Stream(of, _) if *of == stream));
                 self.stream_now(stream, op, out);
             }
             StreamOp::Open | StreamOp::Credit(_) | StreamOp::Request(_) | StreamOp::RequestBy(..) => {
@@ -30,9 +30,9 @@ impl Member {
     }
 
     pub(super) fn stream_now(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
-        let header = self.store.header(&self.own, &self.log);
+        let header = self.store.header(&self.ctx, &self.log);
         match op {
-            StreamOp::Open if self.log.consensus.learns() => {
+            StreamOp::Open if self.log.consensus.is_learner() => {
                 out.effects.push(Effect::EndStream { stream, status: Status::NotForLearner });
             }
             StreamOp::Open if self.leaving.is_some() => {
@@ -40,11 +40,11 @@ impl Member {
             }
             StreamOp::Open => self.store.watches.open(stream),
             StreamOp::Close => {
-                self.store.probation.forget(stream);
+                self.store.unverified_watchers.forget(stream);
                 self.store.watches.close(stream);
             }
             StreamOp::Credit(bytes) => {
-                self.store.watches.credit(stream, bytes, self.store.state.as_view(), &header, self.own.now, out);
+                self.store.watches.credit(stream, bytes, self.store.state.as_view(), &header, self.ctx.now, out);
             }
             StreamOp::Request(request) => self.watch(stream, &Caller::Nobody, request, out),
             StreamOp::RequestBy(caller, request) => self.watch(stream, &caller, request, out),
@@ -53,18 +53,18 @@ impl Member {
 
     /// A watcher is judged when it is created (contract, section 1.2). Nothing else on a stream is a use of its token.
     fn watch(&mut self, stream: StreamId, caller: &Caller, request: WatchRequest, out: &mut Outputs) {
-        let (view, header) = (self.store.state.as_view(), self.store.header(&self.own, &self.log));
+        let (view, header) = (self.store.state.as_view(), self.store.header(&self.ctx, &self.log));
         // One with a negative start is refused for that, whoever asks.
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
             && create.start_revision >= 0
             && self.store.watches.is_open(stream)
         {
-            self.store.token_clock.shown(view, caller);
+            self.store.token_clock.record_use(view, caller);
             if let Err(refusal) = view.permits_watcher(caller, create) {
                 return self.store.watches.forbid(stream, refusal, view, &header, out);
             }
-            self.store.probation.begin(stream, caller, create, &mut self.clients.reads);
+            self.store.unverified_watchers.begin(stream, caller, create, &mut self.clients.reads);
         }
-        self.store.watches.request(stream, request, view, &header, self.own.now, out);
+        self.store.watches.request(stream, request, view, &header, self.ctx.now, out);
     }
 }

@@ -53,7 +53,7 @@ impl Calls {
     }
 
     /// The call has no deadline any more, if an answer is still wanted.
-    pub(crate) fn let_wait(&mut self, call: CallId) {
+    pub(crate) fn clear_deadline(&mut self, call: CallId) {
         if let Some(Waiting { deadline, .. }) = self.waiting.get_mut(call) {
             self.deadlines.remove(&(*deadline, call));
             *deadline = Instant::NEVER;
@@ -62,7 +62,7 @@ impl Calls {
     }
 
     /// Whether an answer is still wanted.
-    pub(crate) fn wants(&self, call: CallId) -> bool {
+    pub(crate) fn is_pending(&self, call: CallId) -> bool {
         self.waiting.get(call).is_some()
     }
 

@@ -5,9 +5,9 @@ use crate::contract::{Caller, Status};
 use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::clients::proposals::Place;
+use crate::node::clients::proposals::ProposalState;
 use crate::node::clients::reads::{LeaseOp, Waiter};
-use crate::node::context::{Own, PeerCall};
+use crate::node::context::{NodeContext, PeerCall};
 use crate::node::log::Log;
 use crate::node::peers::Peers;
 use crate::node::store::Store;
@@ -18,26 +18,33 @@ use crate::types::{LeaseId, LogIndex, NodeId, Term};
 
 impl Clients {
     /// Sends everything that waits for a leader to the leader, if this member follows one.
-    pub(crate) fn forward_waiting(&mut self, own: &Own, log: &Log, store: &Store, peers: &Peers, out: &mut Outputs) {
+    pub(crate) fn forward_waiting(
+        &mut self,
+        ctx: &NodeContext,
+        log: &Log,
+        store: &Store,
+        peers: &Peers,
+        out: &mut Outputs,
+    ) {
         let SoftState { term, leader, .. } = log.consensus.soft_state();
-        self.take_back_lease_ops(own, term);
-        if !log.follows(own) {
+        self.take_back_lease_ops(ctx, term);
+        if !log.follows(ctx) {
             return;
         }
-        self.forward_proposals(own, peers, (leader, term), out);
-        self.forward_lease_ops(own, store, leader, term, out);
+        self.forward_proposals(ctx, peers, (leader, term), out);
+        self.forward_lease_ops(ctx, store, leader, term, out);
         if self.reads.wants_round() {
             let sequence = self.proposals.next_sequence();
             // Late answers to a round that was given up are lost: a slow link must not make every round late.
-            self.reads.start_round(sequence, term, own.now + own.config.election_timeout);
-            own.ask(leader, term, sequence, pb::forward_request::What::ReadIndex(pb::ReadIndex {}), out);
+            self.reads.start_round(sequence, term, ctx.now + ctx.config.election_timeout);
+            ctx.forward_request(leader, term, sequence, pb::forward_request::What::ReadIndex(pb::ReadIndex {}), out);
         }
     }
 
     /// Another member asks this one as the leader of a term.
-    pub(crate) fn asked(
+    pub(crate) fn on_forward_request(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
@@ -48,7 +55,7 @@ impl Clients {
         let (boot, sequence) = (request.boot, request.sequence);
         let lease = match &request.what {
             None => return,
-            Some(What::Propose(_)) => return self.asked_to_propose(own, log, store, peers, (peer, request), out),
+            Some(What::Propose(_)) => return self.on_forwarded_proposals(ctx, log, store, peers, (peer, request), out),
             Some(What::ReadIndex(_)) => None,
             Some(What::LeaseKeepAlive(keep_alive)) => {
                 Some(LeaseOp::KeepAlive { lease: LeaseId(keep_alive.id), revision: 0 })
@@ -57,51 +64,52 @@ impl Clients {
                 Some(LeaseOp::TimeToLive(etcd::LeaseTimeToLiveRequest { id: ask.id, keys: false }))
             }
         };
-        if !log.leads_in(own, Term(request.term)) {
-            own.refuse_peer(peer, request, sequence, Reason::NotLeader, out);
-        } else if self.reads.len() >= own.config.calls_waiting_max.saturating_mul(2) {
+        if !log.leads_in(ctx, Term(request.term)) {
+            ctx.refuse_peer(peer, request, sequence, Reason::NotLeader, out);
+        } else if self.reads.len() >= ctx.config.calls_waiting_max.saturating_mul(2) {
             // As many of other members' as of this one's clients, who are counted when they call.
-            own.refuse_peer(peer, request, sequence, Reason::Busy, out);
+            ctx.refuse_peer(peer, request, sequence, Reason::Busy, out);
             out.mark(Mark::ForwardedReadRefused);
         } else {
             let caller = request.caller.as_ref();
             let caller = caller.map_or(Caller::Nobody, |caller| Caller::of(&caller.username, caller.auth_revision));
-            let until = own.now + own.config.request_timeout();
-            self.reads.arrive(Waiter::Forwarded { asker: PeerCall { peer, boot, sequence, until, caller }, lease });
+            let until = ctx.now + ctx.config.request_timeout();
+            self.reads
+                .enqueue(Waiter::Forwarded { requester: PeerCall { peer, boot, sequence, until, caller }, lease });
         }
     }
 
     /// A leader answers this member.
-    pub(crate) fn answered(&mut self, own: &Own, reply: pb::ForwardReply, out: &mut Outputs) {
+    pub(crate) fn on_forward_reply(&mut self, ctx: &NodeContext, reply: pb::ForwardReply, out: &mut Outputs) {
         use pb::forward_reply::What;
         let Some(what) = reply.what else { return };
-        if reply.boot != own.boot {
+        if reply.boot != ctx.boot {
             return;
         }
         match what {
             What::Refused(refused) => {
-                self.was_refused(own, reply.sequence, Term(refused.term), refused.reason(), out);
+                self.on_forward_refused(ctx, reply.sequence, Term(refused.term), refused.reason(), out);
             }
-            What::ReadIndex(index) => self.confirm_round(reply.sequence, LogIndex(index), out),
-            What::Lease(state) => self.lease_answered(reply.sequence, &state, out),
+            What::ReadIndex(index) => self.on_read_index(reply.sequence, LogIndex(index), out),
+            What::Lease(state) => self.on_lease_reply(reply.sequence, &state, out),
         }
     }
 
     /// The leader of `term` did nothing, and never will: the request may go elsewhere.
-    fn was_refused(&mut self, own: &Own, sequence: u64, term: Term, reason: Reason, out: &mut Outputs) {
+    fn on_forward_refused(&mut self, ctx: &NodeContext, sequence: u64, term: Term, reason: Reason, out: &mut Outputs) {
         self.reads.refused(sequence);
         if let Some(forwarded) = self.forwarded_lease_ops.open.get_mut(&sequence) {
-            forwarded.again_at = own.now + own.config.heartbeat_interval;
+            forwarded.again_at = ctx.now + ctx.config.heartbeat_interval;
             return;
         }
         let Some(proposal) = self.proposals.get(sequence) else { return };
-        if !matches!(proposal.place, Place::Forwarded { term: asked, .. } if asked == term) {
+        if !matches!(proposal.state, ProposalState::Forwarded { term: asked, .. } if asked == term) {
             return;
         }
         match reason {
             Reason::NotLeader => {
                 // The same leader would not judge it twice in its term.
-                self.proposals.place(sequence, Place::Waiting { after: term });
+                self.proposals.set_state(sequence, ProposalState::Waiting { after: term });
                 out.mark(Mark::ForwardedProposalRefused);
             }
             Reason::Busy => self.refuse_proposal(sequence, Status::TooManyRequests, out),

@@ -10,9 +10,9 @@ use crate::contract::Status;
 use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::clients::proposals::{Place, Proposals, Verdict};
-use crate::node::context::Own;
-use crate::node::log::{Log, Unproposed};
+use crate::node::clients::proposals::{DedupResult, ProposalState, Proposals};
+use crate::node::context::NodeContext;
+use crate::node::log::{Log, ProposeError};
 use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::proto::detcdpeer as pb;
@@ -85,19 +85,19 @@ impl Clients {
     /// Sends the leader of `term` the proposals that it may be asked for, and again those that it did not answer.
     pub(crate) fn forward_proposals(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         peers: &Peers,
         (leader, term): (NodeId, Term),
         out: &mut Outputs,
     ) {
-        let mut sequences = self.proposals_to_repeat(own, term);
+        let mut sequences = self.proposals_to_repeat(ctx, term);
         if sequences.is_empty() && self.proposals.none_waiting() {
             return;
         }
-        let max = own.config.forwards_in_flight_max.max(1);
-        if !self.forwards.prune_and_check_full(term, own.now, max, &self.proposals) {
+        let max = ctx.config.forwards_in_flight_max.max(1);
+        if !self.forwards.prune_and_check_full(term, ctx.now, max, &self.proposals) {
             let mut waiting = self.proposals.waiting(term);
-            if peers.version_of(leader, own.now, own.config.election_timeout) < Some(MEMBERS_CHANGE_SINCE) {
+            if peers.version_of(leader, ctx.now, ctx.config.election_timeout) < Some(MEMBERS_CHANGE_SINCE) {
                 // It would take a change of the members for something else.
                 waiting.retain(|sequence| !self.proposals.get(*sequence).expect("listed").changes_members);
             }
@@ -105,21 +105,21 @@ impl Clients {
         }
         let mut rest = &sequences[..];
         while !rest.is_empty() {
-            let (batch, behind) = rest.split_at(self.fits_one_forward(own, rest));
-            self.forward_batch(own, leader, term, batch, out);
+            let (batch, behind) = rest.split_at(self.fits_one_forward(ctx, rest));
+            self.forward_batch(ctx, leader, term, batch, out);
             rest = behind;
         }
     }
 
     /// Those whose time to be sent again has come.
-    fn proposals_to_repeat(&mut self, own: &Own, term: Term) -> Vec<u64> {
-        let mut due = self.proposals.due(own.now);
+    fn proposals_to_repeat(&mut self, ctx: &NodeContext, term: Term) -> Vec<u64> {
+        let mut due = self.proposals.due(ctx.now);
         due.retain(|sequence| {
-            let place = self.proposals.get(*sequence).expect("listed").place;
-            let Place::Forwarded { term: asked, .. } = place else { unreachable!("listed as forwarded") };
+            let state = self.proposals.get(*sequence).expect("listed").state;
+            let ProposalState::Forwarded { term: asked, .. } = state else { unreachable!("listed as forwarded") };
             if asked != term {
                 // Its leader is gone. What became of it is known when an entry of the next one is applied.
-                self.proposals.place(*sequence, Place::Forwarded { term: asked, again_at: Instant::NEVER });
+                self.proposals.set_state(*sequence, ProposalState::Forwarded { term: asked, again_at: Instant::NEVER });
             }
             asked == term
         });
@@ -127,23 +127,23 @@ impl Clients {
     }
 
     /// How many of these proposals go into one message; one does, however large.
-    fn fits_one_forward(&self, own: &Own, sequences: &[u64]) -> usize {
+    fn fits_one_forward(&self, ctx: &NodeContext, sequences: &[u64]) -> usize {
         let mut bytes = 0;
         let fits = |sequence: &&u64| {
             bytes += self.proposals.get(**sequence).expect("listed").data.len() as u64 + PROPOSAL_BYTES;
-            bytes <= own.config.append_bytes_max.min(BATCH_BYTES_MAX)
+            bytes <= ctx.config.append_bytes_max.min(BATCH_BYTES_MAX)
         };
         sequences.iter().take_while(fits).count().max(1)
     }
 
-    fn forward_batch(&mut self, own: &Own, leader: NodeId, term: Term, batch: &[u64], out: &mut Outputs) {
+    fn forward_batch(&mut self, ctx: &NodeContext, leader: NodeId, term: Term, batch: &[u64], out: &mut Outputs) {
         let data = |sequence: &u64| &self.proposals.get(*sequence).expect("listed").data;
         let bytes = batch.iter().map(|sequence| data(sequence).len() as u64).sum();
-        let again_at = own.now + answered_within(own, self.forwards.bytes(own.now, &self.proposals) + bytes);
+        let again_at = ctx.now + answered_within(ctx, self.forwards.bytes(ctx.now, &self.proposals) + bytes);
         let mut proposals = Vec::with_capacity(batch.len());
         for sequence in batch.iter().copied() {
             let proposal = self.proposals.forward(sequence, term, again_at);
-            let is_lenient = proposal.changes_members && !own.config.strict_reconfiguration;
+            let is_lenient = proposal.changes_members && !ctx.config.strict_reconfiguration;
             proposals.push(pb::Proposal { is_lenient, ..proposal });
         }
         if batch.len() > 1 {
@@ -151,13 +151,13 @@ impl Clients {
         }
         let last_sequence = *batch.last().expect("one is always taken");
         self.forwards.begin(Message { last_sequence, bytes, until: again_at });
-        own.ask(leader, term, 0, What::Propose(pb::Proposals { proposals }), out);
+        ctx.forward_request(leader, term, 0, What::Propose(pb::Proposals { proposals }), out);
     }
 
     /// Another member asks this one, as the leader of a term, to propose.
-    pub(crate) fn asked_to_propose(
+    pub(crate) fn on_forwarded_proposals(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
@@ -165,21 +165,21 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let Some(What::Propose(pb::Proposals { proposals })) = &asked.what else { return };
-        let leads = log.leads_in(own, Term(asked.term));
+        let leads = log.leads_in(ctx, Term(asked.term));
         for proposal in proposals {
-            match self.judged.judge(Term(asked.term), peer, asked.boot, proposal.sequence) {
-                Verdict::New => {
+            match self.dedup.record(Term(asked.term), peer, asked.boot, proposal.sequence) {
+                DedupResult::New => {
                     let asked = pb::ForwardRequest { boot: asked.boot, term: asked.term, ..Default::default() };
                     let proposal = Forwarded { peer, asked, proposal: proposal.clone() };
-                    if leads && log.consensus.hands_on() {
+                    if leads && log.consensus.is_transferring_leadership() {
                         out.mark(Mark::ForwardedDuringHandover);
                         self.held.push(proposal);
                     } else {
-                        self.take_forwarded(own, log, store, peers, proposal, out);
+                        self.take_forwarded(ctx, log, store, peers, proposal, out);
                     }
                 }
-                Verdict::Seen => out.mark(Mark::ForwardedTwice),
-                Verdict::NotMine => {}
+                DedupResult::Duplicate => out.mark(Mark::ForwardedTwice),
+                DedupResult::OtherTerm => {}
             }
         }
     }
@@ -187,7 +187,7 @@ impl Clients {
     /// Proposes what another member forwarded, refuses it, or holds it if its time is yet to come.
     fn take_forwarded(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
@@ -195,51 +195,58 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let Forwarded { peer, asked, proposal } = &forwarded;
-        let taken = if !log.leads_in(own, Term(asked.term)) {
-            Err(Unproposed::NotLeader)
+        let taken = if !log.leads_in(ctx, Term(asked.term)) {
+            Err(ProposeError::NotLeader)
         } else if proposal.changes_members {
-            self.try_change(own, log, store, peers, (&proposal.data, !proposal.is_lenient))
+            self.try_change(ctx, log, store, peers, (&proposal.data, !proposal.is_lenient))
         } else {
-            log.try_propose(own, store.applied(), proposal.data.clone())
+            log.try_propose(ctx, store.applied(), proposal.data.clone())
         };
         match taken {
             Ok(()) => {}
-            Err(Unproposed::Later) => self.held.push(forwarded),
-            Err(unproposed) => own.refuse_peer(*peer, asked, proposal.sequence, reason(unproposed), out),
+            Err(ProposeError::Later) => self.held.push(forwarded),
+            Err(error) => ctx.refuse_peer(*peer, asked, proposal.sequence, reason(error), out),
         }
     }
 
     /// Takes what was held while leadership was being handed on, if that has failed; if it was done, the next leader
     /// may be asked. A refusal is final, so none is given before that is known. Changes of members wait here, too, for
     /// the one before them.
-    pub(crate) fn propose_held(&mut self, own: &Own, log: &mut Log, store: &Store, peers: &Peers, out: &mut Outputs) {
-        if self.held.is_empty() || (log.consensus.is_leader() && log.consensus.hands_on()) {
+    pub(crate) fn propose_held(
+        &mut self,
+        ctx: &NodeContext,
+        log: &mut Log,
+        store: &Store,
+        peers: &Peers,
+        out: &mut Outputs,
+    ) {
+        if self.held.is_empty() || (log.consensus.is_leader() && log.consensus.is_transferring_leadership()) {
             return;
         }
         for proposal in std::mem::take(&mut self.held) {
-            self.take_forwarded(own, log, store, peers, proposal, out);
+            self.take_forwarded(ctx, log, store, peers, proposal, out);
         }
     }
 }
 
 /// How long a message may take, if so many bytes of proposals are on their way with it. One sent again too soon would
 /// be in its own way.
-fn answered_within(own: &Own, bytes: u64) -> Duration {
+fn answered_within(ctx: &NodeContext, bytes: u64) -> Duration {
     let batches = u32::try_from(bytes / BATCH_BYTES_MAX).unwrap_or(u32::MAX);
     // If it was lost, there has to be time for another.
-    own.retry_interval().saturating_mul(batches.saturating_add(1)).min(own.config.request_timeout() / 2)
+    ctx.retry_interval().saturating_mul(batches.saturating_add(1)).min(ctx.config.request_timeout() / 2)
 }
 
 /// What the member that asked is told.
-fn reason(unproposed: Unproposed) -> Reason {
-    match unproposed {
-        Unproposed::NoSpace => Reason::NoSpace,
-        Unproposed::Busy => Reason::Busy,
-        Unproposed::NotLeader | Unproposed::Later => Reason::NotLeader,
-        Unproposed::Unfit(Status::NotEnoughStarted) => Reason::NotEnoughStarted,
-        Unproposed::Unfit(Status::Unhealthy) => Reason::Unhealthy,
-        Unproposed::Unfit(Status::TooManyLearners) => Reason::TooManyLearners,
-        Unproposed::Unfit(Status::LearnerNotReady) => Reason::LearnerNotReady,
-        Unproposed::Unfit(_) => Reason::NotCapable,
+fn reason(error: ProposeError) -> Reason {
+    match error {
+        ProposeError::NoSpace => Reason::NoSpace,
+        ProposeError::Busy => Reason::Busy,
+        ProposeError::NotLeader | ProposeError::Later => Reason::NotLeader,
+        ProposeError::Rejected(Status::NotEnoughStarted) => Reason::NotEnoughStarted,
+        ProposeError::Rejected(Status::Unhealthy) => Reason::Unhealthy,
+        ProposeError::Rejected(Status::TooManyLearners) => Reason::TooManyLearners,
+        ProposeError::Rejected(Status::LearnerNotReady) => Reason::LearnerNotReady,
+        ProposeError::Rejected(_) => Reason::NotCapable,
     }
 }

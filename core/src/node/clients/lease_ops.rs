@@ -8,7 +8,7 @@ use crate::lease_clock::{Remaining, Renewal};
 use crate::node::clients::Clients;
 use crate::node::clients::reads::{LeaseOp, Waiter};
 use crate::node::clients::respond::LeaseReply;
-use crate::node::context::{Own, PeerCall};
+use crate::node::context::{NodeContext, PeerCall};
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::detcdpeer as pb;
@@ -47,40 +47,40 @@ impl Clients {
     /// A lease operation of a client of this member is confirmed.
     pub(crate) fn lease_op(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &mut Store,
         call: CallId,
         op: LeaseOp,
         out: &mut Outputs,
     ) {
-        if !self.calls.wants(call) {
+        if !self.calls.is_pending(call) {
             return;
         }
-        store.adopt_lease(own, op.lease());
+        store.adopt_lease(ctx, op.lease());
         match op {
             LeaseOp::KeepAlive { lease, revision } => {
                 let caller = self.identify(store, call);
                 if let Err(refusal) = store.state.as_view().permits_renewal(&caller, lease) {
                     return self.reply(call, Err(refusal), out);
                 }
-                match store.renew_lease(own, self, log, (lease, &caller), out) {
+                match store.renew_lease(ctx, self, log, (lease, &caller), out) {
                     Renewal::Renewed { ttl_s } => self.lease_replies.push(LeaseReply { call, lease, revision, ttl_s }),
                     Renewal::Unknown => self.lease_replies.push(LeaseReply { call, lease, revision, ttl_s: 0 }),
                     Renewal::Checkpointed { .. } | Renewal::Expired => self.reads.park(Waiter::Lease { call, op }),
-                    Renewal::NotLeading => self.reads.arrive(Waiter::Lease { call, op }),
+                    Renewal::NotLeading => self.reads.enqueue(Waiter::Lease { call, op }),
                 }
             }
             LeaseOp::TimeToLive(request) => {
-                let remaining_ttl_s = match store.leases.remaining(LeaseId(request.id), own.now) {
+                let remaining_ttl_s = match store.leases.remaining(LeaseId(request.id), ctx.now) {
                     Remaining::Seconds(remaining_s) => Some(remaining_s),
                     Remaining::Unknown => None,
                     Remaining::NotLeading => {
                         let op = LeaseOp::TimeToLive(request);
-                        return self.reads.arrive(Waiter::Lease { call, op });
+                        return self.reads.enqueue(Waiter::Lease { call, op });
                     }
                 };
-                self.read_now(own, log, store, call, ReadRequest::LeaseTimeToLive { request, remaining_ttl_s }, out);
+                self.read_now(ctx, log, store, call, ReadRequest::LeaseTimeToLive { request, remaining_ttl_s }, out);
             }
         }
     }
@@ -88,45 +88,45 @@ impl Clients {
     /// One of a client of another member is.
     pub(crate) fn forwarded_lease_op(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &mut Store,
-        asker: PeerCall,
+        requester: PeerCall,
         op: LeaseOp,
         out: &mut Outputs,
     ) {
         let id = op.lease();
-        store.adopt_lease(own, id);
+        store.adopt_lease(ctx, id);
         let mut state = pb::LeaseState { read_index: store.applied().0, ..Default::default() };
         match op {
             LeaseOp::KeepAlive { .. }
-                if let Err(refusal) = store.state.as_view().permits_renewal(&asker.caller, id) =>
+                if let Err(refusal) = store.state.as_view().permits_renewal(&requester.caller, id) =>
             {
                 state.refusal = refusal.message().to_string();
             }
-            LeaseOp::KeepAlive { .. } => match store.renew_lease(own, self, log, (id, &asker.caller), out) {
+            LeaseOp::KeepAlive { .. } => match store.renew_lease(ctx, self, log, (id, &requester.caller), out) {
                 Renewal::Renewed { ttl_s } => (state.found, state.granted_ttl_s) = (true, ttl_s),
                 Renewal::Unknown => {}
                 Renewal::Checkpointed { .. } | Renewal::Expired => {
-                    return self.reads.park(Waiter::Forwarded { asker, lease: Some(op) });
+                    return self.reads.park(Waiter::Forwarded { requester, lease: Some(op) });
                 }
                 // Whoever asked asks again.
                 Renewal::NotLeading => return,
             },
-            LeaseOp::TimeToLive(_) => match store.leases.remaining(id, own.now) {
+            LeaseOp::TimeToLive(_) => match store.leases.remaining(id, ctx.now) {
                 Remaining::Seconds(remaining_s) => (state.found, state.remaining_ttl_s) = (true, remaining_s),
                 Remaining::Unknown => {}
                 Remaining::NotLeading => return,
             },
         }
-        own.answer_peer(&asker, pb::forward_reply::What::Lease(state), out);
+        ctx.reply_to_peer(&requester, pb::forward_reply::What::Lease(state), out);
     }
 
     /// Those that the leader of `term` was not asked, or did not answer, wait again.
-    pub(crate) fn take_back_lease_ops(&mut self, own: &Own, term: Term) {
-        for (call, op) in self.forwarded_lease_ops.take_stale(own.now, term) {
-            if self.calls.wants(call) {
-                self.reads.arrive(Waiter::Lease { call, op });
+    pub(crate) fn take_back_lease_ops(&mut self, ctx: &NodeContext, term: Term) {
+        for (call, op) in self.forwarded_lease_ops.take_stale(ctx.now, term) {
+            if self.calls.is_pending(call) {
+                self.reads.enqueue(Waiter::Lease { call, op });
             }
         }
     }
@@ -134,7 +134,7 @@ impl Clients {
     /// Asks the leader for those of this member's clients.
     pub(crate) fn forward_lease_ops(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         store: &Store,
         leader: NodeId,
         term: Term,
@@ -147,14 +147,14 @@ impl Clients {
                 LeaseOp::KeepAlive { .. } => pb::forward_request::What::LeaseKeepAlive(pb::LeaseKeepAlive { id }),
                 LeaseOp::TimeToLive(_) => pb::forward_request::What::LeaseTimeToLive(pb::LeaseTimeToLive { id }),
             };
-            let again_at = own.now + own.config.election_timeout;
+            let again_at = ctx.now + ctx.config.election_timeout;
             self.forwarded_lease_ops.open.insert(sequence, ForwardedLeaseOp { call, op, term, again_at });
-            own.ask_for(&caller, leader, term, sequence, what, out);
+            ctx.forward_request_for(&caller, leader, term, sequence, what, out);
         }
     }
 
     /// The leader answers.
-    pub(crate) fn lease_answered(&mut self, sequence: u64, state: &pb::LeaseState, out: &mut Outputs) {
+    pub(crate) fn on_lease_reply(&mut self, sequence: u64, state: &pb::LeaseState, out: &mut Outputs) {
         let Some(forwarded) = self.forwarded_lease_ops.open.remove(&sequence) else { return };
         let call = forwarded.call;
         match forwarded.op {

@@ -21,8 +21,8 @@ use crate::node::clients::lease_ops::ForwardedLeaseOps;
 use crate::node::clients::proposals::{ForwardDedup, Proposals};
 use crate::node::clients::reads::Reads;
 use crate::node::clients::respond::{Compacting, LeaseReply};
-use crate::node::clients::timeouts::Causes;
-use crate::node::context::Own;
+use crate::node::clients::timeouts::TimeoutCauses;
+use crate::node::context::NodeContext;
 use crate::node::store::Store;
 use crate::types::CallId;
 
@@ -30,12 +30,12 @@ use crate::types::CallId;
 #[derive(Default)]
 pub(crate) struct Clients {
     pub(crate) calls: Calls,
-    pub(crate) causes: Causes,
+    pub(crate) timeout_causes: TimeoutCauses,
     pub(crate) reads: Reads,
     /// What this member wants in the log, for its clients or for itself.
     pub(crate) proposals: Proposals,
     forwards: ForwardsInFlight,
-    pub(crate) judged: ForwardDedup,
+    pub(crate) dedup: ForwardDedup,
     /// What others forwarded while leadership was being handed on.
     held: Vec<Forwarded>,
     pub(crate) forwarded_lease_ops: ForwardedLeaseOps,
@@ -44,7 +44,7 @@ pub(crate) struct Clients {
     /// Compactions whose records are not gone yet.
     compacting: Vec<Compacting>,
     /// Requests that seemed forbidden, and can be judged now.
-    pub(crate) doubted: Vec<(CallId, Request)>,
+    pub(crate) to_reauthorize: Vec<(CallId, Request)>,
 }
 
 impl Clients {
@@ -55,9 +55,9 @@ impl Clients {
     }
 
     /// Forgets what nobody waits for any more and nothing has been done about.
-    pub(crate) fn forget_unwanted(&mut self, own: &Own) {
+    pub(crate) fn forget_unwanted(&mut self, ctx: &NodeContext) {
         let calls = &self.calls;
-        self.reads.retain(own.now, |call| calls.wants(call));
-        self.proposals.retain(|call| calls.wants(call));
+        self.reads.retain(ctx.now, |call| calls.is_pending(call));
+        self.proposals.retain(|call| calls.is_pending(call));
     }
 }

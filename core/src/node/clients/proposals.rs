@@ -17,7 +17,7 @@ use crate::types::{CallId, NodeId, Term};
 
 /// Where a proposal is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ProposalState {
     /// Nowhere: no leader could be asked yet, or the one of term `after` refused it and does not judge it again.
     Waiting {
         /// Only the leader of a later term may be asked, or this member itself if it leads.
@@ -37,9 +37,9 @@ pub(crate) enum Place {
     },
 }
 
-impl Place {
+impl ProposalState {
     fn is_forwarded(self) -> bool {
-        matches!(self, Place::Forwarded { .. })
+        matches!(self, ProposalState::Forwarded { .. })
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Proposal {
     /// The data is a `ConfChange`.
     pub(crate) changes_members: bool,
     /// Where it is.
-    pub(crate) place: Place,
+    pub(crate) state: ProposalState,
 }
 
 /// This member's proposals that are not applied yet, by sequence.
@@ -60,15 +60,15 @@ pub(crate) struct Proposal {
 pub(crate) struct Proposals {
     last_sequence: u64,
     open: InOrder<Proposal>,
-    /// Those at [`Place::Waiting`], with the term whose leader is not to be asked any more.
+    /// Those at [`ProposalState::Waiting`], with the term whose leader is not to be asked any more.
     waiting: InOrder<(), (Term, u64)>,
-    /// Those at [`Place::Forwarded`], by the time to send them again.
+    /// Those at [`ProposalState::Forwarded`], by the time to send them again.
     again: InOrder<(), (Instant, u64)>,
     /// The newest term of which an entry was applied.
     applied_term: Term,
     /// What became of those up to this sequence may stand in a snapshot, where nobody sees it.
     snapshot_barrier: u64,
-    /// How often one was at [`Place::Forwarded`] and is not there any more, or is anew.
+    /// How often one was at [`ProposalState::Forwarded`] and is not there any more, or is anew.
     forwarded_changes: u64,
 }
 
@@ -90,8 +90,8 @@ impl Proposals {
     }
 
     fn insert_one(&mut self, sequence: u64, call: Option<CallId>, data: Bytes, changes_members: bool) {
-        let place = Place::Waiting { after: Term(0) };
-        let before = self.open.insert(sequence, Proposal { call, data, changes_members, place });
+        let state = ProposalState::Waiting { after: Term(0) };
+        let before = self.open.insert(sequence, Proposal { call, data, changes_members, state });
         assert!(before.is_none(), "sequence {sequence} is used twice");
         self.waiting.insert((Term(0), sequence), ());
     }
@@ -102,13 +102,13 @@ impl Proposals {
     }
 
     /// The proposal is somewhere else now.
-    pub(crate) fn place(&mut self, sequence: u64, place: Place) {
-        self.placed(sequence, place);
+    pub(crate) fn set_state(&mut self, sequence: u64, state: ProposalState) {
+        self.transition(sequence, state);
     }
 
     /// The proposal goes to the leader of `term`, as this message.
     pub(crate) fn forward(&mut self, sequence: u64, term: Term, again_at: Instant) -> pb::Proposal {
-        let proposal = self.placed(sequence, Place::Forwarded { term, again_at });
+        let proposal = self.transition(sequence, ProposalState::Forwarded { term, again_at });
         pb::Proposal {
             sequence,
             data: proposal.data.clone(),
@@ -117,19 +117,19 @@ impl Proposals {
         }
     }
 
-    fn placed(&mut self, sequence: u64, place: Place) -> &Proposal {
+    fn transition(&mut self, sequence: u64, state: ProposalState) -> &Proposal {
         let proposal = self.open.get_mut(sequence).expect("only open proposals are placed");
-        self.forwarded_changes += u64::from(proposal.place.is_forwarded());
-        unlist(&mut self.waiting, &mut self.again, sequence, proposal.place);
-        proposal.place = place;
-        match place {
-            Place::Waiting { after } => {
+        self.forwarded_changes += u64::from(proposal.state.is_forwarded());
+        unlist(&mut self.waiting, &mut self.again, sequence, proposal.state);
+        proposal.state = state;
+        match state {
+            ProposalState::Waiting { after } => {
                 self.waiting.insert((after, sequence), ());
             }
-            Place::Forwarded { again_at, .. } => {
+            ProposalState::Forwarded { again_at, .. } => {
                 self.again.insert((again_at, sequence), ());
             }
-            Place::Appended { .. } => {}
+            ProposalState::Appended { .. } => {}
         }
         proposal
     }
@@ -141,15 +141,15 @@ impl Proposals {
             return;
         }
         self.applied_term = term;
-        let lost = |(sequence, proposal): (u64, &Proposal)| match proposal.place {
-            Place::Appended { term: asked } | Place::Forwarded { term: asked, .. } if asked < term => {
+        let lost = |(sequence, proposal): (u64, &Proposal)| match proposal.state {
+            ProposalState::Appended { term: asked } | ProposalState::Forwarded { term: asked, .. } if asked < term => {
                 (sequence > self.snapshot_barrier).then_some((sequence, asked))
             }
             _ => None,
         };
         let lost: Vec<(u64, Term)> = self.open.iter().filter_map(lost).collect();
         for (sequence, after) in lost {
-            self.place(sequence, Place::Waiting { after });
+            self.set_state(sequence, ProposalState::Waiting { after });
         }
     }
 
@@ -161,15 +161,15 @@ impl Proposals {
     /// The proposal is over: applied, or refused, or nobody waits for it.
     pub(crate) fn remove(&mut self, sequence: u64) -> Option<Proposal> {
         let proposal = self.open.remove(sequence)?;
-        self.forwarded_changes += u64::from(proposal.place.is_forwarded());
-        unlist(&mut self.waiting, &mut self.again, sequence, proposal.place);
+        self.forwarded_changes += u64::from(proposal.state.is_forwarded());
+        unlist(&mut self.waiting, &mut self.again, sequence, proposal.state);
         Some(proposal)
     }
 
     /// Takes out what waits for a leader, and whose call is not wanted any more: it is never done. Gives the calls.
-    pub(crate) fn give_up_unasked(&mut self, wants: impl Fn(CallId) -> bool) -> BTreeSet<CallId> {
+    pub(crate) fn remove_unsent(&mut self, is_pending: impl Fn(CallId) -> bool) -> BTreeSet<CallId> {
         let call = |sequence: &u64| self.open.get(*sequence).and_then(|proposal| proposal.call);
-        let unwanted = |sequence: u64| call(&sequence).filter(|call| !wants(*call)).map(|call| (sequence, call));
+        let unwanted = |sequence: u64| call(&sequence).filter(|call| !is_pending(*call)).map(|call| (sequence, call));
         let over: Vec<(u64, CallId)> = self.all_waiting().into_iter().filter_map(unwanted).collect();
         over.into_iter()
             .map(|(sequence, call)| {
@@ -179,9 +179,9 @@ impl Proposals {
             .collect()
     }
 
-    /// Forgets the calls for which `wants` does not hold. One that may have been appended can still take effect.
-    pub(crate) fn retain(&mut self, wants: impl Fn(CallId) -> bool) {
-        let unwanted = |proposal: &Proposal| proposal.call.is_some_and(|call| !wants(call));
+    /// Forgets the calls for which `is_pending` does not hold. One that may have been appended can still take effect.
+    pub(crate) fn retain(&mut self, is_pending: impl Fn(CallId) -> bool) {
+        let unwanted = |proposal: &Proposal| proposal.call.is_some_and(|call| !is_pending(call));
         let over: Vec<u64> = self.open.iter().filter(|(_, p)| unwanted(p)).map(|(sequence, _)| sequence).collect();
         for sequence in over {
             self.remove(sequence);
@@ -207,7 +207,7 @@ impl Proposals {
 
     /// Whether a leader was asked for that proposal, and has neither refused it nor is it applied.
     pub(crate) fn is_forwarded(&self, sequence: u64) -> bool {
-        self.get(sequence).is_some_and(|proposal| proposal.place.is_forwarded())
+        self.get(sequence).is_some_and(|proposal| proposal.state.is_forwarded())
     }
 
     /// How often a proposal that a leader was asked for was refused, applied, forgotten or sent again: what
@@ -231,16 +231,16 @@ fn unlist(
     waiting: &mut InOrder<(), (Term, u64)>,
     again: &mut InOrder<(), (Instant, u64)>,
     sequence: u64,
-    place: Place,
+    state: ProposalState,
 ) {
-    match place {
-        Place::Waiting { after } => {
+    match state {
+        ProposalState::Waiting { after } => {
             waiting.remove((after, sequence));
         }
-        Place::Forwarded { again_at, .. } => {
+        ProposalState::Forwarded { again_at, .. } => {
             again.remove((again_at, sequence));
         }
-        Place::Appended { .. } => {}
+        ProposalState::Appended { .. } => {}
     }
 }
 
@@ -249,23 +249,23 @@ fn unlist(
 #[derive(Default)]
 pub(crate) struct ForwardDedup {
     term: Term,
-    by_member: BTreeMap<NodeId, Window>,
+    by_member: BTreeMap<NodeId, SeenSequences>,
 }
 
 /// What a leader has to do with a forwarded proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DedupResult {
     /// It is new: append it or refuse it.
     New,
     /// It was judged before; a second answer could contradict the first.
-    Seen,
+    Duplicate,
     /// It is for a term that this member did not lead in this life: it cannot know what became of it.
-    NotMine,
+    OtherTerm,
 }
 
 /// The sequences judged from one life of a member: everything below `floor`, and those in `above`.
 #[derive(Default)]
-struct Window {
+struct SeenSequences {
     boot: u64,
     floor: u64,
     above: InOrder<()>,
@@ -282,26 +282,26 @@ impl ForwardDedup {
     }
 
     /// Takes note of a forwarded proposal for the leader of `term`.
-    pub(crate) fn judge(&mut self, term: Term, from: NodeId, boot: u64, sequence: u64) -> Verdict {
+    pub(crate) fn record(&mut self, term: Term, from: NodeId, boot: u64, sequence: u64) -> DedupResult {
         if self.term != term || term == Term(0) {
-            return Verdict::NotMine;
+            return DedupResult::OtherTerm;
         }
         let window = self.by_member.entry(from).or_default();
         if boot < window.boot {
-            return Verdict::Seen;
+            return DedupResult::Duplicate;
         }
         if boot > window.boot {
-            *window = Window { boot, ..Window::default() };
+            *window = SeenSequences { boot, ..SeenSequences::default() };
         }
         if sequence < window.floor || window.above.insert(sequence, ()).is_some() {
-            return Verdict::Seen;
+            return DedupResult::Duplicate;
         }
         if window.above.len() > WINDOW {
             let oldest = window.above.first().expect("not empty");
             window.above.remove(oldest);
             window.floor = oldest + 1;
         }
-        Verdict::New
+        DedupResult::New
     }
 }
 
@@ -312,16 +312,17 @@ mod tests {
     #[test]
     fn what_an_entry_of_a_later_term_overtakes_is_proposed_again_unless_a_snapshot_may_have_it() {
         let mut proposals = Proposals::default();
-        let proposed = |proposals: &mut Proposals, place: Place| {
+        let proposed = |proposals: &mut Proposals, state: ProposalState| {
             let sequence = proposals.next_sequence();
             proposals.insert(sequence, None, Bytes::new());
-            proposals.place(sequence, place);
+            proposals.set_state(sequence, state);
             sequence
         };
-        let forwarded = |term| Place::Forwarded { term: Term(term), again_at: Instant::NEVER };
+        let forwarded = |term| ProposalState::Forwarded { term: Term(term), again_at: Instant::NEVER };
         let unseen = proposed(&mut proposals, forwarded(3));
         proposals.set_snapshot_barrier();
-        let lost = [forwarded(3), Place::Appended { term: Term(3) }].map(|place| proposed(&mut proposals, place));
+        let lost =
+            [forwarded(3), ProposalState::Appended { term: Term(3) }].map(|state| proposed(&mut proposals, state));
         let asked = proposed(&mut proposals, forwarded(4));
         proposals.requeue_lost(Term(3));
         assert!(proposals.none_waiting());
@@ -333,26 +334,26 @@ mod tests {
 
     #[test]
     fn a_forwarded_proposal_is_new_once_a_term() {
-        let mut judged = ForwardDedup::default();
-        assert_eq!(judged.judge(Term(3), NodeId(2), 1, 7), Verdict::NotMine, "a term of a former life");
-        judged.begin(Term(3));
-        assert_eq!(judged.judge(Term(3), NodeId(2), 1, 7), Verdict::New);
-        assert_eq!(judged.judge(Term(3), NodeId(2), 1, 7), Verdict::Seen, "a duplicate");
-        assert_eq!(judged.judge(Term(3), NodeId(2), 1, 5), Verdict::New, "an older one that was overtaken");
-        assert_eq!(judged.judge(Term(3), NodeId(3), 1, 7), Verdict::New, "another member");
-        assert_eq!(judged.judge(Term(3), NodeId(2), 2, 7), Verdict::New, "another life");
-        assert_eq!(judged.judge(Term(3), NodeId(2), 1, 8), Verdict::Seen, "from a life that is over");
-        assert_eq!(judged.judge(Term(4), NodeId(2), 2, 9), Verdict::NotMine);
+        let mut dedup = ForwardDedup::default();
+        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::OtherTerm, "a term of a former life");
+        dedup.begin(Term(3));
+        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::New);
+        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::Duplicate, "a duplicate");
+        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 5), DedupResult::New, "an older one that was overtaken");
+        assert_eq!(dedup.record(Term(3), NodeId(3), 1, 7), DedupResult::New, "another member");
+        assert_eq!(dedup.record(Term(3), NodeId(2), 2, 7), DedupResult::New, "another life");
+        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 8), DedupResult::Duplicate, "from a life that is over");
+        assert_eq!(dedup.record(Term(4), NodeId(2), 2, 9), DedupResult::OtherTerm);
     }
 
     #[test]
     fn what_fell_out_of_the_window_counts_as_judged() {
-        let mut judged = ForwardDedup::default();
-        judged.begin(Term(1));
+        let mut dedup = ForwardDedup::default();
+        dedup.begin(Term(1));
         for sequence in 10..10 + WINDOW as u64 + 1 {
-            assert_eq!(judged.judge(Term(1), NodeId(2), 1, sequence), Verdict::New);
+            assert_eq!(dedup.record(Term(1), NodeId(2), 1, sequence), DedupResult::New);
         }
-        assert_eq!(judged.judge(Term(1), NodeId(2), 1, 10), Verdict::Seen);
-        assert_eq!(judged.judge(Term(1), NodeId(2), 1, 3), Verdict::Seen);
+        assert_eq!(dedup.record(Term(1), NodeId(2), 1, 10), DedupResult::Duplicate);
+        assert_eq!(dedup.record(Term(1), NodeId(2), 1, 3), DedupResult::Duplicate);
     }
 }

@@ -5,9 +5,9 @@
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
-use crate::node::clients::proposals::Place;
-use crate::node::context::{Own, request_id};
-use crate::node::log::{Log, Unproposed};
+use crate::node::clients::proposals::ProposalState;
+use crate::node::context::{NodeContext, request_id};
+use crate::node::log::{Log, ProposeError};
 use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
@@ -17,15 +17,15 @@ use crate::types::CallId;
 
 /// A proposal of the member's own that may be on its way.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OwnProposal {
+pub(crate) struct InternalProposal {
     /// Its sequence, and when to give it up.
-    asked: Option<(u64, Instant)>,
+    pending: Option<(u64, Instant)>,
 }
 
-impl OwnProposal {
+impl InternalProposal {
     /// The sequence of what was proposed last.
     pub(crate) fn sequence(self) -> Option<u64> {
-        self.asked.map(|(sequence, _)| sequence)
+        self.pending.map(|(sequence, _)| sequence)
     }
 }
 
@@ -33,40 +33,40 @@ impl Clients {
     /// Proposes a write. Everything that is not a function of the state is settled here and travels in the entry.
     pub(crate) fn queue_proposal(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         store: &mut Store,
         call: CallId,
         request: Request,
         out: &mut Outputs,
     ) {
         let cost_bytes = request.cost_bytes();
-        if cost_bytes > 0 && store.reaches_quota(own, cost_bytes) {
-            return store.refuse_for_quota(own, self, call, request, out);
+        if cost_bytes > 0 && store.reaches_quota(ctx, cost_bytes) {
+            return store.refuse_for_quota(ctx, self, call, request, out);
         }
         let sequence = self.proposals.next_sequence();
         let proposal = validate::Proposal {
-            id: request_id(own.boot, sequence),
-            drawn_lease: store.draw_lease(own, sequence),
-            lease_ttl_min_s: own.config.lease_ttl_min_s(),
+            id: request_id(ctx.boot, sequence),
+            drawn_lease: store.draw_lease(ctx, sequence),
+            lease_ttl_min_s: ctx.config.lease_ttl_min_s(),
         };
         let entry =
             validate::propose(request, &self.identify(store, call), proposal).expect("only writes are proposed");
-        self.queue_entry(own, Some(call), sequence, entry, out);
+        self.queue_entry(ctx, Some(call), sequence, entry, out);
     }
 
     /// Proposes an entry under a sequence that nothing else has.
     fn queue_entry(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         call: Option<CallId>,
         sequence: u64,
         entry: etcd::InternalRaftRequest,
         out: &mut Outputs,
     ) {
         let id = entry.header.as_ref().map_or(0, |header| header.id);
-        let data = own.encode_entry(entry);
-        let etcd_bytes = validate::etcd_bytes(data.len(), own.config.node_id, id);
-        let size = validate::check_size(etcd_bytes, &validate::Limits::of(&own.config));
+        let data = ctx.encode_entry(entry);
+        let etcd_bytes = validate::etcd_bytes(data.len(), ctx.config.node_id, id);
+        let size = validate::check_size(etcd_bytes, &validate::Limits::of(&ctx.config));
         if let (Err(status), Some(call)) = (size, call) {
             return self.reply(call, Err(status), out);
         }
@@ -76,13 +76,13 @@ impl Clients {
     /// Proposes what waits, if this member leads.
     pub(crate) fn propose_waiting(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
         out: &mut Outputs,
     ) {
-        if self.proposals.none_waiting() || !log.consensus.is_leader() || log.consensus.hands_on() {
+        if self.proposals.none_waiting() || !log.consensus.is_leader() || log.consensus.is_transferring_leadership() {
             return;
         }
         let term = log.consensus.soft_state().term;
@@ -90,17 +90,17 @@ impl Clients {
             let proposal = self.proposals.get(sequence).expect("listed");
             let data = proposal.data.clone();
             let taken = if proposal.changes_members {
-                self.try_change(own, log, store, peers, (&data, own.config.strict_reconfiguration))
+                self.try_change(ctx, log, store, peers, (&data, ctx.config.strict_reconfiguration))
             } else {
-                log.try_propose(own, store.applied(), data)
+                log.try_propose(ctx, store.applied(), data)
             };
             match taken {
-                Ok(()) => self.proposals.place(sequence, Place::Appended { term }),
-                Err(Unproposed::Later) => {}
-                Err(Unproposed::Unfit(status)) => self.refuse_proposal(sequence, status, out),
-                Err(Unproposed::NotLeader) => break,
-                Err(Unproposed::NoSpace) => self.refuse_proposal(sequence, Status::DiskFull, out),
-                Err(Unproposed::Busy) => self.refuse_proposal(sequence, Status::TooManyRequests, out),
+                Ok(()) => self.proposals.set_state(sequence, ProposalState::Appended { term }),
+                Err(ProposeError::Later) => {}
+                Err(ProposeError::Rejected(status)) => self.refuse_proposal(sequence, status, out),
+                Err(ProposeError::NotLeader) => break,
+                Err(ProposeError::NoSpace) => self.refuse_proposal(sequence, Status::DiskFull, out),
+                Err(ProposeError::Busy) => self.refuse_proposal(sequence, Status::TooManyRequests, out),
             }
         }
     }
@@ -114,40 +114,40 @@ impl Clients {
     }
 
     /// Whether it is on its way: neither applied nor refused, and not for so long that it may be lost.
-    pub(crate) fn is_under_way(&self, own: &Own, proposal: OwnProposal) -> bool {
-        proposal.asked.is_some_and(|(sequence, until)| until > own.now && self.proposals.get(sequence).is_some())
+    pub(crate) fn is_under_way(&self, ctx: &NodeContext, proposal: InternalProposal) -> bool {
+        proposal.pending.is_some_and(|(sequence, until)| until > ctx.now && self.proposals.get(sequence).is_some())
     }
 
     /// Proposes a change of the members in the place of `before`, which is given up. `change` gets its id.
     pub(crate) fn queue_internal_change(
         &mut self,
-        own: &Own,
-        before: OwnProposal,
+        ctx: &NodeContext,
+        before: InternalProposal,
         change: MemberChange,
-    ) -> OwnProposal {
-        if let Some((sequence, _)) = before.asked {
+    ) -> InternalProposal {
+        if let Some((sequence, _)) = before.pending {
             self.proposals.remove(sequence);
         }
         let sequence = self.proposals.next_sequence();
-        let change = MemberChange { id: request_id(own.boot, sequence), ..change };
+        let change = MemberChange { id: request_id(ctx.boot, sequence), ..change };
         self.proposals.insert_change(sequence, None, change.encode());
-        OwnProposal { asked: Some((sequence, own.now + own.config.request_timeout())) }
+        InternalProposal { pending: Some((sequence, ctx.now + ctx.config.request_timeout())) }
     }
 
     /// Proposes `entry` in the place of `before`, which is given up.
     pub(crate) fn queue_internal(
         &mut self,
-        own: &Own,
-        before: OwnProposal,
+        ctx: &NodeContext,
+        before: InternalProposal,
         entry: etcd::InternalRaftRequest,
         out: &mut Outputs,
-    ) -> OwnProposal {
-        if let Some((sequence, _)) = before.asked {
+    ) -> InternalProposal {
+        if let Some((sequence, _)) = before.pending {
             self.proposals.remove(sequence);
         }
         let sequence = self.proposals.next_sequence();
-        let header = etcd::RequestHeader { id: request_id(own.boot, sequence), ..entry.header.unwrap_or_default() };
-        self.queue_entry(own, None, sequence, etcd::InternalRaftRequest { header: Some(header), ..entry }, out);
-        OwnProposal { asked: Some((sequence, own.now + own.config.request_timeout())) }
+        let header = etcd::RequestHeader { id: request_id(ctx.boot, sequence), ..entry.header.unwrap_or_default() };
+        self.queue_entry(ctx, None, sequence, etcd::InternalRaftRequest { header: Some(header), ..entry }, out);
+        InternalProposal { pending: Some((sequence, ctx.now + ctx.config.request_timeout())) }
     }
 }

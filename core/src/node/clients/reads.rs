@@ -29,7 +29,7 @@ pub(crate) enum Waiter {
         op: LeaseOp,
     },
     /// A request of a client of this member that it would refuse by what it knows.
-    Doubted {
+    Reauthorize {
         /// Its call.
         call: CallId,
         /// What it wants.
@@ -40,7 +40,7 @@ pub(crate) enum Waiter {
     /// A request of another member.
     Forwarded {
         /// Who asked.
-        asker: PeerCall,
+        requester: PeerCall,
         /// `None` for a read index.
         lease: Option<LeaseOp>,
     },
@@ -95,7 +95,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     /// A read arrives; the next round that starts will carry it.
-    pub(crate) fn arrive(&mut self, waiter: Waiter) {
+    pub(crate) fn enqueue(&mut self, waiter: Waiter) {
         self.waiting.push(waiter);
     }
 
@@ -113,7 +113,7 @@ impl Reads {
 
     /// A round came back. Rounds that were given up change nothing. Gives the reads that arrived in an earlier term
     /// than the one in which they are confirmed now, and the latter.
-    pub(crate) fn confirm(&mut self, id: u64, index: LogIndex) -> Vec<(CallId, Term)> {
+    pub(crate) fn complete_round(&mut self, id: u64, index: LogIndex) -> Vec<(CallId, Term)> {
         if self.round.as_ref().is_none_or(|round| round.id != id) {
             return Vec::new();
         }
@@ -157,10 +157,10 @@ impl Reads {
             .partition(|(_, waiter)| matches!(waiter, Waiter::Lease { .. }));
         self.confirmed = rest;
         self.waiting.extend(Vec::into_iter(leases).map(|(_, waiter)| waiter));
-        let own = |waiter: &Waiter| !matches!(waiter, Waiter::Forwarded { .. });
-        self.waiting.retain(own);
-        self.parked.retain(own);
-        self.confirmed.retain(|(_, waiter)| own(waiter));
+        let is_local = |waiter: &Waiter| !matches!(waiter, Waiter::Forwarded { .. });
+        self.waiting.retain(is_local);
+        self.parked.retain(is_local);
+        self.confirmed.retain(|(_, waiter)| is_local(waiter));
     }
 
     /// Takes out everything whose index is applied.
@@ -200,12 +200,14 @@ impl Reads {
         self.parked.push(waiter);
     }
 
-    /// Keeps the calls for which `wants` holds, and what other members still wait for at `now`.
-    pub(crate) fn retain(&mut self, now: Instant, wants: impl Fn(CallId) -> bool) {
+    /// Keeps the calls for which `is_pending` holds, and what other members still wait for at `now`.
+    pub(crate) fn retain(&mut self, now: Instant, is_pending: impl Fn(CallId) -> bool) {
         let wanted = |waiter: &Waiter| match waiter {
-            Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Doubted { call, .. } => wants(*call),
+            Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Reauthorize { call, .. } => {
+                is_pending(*call)
+            }
             Waiter::Watchers => true,
-            Waiter::Forwarded { asker, .. } => now < asker.until,
+            Waiter::Forwarded { requester, .. } => now < requester.until,
         };
         self.waiting.retain(wanted);
         self.parked.retain(wanted);
@@ -256,14 +258,14 @@ mod tests {
     use crate::contract::Caller;
     use crate::types::NodeId;
 
-    fn own(call: u64) -> Waiter {
+    fn is_local(call: u64) -> Waiter {
         Waiter::Lease { call: CallId(call), op: LeaseOp::KeepAlive { lease: LeaseId(1), revision: 1 } }
     }
 
     fn forwarded(sequence: u64, until_ms: u64) -> Waiter {
         let until = Instant::from_millis(until_ms);
         Waiter::Forwarded {
-            asker: PeerCall { peer: NodeId(2), boot: 1, sequence, until, caller: Caller::Nobody },
+            requester: PeerCall { peer: NodeId(2), boot: 1, sequence, until, caller: Caller::Nobody },
             lease: None,
         }
     }
@@ -271,16 +273,16 @@ mod tests {
     /// Reads at every stage: two wait, two are in a round, two are confirmed, two are parked.
     fn at_every_stage() -> Reads {
         let mut reads = Reads::default();
-        reads.arrive(own(1));
-        reads.arrive(forwarded(1, 10));
+        reads.enqueue(is_local(1));
+        reads.enqueue(forwarded(1, 10));
         reads.start_round(1, Term(1), Instant::NEVER);
-        reads.confirm(1, LogIndex(5));
-        reads.arrive(own(2));
-        reads.arrive(forwarded(2, 20));
+        reads.complete_round(1, LogIndex(5));
+        reads.enqueue(is_local(2));
+        reads.enqueue(forwarded(2, 20));
         reads.start_round(2, Term(1), Instant::NEVER);
-        reads.arrive(own(3));
-        reads.arrive(forwarded(3, 30));
-        reads.park(own(4));
+        reads.enqueue(is_local(3));
+        reads.enqueue(forwarded(3, 30));
+        reads.park(is_local(4));
         reads.park(forwarded(4, 40));
         assert_eq!(reads.len(), 8);
         reads
@@ -291,7 +293,7 @@ mod tests {
         let mut reads = at_every_stage();
         reads.step_down();
         assert_eq!(reads.len(), 4);
-        reads.confirm(2, LogIndex(6));
+        reads.complete_round(2, LogIndex(6));
         assert!(reads.release(LogIndex(9)).is_empty(), "neither the round nor what it had confirmed counts any more");
         assert_eq!(reads.take_lease_ops().len(), 3, "the next leader is asked");
         reads.unpark();
@@ -315,23 +317,23 @@ mod tests {
             Waiter::Read { call: CallId(call), request, since: Term(since) }
         };
         let mut reads = Reads::default();
-        reads.arrive(read(1, 3));
+        reads.enqueue(read(1, 3));
         reads.start_round(7, Term(3), Instant::NEVER);
-        assert!(reads.confirm(7, LogIndex(5)).is_empty(), "its term has not changed");
-        reads.arrive(read(2, 3));
+        assert!(reads.complete_round(7, LogIndex(5)).is_empty(), "its term has not changed");
+        reads.enqueue(read(2, 3));
         reads.start_round(8, Term(3), Instant::NEVER);
         reads.give_up_stale(Instant::from_millis(1), Term(4));
-        assert!(reads.confirm(8, LogIndex(5)).is_empty(), "the round is given up");
-        reads.arrive(read(3, 4));
+        assert!(reads.complete_round(8, LogIndex(5)).is_empty(), "the round is given up");
+        reads.enqueue(read(3, 4));
         reads.start_round(9, Term(4), Instant::NEVER);
-        assert_eq!(reads.confirm(9, LogIndex(6)), [(CallId(2), Term(4))]);
+        assert_eq!(reads.complete_round(9, LogIndex(6)), [(CallId(2), Term(4))]);
         assert_eq!(reads.release(LogIndex(6)).len(), 3);
     }
 
     #[test]
     fn a_refused_round_waits_for_a_tick() {
         let mut reads = Reads::default();
-        reads.arrive(own(1));
+        reads.enqueue(is_local(1));
         reads.start_round(1, Term(1), Instant::NEVER);
         reads.refused(7);
         assert!(reads.round.is_some(), "another one was refused");

@@ -4,7 +4,7 @@ use crate::contract::{ReadRequest, Response, Status};
 use crate::effect::{Effect, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
@@ -34,7 +34,7 @@ impl Clients {
     /// Has a read executed on the store as it stands, if its caller may read that there.
     pub(crate) fn read_now(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &Log,
         store: &Store,
         call: CallId,
@@ -48,7 +48,7 @@ impl Clients {
             return self.reply(call, Err(refusal), out);
         }
         if self.calls.finish(call) {
-            out.effects.push(Effect::Read { call, request, view: store.state.view(), header: store.header(own, log) });
+            out.effects.push(Effect::Read { call, request, view: store.state.view(), header: store.header(ctx, log) });
         }
     }
 
@@ -67,7 +67,7 @@ impl Clients {
                     return self.reply(call, result, out);
                 }
                 // It may take longer than requests may, and nobody is helped by not knowing.
-                self.calls.let_wait(call);
+                self.calls.clear_deadline(call);
                 self.compacting.push(Compacting { call, revision: compaction.revision, result });
             }
             _ => self.reply(call, result, out),
@@ -81,10 +81,10 @@ impl Clients {
         }
         let view = store.state.as_view();
         let calls = &self.calls;
-        let over = |waiting: &mut Compacting| view.has_swept(waiting.revision) || !calls.wants(waiting.call);
+        let over = |waiting: &mut Compacting| view.has_swept(waiting.revision) || !calls.is_pending(waiting.call);
         let over: Vec<Compacting> = self.compacting.extract_if(.., over).collect();
         for Compacting { call, result, .. } in over {
-            if self.calls.wants(call) {
+            if self.calls.is_pending(call) {
                 out.mark(Mark::PhysicalCompactionWaited);
             }
             self.reply(call, result, out);
@@ -92,12 +92,12 @@ impl Clients {
     }
 
     /// Answers the keepalives that the leader confirmed.
-    pub(crate) fn reply_keep_alives(&mut self, own: &Own, log: &Log, store: &Store, out: &mut Outputs) {
+    pub(crate) fn reply_keep_alives(&mut self, ctx: &NodeContext, log: &Log, store: &Store, out: &mut Outputs) {
         if self.lease_replies.is_empty() {
             return;
         }
         for LeaseReply { call, lease, revision, ttl_s } in std::mem::take(&mut self.lease_replies) {
-            let header = Some(etcd::ResponseHeader { revision, ..store.header(own, log) });
+            let header = Some(etcd::ResponseHeader { revision, ..store.header(ctx, log) });
             let response = etcd::LeaseKeepAliveResponse { header, id: lease.0, ttl: ttl_s };
             self.reply(call, Ok(Response::LeaseKeepAlive(response)), out);
         }

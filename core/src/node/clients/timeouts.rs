@@ -8,14 +8,14 @@ use crate::contract::Status;
 use crate::effect::{Effect, Outputs};
 use crate::node::clients::Clients;
 use crate::node::clients::calls::Kind;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::time::Instant;
 use crate::types::NodeId;
 
 /// What may have held up writes.
 #[derive(Default)]
-pub(crate) struct Causes {
+pub(crate) struct TimeoutCauses {
     /// When this member last learnt of a leader that was not the one before.
     elected_at: Option<Instant>,
     /// The last leader.
@@ -24,7 +24,7 @@ pub(crate) struct Causes {
     links: BTreeMap<NodeId, (bool, Instant)>,
 }
 
-impl Causes {
+impl TimeoutCauses {
     /// This member follows, or is, that leader; 0 for none.
     pub(crate) fn leader(&mut self, leader: NodeId, now: Instant) {
         if leader != NodeId(0) && leader != self.leader {
@@ -61,17 +61,17 @@ impl Causes {
 impl Clients {
     /// Answers the calls whose time is over. A write that no leader was asked for is not done any more, and is told the
     /// one thing after which etcd's Go client asks again by itself.
-    pub(crate) fn end_overdue(&mut self, own: &Own, log: &Log, out: &mut Outputs) {
-        let overdue: Vec<_> = std::iter::from_fn(|| self.calls.pop_overdue(own.now)).collect();
+    pub(crate) fn end_overdue(&mut self, ctx: &NodeContext, log: &Log, out: &mut Outputs) {
+        let overdue: Vec<_> = std::iter::from_fn(|| self.calls.pop_overdue(ctx.now)).collect();
         if overdue.is_empty() {
             return;
         }
-        let unasked = self.proposals.give_up_unasked(|call| self.calls.wants(call));
+        let unsent = self.proposals.remove_unsent(|call| self.calls.is_pending(call));
         let leader = log.consensus.soft_state().leader;
         for (call, kind) in overdue {
             let status = match kind {
-                _ if unasked.contains(&call) => Status::DeadlineExceeded,
-                Kind::Write { begun } => self.timeout_of_write(own, log, begun),
+                _ if unsent.contains(&call) => Status::DeadlineExceeded,
+                Kind::Write { begun } => self.timeout_of_write(ctx, log, begun),
                 Kind::KeepAlive if leader == NodeId(0) => Status::NoLeader,
                 Kind::KeepAlive | Kind::Read => Status::Timeout,
             };
@@ -80,19 +80,19 @@ impl Clients {
     }
 
     /// What a write is told that began then.
-    fn timeout_of_write(&self, own: &Own, log: &Log, begun: Instant) -> Status {
-        let election = 2 * own.config.election_timeout;
-        if self.causes.elected_at.is_some_and(|elected| begun < elected && elected < begun + election) {
+    fn timeout_of_write(&self, ctx: &NodeContext, log: &Log, begun: Instant) -> Status {
+        let election = 2 * ctx.config.election_timeout;
+        if self.timeout_causes.elected_at.is_some_and(|elected| begun < elected && elected < begun + election) {
             return Status::TimeoutLeaderFail;
         }
         let leader = log.consensus.soft_state().leader;
-        let connected = if leader == own.config.node_id {
+        let connected = if leader == ctx.config.node_id {
             let voters = &log.consensus.applied().conf_state.voters;
-            let reached = |id: &&NodeId| **id == leader || self.causes.was_connected(**id, begun);
+            let reached = |id: &&NodeId| **id == leader || self.timeout_causes.was_connected(**id, begun);
             voters.iter().filter(reached).count() > voters.len() / 2
         } else {
             // Without a leader it is not known which link matters.
-            leader == NodeId(0) || self.causes.was_connected(leader, begun)
+            leader == NodeId(0) || self.timeout_causes.was_connected(leader, begun)
         };
         if connected { Status::Timeout } else { Status::TimeoutConnectionLost }
     }

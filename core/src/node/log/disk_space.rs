@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::consensus;
 use crate::consensus::Carried;
 use crate::log::EntryKind;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::state_machine::Command;
 use crate::wal::Claim;
@@ -25,27 +25,27 @@ const SNAPSHOT_RECORD_BYTES_MAX: u64 = 1 << 10;
 const KEEP_ELECTION_TIMEOUTS: u32 = 5;
 
 /// What an entry with so much data takes in the log, at most.
-fn room_of(data_bytes: usize) -> u64 {
+fn wal_bytes_of(data_bytes: usize) -> u64 {
     data_bytes as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 impl Log {
     /// Whether a proposal may be appended, beside those that are not handed to the log yet.
-    pub(crate) fn has_room_to_propose(&self, kind: EntryKind, data: &Bytes) -> bool {
+    pub(crate) fn has_space_to_propose(&self, kind: EntryKind, data: &Bytes) -> bool {
         let (proposals, data_bytes) = self.consensus.proposed();
-        let bytes = data_bytes + proposals as u64 * ENTRY_OVERHEAD_BYTES + room_of(data.len());
+        let bytes = data_bytes + proposals as u64 * ENTRY_OVERHEAD_BYTES + wal_bytes_of(data.len());
         (!self.lacks_reserve && self.writer.has_room_for(bytes, Claim::Proposal))
             || (self.writer.has_room_for(bytes, Claim::Relief) && is_relief(kind, data))
     }
 
     /// Whether a member without room may take this raft message.
-    pub(crate) fn has_room_to_receive(&self, message: &[u8]) -> bool {
+    pub(crate) fn has_space_to_receive(&self, message: &[u8]) -> bool {
         match consensus::carried(message) {
             Carried::Nothing => true,
             // Its mark is all that goes into this log, and the log before it goes; its file asks for room of its own.
             Carried::Snapshot => self.writer.has_room_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief),
             Carried::Entries(entries) => {
-                let bytes = entries.iter().map(|entry| room_of(entry.data.len())).sum();
+                let bytes = entries.iter().map(|entry| wal_bytes_of(entry.data.len())).sum();
                 let relief = entries.iter().all(|entry| is_relief(entry.kind, &entry.data));
                 self.writer.has_room_for(bytes, if relief { Claim::Relief } else { Claim::Replication })
             }
@@ -54,15 +54,15 @@ impl Log {
 
     /// Whether writes are refused for want of room on this disk, if only larger ones.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.lacks_reserve || !self.writer.has_room() || self.has_refused_for_room && self.writer.lacks_room()
+        self.lacks_reserve || !self.writer.has_room() || self.has_refused_for_space && self.writer.lacks_room()
     }
 
     /// Whether a leader has no room, be it for a larger proposal only, and did not find out lately that the others have
     /// none either.
-    pub(crate) fn is_to_hand_on_without_room(&self, own: &Own) -> bool {
-        let pause = own.config.election_timeout * KEEP_ELECTION_TIMEOUTS;
-        let lacks_room = self.lacked_room || self.lacks_reserve || !self.writer.has_room();
-        lacks_room && self.handed_on_at.is_none_or(|at| own.now - at >= pause)
+    pub(crate) fn should_transfer_for_disk_space(&self, ctx: &NodeContext) -> bool {
+        let pause = ctx.config.election_timeout * KEEP_ELECTION_TIMEOUTS;
+        let lacks_room = self.lacked_space || self.lacks_reserve || !self.writer.has_room();
+        lacks_room && self.transferred_at.is_none_or(|at| ctx.now - at >= pause)
     }
 }
 

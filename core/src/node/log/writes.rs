@@ -37,9 +37,9 @@ impl WritesInFlight {
         }
     }
 
-    /// Whether this disk stalls: the oldest one has been under way for longer than `patience`, and others took it much
+    /// Whether this disk stalls: the oldest one has been under way for longer than `timeout`, and others took it much
     /// faster. To be asked again and again; `is_elsewhere` says that a quorum has entries which are not durable here.
-    pub(crate) fn detect_stall(&mut self, now: Instant, is_elsewhere: bool, patience: Duration) -> bool {
+    pub(crate) fn detect_stall(&mut self, now: Instant, is_elsewhere: bool, timeout: Duration) -> bool {
         let Some(begun) = self.oldest().filter(|_| is_elsewhere) else { return false };
         let seen = match self.elsewhere {
             Some((of, seen)) if of == begun => seen,
@@ -47,7 +47,7 @@ impl WritesInFlight {
         };
         self.elsewhere = Some((begun, seen));
         let (here, there) = (now - begun, seen - begun);
-        here > patience && here > there * STALLED_TIMES
+        here > timeout && here > there * STALLED_TIMES
     }
 
     /// Since when the oldest one has been under way.
@@ -81,11 +81,11 @@ mod tests {
 
     #[test]
     fn a_disk_stalls_if_others_are_faster_and_not_if_all_are_slow() {
-        let (at, patience) = (Instant::from_millis, Duration::from_secs(1));
+        let (at, timeout) = (Instant::from_millis, Duration::from_secs(1));
         let first_stalled_s = |others_take_s: u64| {
             let mut writes = WritesInFlight::default();
             writes.begin(WriteId(1), at(0));
-            (0..60).find(|s| writes.detect_stall(at(s * 1_000), *s >= others_take_s, patience))
+            (0..60).find(|s| writes.detect_stall(at(s * 1_000), *s >= others_take_s, timeout))
         };
         assert_eq!([0, 1, 2, 100].map(first_stalled_s), [Some(2), Some(5), Some(9), None]);
     }

@@ -7,7 +7,7 @@ use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
 use crate::input::{DiskError, DiskReply};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
@@ -105,10 +105,10 @@ pub(super) fn stored_bytes(state: &StateMachine) -> u64 {
 
 impl Snapshots {
     /// Begins a checkpoint if one is due, and writes the next chunk of the one under way.
-    pub(crate) fn checkpoint_step(&mut self, own: &Own, log: &mut Log, store: &Store, out: &mut Outputs) {
-        if self.checkpoint_is_due(own, log, store) {
+    pub(crate) fn checkpoint_step(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, out: &mut Outputs) {
+        if self.checkpoint_is_due(ctx, log, store) {
             let meta = store.applied_meta(log);
-            let chunks = SnapshotWriter::new(store.state.view(), meta.clone(), own.config.cluster_id);
+            let chunks = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
             let file = CheckpointFile::new(&meta);
             let before = (self.checkpoints.state_bytes, self.checkpoints.applied_bytes);
             self.checkpoints.writing = Some(Writing { meta, chunks, file, before });
@@ -120,33 +120,33 @@ impl Snapshots {
             log.writer.release_rest(self.checkpoints.newest_index.next(), &mut log.disk);
         }
         let is_busy = self.checkpoints.is_busy() || !self.receiving.is_idle();
-        self.reserve.keep(own, log, store, is_busy);
+        self.reserve.maintain(ctx, log, store, is_busy);
         // What the reserve gave is for the checkpoint. Its mark may need another segment, so this ends with the file.
         log.writer.yield_room(self.checkpoints.writing.is_some() && self.reserve.is_gone());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
-            match writing.chunks.next_chunk(own.config.checkpoint_chunk_bytes) {
+            match writing.chunks.next_chunk(ctx.config.checkpoint_chunk_bytes) {
                 Some(chunk) => writing.file.push(chunk, &mut log.disk),
                 None => writing.file.finish(&mut log.disk),
             }
         }
     }
 
-    fn checkpoint_is_due(&self, own: &Own, log: &Log, store: &Store) -> bool {
+    fn checkpoint_is_due(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
         let Checkpoints { newest_index, state_bytes, applied_bytes, not_before_tick, .. } = self.checkpoints;
         let since = store.applied().0 - newest_index.0;
         // An older program refuses a checkpoint that it does not know; an entry it would pass over.
         let raised = store.state.as_view().version() > self.checkpoints.version;
         let is_free = !self.checkpoints.is_busy() && self.receiving.is_idle();
-        let may = is_free && !own.is_stopping && !self.reserve.is_to_begin(log);
-        let long = since >= own.config.checkpoint_entries.max(1) || applied_bytes >= own.config.log_bytes_max;
-        let grown = applied_bytes >= state_bytes / 100 * own.config.checkpoint_growth_percent;
+        let may = is_free && !ctx.is_stopping && !self.reserve.awaits_first_allocation(log);
+        let long = since >= ctx.config.checkpoint_entries.max(1) || applied_bytes >= ctx.config.log_bytes_max;
+        let grown = applied_bytes >= state_bytes / 100 * ctx.config.checkpoint_growth_percent;
         // Whoever starts again reads all that was written since, however large the state is.
-        let huge = applied_bytes >= own.config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX);
+        let huge = applied_bytes >= ctx.config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX);
         // Also when the disk has no room for the log to go on: it may be small, and lets go of the log before it, if it
         // comes in time before anybody is refused. While writes go on, it must not come after each of them.
         let cramped =
-            (log.has_refused_for_room || log.writer.lacks_room()) && applied_bytes >= state_bytes / CRAMPED_GROWTH;
+            (log.has_refused_for_space || log.writer.lacks_room()) && applied_bytes >= state_bytes / CRAMPED_GROWTH;
         // And when it takes less than the last one, and gives the difference back.
         let shrunk =
             log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
@@ -155,14 +155,14 @@ impl Snapshots {
     }
 
     /// Forgets applied entries when too many are in memory. They stay on the disk until a checkpoint has what they did.
-    pub(crate) fn trim_log(&self, own: &Own, log: &mut Log, store: &Store) {
+    pub(crate) fn trim_log(&self, ctx: &NodeContext, log: &mut Log, store: &Store) {
         if log.consensus.is_installing() {
             return;
         }
-        let (applied, base, keep) = (store.applied(), log.consensus.log_base(), own.config.catchup_entries);
-        let (bytes, bytes_max) = (log.consensus.log_bytes(), own.config.log_bytes_max);
+        let (applied, base, keep) = (store.applied(), log.consensus.log_base(), ctx.config.catchup_entries);
+        let (bytes, bytes_max) = (log.consensus.log_bytes(), ctx.config.log_bytes_max);
         let entries = applied.0.saturating_sub(base.0);
-        let entries_max = keep.saturating_add(own.config.checkpoint_entries.max(1));
+        let entries_max = keep.saturating_add(ctx.config.checkpoint_entries.max(1));
         if bytes < bytes_max && entries < entries_max {
             return;
         }
@@ -180,7 +180,7 @@ impl Snapshots {
     /// A disk operation that was not the log's ended.
     pub(crate) fn file_done(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         op: DiskOp,
         result: &Result<DiskReply, DiskError>,
@@ -202,7 +202,7 @@ impl Snapshots {
             match writing.file.disk_done(op, result, &mut log.disk)? {
                 FileProgress::NotOurs => {}
                 FileProgress::Busy | FileProgress::Wrote => return Ok(()),
-                FileProgress::NoSpace if self.reserve.give(rest_bytes, &mut log.disk) => {
+                FileProgress::NoSpace if self.reserve.release(rest_bytes, &mut log.disk) => {
                     out.mark(Mark::ReserveSpent);
                     return Ok(());
                 }
@@ -215,12 +215,12 @@ impl Snapshots {
                 FileProgress::Complete => {
                     let written = self.checkpoints.writing.take().expect("looked at");
                     out.effects.push(Effect::Discard(Garbage(written.chunks.into_view())));
-                    self.append_snapshot_record(own, log, written.meta);
+                    self.append_snapshot_record(ctx, log, written.meta);
                     return Ok(());
                 }
             }
         }
-        self.received_file_done(own, log, op, result, out)
+        self.received_file_done(ctx, log, op, result, out)
     }
 
     /// Gives the checkpoint under way up.
@@ -237,9 +237,9 @@ impl Snapshots {
     }
 
     /// The file of a checkpoint is durable under its name: the log gets its mark.
-    fn append_snapshot_record(&mut self, own: &Own, log: &mut Log, meta: SnapshotMeta) {
+    fn append_snapshot_record(&mut self, ctx: &NodeContext, log: &mut Log, meta: SnapshotMeta) {
         let write = log.writer.append([], None, Some(meta.clone()));
-        log.writes.begin(write, own.now);
+        log.writes.begin(write, ctx.now);
         self.checkpoints.pending_record = Some((write, meta));
     }
 

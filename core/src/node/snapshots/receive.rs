@@ -16,11 +16,11 @@ use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply};
 use crate::log::{HardState, SnapshotMeta};
 use crate::mark::Mark;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
-use crate::node::snapshots::window::CHUNKS_ON_THEIR_WAY_MAX;
+use crate::node::snapshots::window::CHUNKS_IN_FLIGHT_MAX;
 use crate::node::store::Store;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
@@ -31,10 +31,10 @@ use crate::types::{DiskOp, NodeId, Term, WriteId};
 
 /// A sender that gives nothing for this many election timeouts is given up. Longer than the sender waits for this
 /// member: while it still holds what it sends, going on is cheaper than beginning anew.
-const PATIENCE_ELECTION_TIMEOUTS: u32 = send::PATIENCE_ELECTION_TIMEOUTS + 1;
+const IDLE_ELECTION_TIMEOUTS: u32 = send::IDLE_ELECTION_TIMEOUTS + 1;
 
 /// So many chunks may wait for the disk. As many as are on their way may come at once, and hold nobody up.
-const CHUNKS_WAITING_MAX: usize = 2 * CHUNKS_ON_THEIR_WAY_MAX;
+const CHUNKS_WAITING_MAX: usize = 2 * CHUNKS_IN_FLIGHT_MAX;
 
 /// A snapshot on its way in.
 #[derive(Default)]
@@ -44,10 +44,10 @@ pub(crate) struct Receiving {
     /// The newest one that the same leader announced while another was whole: begun when that is done with.
     announced: Option<Announced>,
     /// When the sender is to hear of this member again.
-    speak_at: Instant,
+    next_fetch_at: Instant,
     /// How often it was asked for the same lately: the more, the less often it is asked. A slow link has to carry all
     /// that is sent again.
-    asked_again: u32,
+    retries: u32,
 }
 
 /// A snapshot whose mark is on its way to the log. Until that is durable clients see the state before: after a loss of
@@ -94,7 +94,7 @@ enum Stage {
 struct Arriving {
     loader: Box<SnapshotLoader>,
     /// What came before the one that is next.
-    early: BTreeMap<u64, pb::SnapshotChunk>,
+    out_of_order: BTreeMap<u64, pb::SnapshotChunk>,
     /// What is to be written after the one that is being written.
     waiting: VecDeque<Bytes>,
 }
@@ -107,8 +107,8 @@ impl Receiving {
 }
 
 impl Arriving {
-    fn room(&self) -> usize {
-        (CHUNKS_WAITING_MAX - self.waiting.len()).min(CHUNKS_ON_THEIR_WAY_MAX)
+    fn capacity(&self) -> usize {
+        (CHUNKS_WAITING_MAX - self.waiting.len()).min(CHUNKS_IN_FLIGHT_MAX)
     }
 }
 
@@ -129,16 +129,16 @@ impl Stage {
 
 impl Fetch {
     /// How many chunks can be taken; none when all are here.
-    fn room(&self) -> usize {
+    fn capacity(&self) -> usize {
         match &self.stage {
-            Stage::Fetching(arriving) if !self.is_whole => arriving.room(),
+            Stage::Fetching(arriving) if !self.is_whole => arriving.capacity(),
             Stage::Fetching(_) | Stage::Finishing(_) | Stage::Loaded(_) => 0,
         }
     }
 
     /// Whether everything that came is written, and only the sender can bring this further.
     fn waits_for_sender(&self) -> bool {
-        self.room() > 0 && self.file.is_idle()
+        self.capacity() > 0 && self.file.is_idle()
     }
 
     /// Takes the chunks that are next, as far as they are here and there is room; how many.
@@ -147,9 +147,9 @@ impl Fetch {
     /// One does not add up.
     fn take_arrived(&mut self) -> Result<usize, SnapshotError> {
         let mut taken = 0;
-        while self.room() > 0
+        while self.capacity() > 0
             && let Stage::Fetching(arriving) = &mut self.stage
-            && let Some(chunk) = arriving.early.remove(&self.next)
+            && let Some(chunk) = arriving.out_of_order.remove(&self.next)
         {
             arriving.loader.feed(&chunk.data)?;
             arriving.waiting.push_back(chunk.data);
@@ -199,30 +199,36 @@ impl Receiving {
 
     /// When to ask again.
     pub(crate) fn next_wakeup(&self) -> Option<Instant> {
-        (!self.is_idle()).then_some(self.speak_at)
+        (!self.is_idle()).then_some(self.next_fetch_at)
     }
 
     /// Whom this member pulls a snapshot from, and what it has to say about it.
-    fn speaks(&self) -> Option<(NodeId, pb::SnapshotFetch)> {
+    fn next_fetch(&self) -> Option<(NodeId, pb::SnapshotFetch)> {
         if let Some(Installing { from, meta: SnapshotMeta { index, term, .. }, .. }) = &self.installing {
             return Some((*from, pb::SnapshotFetch { index: index.0, term: term.0, chunk: 0, room: 0 }));
         }
         let fetch = self.fetch.as_ref()?;
         let SnapshotMeta { index, term, .. } = &fetch.announced.meta;
-        let room = fetch.room() as u32;
-        let says = pb::SnapshotFetch { index: index.0, term: term.0, chunk: fetch.next, room };
-        Some((fetch.announced.from, says))
+        let room = fetch.capacity() as u32;
+        let request = pb::SnapshotFetch { index: index.0, term: term.0, chunk: fetch.next, room };
+        Some((fetch.announced.from, request))
     }
 }
 
 /// How long a sender may give nothing.
-fn patience(own: &Own) -> Duration {
-    own.config.election_timeout * PATIENCE_ELECTION_TIMEOUTS
+fn sender_timeout(ctx: &NodeContext) -> Duration {
+    ctx.config.election_timeout * IDLE_ELECTION_TIMEOUTS
 }
 
 impl Snapshots {
     /// A leader announces a snapshot that this member does not have.
-    pub(crate) fn snapshot_announced(&mut self, own: &Own, log: &mut Log, announced: Announced, out: &mut Outputs) {
+    pub(crate) fn snapshot_announced(
+        &mut self,
+        ctx: &NodeContext,
+        log: &mut Log,
+        announced: Announced,
+        out: &mut Outputs,
+    ) {
         if let Some(fetch) = &mut self.receiving.fetch {
             let had = &fetch.announced;
             let same_leader = (had.from, had.leads_in) == (announced.from, announced.leads_in);
@@ -241,57 +247,57 @@ impl Snapshots {
             // The leader gave the other one up; or there is a new leader, and raft-rs would not take the other one.
             self.receiving_abandon(log, out);
         }
-        self.receiving_begin(own, log, announced, out);
+        self.receiving_begin(ctx, log, announced, out);
     }
 
-    fn receiving_begin(&mut self, own: &Own, log: &mut Log, announced: Announced, out: &mut Outputs) {
+    fn receiving_begin(&mut self, ctx: &NodeContext, log: &mut Log, announced: Announced, out: &mut Outputs) {
         self.checkpoint_abandon(log, out);
         let file = CheckpointFile::new(&announced.meta);
-        let give_up_at = own.now + patience(own);
+        let give_up_at = ctx.now + sender_timeout(ctx);
         let fetch = Fetch { announced, file, next: 0, is_whole: false, stage: Stage::begun(), give_up_at };
-        (self.receiving.fetch, self.receiving.asked_again) = (Some(fetch), 0);
-        self.receiving_speak(own, out);
+        (self.receiving.fetch, self.receiving.retries) = (Some(fetch), 0);
+        self.receiving_send_fetch(ctx, out);
     }
 
     /// Begins with what was announced while another one was whole, if it still brings something.
-    fn receiving_begin_announced(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    fn receiving_begin_announced(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let announced = self.receiving.announced.take();
-        if let Some(announced) = announced.filter(|announced| !log.consensus.has(&announced.meta)) {
-            self.receiving_begin(own, log, announced, out);
+        if let Some(announced) = announced.filter(|announced| !log.consensus.contains(&announced.meta)) {
+            self.receiving_begin(ctx, log, announced, out);
         }
     }
 
     /// Asks for the next chunks, or says that this member is at work, when it is time to; or gives up.
-    pub(crate) fn receiving_wakeup(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    pub(crate) fn receiving_wakeup(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         if let Some(fetch) = &self.receiving.fetch
             && !fetch.is_whole
         {
-            if log.consensus.has(&fetch.announced.meta) {
-                return self.receiving_cancel_redundant(own, log, out);
+            if log.consensus.contains(&fetch.announced.meta) {
+                return self.receiving_cancel_redundant(ctx, log, out);
             }
-            if fetch.waits_for_sender() && fetch.give_up_at <= own.now {
+            if fetch.waits_for_sender() && fetch.give_up_at <= ctx.now {
                 out.mark(Mark::SnapshotSenderGivenUp);
                 return self.receiving_abandon(log, out);
             }
         }
-        if self.receiving.speak_at <= own.now {
-            self.receiving.asked_again += 1;
-            self.receiving_speak(own, out);
+        if self.receiving.next_fetch_at <= ctx.now {
+            self.receiving.retries += 1;
+            self.receiving_send_fetch(ctx, out);
         }
     }
 
-    fn receiving_speak(&mut self, own: &Own, out: &mut Outputs) {
-        let Some((to, says)) = self.receiving.speaks() else { return };
-        let doubled = if says.room > 0 { self.receiving.asked_again.min(8) } else { 0 };
-        let interval = (own.retry_interval() * (1 << doubled)).min(own.config.election_timeout);
-        self.receiving.speak_at = own.now + interval;
-        own.send_peer(to, Body::SnapshotFetch(says), out);
+    fn receiving_send_fetch(&mut self, ctx: &NodeContext, out: &mut Outputs) {
+        let Some((to, request)) = self.receiving.next_fetch() else { return };
+        let doubled = if request.room > 0 { self.receiving.retries.min(8) } else { 0 };
+        let interval = (ctx.retry_interval() * (1 << doubled)).min(ctx.config.election_timeout);
+        self.receiving.next_fetch_at = ctx.now + interval;
+        ctx.send_peer(to, Body::SnapshotFetch(request), out);
     }
 
     /// A chunk arrives.
     pub(crate) fn snapshot_chunk(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         from: NodeId,
         chunk: pb::SnapshotChunk,
@@ -308,20 +314,20 @@ impl Snapshots {
                 self.receiving_abandon(log, out)
             };
         }
-        let expected = fetch.next..fetch.next + CHUNKS_ON_THEIR_WAY_MAX as u64;
+        let expected = fetch.next..fetch.next + CHUNKS_IN_FLIGHT_MAX as u64;
         if let Stage::Fetching(arriving) = &mut fetch.stage
             && expected.contains(&chunk.chunk)
         {
-            arriving.early.insert(chunk.chunk, chunk);
-            self.receiving_take(own, log, out);
+            arriving.out_of_order.insert(chunk.chunk, chunk);
+            self.receiving_take(ctx, log, out);
         }
     }
 
     /// Takes what has arrived, sees that it is written, and tells the sender if that makes a difference.
-    fn receiving_take(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
-        let give_up_at = own.now + patience(own);
+    fn receiving_take(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+        let give_up_at = ctx.now + sender_timeout(ctx);
         let fetch = self.receiving.fetch.as_mut().expect("something of it arrived or was written");
-        let had_room = fetch.room() > 0;
+        let had_capacity = fetch.capacity() > 0;
         // What is written now makes room for what came early.
         fetch.write_waiting(&mut log.disk);
         let Ok(taken) = fetch.take_arrived() else {
@@ -331,16 +337,16 @@ impl Snapshots {
         fetch.write_waiting(&mut log.disk);
         // However long the disk took, the sender had no part in it.
         fetch.give_up_at = give_up_at;
-        if fetch.room() > 0 && (taken > 0 || !had_room) {
-            self.receiving.asked_again = self.receiving.asked_again.saturating_sub(1);
-            self.receiving_speak(own, out);
+        if fetch.capacity() > 0 && (taken > 0 || !had_capacity) {
+            self.receiving.retries = self.receiving.retries.saturating_sub(1);
+            self.receiving_send_fetch(ctx, out);
         }
     }
 
     /// A disk operation ended that may be the file's.
     pub(crate) fn received_file_done(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         op: DiskOp,
         result: &Result<DiskReply, DiskError>,
@@ -358,29 +364,29 @@ impl Snapshots {
                 }
             }
             FileProgress::Busy => {}
-            FileProgress::Wrote => self.chunk_written(own, log, out),
-            FileProgress::Complete => self.received_file_complete(own, log, out),
-            FileProgress::NoSpace if self.reserve.give(0, &mut log.disk) => out.mark(Mark::ReserveSpent),
+            FileProgress::Wrote => self.chunk_written(ctx, log, out),
+            FileProgress::Complete => self.received_file_complete(ctx, log, out),
+            FileProgress::NoSpace if self.reserve.release(0, &mut log.disk) => out.mark(Mark::ReserveSpent),
             FileProgress::NoSpace => {
                 self.receiving_abandon(log, out);
-                self.receiving_begin_announced(own, log, out);
+                self.receiving_begin_announced(ctx, log, out);
             }
         }
         Ok(())
     }
 
-    fn chunk_written(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    fn chunk_written(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_ref().expect("a chunk of it was written");
         let all_written = matches!(&fetch.stage, Stage::Fetching(arriving) if arriving.waiting.is_empty());
         if fetch.is_whole && all_written {
-            self.received_whole(own, log, out);
+            self.received_whole(ctx, log, out);
         } else {
-            self.receiving_take(own, log, out);
+            self.receiving_take(ctx, log, out);
         }
     }
 
     /// All chunks are written: the file becomes durable if they are the snapshot that was announced.
-    fn received_whole(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    fn received_whole(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_mut().expect("it was received");
         let Stage::Fetching(Arriving { loader, .. }) = std::mem::replace(&mut fetch.stage, Stage::begun()) else {
             unreachable!("chunks were being written");
@@ -395,15 +401,15 @@ impl Snapshots {
                 out.mark(Mark::SnapshotDamaged);
                 out.effects.extend(loaded.map(|loaded| Effect::Discard(Garbage(loaded))));
                 self.receiving_abandon(log, out);
-                self.receiving_begin_announced(own, log, out);
+                self.receiving_begin_announced(ctx, log, out);
             }
         }
     }
 
-    fn received_file_complete(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    fn received_file_complete(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_mut().expect("its file is complete");
-        if log.consensus.has(&fetch.announced.meta) {
-            return self.receiving_cancel_redundant(own, log, out);
+        if log.consensus.contains(&fetch.announced.meta) {
+            return self.receiving_cancel_redundant(ctx, log, out);
         }
         let Stage::Finishing(state) = std::mem::replace(&mut fetch.stage, Stage::begun()) else {
             unreachable!("the file was being finished");
@@ -412,10 +418,10 @@ impl Snapshots {
     }
 
     /// The log has by itself what is being fetched. raft-rs says so to the leader, which may wait for it.
-    fn receiving_cancel_redundant(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    fn receiving_cancel_redundant(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let Some(fetch) = &self.receiving.fetch else { return };
         let message = fetch.announced.message.clone();
-        self.install_refused(own, log, out);
+        self.install_refused(ctx, log, out);
         log.consensus.receive_fetched(&message);
     }
 
@@ -433,7 +439,7 @@ impl Snapshots {
 
     /// Lets raft-rs know of a loaded snapshot, when the log's writes are done; true if it did.
     pub(crate) fn install_when_quiet(&self, log: &mut Log) -> bool {
-        if !self.receiving.is_loaded() || !log.consensus.is_quiet() || log.consensus.is_installing() {
+        if !self.receiving.is_loaded() || !log.consensus.has_no_writes_in_flight() || log.consensus.is_installing() {
             return false;
         }
         let message = self.receiving.fetch.as_ref().expect("loaded").announced.message.clone();
@@ -442,18 +448,18 @@ impl Snapshots {
     }
 
     /// raft-rs did not want the loaded snapshot after all: it has the entries by now, or the term has changed.
-    pub(crate) fn install_refused(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    pub(crate) fn install_refused(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         if self.receiving.fetch.is_some() {
             out.mark(Mark::SnapshotNotNeeded);
             self.receiving_abandon(log, out);
         }
-        self.receiving_begin_announced(own, log, out);
+        self.receiving_begin_announced(ctx, log, out);
     }
 
     /// raft-rs takes the loaded snapshot: the log gets its mark.
     pub(crate) fn install_begin(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &mut Store,
         ready: &mut RaftReady,
@@ -468,17 +474,17 @@ impl Snapshots {
         store.unapplied.clear();
         let hard_state = ready.hard_state;
         let write = log.writer.append([], hard_state, Some(meta.clone()));
-        log.writes.begin(write, own.now);
+        log.writes.begin(write, ctx.now);
         self.checkpoint_replaced(log, &state, write, meta.clone(), out);
         self.receiving.installing = Some(Installing { write, hard_state, from: fetch.announced.from, meta, state });
-        log.consensus.wrote(ready, Some(write));
+        log.consensus.submitted_to_wal(ready, Some(write));
     }
 
     /// Everything up to `write` is durable: true if that was a snapshot's mark. Then the state is replaced, and
     /// consensus goes on.
     pub(crate) fn install_durable(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &mut Store,
         write: WriteId,
@@ -491,13 +497,13 @@ impl Snapshots {
         out.effects.push(Effect::Discard(Garbage(before.view())));
         let state = store.state.digest();
         out.notes.push(Note::Installed { index: meta.index, term: meta.term, state });
-        store.lineage.applied(meta.index, state);
+        store.divergence.applied(meta.index, state);
         out.notes.push(Note::Configured { index: meta.index, conf: meta.conf_state });
         log.consensus.installed(hard_state);
-        let header = store.header(own, log);
-        store.review_watchers(out);
-        store.watches.applied(store.state.as_view(), &header, own.now, out);
-        self.receiving_begin_announced(own, log, out);
+        let header = store.header(ctx, log);
+        store.reauthorize_watchers(out);
+        store.watches.applied(store.state.as_view(), &header, ctx.now, out);
+        self.receiving_begin_announced(ctx, log, out);
         true
     }
 }

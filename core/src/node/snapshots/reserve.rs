@@ -9,7 +9,7 @@
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, HaltReason};
 use crate::input::{DiskError, DiskReply};
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::checkpoint::stored_bytes;
 use crate::node::store::Store;
@@ -75,17 +75,17 @@ fn checkpoint_bytes(store: &Store) -> u64 {
 impl Reserve {
     /// Sees to it that the reserve is as large as it has to be, and gives it to a log that needs it. `is_busy` while
     /// something is written that needs room itself, or makes some.
-    pub(crate) fn keep(&mut self, own: &Own, log: &mut Log, store: &Store, is_busy: bool) {
+    pub(crate) fn maintain(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, is_busy: bool) {
         let checkpoint_bytes = checkpoint_bytes(store);
-        self.tell(log, checkpoint_bytes);
+        self.update_lacks_reserve(log, checkpoint_bytes);
         if is_busy || log.writer.has_room() {
             self.log_waits_since = None;
         } else if log.ticks - *self.log_waits_since.get_or_insert(log.ticks) >= RETRY_TICKS {
-            self.give(own.config.wal_segment_bytes, &mut log.disk);
+            self.release(ctx.config.wal_segment_bytes, &mut log.disk);
         }
         // The log comes first: without it nothing can be deleted.
-        let may_grow = !is_busy && !own.is_stopping && !log.writer.lacks_room() && log.ticks >= self.next_tick;
-        let needed_bytes = checkpoint_bytes + own.config.wal_segment_bytes;
+        let may_grow = !is_busy && !ctx.is_stopping && !log.writer.lacks_room() && log.ticks >= self.next_tick;
+        let needed_bytes = checkpoint_bytes + ctx.config.wal_segment_bytes;
         if !may_grow || !matches!(self.stage, Stage::Idle) {
             return;
         }
@@ -96,24 +96,24 @@ impl Reserve {
             self.stage = Stage::Growing(op, size_bytes);
         } else if self.bytes / 2 > needed_bytes {
             // The state has shrunk; a smaller one takes its place.
-            self.give(0, &mut log.disk);
+            self.release(0, &mut log.disk);
         }
     }
 
     /// Tells the log whether there is enough for the next checkpoint.
-    fn tell(&self, log: &mut Log, checkpoint_bytes: u64) {
+    fn update_lacks_reserve(&self, log: &mut Log, checkpoint_bytes: u64) {
         let is_short = self.is_denied && (1..checkpoint_bytes).contains(&self.bytes);
         // The log keeps a segment for the mark of the last checkpoint until an entry follows it: one has to be taken.
         let lacks = is_short && !log.writer.waits_for_entry();
         if log.lacks_reserve && !lacks && !log.writer.lacks_room() {
-            log.has_refused_for_room = false;
+            log.has_refused_for_space = false;
         }
         log.lacks_reserve = lacks;
     }
 
     /// Gives the room to whoever was refused some, if there is as much as that needs. Whether there is anything to wait
     /// for.
-    pub(crate) fn give(&mut self, needed_bytes: u64, disk: &mut DiskQueue) -> bool {
+    pub(crate) fn release(&mut self, needed_bytes: u64, disk: &mut DiskQueue) -> bool {
         if self.bytes == 0 || self.bytes < needed_bytes || !matches!(self.stage, Stage::Idle) {
             return false;
         }
@@ -129,7 +129,7 @@ impl Reserve {
 
     /// Whether the disk has yet to be asked for it: after a start, and once it made room for others. A checkpoint that
     /// began before would have the log yield to it, and refuse writes, on a disk that is not full.
-    pub(crate) fn is_to_begin(&self, log: &Log) -> bool {
+    pub(crate) fn awaits_first_allocation(&self, log: &Log) -> bool {
         self.bytes == 0 && !self.is_denied && !log.writer.lacks_room()
     }
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use crate::effect::Outputs;
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
-use crate::node::snapshots::window::{Answer, Window};
+use crate::node::snapshots::window::{Window, WindowAction};
 use crate::node::store::Store;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
@@ -19,7 +19,7 @@ use crate::time::Instant;
 use crate::types::{LogIndex, NodeId};
 
 /// A follower that asks for nothing for this many election timeouts has lost the attempt.
-pub(crate) const PATIENCE_ELECTION_TIMEOUTS: u32 = 3;
+pub(crate) const IDLE_ELECTION_TIMEOUTS: u32 = 3;
 
 /// The snapshots on their way, one a follower, and the followers that catch up from one.
 #[derive(Default)]
@@ -70,7 +70,7 @@ impl Snapshots {
     /// the announcement must not leave.
     pub(crate) fn begin_sending(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         store: &Store,
         to: NodeId,
@@ -81,9 +81,9 @@ impl Snapshots {
             log.consensus.snapshot_sent(to, false);
             return false;
         }
-        let writer = SnapshotWriter::new(store.state.view(), meta.clone(), own.config.cluster_id);
-        let window = Window::new(writer, own.config.checkpoint_chunk_bytes);
-        let until = sending_until(own);
+        let writer = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
+        let window = Window::new(writer, ctx.config.checkpoint_chunk_bytes);
+        let until = sending_until(ctx);
         self.sending.forget(to, out);
         self.sending.catching_up.remove(&to);
         self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until });
@@ -94,50 +94,50 @@ impl Snapshots {
     /// disk may make longer than silence is borne.
     pub(crate) fn snapshot_fetched(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         from: NodeId,
         fetch: &pb::SnapshotFetch,
         out: &mut Outputs,
     ) {
         let (index, term) = (fetch.index, fetch.term);
-        let until = sending_until(own);
+        let until = sending_until(ctx);
         let attempt = self.sending.to.get_mut(&from);
         let attempt = attempt.filter(|attempt| (attempt.meta.index.0, attempt.meta.term.0) == (index, term));
         let Some(attempt) = attempt else {
-            return reply_snapshot_gone(own, from, fetch, out);
+            return reply_snapshot_gone(ctx, from, fetch, out);
         };
         if fetch.room == 0 {
             attempt.until = until;
             return;
         }
-        match attempt.window.confirm(fetch.chunk, fetch.room, out) {
-            Answer::Overtaken => {}
-            Answer::Send(numbers) => {
+        match attempt.window.acknowledge(fetch.chunk, fetch.room, out) {
+            WindowAction::Overtaken => {}
+            WindowAction::Send(numbers) => {
                 attempt.until = until;
                 let chunks: Vec<_> = numbers.map(|number| (number, attempt.window.chunk(number))).collect();
                 for (chunk, (data, last)) in chunks {
                     let chunk = pb::SnapshotChunk { index, term, chunk, last, data, gone: false };
-                    own.send_peer(from, Body::SnapshotChunk(chunk), out);
+                    ctx.send_peer(from, Body::SnapshotChunk(chunk), out);
                 }
             }
             // Both begin anew.
-            Answer::Ahead => {
+            WindowAction::Ahead => {
                 self.sending.forget(from, out);
                 log.consensus.snapshot_sent(from, false);
                 out.mark(Mark::SnapshotAttemptOutdated);
-                reply_snapshot_gone(own, from, fetch, out);
+                reply_snapshot_gone(ctx, from, fetch, out);
             }
         }
     }
 
     /// Ends the attempts that were acknowledged, or whose followers fell silent, and looks how far those are that got
     /// theirs.
-    pub(crate) fn sending_tick(&mut self, own: &Own, log: &mut Log, out: &mut Outputs) {
+    pub(crate) fn sending_tick(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let peers: Vec<NodeId> = self.sending.to.keys().copied().collect();
         for peer in peers {
             let Attempt { meta, window, until } = &self.sending.to[&peer];
-            let (index, late, all_sent) = (meta.index, *until <= own.now, window.is_all_sent());
+            let (index, late, all_sent) = (meta.index, *until <= ctx.now, window.is_all_sent());
             let acknowledged = !log.consensus.wants_snapshot(peer);
             if !acknowledged && !late {
                 continue;
@@ -148,16 +148,16 @@ impl Snapshots {
                 log.consensus.snapshot_sent(peer, all_sent);
             }
             if acknowledged || all_sent {
-                let until = sending_until(own);
+                let until = sending_until(ctx);
                 self.sending.catching_up.insert(peer, CatchingUp { needs_after: index, until });
             }
         }
-        self.look_who_catches_up(own, log);
+        self.update_catching_up(ctx, log);
     }
 
-    fn look_who_catches_up(&mut self, own: &Own, log: &Log) {
-        let until = sending_until(own);
-        let (consensus, now) = (&log.consensus, own.now);
+    fn update_catching_up(&mut self, ctx: &NodeContext, log: &Log) {
+        let until = sending_until(ctx);
+        let (consensus, now) = (&log.consensus, ctx.now);
         self.sending.catching_up.retain(|peer, follower| {
             let Some((matched, is_active)) = consensus.matched(*peer) else { return false };
             follower.needs_after = follower.needs_after.max(matched);
@@ -170,12 +170,12 @@ impl Snapshots {
 }
 
 /// Until when an attempt waits for a sign of its follower.
-fn sending_until(own: &Own) -> Instant {
-    own.now + own.config.election_timeout * PATIENCE_ELECTION_TIMEOUTS
+fn sending_until(ctx: &NodeContext) -> Instant {
+    ctx.now + ctx.config.election_timeout * IDLE_ELECTION_TIMEOUTS
 }
 
-fn reply_snapshot_gone(own: &Own, to: NodeId, fetch: &pb::SnapshotFetch, out: &mut Outputs) {
+fn reply_snapshot_gone(ctx: &NodeContext, to: NodeId, fetch: &pb::SnapshotFetch, out: &mut Outputs) {
     let pb::SnapshotFetch { index, term, chunk, .. } = *fetch;
     let gone = pb::SnapshotChunk { index, term, chunk, gone: true, ..Default::default() };
-    own.send_peer(to, Body::SnapshotChunk(gone), out);
+    ctx.send_peer(to, Body::SnapshotChunk(gone), out);
 }

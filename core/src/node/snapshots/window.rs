@@ -11,7 +11,7 @@ use crate::snapshot::SnapshotWriter;
 
 /// So many chunks are on their way to a follower at once, beside copies of one that seems to be lost. What raft-rs
 /// sends waits behind them.
-pub(crate) const CHUNKS_ON_THEIR_WAY_MAX: usize = 4;
+pub(crate) const CHUNKS_IN_FLIGHT_MAX: usize = 4;
 
 /// The chunks of a snapshot from the first that its follower has not confirmed to one beyond what was sent.
 pub(crate) struct Window {
@@ -27,7 +27,7 @@ pub(crate) struct Window {
 
 /// What to do about a follower's request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum WindowAction {
     /// Send the chunks of these numbers, if any.
     Send(Range<u64>),
     /// Nothing: a later request was here before.
@@ -44,29 +44,29 @@ impl Window {
 
     /// The follower has the chunks before `first`, and room for so many from there on. If it says that again, and there
     /// is nothing new for it, it lacks the first of them.
-    pub(crate) fn confirm(&mut self, first: u64, room: u32, out: &mut Outputs) -> Answer {
-        let Some(confirmed) = first.checked_sub(self.first) else { return Answer::Overtaken };
+    pub(crate) fn acknowledge(&mut self, first: u64, capacity: u32, out: &mut Outputs) -> WindowAction {
+        let Some(confirmed) = first.checked_sub(self.first) else { return WindowAction::Overtaken };
         if confirmed > self.made.len() as u64 {
-            return Answer::Ahead;
+            return WindowAction::Ahead;
         }
         let again = confirmed == 0 && self.sent > first;
         self.made.drain(..confirmed as usize);
         self.first = first;
-        let room = (room as usize).min(CHUNKS_ON_THEIR_WAY_MAX);
-        self.make(room + 1, out);
-        let end = first + room.min(self.made.len()) as u64;
+        let capacity = (capacity as usize).min(CHUNKS_IN_FLIGHT_MAX);
+        self.make(capacity + 1, out);
+        let end = first + capacity.min(self.made.len()) as u64;
         let begin = self.sent.max(first);
         if begin < end {
             self.sent = end;
-            return Answer::Send(begin..end);
+            return WindowAction::Send(begin..end);
         }
-        Answer::Send(if again && end > first { first..first + 1 } else { first..first })
+        WindowAction::Send(if again && end > first { first..first + 1 } else { first..first })
     }
 
-    /// A chunk of [`Answer::Send`], and whether it is the last one.
+    /// A chunk of [`WindowAction::Send`], and whether it is the last one.
     pub(crate) fn chunk(&self, number: u64) -> (Bytes, bool) {
-        let place = (number - self.first) as usize;
-        (self.made[place].clone(), self.writer.is_none() && place + 1 == self.made.len())
+        let offset = (number - self.first) as usize;
+        (self.made[offset].clone(), self.writer.is_none() && offset + 1 == self.made.len())
     }
 
     /// Whether there is nothing that was not sent.
@@ -117,28 +117,32 @@ mod tests {
         (Window::new(writer(), 1), count)
     }
 
-    fn confirm(window: &mut Window, first: u64, room: u32) -> Answer {
-        window.confirm(first, room, &mut Outputs::default())
+    fn acknowledge(window: &mut Window, first: u64, capacity: u32) -> WindowAction {
+        window.acknowledge(first, capacity, &mut Outputs::default())
     }
 
     #[test]
     fn a_few_are_on_their_way_and_each_is_sent_once() {
         let (mut window, _) = window();
-        assert_eq!(confirm(&mut window, 0, 9), Answer::Send(0..4));
-        assert_eq!(confirm(&mut window, 1, 4), Answer::Send(4..5));
-        assert_eq!(confirm(&mut window, 3, 2), Answer::Send(3..3), "there is room for those on their way only");
-        assert_eq!(confirm(&mut window, 5, 3), Answer::Send(5..8));
+        assert_eq!(acknowledge(&mut window, 0, 9), WindowAction::Send(0..4));
+        assert_eq!(acknowledge(&mut window, 1, 4), WindowAction::Send(4..5));
+        assert_eq!(
+            acknowledge(&mut window, 3, 2),
+            WindowAction::Send(3..3),
+            "there is room for those on their way only"
+        );
+        assert_eq!(acknowledge(&mut window, 5, 3), WindowAction::Send(5..8));
     }
 
     #[test]
     fn who_says_the_same_again_lacks_the_first() {
         let (mut window, _) = window();
-        confirm(&mut window, 0, 4);
-        assert_eq!(confirm(&mut window, 2, 4), Answer::Send(4..6));
-        assert_eq!(confirm(&mut window, 2, 4), Answer::Send(2..3));
-        assert_eq!(confirm(&mut window, 2, 4), Answer::Send(2..3));
-        assert_eq!(confirm(&mut window, 1, 4), Answer::Overtaken);
-        assert_eq!(confirm(&mut window, 6, 4), Answer::Send(6..10));
+        acknowledge(&mut window, 0, 4);
+        assert_eq!(acknowledge(&mut window, 2, 4), WindowAction::Send(4..6));
+        assert_eq!(acknowledge(&mut window, 2, 4), WindowAction::Send(2..3));
+        assert_eq!(acknowledge(&mut window, 2, 4), WindowAction::Send(2..3));
+        assert_eq!(acknowledge(&mut window, 1, 4), WindowAction::Overtaken);
+        assert_eq!(acknowledge(&mut window, 6, 4), WindowAction::Send(6..10));
     }
 
     #[test]
@@ -146,7 +150,7 @@ mod tests {
         let (mut window, count) = window();
         let mut out = Outputs::default();
         let mut first = 0;
-        while let Answer::Send(numbers) = window.confirm(first, 2, &mut out)
+        while let WindowAction::Send(numbers) = window.acknowledge(first, 2, &mut out)
             && !numbers.is_empty()
         {
             assert!(!window.is_all_sent() || numbers.end == count);
@@ -163,9 +167,9 @@ mod tests {
     #[test]
     fn who_has_more_than_was_made_goes_on_with_something_else() {
         let (mut window, count) = window();
-        assert_eq!(confirm(&mut window, 1, 4), Answer::Ahead, "nothing was made");
-        confirm(&mut window, 0, 1);
-        assert_eq!(confirm(&mut window, count, 1), Answer::Ahead);
-        assert_eq!(confirm(&mut window, 2, 1), Answer::Send(2..3), "it has these from an attempt before");
+        assert_eq!(acknowledge(&mut window, 1, 4), WindowAction::Ahead, "nothing was made");
+        acknowledge(&mut window, 0, 1);
+        assert_eq!(acknowledge(&mut window, count, 1), WindowAction::Ahead);
+        assert_eq!(acknowledge(&mut window, 2, 1), WindowAction::Send(2..3), "it has these from an attempt before");
     }
 }

@@ -3,7 +3,7 @@
 use crate::effect::{Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::node::clients::Clients;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::seed;
@@ -21,9 +21,9 @@ const SWEPT_RECORD_BYTES: usize = 64;
 
 impl Store {
     /// A positive lease id that no lease has here.
-    pub(crate) fn draw_lease(&self, own: &Own, sequence: u64) -> LeaseId {
+    pub(crate) fn draw_lease(&self, ctx: &NodeContext, sequence: u64) -> LeaseId {
         for attempt in 0.. {
-            let drawn = seed::draw(own.config.seed, &[own.config.node_id.0, own.boot, sequence, attempt]);
+            let drawn = seed::draw(ctx.config.seed, &[ctx.config.node_id.0, ctx.boot, sequence, attempt]);
             let id = LeaseId(i64::try_from(drawn >> 1).expect("63 bits"));
             if id.0 > 0 && self.state.as_view().lease(id).is_none() {
                 return id;
@@ -39,7 +39,7 @@ impl Store {
     /// The next entry asks for something that this version does not know. It is not applied, and none behind it.
     pub(crate) fn apply_some(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         out: &mut Outputs,
@@ -52,7 +52,7 @@ impl Store {
             let Some(command) = command else {
                 let index = entry.index;
                 self.unapplied.push_front(entry);
-                self.publish_applied(own, log, last, out);
+                self.publish_applied(ctx, log, last, out);
                 return Err(index);
             };
             let cost = entry.data.len() + ENTRY_OVERHEAD_BYTES + command.swept_records() * SWEPT_RECORD_BYTES;
@@ -61,50 +61,50 @@ impl Store {
                 break;
             }
             budget = budget.saturating_sub(cost);
-            if entry.kind == EntryKind::ConfChange && !log.ensure_commit_durable(own, entry.index) {
+            if entry.kind == EntryKind::ConfChange && !log.ensure_commit_durable(ctx, entry.index) {
                 self.unapplied.push_front(entry);
                 break;
             }
             if command.compaction().is_some() {
                 // Watchers see what the compaction makes unreadable first, as far as a slice of their work goes; who
                 // is not served by then is canceled, as one whose client reads too slowly.
-                self.publish_applied(own, log, last.take(), out);
+                self.publish_applied(ctx, log, last.take(), out);
             }
-            self.apply(own, clients, log, &entry, &command, out);
+            self.apply(ctx, clients, log, &entry, &command, out);
             entries += 1;
             payload_bytes += entry.data.len() as u64;
             last = Some((entry.index, entry.term));
         }
-        self.publish_applied(own, log, last, out);
+        self.publish_applied(ctx, log, last, out);
         Ok((entries, payload_bytes))
     }
 
     pub(crate) fn apply(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         entry: &Entry,
         command: &Command<'_>,
         out: &mut Outputs,
     ) {
-        if own.config.notes_entries {
+        if ctx.config.notes_entries {
             out.notes.push(Note::Applying(entry.clone()));
         }
-        self.begin_lease_clock(own, entry);
+        self.begin_lease_clock(ctx, entry);
         clients.proposals.requeue_lost(entry.term);
-        let proposal = own.sequence_of(command);
+        let proposal = ctx.sequence_of(command);
         let waits = |sequence: &u64| clients.proposals.get(*sequence).is_some_and(|proposal| proposal.call.is_some());
         let asker = if proposal.as_ref().is_some_and(waits) { Asker::Waits } else { Asker::IsElsewhere };
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
-        let judged_at = self.is_noted(command).then(|| self.state.as_view().revision());
+        let checked_at = self.is_noted(command).then(|| self.state.as_view().revision());
         let auth_before = self.state.as_view().auth().standing();
         let applied = self.state.apply_for(entry.index, command, asker);
         if auth_before != self.state.as_view().auth().standing() {
-            self.review_watchers(out);
+            self.reauthorize_watchers(out);
         }
-        if let Some(revision) = judged_at {
+        if let Some(revision) = checked_at {
             let refusal = applied.result.as_ref().err().copied();
             out.notes.push(Note::Judged { index: entry.index, revision, entry: entry.data.clone(), refusal });
         }
@@ -115,7 +115,7 @@ impl Store {
         self.token_clock.applied(command);
         let state = self.state.digest();
         out.notes.push(Note::Applied { index: entry.index, term: entry.term, state });
-        self.lineage.applied(entry.index, state);
+        self.divergence.applied(entry.index, state);
         let revision = self.state.as_view().compacted();
         if let Some(before) = before.filter(|_| revision > compacted) {
             self.hashes.compacted(revision, before, out);
@@ -125,11 +125,11 @@ impl Store {
         for change in applied.leases {
             match change {
                 LeaseChange::Granted { id, ttl_s } => {
-                    self.leases.granted(id, ttl_s, own.now);
+                    self.leases.granted(id, ttl_s, ctx.now);
                     out.notes.push(Note::LeaseGranted { lease: id, index: entry.index });
                 }
                 LeaseChange::Checkpointed { id, remaining_s } => {
-                    self.lease_checkpointed(own, clients, log, id, remaining_s)
+                    self.lease_checkpointed(ctx, clients, log, id, remaining_s)
                 }
                 LeaseChange::Gone { id } => {
                     self.leases.gone(id);
@@ -139,7 +139,7 @@ impl Store {
         }
         let proposal = proposal.and_then(|sequence| clients.proposals.remove(sequence));
         if let Some(call) = proposal.and_then(|proposal| proposal.call) {
-            let stamped = applied.result.map(|response| self.stamp(own, log, response));
+            let stamped = applied.result.map(|response| self.stamp(ctx, log, response));
             clients.answer_applied(self, call, command, stamped, out);
         }
     }

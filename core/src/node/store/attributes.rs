@@ -2,8 +2,8 @@
 
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
-use crate::node::clients::propose::OwnProposal;
-use crate::node::context::Own;
+use crate::node::clients::propose::InternalProposal;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
@@ -14,7 +14,7 @@ use crate::types::{LogIndex, NodeId};
 pub(crate) struct Attributes {
     /// Published, as far as this member has applied, when the cluster had this version.
     done_in: u64,
-    proposal: OwnProposal,
+    proposal: InternalProposal,
 }
 
 impl Store {
@@ -25,33 +25,39 @@ impl Store {
     }
 
     /// Publishes the name and client URLs if the state does not have them, again if that takes too long.
-    pub(crate) fn publish_attributes(&mut self, own: &Own, clients: &mut Clients, log: &Log, out: &mut Outputs) {
+    pub(crate) fn publish_attributes(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        out: &mut Outputs,
+    ) {
         let version = self.state.as_view().version();
         // One that joins has the list from hearsay until it has the state.
-        if self.attributes.done_in == version || own.is_stopping || self.applied() == LogIndex(0) {
+        if self.attributes.done_in == version || ctx.is_stopping || self.applied() == LogIndex(0) {
             return;
         }
-        let directory = if version > 1 { own.speaker.directory } else { 0 };
-        let wanted = own.attributes();
-        let known = self.state.as_view().members().find(|member| member.id == own.config.node_id.0);
+        let directory = if version > 1 { ctx.speaker.directory } else { 0 };
+        let wanted = ctx.attributes();
+        let known = self.state.as_view().members().find(|member| member.id == ctx.config.node_id.0);
         let Some(known) = known else { return };
-        let has_directory = directory == 0 || self.state.as_view().directory_of(own.config.node_id) == directory;
+        let has_directory = directory == 0 || self.state.as_view().directory_of(ctx.config.node_id) == directory;
         if known.name == wanted.name && known.client_ur_ls == wanted.client_urls && has_directory {
             self.attributes.done_in = version;
             return;
         }
         let leader = log.consensus.soft_state().leader;
-        if leader == NodeId(0) || clients.is_under_way(own, self.attributes.proposal) {
+        if leader == NodeId(0) || clients.is_under_way(ctx, self.attributes.proposal) {
             return;
         }
         let entry = etcd::InternalRaftRequest {
             cluster_member_attr_set: Some(etcd::ClusterMemberAttrSetRequest {
-                member_id: own.config.node_id.0,
+                member_id: ctx.config.node_id.0,
                 member_attributes: Some(wanted),
                 directory,
             }),
             ..Default::default()
         };
-        self.attributes.proposal = clients.queue_internal(own, self.attributes.proposal, entry, out);
+        self.attributes.proposal = clients.queue_internal(ctx, self.attributes.proposal, entry, out);
     }
 }

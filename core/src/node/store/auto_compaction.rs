@@ -8,8 +8,8 @@ use crate::config::AutoCompaction;
 use crate::effect::{Note, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::clients::propose::OwnProposal;
-use crate::node::context::{Own, request_id};
+use crate::node::clients::propose::InternalProposal;
+use crate::node::context::{NodeContext, request_id};
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
@@ -36,8 +36,8 @@ pub(crate) struct Compactor {
     /// Periodic: not before that is anything compacted; never before the first look.
     due_at: Instant,
     /// Periodic: what was asked for last, and when, until it is done.
-    asked: Option<(Revision, Instant)>,
-    proposal: OwnProposal,
+    requested: Option<(Revision, Instant)>,
+    proposal: InternalProposal,
 }
 
 impl Compactor {
@@ -48,8 +48,8 @@ impl Compactor {
             next_at: Instant::NEVER,
             samples: VecDeque::new(),
             due_at: Instant::NEVER,
-            asked: None,
-            proposal: OwnProposal::default(),
+            requested: None,
+            proposal: InternalProposal::default(),
         };
         match mode {
             AutoCompaction::Off => {}
@@ -96,12 +96,12 @@ impl Compactor {
             // The first look may be late, and the period counts from its sample.
             self.due_at = now + period;
         }
-        if let Some((_, at)) = self.asked.take_if(|(asked, _)| *asked <= compacted) {
+        if let Some((_, at)) = self.requested.take_if(|(requested, _)| *requested <= compacted) {
             self.due_at = at + interval;
         }
         let wanted = self.samples.front().copied().filter(|_| now >= self.due_at);
         if let Some(wanted) = wanted {
-            self.asked = Some((wanted, now));
+            self.requested = Some((wanted, now));
         }
         self.samples.push_back(revision);
         let kept = period.as_nanos() / between.as_nanos() + 1;
@@ -114,21 +114,27 @@ impl Compactor {
 
 impl Store {
     /// Takes a sample if it is time to, and proposes a compaction if one is due and this member leads.
-    pub(crate) fn compact_automatically(&mut self, own: &Own, clients: &mut Clients, log: &Log, out: &mut Outputs) {
+    pub(crate) fn compact_automatically(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        out: &mut Outputs,
+    ) {
         let view = self.state.as_view();
-        let Some(revision) = self.compactor.poll(own.now, view.revision(), view.compacted()) else { return };
-        let leads = log.tends_store(own);
+        let Some(revision) = self.compactor.poll(ctx.now, view.revision(), view.compacted()) else { return };
+        let leads = log.is_active_leader(ctx);
         // While the cluster counts as corrupt it would be refused: to ask again and again would only fill the log.
-        if !leads || view.is_corrupt() || clients.is_under_way(own, self.compactor.proposal) {
+        if !leads || view.is_corrupt() || clients.is_under_way(ctx, self.compactor.proposal) {
             return;
         }
         out.mark(Mark::AutoCompactionProposed);
         let compaction = Some(etcd::CompactionRequest { revision, physical: false });
         let header = Some(view.member_as_caller().header(0));
         let entry = etcd::InternalRaftRequest { header, compaction, ..Default::default() };
-        self.compactor.proposal = clients.queue_internal(own, self.compactor.proposal, entry, out);
+        self.compactor.proposal = clients.queue_internal(ctx, self.compactor.proposal, entry, out);
         let sequence = self.compactor.proposal.sequence().expect("it was proposed");
-        out.notes.push(Note::CompactionProposed { revision, request: request_id(own.boot, sequence) });
+        out.notes.push(Note::CompactionProposed { revision, request: request_id(ctx.boot, sequence) });
     }
 }
 
@@ -145,14 +151,14 @@ mod tests {
     /// every compaction succeeds at once.
     fn compactions(mode: AutoCompaction, minutes: u64) -> Vec<(u64, Revision)> {
         let mut compactor = Compactor::new(mode, minute(0));
-        let (mut compacted, mut asked) = (-1, Vec::new());
+        let (mut compacted, mut requested) = (-1, Vec::new());
         for at in 0..=minutes {
             if let Some(revision) = compactor.poll(minute(at), at as Revision + 1, compacted) {
-                asked.push((at, revision));
+                requested.push((at, revision));
                 compacted = revision;
             }
         }
-        asked
+        requested
     }
 
     #[test]

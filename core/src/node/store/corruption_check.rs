@@ -13,12 +13,12 @@ use crate::config::{HASHES_ARE_TOLD_SINCE, NodeConfig};
 use crate::effect::{HaltReason, Note, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::clients::propose::OwnProposal;
-use crate::node::context::Own;
+use crate::node::clients::propose::InternalProposal;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::peers::Peers;
 use crate::node::store::Store;
-use crate::node::store::hashes::Asker;
+use crate::node::store::hashes::HashRequester;
 use crate::peer::Body;
 use crate::proto::detcdpeer::{HashReply, HashRequest};
 use crate::proto::etcdserverpb as etcd;
@@ -27,7 +27,7 @@ use crate::time::Instant;
 use crate::types::{NodeId, Revision};
 
 /// How long a leader waits for members that are there and have not told their hash.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HASH_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// When something is to be done again and again.
 struct Timer {
@@ -51,7 +51,7 @@ impl Timer {
 pub(crate) struct Comparison {
     history: Timer,
     compaction: Timer,
-    round: Option<Round>,
+    round: Option<HashRound>,
     /// The last compaction after which all members had the same.
     agreed: Revision,
     /// Who has another state than this member had, which leads.
@@ -61,11 +61,11 @@ pub(crate) struct Comparison {
 }
 
 /// One comparison that is under way.
-struct Round {
+struct HashRound {
     revision: Revision,
     /// Who is known to have another state.
     wanted_by: Option<NodeId>,
-    told: BTreeMap<NodeId, HashReply>,
+    replies: BTreeMap<NodeId, HashReply>,
     until: Instant,
     /// When to ask those again who are silent.
     ask_at: Instant,
@@ -73,7 +73,7 @@ struct Round {
 
 /// What came of a comparison.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum CheckResult {
     /// All members have the same.
     Agree,
     /// These have something else than a quorum; member 0 if there is none.
@@ -90,61 +90,61 @@ impl Comparison {
     }
 
     /// A member tells its hash.
-    pub(crate) fn told(&mut self, member: NodeId, reply: HashReply) {
+    pub(crate) fn on_reply(&mut self, member: NodeId, reply: HashReply) {
         if let Some(round) = self.round.as_mut().filter(|round| round.revision == reply.revision) {
-            round.told.insert(member, reply);
+            round.replies.insert(member, reply);
         }
     }
 
     /// What to compare now, if it is time to.
-    fn poll_round(&mut self, now: Instant, view: &StoreView, compaction: Option<Revision>) -> Option<Round> {
+    fn poll_round(&mut self, now: Instant, view: &StoreView, compaction: Option<Revision>) -> Option<HashRound> {
         let wanted_by = self.wanted_by.take().filter(|_| now >= self.wanted_from);
         if wanted_by.is_some() {
-            self.wanted_from = now + PATIENCE;
+            self.wanted_from = now + HASH_REPLY_TIMEOUT;
         }
         let history = (self.history.poll(now) || wanted_by.is_some()).then(|| view.revision());
         let revision =
             history.or_else(|| compaction.filter(|revision| *revision > self.agreed && self.compaction.poll(now)))?;
-        Some(Round { wanted_by, ..Round::new(revision, now, PATIENCE) })
+        Some(HashRound { wanted_by, ..HashRound::new(revision, now, HASH_REPLY_TIMEOUT) })
     }
 }
 
-impl Round {
-    fn new(revision: Revision, now: Instant, patience: Duration) -> Round {
-        Round { revision, wanted_by: None, told: BTreeMap::new(), until: now + patience, ask_at: now }
+impl HashRound {
+    fn new(revision: Revision, now: Instant, timeout: Duration) -> HashRound {
+        HashRound { revision, wanted_by: None, replies: BTreeMap::new(), until: now + timeout, ask_at: now }
     }
 
     /// Whether one of `members` has to be waited for. They are asked, and after a while once more.
-    fn poll_members(&mut self, own: &Own, members: impl Iterator<Item = NodeId>, out: &mut Outputs) -> bool {
-        let silent: Vec<NodeId> = members.filter(|member| !self.told.contains_key(member)).collect();
-        if silent.is_empty() || own.now >= self.until {
+    fn poll_members(&mut self, ctx: &NodeContext, members: impl Iterator<Item = NodeId>, out: &mut Outputs) -> bool {
+        let silent: Vec<NodeId> = members.filter(|member| !self.replies.contains_key(member)).collect();
+        if silent.is_empty() || ctx.now >= self.until {
             return false;
         }
-        if own.now >= self.ask_at {
-            self.ask_at = own.now + own.config.request_timeout();
+        if ctx.now >= self.ask_at {
+            self.ask_at = ctx.now + ctx.config.request_timeout();
             let request = HashRequest { revision: self.revision };
-            let others = silent.into_iter().filter(|member| *member != own.config.node_id);
-            others.for_each(|member| own.send_peer(member, Body::HashRequest(request), out));
+            let others = silent.into_iter().filter(|member| *member != ctx.config.node_id);
+            others.for_each(|member| ctx.send_peer(member, Body::HashRequest(request), out));
         }
         true
     }
 
     /// Judges what so many members told, or did not.
-    fn judge(&self, own: NodeId, members: usize) -> Verdict {
-        let reference = self.told.get(&own).filter(|reference| reference.compacted <= self.revision);
-        let Some(reference) = reference else { return Verdict::Open };
+    fn evaluate(&self, own_id: NodeId, members: usize) -> CheckResult {
+        let reference = self.replies.get(&own_id).filter(|reference| reference.compacted <= self.revision);
+        let Some(reference) = reference else { return CheckResult::Open };
         let mut by_hash: BTreeMap<u32, Vec<NodeId>> = BTreeMap::new();
-        for (member, reply) in self.told.iter().filter(|(_, reply)| reply.compacted == reference.compacted) {
+        for (member, reply) in self.replies.iter().filter(|(_, reply)| reply.compacted == reference.compacted) {
             by_hash.entry(reply.hash).or_default().push(*member);
         }
         if by_hash.len() == 1 {
             let is_all = by_hash.values().all(|alike| alike.len() == members);
-            return if is_all { Verdict::Agree } else { Verdict::Open };
+            return if is_all { CheckResult::Agree } else { CheckResult::Open };
         }
         let quorum = by_hash.iter().find(|(_, alike)| alike.len() > members / 2).map(|(hash, _)| *hash);
-        let Some(right) = quorum else { return Verdict::Corrupt(vec![NodeId(0)]) };
+        let Some(right) = quorum else { return CheckResult::Corrupt(vec![NodeId(0)]) };
         by_hash.remove(&right);
-        Verdict::Corrupt(by_hash.into_values().flatten().collect())
+        CheckResult::Corrupt(by_hash.into_values().flatten().collect())
     }
 }
 
@@ -161,88 +161,88 @@ impl Store {
     /// Goes on with a comparison, or begins one, if it is time to and this member leads.
     pub(crate) fn compare_members(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         clients: &mut Clients,
         log: &Log,
         peers: &Peers,
         out: &mut Outputs,
     ) {
         let view = self.state.as_view();
-        if !log.tends_store(own) || !can_compare(view) {
+        if !log.is_active_leader(ctx) || !can_compare(view) {
             self.comparison.round = None;
             return;
         }
         let compaction = self.hashes.last_compaction();
         if self.comparison.round.is_none()
-            && let Some(round) = self.comparison.poll_round(own.now, view, compaction)
+            && let Some(round) = self.comparison.poll_round(ctx.now, view, compaction)
         {
-            self.hashes.ask(Asker::Member(own.config.node_id), round.revision);
+            self.hashes.request(HashRequester::Member(ctx.config.node_id), round.revision);
             self.comparison.round = Some(round);
         }
-        let lately = own.config.election_timeout;
+        let lately = ctx.config.election_timeout;
         let is_there =
-            |member: &NodeId| *member == own.config.node_id || peers.version_of(*member, own.now, lately).is_some();
-        let mut waits = |round: &mut Round| round.poll_members(own, members(view).filter(is_there), out);
+            |member: &NodeId| *member == ctx.config.node_id || peers.version_of(*member, ctx.now, lately).is_some();
+        let mut waits = |round: &mut HashRound| round.poll_members(ctx, members(view).filter(is_there), out);
         if let Some(round) = self.comparison.round.take_if(|round| !waits(round)) {
-            self.conclude(own, clients, &round, out);
+            self.conclude(ctx, clients, &round, out);
         }
     }
 
     /// All have told their hashes who will.
-    fn conclude(&mut self, own: &Own, clients: &mut Clients, round: &Round, out: &mut Outputs) {
-        let verdict = round.judge(own.config.node_id, members(self.state.as_view()).count());
-        if let Some(member) = round.wanted_by.filter(|_| !matches!(verdict, Verdict::Corrupt(_))) {
+    fn conclude(&mut self, ctx: &NodeContext, clients: &mut Clients, round: &HashRound, out: &mut Outputs) {
+        let verdict = round.evaluate(ctx.config.node_id, members(self.state.as_view()).count());
+        if let Some(member) = round.wanted_by.filter(|_| !matches!(verdict, CheckResult::Corrupt(_))) {
             // It may have a revision less or more, or other leases.
             out.notes.push(Note::StateDiffers { member });
         }
         match verdict {
-            Verdict::Agree => {
+            CheckResult::Agree => {
                 out.mark(Mark::MembersAgree);
                 if self.hashes.has_compaction(round.revision) {
                     self.comparison.agreed = round.revision;
                 }
             }
-            Verdict::Corrupt(corrupt) => {
+            CheckResult::Corrupt(corrupt) => {
                 out.mark(Mark::MembersDiffer);
                 for member in &corrupt {
-                    self.propose_corrupt_alarm(own, clients, *member, out);
+                    self.propose_corrupt_alarm(ctx, clients, *member, out);
                 }
                 out.notes.push(Note::MembersDiffer { revision: round.revision, corrupt });
             }
-            Verdict::Open => {}
+            CheckResult::Open => {}
         }
     }
 
-    fn propose_corrupt_alarm(&self, own: &Own, clients: &mut Clients, member: NodeId, out: &mut Outputs) {
+    fn propose_corrupt_alarm(&self, ctx: &NodeContext, clients: &mut Clients, member: NodeId, out: &mut Outputs) {
         let (action, alarm) = (etcd::alarm_request::AlarmAction::Activate, etcd::AlarmType::Corrupt);
         if !self.state.as_view().has_alarm(alarm, member) {
             let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
             let header = Some(self.state.as_view().member_as_caller().header(0));
             let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
             // Each is a proposal of its own; if one is lost, the next comparison has the same result.
-            clients.queue_internal(own, OwnProposal::default(), entry, out);
+            clients.queue_internal(ctx, InternalProposal::default(), entry, out);
         }
     }
 
     /// Compares this member, which has just started, with all that answer in time; `None` until that is over. It must
     /// not go on if it has something else than they.
-    pub(crate) fn compare_itself(&mut self, own: &Own, out: &mut Outputs) -> Option<Result<(), HaltReason>> {
+    pub(crate) fn compare_itself(&mut self, ctx: &NodeContext, out: &mut Outputs) -> Option<Result<(), HaltReason>> {
         let view = self.state.as_view();
         if !can_compare(view) {
             return Some(Ok(()));
         }
         let round = self.comparison.round.get_or_insert_with(|| {
-            self.hashes.ask(Asker::Member(own.config.node_id), view.revision());
-            Round::new(view.revision(), own.now, own.config.request_timeout())
+            self.hashes.request(HashRequester::Member(ctx.config.node_id), view.revision());
+            HashRound::new(view.revision(), ctx.now, ctx.config.request_timeout())
         });
-        if round.poll_members(own, members(view), out) {
+        if round.poll_members(ctx, members(view), out) {
             return None;
         }
         let revision = round.revision;
-        let verdict = round.judge(own.config.node_id, members(view).count());
+        let verdict = round.evaluate(ctx.config.node_id, members(view).count());
         self.comparison.round = None;
-        let Verdict::Corrupt(corrupt) = verdict else { return Some(Ok(())) };
-        let is_outvoted = corrupt.contains(&own.config.node_id);
+        let CheckResult::Corrupt(corrupt) = verdict else { return Some(Ok(())) };
+        let is_outvoted = corrupt.contains(&ctx.config.node_id);
         let is_wrong = is_outvoted || corrupt == [NodeId(0)];
         Some(if is_wrong { Err(HaltReason::Inconsistent { revision, is_outvoted }) } else { Ok(()) })
     }
@@ -255,20 +255,21 @@ mod tests {
     #[test]
     fn who_differs_from_a_quorum_is_corrupt_and_who_has_compacted_meanwhile_is_passed_over() {
         let reply = |(compacted, hash)| HashReply { revision: 9, compacted, hash };
-        let judged = |told: &[(i64, u32)], members| {
-            let told = told.iter().enumerate().map(|(at, told)| (NodeId(at as u64 + 1), reply(*told)));
-            let round = Round { told: told.collect(), ..Round::new(9, Instant::default(), PATIENCE) };
-            round.judge(NodeId(1), members)
+        let dedup = |replies: &[(i64, u32)], members| {
+            let replies = replies.iter().enumerate().map(|(at, replies)| (NodeId(at as u64 + 1), reply(*replies)));
+            let round =
+                HashRound { replies: replies.collect(), ..HashRound::new(9, Instant::default(), HASH_REPLY_TIMEOUT) };
+            round.evaluate(NodeId(1), members)
         };
-        let corrupt = |members: &[u64]| Verdict::Corrupt(members.iter().copied().map(NodeId).collect());
-        assert_eq!(judged(&[(3, 7), (3, 7), (3, 7)], 3), Verdict::Agree);
-        assert_eq!(judged(&[(3, 7), (3, 7)], 3), Verdict::Open, "one was silent");
-        assert_eq!(judged(&[(3, 7), (3, 7), (5, 1)], 3), Verdict::Open, "one has another history");
-        assert_eq!(judged(&[(3, 7), (3, 7), (3, 1)], 3), corrupt(&[3]));
-        assert_eq!(judged(&[(3, 7), (3, 1), (3, 1)], 3), corrupt(&[1]), "also if it leads");
-        assert_eq!(judged(&[(3, 7), (3, 1), (3, 2), (3, 7), (3, 7)], 5), corrupt(&[2, 3]));
-        assert_eq!(judged(&[(3, 7), (3, 1)], 3), corrupt(&[0]), "two of three are a quorum only if they agree");
-        assert_eq!(judged(&[(3, 7), (3, 7), (3, 1), (3, 1)], 4), corrupt(&[0]));
-        assert_eq!(judged(&[(10, 0), (10, 0), (10, 0)], 3), Verdict::Open, "it is gone everywhere");
+        let corrupt = |members: &[u64]| CheckResult::Corrupt(members.iter().copied().map(NodeId).collect());
+        assert_eq!(dedup(&[(3, 7), (3, 7), (3, 7)], 3), CheckResult::Agree);
+        assert_eq!(dedup(&[(3, 7), (3, 7)], 3), CheckResult::Open, "one was silent");
+        assert_eq!(dedup(&[(3, 7), (3, 7), (5, 1)], 3), CheckResult::Open, "one has another history");
+        assert_eq!(dedup(&[(3, 7), (3, 7), (3, 1)], 3), corrupt(&[3]));
+        assert_eq!(dedup(&[(3, 7), (3, 1), (3, 1)], 3), corrupt(&[1]), "also if it leads");
+        assert_eq!(dedup(&[(3, 7), (3, 1), (3, 2), (3, 7), (3, 7)], 5), corrupt(&[2, 3]));
+        assert_eq!(dedup(&[(3, 7), (3, 1)], 3), corrupt(&[0]), "two of three are a quorum only if they agree");
+        assert_eq!(dedup(&[(3, 7), (3, 7), (3, 1), (3, 1)], 4), corrupt(&[0]));
+        assert_eq!(dedup(&[(10, 0), (10, 0), (10, 0)], 3), CheckResult::Open, "it is gone everywhere");
     }
 }

@@ -9,7 +9,7 @@
 use crate::config::HASHES_ARE_TOLD_SINCE;
 use crate::digest::Digest;
 use crate::effect::Outputs;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::peer::Body;
@@ -18,30 +18,30 @@ use crate::types::{LogIndex, NodeId};
 
 /// What another member said of its state, until this one stands there, too.
 #[derive(Default)]
-pub(crate) struct Lineage {
-    told: Option<Told>,
+pub(crate) struct DivergenceCheck {
+    reported: Option<PeerDigest>,
     /// Who had another state at the same place.
-    other: Option<NodeId>,
+    diverged: Option<NodeId>,
 }
 
-struct Told {
+struct PeerDigest {
     by: NodeId,
     applied: LogIndex,
     state: Digest,
 }
 
-impl Lineage {
+impl DivergenceCheck {
     /// This member's state is that at this entry.
     pub(crate) fn applied(&mut self, index: LogIndex, state: Digest) {
-        let Some(told) = self.told.take_if(|told| told.applied <= index) else { return };
-        if told.applied == index && told.state != state {
-            self.other = Some(told.by);
+        let Some(reported) = self.reported.take_if(|reported| reported.applied <= index) else { return };
+        if reported.applied == index && reported.state != state {
+            self.diverged = Some(reported.by);
         }
     }
 
     /// Who turned out to have another state than this member had there.
-    pub(crate) fn take_other(&mut self) -> Option<NodeId> {
-        self.other.take()
+    pub(crate) fn take_diverged(&mut self) -> Option<NodeId> {
+        self.diverged.take()
     }
 }
 
@@ -54,14 +54,14 @@ impl Store {
         let state = Digest(u128::from(hello.state_high) << 64 | u128::from(hello.state_low));
         let applied = LogIndex(hello.applied);
         // One that was told before and is still to be reached comes first.
-        if applied > LogIndex(0) && self.lineage.told.as_ref().is_none_or(|told| told.by != by) {
-            self.lineage.told = Some(Told { by, applied, state });
-            self.lineage.applied(self.applied(), self.state.digest());
+        if applied > LogIndex(0) && self.divergence.reported.as_ref().is_none_or(|reported| reported.by != by) {
+            self.divergence.reported = Some(PeerDigest { by, applied, state });
+            self.divergence.applied(self.applied(), self.state.digest());
         }
     }
 
     /// As the leader, tells these members where it stands.
-    pub(crate) fn tell_state(&self, own: &Own, log: &Log, to: Option<NodeId>, out: &mut Outputs) {
+    pub(crate) fn send_state_digest(&self, ctx: &NodeContext, log: &Log, to: Option<NodeId>, out: &mut Outputs) {
         let view = self.state.as_view();
         if !log.consensus.is_leader() || view.version() < HASHES_ARE_TOLD_SINCE {
             return;
@@ -69,9 +69,9 @@ impl Store {
         let Digest(state) = self.state.digest();
         let (applied, state_low, state_high) = (self.applied().0, state as u64, (state >> 64) as u64);
         let hello = pb::Hello { applied, state_low, state_high, differs: false };
-        let others = view.members().map(|member| NodeId(member.id)).filter(|id| *id != own.config.node_id);
+        let others = view.members().map(|member| NodeId(member.id)).filter(|id| *id != ctx.config.node_id);
         for member in others.filter(|id| to.is_none_or(|to| to == *id)) {
-            own.send_peer(member, Body::Hello(hello), out);
+            ctx.send_peer(member, Body::Hello(hello), out);
         }
     }
 }

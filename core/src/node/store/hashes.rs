@@ -12,7 +12,7 @@ use crate::contract::{Response, Status};
 use crate::effect::{Effect, Garbage, HashWork, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::peer::Body;
@@ -26,7 +26,7 @@ const COMPACTIONS_MAX: usize = 10;
 
 /// Who wants to know a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asker {
+pub(crate) enum HashRequester {
     /// A client, of what a compaction left behind. Others are told by a read.
     Client(CallId),
     /// A member that compares the others with itself; this one, too.
@@ -54,7 +54,7 @@ enum OfCompaction {
 pub(crate) struct Hashes {
     /// Oldest first, which is also the order in which their hashes are taken.
     compactions: VecDeque<Compaction>,
-    askers: Vec<(Asker, Revision)>,
+    requesters: Vec<(HashRequester, Revision)>,
     /// The one that the driver takes, still without the hash.
     begun: Option<(HashId, HashReply)>,
     /// The last one that it took, if that is no compaction's, until it is told.
@@ -89,9 +89,9 @@ impl Hashes {
     }
 
     /// Somebody wants to know the hash up to a revision, as soon as that is applied. A member has one wish at a time.
-    pub(crate) fn ask(&mut self, asker: Asker, revision: Revision) {
-        self.askers.retain(|(other, _)| *other != asker);
-        self.askers.push((asker, revision));
+    pub(crate) fn request(&mut self, requester: HashRequester, revision: Revision) {
+        self.requesters.retain(|(other, _)| *other != requester);
+        self.requesters.push((requester, revision));
     }
 
     /// The driver took a hash.
@@ -107,7 +107,7 @@ impl Hashes {
     fn has_work(&self) -> bool {
         let is_due = |last: &Compaction| matches!(last.hash, OfCompaction::Due(_));
         let waits = self.begun.is_none() && self.compactions.back().is_some_and(is_due);
-        waits || !self.askers.is_empty() || self.taken.is_some()
+        waits || !self.requesters.is_empty() || self.taken.is_some()
     }
 
     /// What can be told of the history up to `revision`; `None` if it is to be waited for.
@@ -124,16 +124,16 @@ impl Hashes {
     }
 
     /// Takes out who can be told.
-    fn told(&mut self, view: &StoreView) -> Vec<(Asker, HashReply)> {
-        let mut told = Vec::new();
-        for (asker, revision) in std::mem::take(&mut self.askers) {
+    fn take_answerable(&mut self, view: &StoreView) -> Vec<(HashRequester, HashReply)> {
+        let mut answerable = Vec::new();
+        for (requester, revision) in std::mem::take(&mut self.requesters) {
             match self.known(view, revision) {
-                Some(known) => told.push((asker, known)),
-                None => self.askers.push((asker, revision)),
+                Some(known) => answerable.push((requester, known)),
+                None => self.requesters.push((requester, revision)),
             }
         }
         self.taken = None;
-        told
+        answerable
     }
 
     /// Has the next hash taken: those of compactions first, as they keep what was swept.
@@ -148,7 +148,7 @@ impl Hashes {
                 OfCompaction::Begun | OfCompaction::Taken(_) => unreachable!("it is due"),
             },
             None => {
-                let asked = self.askers.iter().find(|(_, revision)| *revision <= view.revision());
+                let asked = self.requesters.iter().find(|(_, revision)| *revision <= view.revision());
                 asked.map(|(_, revision)| (view.clone(), *revision))
             }
         };
@@ -169,25 +169,27 @@ fn discard(compaction: Compaction, out: &mut Outputs) {
 
 impl Store {
     /// Tells the hashes that are known, and has the next one taken.
-    pub(crate) fn advance_hashes(&mut self, own: &Own, clients: &mut Clients, log: &Log, out: &mut Outputs) {
+    pub(crate) fn advance_hashes(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         if !self.hashes.has_work() {
             return;
         }
-        for (asker, known) in self.hashes.told(self.state.as_view()) {
-            match asker {
-                Asker::Client(call) => {
+        for (requester, known) in self.hashes.take_answerable(self.state.as_view()) {
+            match requester {
+                HashRequester::Client(call) => {
                     let HashReply { revision: hash_revision, compacted: compact_revision, hash } = known;
                     if compact_revision > hash_revision {
                         clients.reply(call, Err(Status::Compacted), out);
                         continue;
                     }
-                    let header = Some(self.header(own, log));
+                    let header = Some(self.header(ctx, log));
                     let response = etcd::HashKvResponse { header, hash, compact_revision, hash_revision };
                     out.mark(Mark::HashOfCompaction);
                     clients.reply(call, Ok(Response::HashKv(response)), out);
                 }
-                Asker::Member(member) if member == own.config.node_id => self.comparison.told(member, known),
-                Asker::Member(member) => own.send_peer(member, Body::HashReply(known), out),
+                HashRequester::Member(member) if member == ctx.config.node_id => {
+                    self.comparison.on_reply(member, known)
+                }
+                HashRequester::Member(member) => ctx.send_peer(member, Body::HashReply(known), out),
             }
         }
         self.hashes.begin(self.state.as_view(), out);

@@ -7,7 +7,7 @@ use crate::lease_clock::Renewal;
 use crate::log::Entry;
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::context::{Own, request_id};
+use crate::node::context::{NodeContext, request_id};
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
@@ -17,23 +17,23 @@ impl Store {
     /// An entry is about to be applied. If it is the first one of this leader's term, the clock begins: the state has
     /// all that former leaders wrote down and were told, and nothing about leases was answered in this term before.
     /// What was granted by entries of former terms, and is answered only now, counts from now like the others.
-    pub(crate) fn begin_lease_clock(&mut self, own: &Own, entry: &Entry) {
+    pub(crate) fn begin_lease_clock(&mut self, ctx: &NodeContext, entry: &Entry) {
         if self.leads_in == Some(entry.term) {
-            self.leases.lead(own.now);
+            self.leases.lead(ctx.now);
             self.leads_in = None;
         }
     }
 
     /// Proposes what the leader's clock has to write down of leases.
-    pub(crate) fn checkpoint_leases(&mut self, own: &Own, clients: &mut Clients, log: &mut Log) {
+    pub(crate) fn checkpoint_leases(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log) {
         if !log.consensus.leads_with_commit() {
             return;
         }
         let mut due = Vec::new();
-        self.leases.poll_checkpoints(own.now, &mut due);
-        if !due.is_empty() && !self.propose_lease_checkpoint(own, clients, log, &due, &Caller::Nobody) {
+        self.leases.poll_checkpoints(ctx.now, &mut due);
+        if !due.is_empty() && !self.propose_lease_checkpoint(ctx, clients, log, &due, &Caller::Nobody) {
             for (lease, _) in due {
-                self.leases.not_checkpointed(lease, own.now + own.config.heartbeat_interval);
+                self.leases.not_checkpointed(lease, ctx.now + ctx.config.heartbeat_interval);
             }
         }
     }
@@ -42,16 +42,16 @@ impl Store {
     /// asked has to wait: [`Reads::park`](crate::node::clients::reads::Reads::park).
     pub(crate) fn renew_lease(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         (lease, caller): (LeaseId, &Caller),
         out: &mut Outputs,
     ) -> Renewal {
-        let renewal = self.leases.renew(lease, own.now);
+        let renewal = self.leases.renew(lease, ctx.now);
         if renewal == (Renewal::Checkpointed { clear: true }) {
             out.mark(Mark::LeaseCheckpointCleared);
-            if !self.propose_lease_checkpoint(own, clients, log, &[(lease, 0)], caller) {
+            if !self.propose_lease_checkpoint(ctx, clients, log, &[(lease, 0)], caller) {
                 self.leases.not_cleared(lease);
             }
         }
@@ -61,13 +61,13 @@ impl Store {
     /// A checkpoint is applied. Who waits for one that cleared a lease's need not wait for a tick.
     pub(crate) fn lease_checkpointed(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         clients: &mut Clients,
         log: &Log,
         lease: LeaseId,
         remaining_s: i64,
     ) {
-        self.leases.checkpointed(lease, remaining_s, own.now);
+        self.leases.checkpointed(lease, remaining_s, ctx.now);
         if remaining_s == 0 && log.consensus.is_leader() {
             clients.reads.unpark_soon();
         }
@@ -77,7 +77,7 @@ impl Store {
     /// nothing is forwarded, and while it leads, nothing that was taken is lost.
     fn propose_lease_checkpoint(
         &self,
-        own: &Own,
+        ctx: &NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         remaining: &[(LeaseId, i64)],
@@ -88,47 +88,47 @@ impl Store {
             remaining_ttl: *remaining_ttl,
         };
         let checkpoints = remaining.iter().map(checkpoint).collect();
-        let id = request_id(own.boot, clients.proposals.next_sequence());
-        let data = own.encode_entry(etcd::InternalRaftRequest {
+        let id = request_id(ctx.boot, clients.proposals.next_sequence());
+        let data = ctx.encode_entry(etcd::InternalRaftRequest {
             header: Some(caller.header(id)),
             lease_checkpoint: Some(etcd::LeaseCheckpointRequest { checkpoints, seen_index: self.applied().0 }),
             ..Default::default()
         });
-        log.try_propose(own, self.applied(), data).is_ok()
+        log.try_propose(ctx, self.applied(), data).is_ok()
     }
 
     /// The clock knows the lease, if there is one, however far it is with taking leases in.
-    pub(crate) fn adopt_lease(&mut self, own: &Own, id: LeaseId) {
+    pub(crate) fn adopt_lease(&mut self, ctx: &NodeContext, id: LeaseId) {
         if let Some(time) = self.state.as_view().lease_time(id) {
-            self.leases.adopt(id, time, own.now);
+            self.leases.adopt(id, time, ctx.now);
         }
     }
 
     /// Proposes to revoke what the leader's clock says has ended.
-    pub(crate) fn expire_leases(&mut self, own: &Own, clients: &mut Clients, log: &mut Log, out: &mut Outputs) {
+    pub(crate) fn expire_leases(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log, out: &mut Outputs) {
         if !log.consensus.leads_with_commit() {
             return;
         }
         let mut expired = Vec::new();
-        self.leases.poll_expired(own.now, &mut expired);
+        self.leases.poll_expired(ctx.now, &mut expired);
         let term = log.consensus.soft_state().term;
         for lease in expired {
             let is_resumed = self.leases.is_resumed(lease);
-            let id = request_id(own.boot, clients.proposals.next_sequence());
-            let data = own.encode_entry(etcd::InternalRaftRequest {
+            let id = request_id(ctx.boot, clients.proposals.next_sequence());
+            let data = ctx.encode_entry(etcd::InternalRaftRequest {
                 header: Some(self.state.as_view().member_as_caller().header(id)),
                 lease_revoke: Some(etcd::LeaseRevokeRequest { id: lease.0 }),
                 ..Default::default()
             });
             // Only this leader may say so: nothing is forwarded. What is refused is tried again a little later.
-            match log.try_propose(own, self.applied(), data) {
+            match log.try_propose(ctx, self.applied(), data) {
                 Ok(()) => {
                     out.notes.push(Note::LeaseExpired { lease, term });
                     if is_resumed {
                         out.mark(Mark::LeaseResumed);
                     }
                 }
-                Err(_) => self.leases.not_proposed(lease, own.now + own.config.heartbeat_interval),
+                Err(_) => self.leases.not_proposed(lease, ctx.now + ctx.config.heartbeat_interval),
             }
         }
     }

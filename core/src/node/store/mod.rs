@@ -23,17 +23,17 @@ use crate::contract::Response;
 use crate::effect::Outputs;
 use crate::lease_clock::LeaseClock;
 use crate::log::{Entry, SnapshotMeta};
-use crate::node::context::Own;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::attributes::Attributes;
 use crate::node::store::auto_compaction::Compactor;
 use crate::node::store::corruption_check::Comparison;
-use crate::node::store::divergence::Lineage;
+use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
 use crate::node::store::quota::Quota;
 use crate::node::store::sweep::Sweep;
 use crate::node::store::tokens::TokenClock;
-use crate::node::store::watch_auth::Probation;
+use crate::node::store::watch_auth::UnverifiedWatchers;
 use crate::proto::etcdserverpb as etcd;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::state_machine::StateMachine;
@@ -58,9 +58,9 @@ pub(crate) struct Store {
     pub(crate) compactor: Compactor,
     pub(crate) hashes: Hashes,
     pub(crate) comparison: Comparison,
-    pub(crate) lineage: Lineage,
+    pub(crate) divergence: DivergenceCheck,
     pub(crate) token_clock: TokenClock,
-    pub(crate) probation: Probation,
+    pub(crate) unverified_watchers: UnverifiedWatchers,
 }
 
 impl Store {
@@ -81,9 +81,9 @@ impl Store {
             compactor: Compactor::new(config.auto_compaction, now),
             hashes: Hashes::default(),
             comparison: Comparison::new(config, now),
-            lineage: Lineage::default(),
+            divergence: DivergenceCheck::default(),
             token_clock: TokenClock::default(),
-            probation: Probation::default(),
+            unverified_watchers: UnverifiedWatchers::default(),
         }
     }
 
@@ -100,19 +100,19 @@ impl Store {
     }
 
     /// The header of this member's responses.
-    pub(crate) fn header(&self, own: &Own, log: &Log) -> ResponseHeader {
+    pub(crate) fn header(&self, ctx: &NodeContext, log: &Log) -> ResponseHeader {
         let term = log.consensus.soft_state().term;
         ResponseHeader {
-            cluster_id: own.config.cluster_id.0,
-            member_id: own.config.node_id.0,
+            cluster_id: ctx.config.cluster_id.0,
+            member_id: ctx.config.node_id.0,
             revision: self.state.as_view().revision(),
             raft_term: term.0,
         }
     }
 
     /// Completes a response's header, which has its revision from the state machine.
-    pub(crate) fn stamp(&self, own: &Own, log: &Log, mut response: Response) -> Response {
-        let here = self.header(own, log);
+    pub(crate) fn stamp(&self, ctx: &NodeContext, log: &Log, mut response: Response) -> Response {
+        let here = self.header(ctx, log);
         let header = response.header_mut().get_or_insert_default();
         *header = etcd::ResponseHeader { revision: header.revision, ..here };
         response
@@ -121,14 +121,14 @@ impl Store {
     /// Entries up to `last` are applied: the store shows it, consensus and watchers know it.
     pub(crate) fn publish_applied(
         &mut self,
-        own: &Own,
+        ctx: &NodeContext,
         log: &mut Log,
         last: Option<(LogIndex, Term)>,
         out: &mut Outputs,
     ) {
         let Some((index, term)) = last else { return };
         log.consensus.applied_to(index, term);
-        let header = self.header(own, log);
-        self.watches.applied(self.state.as_view(), &header, own.now, out);
+        let header = self.header(ctx, log);
+        self.watches.applied(self.state.as_view(), &header, ctx.now, out);
     }
 }

@@ -11,8 +11,8 @@ use crate::contract::Caller;
 use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::clients::Clients;
-use crate::node::clients::propose::OwnProposal;
-use crate::node::context::Own;
+use crate::node::clients::propose::InternalProposal;
+use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb::{AuthChange, InternalRaftRequest, TokenUpkeep};
@@ -25,7 +25,7 @@ const LOOKS_PER_TTL: u32 = 16;
 /// The leader waits so many looks longer, for the others to tell of a use at the last moment.
 const LOOKS_OF_GRACE: u32 = 2;
 /// One entry tells of so many tokens at most.
-const TOLD_MAX: usize = 8_192;
+const TOKENS_PER_ENTRY_MAX: usize = 8_192;
 
 /// What a member knows of the age of tokens.
 #[derive(Default)]
@@ -35,12 +35,12 @@ pub(crate) struct TokenClock {
     /// How far the log was applied at the last looks, oldest first.
     samples: VecDeque<(Instant, LogIndex)>,
     next_look: Instant,
-    proposal: OwnProposal,
+    proposal: InternalProposal,
 }
 
 impl TokenClock {
     /// A caller asks for something.
-    pub(crate) fn shown(&mut self, view: &StoreView, caller: &Caller) {
+    pub(crate) fn record_use(&mut self, view: &StoreView, caller: &Caller) {
         if let Caller::Token(hash) = caller
             && !self.used.contains(hash)
             && let Some(token) = view.auth().tokens.get(hash)
@@ -61,19 +61,19 @@ impl TokenClock {
 
 impl Store {
     /// Tells of the tokens that were used, and has idle ones end, if it is time to.
-    pub(crate) fn keep_tokens(&mut self, own: &Own, clients: &mut Clients, log: &Log, out: &mut Outputs) {
+    pub(crate) fn maintain_tokens(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         let (clock, view) = (&mut self.token_clock, self.state.as_view());
-        if own.now < clock.next_look || !view.auth().is_enabled() || own.is_stopping {
+        if ctx.now < clock.next_look || !view.auth().is_enabled() || ctx.is_stopping {
             return;
         }
-        let between = (own.config.token_ttl / LOOKS_PER_TTL).max(own.config.heartbeat_interval);
-        let life = own.config.token_ttl + between * LOOKS_OF_GRACE;
-        clock.next_look = own.now + between;
-        clock.samples.push_back((own.now, view.applied()));
-        let old = std::iter::from_fn(|| clock.samples.pop_front_if(|(at, _)| *at + life <= own.now)).last();
-        let has_idle = |index: &LogIndex| log.tends_store(own) && view.auth().tokens.idle_since(*index).is_some();
+        let between = (ctx.config.token_ttl / LOOKS_PER_TTL).max(ctx.config.heartbeat_interval);
+        let lifetime = ctx.config.token_ttl + between * LOOKS_OF_GRACE;
+        clock.next_look = ctx.now + between;
+        clock.samples.push_back((ctx.now, view.applied()));
+        let old = std::iter::from_fn(|| clock.samples.pop_front_if(|(at, _)| *at + lifetime <= ctx.now)).last();
+        let has_idle = |index: &LogIndex| log.is_active_leader(ctx) && view.auth().tokens.idle_since(*index).is_some();
         let idle_since = old.map(|(_, index)| index).filter(has_idle);
-        if (idle_since.is_none() && clock.used.is_empty()) || clients.is_under_way(own, clock.proposal) {
+        if (idle_since.is_none() && clock.used.is_empty()) || clients.is_under_way(ctx, clock.proposal) {
             return;
         }
         if idle_since.is_some() {
@@ -81,9 +81,9 @@ impl Store {
         }
         let mut used: Vec<Bytes> = clock.used.iter().cloned().collect();
         used.sort_by_cached_key(|hash| view.auth().tokens.get(hash).map(|token| token.used));
-        used.truncate(TOLD_MAX);
+        used.truncate(TOKENS_PER_ENTRY_MAX);
         let auth = Some(AuthChange::Tokens(TokenUpkeep { used, idle_since: idle_since.unwrap_or_default().0 }));
         let entry = InternalRaftRequest { auth, ..Default::default() };
-        clock.proposal = clients.queue_internal(own, clock.proposal, entry, out);
+        clock.proposal = clients.queue_internal(ctx, clock.proposal, entry, out);
     }
 }

@@ -68,10 +68,10 @@ fn the_member_that_differs_from_a_quorum_gets_the_alarm_whoever_leads() {
         cluster.run_ms(3_000);
         assert!(cluster.marked(leader, Mark::MembersAgree));
         assert_eq!(corrupt(&cluster), NOBODY);
-        let spoiled = (leader + from_leader) % 3;
-        spoil(&mut cluster, spoiled, "k");
+        let damaged_files = (leader + from_leader) % 3;
+        spoil(&mut cluster, damaged_files, "k");
         cluster.run_ms(3_000);
-        assert_eq!(corrupt(&cluster), [spoiled as u64 + 1]);
+        assert_eq!(corrupt(&cluster), [damaged_files as u64 + 1]);
         assert!(cluster.marked(leader, Mark::MembersDiffer));
         assert_eq!(cluster.ask(0, put("l")), Err(Status::Corrupt));
     }
@@ -114,11 +114,11 @@ fn a_member_that_finds_its_state_to_be_another_one_has_all_compared() {
     cluster.ask(leader, put("k")).expect("put");
     cluster.run_ms(3_000);
     assert_eq!(cluster.marks(leader, Mark::MembersAgree), 0, "nobody asks for it");
-    let spoiled = (leader + 1) % 3;
-    spoil(&mut cluster, spoiled, "k");
+    let damaged_files = (leader + 1) % 3;
+    spoil(&mut cluster, damaged_files, "k");
     cluster.run_ms(3_000);
-    assert!(cluster.marked(spoiled, Mark::OtherState));
-    assert_eq!(corrupt(&cluster), [spoiled as u64 + 1]);
+    assert!(cluster.marked(damaged_files, Mark::OtherState));
+    assert_eq!(corrupt(&cluster), [damaged_files as u64 + 1]);
 }
 
 #[test]
