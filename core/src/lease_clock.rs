@@ -1,24 +1,24 @@
-//! The leader's clock over the replicated leases: deadlines are local, and only ever propose.
+//! The leader's lease deadlines. They are local state, and an expired deadline only causes a revocation to be proposed.
 //!
-//! Which leases exist is replicated state; when one ends is known to the leader alone, by its monotonic clock. A lease
-//! whose deadline has passed is not dead: it dies when its revoke is applied (contract, section 1.3). So a deadline may
-//! be late and must never be early, and a member that does not lead has none at all.
+//! The set of leases is replicated, but only the leader knows when each one expires, by its monotonic clock. A lease
+//! whose deadline has passed still exists until its revocation is applied (contract, section 1.3). So a deadline may be
+//! late but must never be early, and followers have no deadlines.
 //!
-//! So that a change of leader does not start every lease anew, the leader writes down now and then how long its leases
-//! have left: checkpoints, which are entries. The next leader gives each lease the remaining time of its last one, or
-//! its full time. What makes this safe:
+//! To keep a leader change from resetting every lease, the leader periodically proposes *lease checkpoints*: entries
+//! with the leases' remaining TTLs. The next leader gives each lease the TTL of its last checkpoint, or its full TTL.
+//! This is safe for three reasons:
 //!
-//! * A checkpoint is made before the next leadership begins that counts it, so that what it says can only be too long
-//!   by then: entries of a former leader are in a leader's log before it leads, or never. A leadership begins here when
-//!   the first entry of its term is applied, and with it all that came before.
-//! * A renewal is not acknowledged before a checkpoint that says less is cleared, that is, replaced by one that says
-//!   "full time" and is applied ([`Renewal::Checkpointed`]); nor while one is on its way that was made before the
-//!   renewal, and would be applied after it.
-//! * A checkpoint that a deposed leader made may be applied later, under a leader after its successor: but only if the
-//!   first entry of the successor's term was never committed. Then the successor has not renewed anything, for it
-//!   answers nothing about leases before that entry is applied.
+//! - A checkpoint is created before the leadership that uses it begins, so by then its TTL can only be too long: a
+//!   former leader's entry is in the new leader's log before the election, or never. For this clock, a leadership
+//!   begins when the first entry of its term is applied, and with it all earlier entries.
+//! - A renewal is not acknowledged until any checkpoint with a shorter TTL has been cleared, by applying one that means
+//!   "full TTL" ([`Renewal::Checkpointed`]). This includes a checkpoint that is still in flight, which was created
+//!   before the renewal and would be applied after it.
+//! - A deposed leader's checkpoint can be applied late, under a leader after its successor, but only if the successor
+//!   never committed the first entry of its term. In that case the successor has renewed nothing, because it answers no
+//!   lease request before that entry is applied.
 //!
-//! What this module does *not* know: which keys hang on a lease, terms, the log.
+//! This module knows nothing about terms, the log, or the keys that are attached to a lease.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -29,86 +29,88 @@ use crate::state_machine::LeaseTime;
 use crate::time::Instant;
 use crate::types::LeaseId;
 
-/// At most this many revokes, and as many checkpoints, are proposed within any [`RATE_WINDOW`] (contract, section 1.3).
+/// The maximum number of revocations, and separately of checkpoints, in any [`RATE_WINDOW`] (contract, section 1.3).
 const PER_WINDOW_MAX: usize = 1000;
 /// At most this many revokes are proposed at once.
 const REVOKES_PER_BATCH_MAX: usize = 500;
 /// At most this many leases are in one checkpoint.
 const CHECKPOINTS_PER_BATCH_MAX: usize = 1000;
-/// The span over which they are counted.
+/// The window of the rate limits.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
-/// At most this many leases are taken into the clock, or let go, at once.
+/// The maximum number of leases that are loaded or freed in one step.
 const LEASES_PER_SLICE: usize = 1000;
-/// A proposed revoke, or clearing of a checkpoint, that was not applied for this long is proposed again (contract,
+/// A revocation, or the clearing of a checkpoint, is proposed again if it is not applied within this time (contract,
 /// section 1.3).
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// What became of a keepalive.
+/// The result of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// The lease has its full time again.
+    /// The lease was reset to its full TTL.
     Renewed {
-        /// That time, in seconds; the client is told.
+        /// The TTL for the response, in seconds.
         ttl_s: i64,
     },
-    /// The lease has its full time again by this clock, but a checkpoint that says less is applied or on its way, and
-    /// would have the next leader end it early. Wait until that is cleared, and try again, before answering.
+    /// The local deadline was reset, but a checkpoint with a shorter TTL is applied or in flight, so the next leader
+    /// would expire the lease early. The caller must retry after that checkpoint is cleared, and only then respond.
     Checkpointed {
-        /// Whether a checkpoint that clears it, one of 0 seconds, has to be proposed now; else that is done.
+        /// Whether the caller must now propose a checkpoint of 0 seconds to clear it. If false, one is already in
+        /// flight.
         clear: bool,
     },
-    /// There is no such lease: the client is told a TTL of 0.
+    /// The lease does not exist. The response has a TTL of 0.
     Unknown,
-    /// The lease is past its deadline or its revoke is proposed, so it must not be promised to anybody any more. It may
-    /// still live if this member stops leading before the revoke is applied: wait for either before answering.
+    /// The deadline has passed or a revocation is proposed, so the lease cannot be renewed. It may still survive if
+    /// this member loses leadership before the revocation is applied, so the caller must wait for either before it
+    /// responds.
     Expired,
-    /// This member does not lead and has no deadlines; ask the leader.
+    /// This member is not the leader. The request must go to the leader.
     NotLeading,
 }
 
-/// What a leader's clock says of a lease's remaining time.
+/// The result of looking up a lease's remaining TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remaining {
-    /// So many whole seconds, cut off towards zero as etcd does it: a lease that waits for its revoke has 0 left, and
-    /// after a second less than that.
+    /// The remaining seconds, truncated toward zero as in etcd. An expired lease that is not revoked yet has 0, and a
+    /// negative value after one second.
     Seconds(i64),
-    /// There is no such lease.
+    /// The lease does not exist.
     Unknown,
-    /// This member does not lead and has no deadlines; ask the leader.
+    /// This member is not the leader. The request must go to the leader.
     NotLeading,
 }
 
-/// One lease of a leader.
+/// The leader's local state for one lease.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
-    /// The granted time, in seconds.
+    /// The granted TTL in seconds.
     ttl_s: i64,
-    /// It must not end before this.
+    /// The lease must not expire before this time.
     deadline: Instant,
-    /// When it has to be looked at next: at its deadline, or for a retry of its revoke.
+    /// When to propose its revocation: at the deadline, or at the next retry.
     due: Instant,
-    /// Whether a revoke was proposed in this leadership.
+    /// Whether a revocation was proposed during this leadership.
     revoke_proposed: bool,
     checkpoint: Checkpoint,
 }
 
-/// What there is of checkpoints of one lease.
+/// The checkpoint state of one lease.
 #[derive(Clone, Copy, Debug, Default)]
 struct Checkpoint {
-    /// When to make the next one, if that is planned.
+    /// When the next checkpoint is due, if one is scheduled.
     next_at: Option<Instant>,
-    /// One that says less than the full time is applied, and none that clears it.
+    /// Whether a checkpoint with less than the full TTL is applied and has not been cleared.
     is_applied: bool,
-    /// One that says less than the full time was proposed in this leadership, and is not applied yet. It is not lost
-    /// while the leadership lasts.
+    /// Whether such a checkpoint was proposed during this leadership and is not applied yet. It cannot be lost while
+    /// the leadership lasts.
     is_proposed: bool,
-    /// One that clears the others was proposed; when to propose it again.
+    /// If a clearing checkpoint is in flight: when to propose it again.
     clear_again_at: Option<Instant>,
-    /// The deadline is what a checkpoint said at the beginning of this leadership.
+    /// Whether the deadline comes from an earlier leader's checkpoint.
     is_resumed: bool,
 }
 
-/// How many of something were proposed within the last [`RATE_WINDOW`].
+/// A rate limiter that counts the proposals within the last [`RATE_WINDOW`].
 #[derive(Debug, Default)]
 struct Pace {
     proposed: VecDeque<(Instant, usize)>,
@@ -119,7 +121,7 @@ impl Pace {
         self.proposed.iter().map(|(_, count)| count).sum()
     }
 
-    /// How many more may be proposed at `now`.
+    /// Forgets proposals that have left the window, and returns how many more are allowed at `now`.
     fn budget(&mut self, now: Instant) -> usize {
         while self.proposed.front().is_some_and(|(at, _)| *at + RATE_WINDOW <= now) {
             self.proposed.pop_front();
@@ -135,7 +137,7 @@ impl Pace {
         }
     }
 
-    /// When what is due at `due` may be proposed.
+    /// Returns the earliest time, not before `due`, at which the rate limit allows another proposal.
     fn not_before(&self, due: Instant) -> Instant {
         match self.proposed.front() {
             Some((oldest, _)) if self.recent() >= PER_WINDOW_MAX => due.max(*oldest + RATE_WINDOW),
@@ -144,32 +146,32 @@ impl Pace {
     }
 }
 
-/// The deadlines of all leases while this member leads; empty otherwise.
+/// The deadlines of all leases while this member is the leader. Empty on a follower.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
-    /// Added to every lease at the start of a leadership.
+    /// The time that is added to every lease when a leadership begins.
     extension: Duration,
-    /// Between two checkpoints of a lease.
+    /// The time between two checkpoints of a lease.
     checkpoint_interval: Duration,
     leading: bool,
-    /// When the leadership began and how far its leases are taken in, until all are.
+    /// The progress of loading the existing leases at the start of a leadership, until all are loaded.
     adopting: Option<Adopting>,
     leases: BTreeMap<LeaseId, Lease>,
     orders: Orders,
     revokes: Pace,
     checkpoints: Pace,
-    /// The deadlines of leaderships that are over, on their way out.
+    /// The deadlines of former leaderships, which are freed in slices.
     over: Vec<Past>,
 }
 
-/// The leases in the orders in which they are asked for.
+/// Indexes of the leases by time.
 #[derive(Debug, Default)]
 struct Orders {
-    /// Every lease at its `due`.
+    /// All leases, ordered by `due`.
     due: BTreeSet<(Instant, LeaseId)>,
-    /// Every lease at its deadline. Persistent: it is given away with each read of all leases.
+    /// All leases, ordered by deadline. This is a persistent set, because each LeaseLeases request gets a copy.
     deadlines: OrdSet<(Instant, LeaseId)>,
-    /// Every lease whose next checkpoint is planned, at its time.
+    /// The leases with a scheduled checkpoint, ordered by its time.
     checkpoints: BTreeSet<(Instant, LeaseId)>,
 }
 
@@ -192,45 +194,44 @@ impl Orders {
     }
 }
 
-/// What a leadership that is over leaves behind.
+/// The state of a former leadership, which is not freed yet.
 #[derive(Debug)]
 struct Past {
     leases: BTreeMap<LeaseId, Lease>,
     orders: Orders,
 }
 
-/// The beginning of a leadership, whose leases are taken in slice by slice. One that is not taken in yet only lives
-/// longer.
+/// The progress of a new leader in loading the existing leases, slice by slice. A lease that is not loaded yet can only
+/// expire late, which is safe.
 #[derive(Clone, Copy, Debug)]
 struct Adopting {
     /// When the leadership began.
     since: Instant,
-    /// The last lease that was taken in.
+    /// The last lease that was loaded.
     after: Option<LeaseId>,
 }
 
 impl LeaseClock {
-    /// A clock that does not lead.
+    /// Creates the clock of a member that is not the leader.
     ///
-    /// `extension` is what every lease gets on top of its time when a leadership starts: one election timeout, during
-    /// which clients may not have found the new leader (contract, section 1.3). A lease that has more left than
-    /// `checkpoint_interval` gets a checkpoint after that long.
+    /// `extension` is added to every lease when a leadership begins. It is one election timeout, during which clients
+    /// may not have found the new leader (contract, section 1.3). A lease with more than `checkpoint_interval`
+    /// remaining gets a checkpoint after that interval.
     pub fn new(extension: Duration, checkpoint_interval: Duration) -> LeaseClock {
         LeaseClock { extension, checkpoint_interval, ..LeaseClock::default() }
     }
 
-    /// Starts a leadership that began at `since`: every lease gets its remaining or its full time, and the extension.
+    /// Starts a leadership at `since`. Every lease gets its checkpointed or full TTL, plus the extension.
     ///
-    /// To be called when the first entry of the leader's term is applied, and before any later one is. The leases of
-    /// the state as it is then are told by [`LeaseClock::adopt_some`], those granted by later entries by
-    /// [`LeaseClock::granted`].
+    /// Call this when the first entry of the leader's term is applied, before any later entry. Existing leases are then
+    /// loaded through [`LeaseClock::adopt_some`], and new ones are added through [`LeaseClock::granted`].
     pub fn lead(&mut self, since: Instant) {
         self.step_down();
         self.leading = true;
         self.adopting = Some(Adopting { since, after: None });
     }
 
-    /// Ends a leadership: no deadline counts any more, nothing expires, and nothing is renewed.
+    /// Ends a leadership and discards all deadlines. No lease expires or is renewed here afterwards.
     pub fn step_down(&mut self) {
         self.leading = false;
         self.adopting = None;
@@ -240,15 +241,15 @@ impl LeaseClock {
         }
     }
 
-    /// Whether leases are still to be taken in or let go: then call [`LeaseClock::adopt_some`] and
+    /// Returns whether leases remain to be loaded or freed. If so, call [`LeaseClock::adopt_some`] and
     /// [`LeaseClock::release_some`] again soon.
     pub fn has_work(&self) -> bool {
         self.adopting.is_some() || !self.over.is_empty()
     }
 
-    /// Takes in a slice of the leases that there were when the leadership began, if some are missing. `now` is when.
+    /// Loads the next slice of the leases that existed when the leadership began, if any remain.
     ///
-    /// `after` gives all leases of the applied state behind the one named, in order, with their times.
+    /// `after` must return the applied state's leases after the given ID, in ID order, with their TTLs.
     pub fn adopt_some<I>(&mut self, now: Instant, after: impl FnOnce(Option<LeaseId>) -> I)
     where
         I: Iterator<Item = (LeaseId, LeaseTime)>,
@@ -262,7 +263,7 @@ impl LeaseClock {
         self.adopting = (count == LEASES_PER_SLICE).then_some(Adopting { after: last, ..adopting });
     }
 
-    /// Takes in one lease of the applied state ahead of its turn, as somebody asks for it.
+    /// Loads one existing lease ahead of its slice, because a request needs it. Does nothing if it is already loaded.
     pub fn adopt(&mut self, id: LeaseId, time: LeaseTime, now: Instant) {
         if let Some(Adopting { since, .. }) = self.adopting
             && !self.leases.contains_key(&id)
@@ -274,7 +275,7 @@ impl LeaseClock {
         }
     }
 
-    /// Lets a slice of what former leaderships left behind go.
+    /// Frees the next slice of the deadlines from former leaderships.
     pub fn release_some(&mut self) {
         let Some(Past { leases, orders }) = self.over.last_mut() else { return };
         for _ in 0..LEASES_PER_SLICE {
@@ -288,14 +289,15 @@ impl LeaseClock {
         }
     }
 
-    /// A grant of `ttl_s` seconds was applied at `now`. Nothing happens on a member that does not lead.
+    /// Starts the deadline of a lease whose grant of `ttl_s` seconds was applied at `now`. Does nothing on a follower.
     pub fn granted(&mut self, id: LeaseId, ttl_s: i64, now: Instant) {
         if self.leading {
             self.set(id, ttl_s, deadline(now, ttl_s), Checkpoint::default(), now);
         }
     }
 
-    /// A checkpoint was applied at `now`: the state says that so many seconds remain, or with 0, the full time.
+    /// Records that a lease checkpoint was applied at `now`. A `remaining_s` of 0 means the full TTL, and clears
+    /// earlier checkpoints.
     pub fn checkpointed(&mut self, id: LeaseId, remaining_s: i64, now: Instant) {
         let Some(lease) = self.leases.get(&id).copied() else { return };
         let mut checkpoint = lease.checkpoint;
@@ -308,16 +310,16 @@ impl LeaseClock {
         self.change(id, Lease { checkpoint, ..lease }, now);
     }
 
-    /// A lease was revoked: its entry is applied.
+    /// Drops the deadline of a lease whose revocation has been applied.
     pub fn gone(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.remove(&id) {
             self.orders.remove(id, &lease);
         }
     }
 
-    /// A client keeps its lease alive at `now`.
+    /// Resets a lease's deadline to its full TTL from `now`, unless the lease has expired.
     ///
-    /// The answer must not reach the client before the leader has confirmed that it still leads, like a read.
+    /// As for a linearizable read, the client must not get the response before ReadIndex has confirmed the leadership.
     pub fn renew(&mut self, id: LeaseId, now: Instant) -> Renewal {
         if !self.leading {
             return Renewal::NotLeading;
@@ -339,14 +341,15 @@ impl LeaseClock {
         if says_less { Renewal::Checkpointed { clear } } else { Renewal::Renewed { ttl_s } }
     }
 
-    /// The checkpoint that [`Renewal::Checkpointed`] asked for could not be proposed: it is asked for again.
+    /// Reports that the clearing checkpoint which [`Renewal::Checkpointed`] requested could not be proposed. The next
+    /// renewal requests it again.
     pub fn not_cleared(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.checkpoint.clear_again_at = None;
         }
     }
 
-    /// How long a lease has left at `now`.
+    /// Returns a lease's remaining TTL at `now`.
     pub fn remaining(&self, id: LeaseId, now: Instant) -> Remaining {
         if !self.leading {
             return Remaining::NotLeading;
@@ -359,22 +362,21 @@ impl LeaseClock {
         Remaining::Seconds(left - over)
     }
 
-    /// The leases that the clock knows, in the order of their deadlines, then of their ids: O(1). None on a member that
-    /// does not lead.
+    /// Returns the loaded leases ordered by deadline and then by ID, in O(1). The set is empty on a follower.
     pub fn by_deadline(&self) -> OrdSet<(Instant, LeaseId)> {
         self.orders.deadlines.clone()
     }
 
-    /// Whether a lease's deadline is what a checkpoint said when this leadership began.
+    /// Returns whether a lease's deadline still comes from an earlier leader's checkpoint.
     pub fn is_resumed(&self, id: LeaseId) -> bool {
         self.leases.get(&id).is_some_and(|lease| lease.checkpoint.is_resumed)
     }
 
-    /// Appends to `out` the leases whose revoke has to be proposed at `now`, in the order of their deadlines (or
-    /// retries), then of their ids.
+    /// Appends to `out` the leases whose revocation must be proposed at `now`, ordered by deadline (or retry time) and
+    /// then by ID. They can no longer be renewed.
     ///
-    /// At most 500 at once and 1000 within any second; the others come with a later call, as does a lease whose revoke
-    /// was not applied for 3 s. Nothing on a member that does not lead.
+    /// Yields at most 500 per call and 1000 per second; later calls yield the rest. A lease is yielded again if its
+    /// revocation is not applied within 3 s. Yields nothing on a follower.
     pub fn poll_expired(&mut self, now: Instant, out: &mut Vec<LeaseId>) {
         let budget = self.revokes.budget(now).min(REVOKES_PER_BATCH_MAX);
         let mut count = 0;
@@ -392,7 +394,8 @@ impl LeaseClock {
         self.revokes.took(now, count);
     }
 
-    /// The revoke of an expired lease could not be proposed: [`LeaseClock::poll_expired`] says it again at `again_at`.
+    /// Reports that a revocation could not be proposed. [`LeaseClock::poll_expired`] yields the lease again at
+    /// `again_at`.
     pub fn not_proposed(&mut self, id: LeaseId, again_at: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             let was_due = self.orders.due.remove(&(lease.due, id));
@@ -402,11 +405,11 @@ impl LeaseClock {
         }
     }
 
-    /// Appends to `out` the leases of which a checkpoint has to be proposed at `now`, each with the whole seconds that
-    /// it has left, rounded up: what the next leader counts may be late and must not be early.
+    /// Appends to `out` the leases whose checkpoint must be proposed at `now`, each with its remaining seconds. These
+    /// are rounded up, because the next leader's deadline may be late but must not be early.
     ///
-    /// At most 1000 at once and within any second; the others come with a later call. A lease that has its full time
-    /// left gets none. Nothing on a member that does not lead.
+    /// Yields at most 1000 per call and per second; later calls yield the rest. Skips leases that have their full TTL
+    /// left. Yields nothing on a follower.
     pub fn poll_checkpoints(&mut self, now: Instant, out: &mut Vec<(LeaseId, i64)>) {
         let budget = self.checkpoints.budget(now).min(CHECKPOINTS_PER_BATCH_MAX);
         let mut count = 0;
@@ -427,7 +430,8 @@ impl LeaseClock {
         self.checkpoints.took(now, count);
     }
 
-    /// A checkpoint of a lease could not be proposed: [`LeaseClock::poll_checkpoints`] says it again at `again_at`.
+    /// Reports that a checkpoint could not be proposed. [`LeaseClock::poll_checkpoints`] yields the lease again at
+    /// `again_at`.
     pub fn not_checkpointed(&mut self, id: LeaseId, again_at: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             assert!(lease.checkpoint.next_at.is_none(), "none is planned while one is under way");
@@ -437,21 +441,21 @@ impl LeaseClock {
         }
     }
 
-    /// When [`LeaseClock::poll_expired`] or [`LeaseClock::poll_checkpoints`] has something to say next; nothing if there are
-    /// no deadlines.
+    /// Returns when [`LeaseClock::poll_expired`] or [`LeaseClock::poll_checkpoints`] next has work, or `None` if there
+    /// are no deadlines.
     pub fn next_wakeup(&self) -> Option<Instant> {
         let revoke = self.orders.due.first().map(|(due, _)| self.revokes.not_before(*due));
         let checkpoint = self.orders.checkpoints.first().map(|(next_at, _)| self.checkpoints.not_before(*next_at));
         revoke.into_iter().chain(checkpoint).min()
     }
 
-    /// Gives a lease its deadline, whether it had one or not.
+    /// Sets a lease's deadline, replacing any earlier one.
     fn set(&mut self, id: LeaseId, ttl_s: i64, deadline: Instant, checkpoint: Checkpoint, now: Instant) {
         let checkpoint = Checkpoint { next_at: None, ..checkpoint };
         self.change(id, Lease { ttl_s, deadline, due: deadline, revoke_proposed: false, checkpoint }, now);
     }
 
-    /// A lease is like this from `now` on. Its next checkpoint is planned if it has none that is planned or under way.
+    /// Stores a lease's new state, and schedules its next checkpoint unless one is scheduled or in flight.
     fn change(&mut self, id: LeaseId, mut lease: Lease, now: Instant) {
         let checkpoint = &mut lease.checkpoint;
         let is_under_way = checkpoint.is_proposed || checkpoint.clear_again_at.is_some();
@@ -467,12 +471,12 @@ impl LeaseClock {
     }
 }
 
-/// `ttl_s` seconds after `now`; a time that was never raised to the minimum and is negative counts as none.
+/// Returns the time `ttl_s` seconds after `now`. A negative TTL, which was never raised to the minimum, counts as 0.
 fn deadline(now: Instant, ttl_s: i64) -> Instant {
     now + Duration::from_secs(u64::try_from(ttl_s).unwrap_or(0))
 }
 
-/// A span in whole seconds, the last of which may have begun only.
+/// Returns `span` in seconds, rounded up.
 fn whole_seconds_up(span: Duration) -> i64 {
     let seconds = span.as_secs() + u64::from(span.subsec_nanos() > 0);
     i64::try_from(seconds).unwrap_or(i64::MAX)

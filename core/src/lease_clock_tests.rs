@@ -1,4 +1,4 @@
-//! Contract, section 1.3.
+//! Tests of the leader's lease clock: expiry, renewal, rate limits and checkpoints (contract, section 1.3).
 
 use std::ops::Bound;
 

@@ -1,22 +1,22 @@
-//! What a raft message would put on the disk.
+//! Inspects an encoded Raft message to find out how much disk space it would need.
 
 use raft::eraftpb::MessageType;
 
 use super::wire;
 use crate::log::Entry;
 
-/// What a raft message carries that needs room on the disk.
+/// The contents of a Raft message that need disk space.
 #[derive(Debug)]
 pub(crate) enum Carried {
-    /// Nothing. Also what cannot be decoded, and is refused elsewhere.
+    /// Nothing. This includes undecodable messages, which are rejected elsewhere.
     Nothing,
-    /// Entries for the log.
+    /// Entries to append to the log.
     Entries(Vec<Entry>),
-    /// The announcement of a snapshot.
+    /// A snapshot announcement.
     Snapshot,
 }
 
-/// Looks into a message that was not taken yet.
+/// Returns the entries or snapshot announcement in an encoded Raft message, without processing it.
 pub(crate) fn carried(message: &[u8]) -> Carried {
     let Ok(received) = wire::decode(message) else { return Carried::Nothing };
     if received.message.msg_type == MessageType::MsgSnapshot as i32 {

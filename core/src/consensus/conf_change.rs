@@ -1,13 +1,11 @@
-//! Changes of who votes: simple ones, one at a time, as etcd makes them.
+//! Raft configuration changes: single-member changes, one at a time, as in etcd.
 //!
-//! A change counts from the moment at which it is applied, not from that at which it stands in the log. Two quorums of
-//! neighbouring configurations have a member in common, so it has to be seen to that nobody decides anything in a
-//! configuration that is two changes old:
+//! A change takes effect when it is applied, not when it is appended. Quorums of adjacent configurations always
+//! overlap, so it suffices that no member decides anything in a configuration that is two changes old:
 //!
-//! - the leader proposes none before the one before it is applied, and none before something of its own term is
-//!   committed. So whoever has a change in its log has heard that the one before it is committed;
-//! - a member that has not applied a change of which it knows that it is committed does not campaign (raft-rs sees to
-//!   that).
+//! - The leader proposes a change only after it has applied the previous one and committed an entry of its own term. So
+//!   a member that has a change in its log knows that the previous change is committed.
+//! - A member does not campaign while it has a committed change that it has not applied (raft-rs enforces this).
 
 use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, MessageType};
@@ -16,16 +14,16 @@ use super::{Consensus, convert};
 use crate::log::{Entry, EntryKind};
 
 impl Consensus {
-    /// Whether a change may be proposed now. raft-rs would put an empty entry in the place of one that comes too early.
+    /// Returns whether a conf change may be proposed now. raft-rs would replace a premature one with an empty entry.
     pub(crate) fn may_change(&self) -> bool {
         let is_free = self.installing.is_none() && !self.is_transferring_leadership();
         is_free && self.leads_with_commit() && !self.raw.raft.has_pending_conf()
     }
 
-    /// Proposes a change, a `ConfChange` in etcd's encoding.
+    /// Proposes a `ConfChange`, given in etcd's encoding.
     ///
     /// # Panics
-    /// It may not be proposed now.
+    /// Panics unless [`Consensus::may_change`] is true.
     pub(crate) fn propose_change(&mut self, data: &Bytes) {
         assert!(self.may_change(), "one change at a time");
         self.append_proposed();
@@ -38,7 +36,8 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// Applies a committed change that the state machine has accepted.
+    /// Applies a committed conf change that the state machine has accepted. A leader that is no longer a voter steps
+    /// down.
     pub(crate) fn apply_conf_change(&mut self, entry: &Entry) {
         let applied = match entry.kind {
             EntryKind::Normal => return,

@@ -1,5 +1,7 @@
-//! Between raft-rs's types and the core's own. raft-rs numbers learners 2, etcd 3; disk and state machine have etcd's
-//! numbers, raft-rs and the messages between members have raft-rs's.
+//! Conversions between raft-rs's types and the core's.
+//!
+//! The conf change type for adding a learner is 2 in raft-rs and 3 in etcd. The WAL and the state machine use etcd's
+//! numbers; raft-rs and the messages between members use raft-rs's.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -18,7 +20,7 @@ const ETCD_ADD_LEARNER: i32 = 3;
 /// etcd's number for "change a member's addresses"; raft-rs has no such change.
 const ETCD_UPDATE: i32 = 2;
 
-/// An entry as the rest of the core knows it; not for one whose data stands elsewhere.
+/// Converts a raft-rs entry to the core's type. The entry must not be a stub.
 pub(super) fn entry_from_raft(entry: eraftpb::Entry) -> Entry {
     assert!(!wire::is_stub(&entry), "its data stands elsewhere");
     let kind = match entry.entry_type {
@@ -33,7 +35,7 @@ pub(super) fn entry_from_raft(entry: eraftpb::Entry) -> Entry {
     Entry { term: Term(entry.term), index: LogIndex(entry.index), kind, data }
 }
 
-/// An entry as raft-rs knows it: without its data, if that is not a conf change.
+/// Converts an entry to raft-rs's type. A normal entry with data becomes a stub without the data.
 #[inline]
 pub(super) fn entry_to_raft(entry: &Entry) -> eraftpb::Entry {
     if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
@@ -42,7 +44,7 @@ pub(super) fn entry_to_raft(entry: &Entry) -> eraftpb::Entry {
     all_to_raft(entry)
 }
 
-/// An entry as raft-rs knows it, with its data.
+/// Converts an entry to raft-rs's type, including its data.
 fn all_to_raft(entry: &Entry) -> eraftpb::Entry {
     let (entry_type, data) = match entry.kind {
         EntryKind::Normal => (0, entry.data.to_vec()),
@@ -52,7 +54,7 @@ fn all_to_raft(entry: &Entry) -> eraftpb::Entry {
     eraftpb::Entry { entry_type, term: entry.term.0, index: entry.index.0, data, ..Default::default() }
 }
 
-/// The digest of what an entry means, for observers.
+/// Returns a digest of an entry's kind and data, with which observers compare logs.
 pub(crate) fn entry_digest(entry: &Entry) -> Digest {
     Digest::of(&entry.data).then(Digest(match entry.kind {
         EntryKind::Normal => 0,
@@ -61,14 +63,14 @@ pub(crate) fn entry_digest(entry: &Entry) -> Digest {
     }))
 }
 
-/// Reads a message of raft-rs's.
+/// Decodes a raft-rs protobuf message.
 pub(super) fn read<M: Message + Default>(bytes: &[u8]) -> Result<M, Malformed> {
     let mut message = M::default();
     message.merge_from_bytes(bytes).map_err(|_| Malformed)?;
     Ok(message)
 }
 
-/// Writes a message of raft-rs's.
+/// Encodes a raft-rs protobuf message.
 pub(super) fn write(message: &impl Message) -> Vec<u8> {
     message.write_to_bytes().expect("a vector has room")
 }
@@ -87,13 +89,13 @@ fn conf_change_to_etcd(data: &[u8]) -> Bytes {
     Bytes::from(etcd.encode_to_vec())
 }
 
-/// A conf change as an entry of raft-rs carries it.
+/// Re-encodes a conf change from etcd's encoding to raft-rs's. Data that cannot be converted is copied unchanged.
 pub(super) fn conf_change_from_etcd(data: &[u8]) -> Vec<u8> {
     to_raft_conf_change(data).map_or_else(|| data.to_vec(), |change| write(&change))
 }
 
-/// The conf change that `data`, in etcd's encoding, means to raft-rs. `None` if it changes nothing there: it cannot be
-/// read, or only changes addresses.
+/// Decodes a conf change in etcd's encoding into raft-rs's type. Returns `None` if it is malformed or only updates a
+/// member's addresses.
 pub(super) fn to_raft_conf_change(data: &[u8]) -> Option<eraftpb::ConfChange> {
     let change = raftpb::ConfChange::decode(data).ok()?;
     let change_type = match change.r#type() {
@@ -111,17 +113,17 @@ pub(super) fn to_raft_conf_change(data: &[u8]) -> Option<eraftpb::ConfChange> {
     })
 }
 
-/// A hard state as the rest of the core knows it.
+/// Converts a raft-rs hard state to the core's type.
 pub(super) fn hard_state_from_raft(state: &eraftpb::HardState) -> HardState {
     HardState { term: Term(state.term), vote: NodeId(state.vote), commit: LogIndex(state.commit) }
 }
 
-/// A hard state as raft-rs knows it.
+/// Converts a hard state to raft-rs's type.
 pub(super) fn hard_state_to_raft(state: HardState) -> eraftpb::HardState {
     eraftpb::HardState { term: state.term.0, vote: state.vote.0, commit: state.commit.0 }
 }
 
-/// A configuration, each list sorted: raft-rs keeps them in hash order.
+/// Converts a raft-rs configuration to the core's type, and sorts each list, which raft-rs keeps in hash order.
 pub(super) fn conf_state_from_raft(state: &eraftpb::ConfState) -> ConfState {
     let sorted = |ids: &[u64]| {
         let mut ids: Vec<NodeId> = ids.iter().map(|id| NodeId(*id)).collect();
@@ -137,7 +139,7 @@ pub(super) fn conf_state_from_raft(state: &eraftpb::ConfState) -> ConfState {
     }
 }
 
-/// A configuration as raft-rs knows it.
+/// Converts a configuration to raft-rs's type.
 pub(super) fn conf_state_to_raft(state: &ConfState) -> eraftpb::ConfState {
     let ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
     eraftpb::ConfState {
@@ -149,13 +151,13 @@ pub(super) fn conf_state_to_raft(state: &ConfState) -> eraftpb::ConfState {
     }
 }
 
-/// Where a snapshot stands, from raft-rs's metadata.
+/// Converts raft-rs snapshot metadata to the core's type.
 pub(super) fn meta_from_raft(meta: &eraftpb::SnapshotMetadata) -> SnapshotMeta {
     let conf_state = meta.conf_state.as_ref().map(conf_state_from_raft).unwrap_or_default();
     SnapshotMeta { index: LogIndex(meta.index), term: Term(meta.term), conf_state }
 }
 
-/// raft-rs's metadata of a snapshot.
+/// Converts snapshot metadata to raft-rs's type.
 pub(super) fn meta_to_raft(meta: &SnapshotMeta) -> eraftpb::SnapshotMetadata {
     eraftpb::SnapshotMetadata {
         conf_state: Some(conf_state_to_raft(&meta.conf_state)),
@@ -164,7 +166,7 @@ pub(super) fn meta_to_raft(meta: &SnapshotMeta) -> eraftpb::SnapshotMetadata {
     }
 }
 
-/// The name of a raft message's kind.
+/// Returns the name of a Raft message type, for traces.
 pub(super) fn kind_name(msg_type: i32) -> &'static str {
     match msg_type {
         3 => "append",

@@ -1,28 +1,28 @@
-//! Election timeouts. raft-rs draws them from the thread's generator; here they are a function of
-//! (seed, node, boot, term, campaign), so that runs repeat. Campaigns count too: equal pre-vote timeouts, with the
-//! term unchanged, would let two members collide for ever.
+//! Deterministic election timeouts. raft-rs takes them from the thread's random generator; here they are a function of
+//! (seed, node, boot, term, campaign number), so that runs are reproducible. The campaign number is needed because
+//! pre-vote leaves the term unchanged, and two members with equal timeouts would otherwise collide forever.
 
 use crate::seed;
 use crate::types::{NodeId, Term};
 
-/// The place of this member's draws.
+/// The source of one member's randomized election timeouts.
 pub(super) struct ElectionTimeouts {
     seed: u64,
     node: NodeId,
     boot: u64,
     campaign: u64,
     ticks_min: usize,
-    /// What was drawn last, and for which term and campaign: it is asked for again and again.
+    /// The last timeout, cached with its term and campaign number.
     last: (Term, u64, usize),
-    /// For how many ticks the clock of elections stands still yet.
+    /// The number of ticks for which the election timer stays paused.
     paused_ticks: usize,
 }
 
-/// The clock of elections stands still for so many election timeouts at most when a vote is durable.
+/// The longest pause of the election timer after a vote has become durable, in election timeouts.
 const PAUSE_ELECTION_TIMEOUTS_MAX: usize = 8;
 
 impl ElectionTimeouts {
-    /// Draws for one life of a member: timeouts from `ticks_min` to just below twice that.
+    /// Creates the source for one incarnation. Timeouts are at least `ticks_min` and less than twice that.
     pub(super) fn new(seed: u64, node: NodeId, boot: u64, ticks_min: usize) -> ElectionTimeouts {
         let mut timeouts =
             ElectionTimeouts { seed, node, boot, campaign: 0, ticks_min, last: (Term(0), 0, 0), paused_ticks: 0 };
@@ -30,15 +30,16 @@ impl ElectionTimeouts {
         timeouts
     }
 
-    /// A campaign began; the next timeout is another one.
+    /// Records the start of a campaign, so that the next timeout is drawn afresh.
     pub(super) fn campaigned(&mut self) {
         self.campaign += 1;
     }
 
-    /// A tick went by: whether the clock of elections stands still. A vote, a candidate's own, too, counts when it is
-    /// durable. If that takes longer than an election timeout on every disk, and the clock goes on, each campaign is
-    /// over before anybody has voted. So the clock waits for this member's disk; and a candidate's twice as long for
-    /// those of the others, who may have something else to write first.
+    /// Advances the pause of the election timer by one tick, and returns whether the timer is paused.
+    ///
+    /// A vote, including a candidate's own, is valid only once it is durable. If an fsync took longer than an election
+    /// timeout on every member, each campaign would time out before any vote arrived. So the timer pauses during this
+    /// member's fsync. A candidate then waits twice that long for the others, which may have earlier writes to finish.
     pub(super) fn tick_pause(&mut self, is_vote_durable: bool, is_candidate: bool) -> bool {
         if !is_vote_durable {
             self.paused_ticks = (self.paused_ticks + 2).min(PAUSE_ELECTION_TIMEOUTS_MAX * self.ticks_min);
@@ -48,7 +49,7 @@ impl ElectionTimeouts {
         self.paused_ticks > 0
     }
 
-    /// The election timeout in ticks that holds in `term` until the next campaign.
+    /// Returns the election timeout, in ticks, for `term` and the current campaign.
     pub(super) fn ticks(&mut self, term: Term) -> usize {
         if (self.last.0, self.last.1) != (term, self.campaign) {
             self.last = (term, self.campaign, self.draw(term));

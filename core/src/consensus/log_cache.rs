@@ -1,5 +1,5 @@
-//! The log in memory: the entries since some point. Older ones are gone; a follower that needs them gets a snapshot.
-//! raft-rs reads it as its storage, and sees everything of an entry but its data (see [`wire`]).
+//! The in-memory suffix of the Raft log, which implements raft-rs's `Storage`. A follower that needs older entries gets
+//! a snapshot. raft-rs sees normal entries only as stubs without their data (see [`wire`]).
 
 use std::collections::VecDeque;
 
@@ -12,26 +12,26 @@ use super::{convert, wire};
 use crate::log::{ConfState, Entry, EntryKind, HardState, SnapshotMeta};
 use crate::types::{LogIndex, NodeId, Term};
 
-/// The log that raft-rs reads. Entries stand here as soon as they are handed to the disk, durable or not.
+/// The log that raft-rs reads. Entries are added when they are submitted to the WAL, before they are durable.
 pub(super) struct LogCache {
-    /// The entry before the first one here.
+    /// The index and term of the entry before the first of `entries`.
     base: (LogIndex, Term),
     entries: VecDeque<Entry>,
-    /// Entries with data that raft-rs has taken and not yet handed on, with rising indexes.
+    /// The data of entries in raft-rs's unstable log, in index order.
     fresh: VecDeque<Entry>,
-    /// What is left of the block of memory that the data of entries is written to.
+    /// The unused rest of the memory block into which entry data is copied.
     block: BytesMut,
     bytes: u64,
-    /// How much is read at once where there is to be a limit, in bytes.
+    /// The maximum number of bytes that a size-limited read returns.
     read_bytes_max: u64,
-    /// What a restart began with; raft-rs reads it once.
+    /// The recovered hard state, which raft-rs reads once.
     hard_state: HardState,
-    /// What a follower gets when it needs entries that are gone: always the state as applied.
+    /// The metadata of the applied state, which is always what a lagging follower gets as its snapshot.
     snapshot: SnapshotMeta,
 }
 
 impl LogCache {
-    /// A log that begins after `base`, with the state applied up to `applied`.
+    /// Creates an empty log that starts after `base`, with the state machine at `applied`.
     pub(super) fn new(
         base: (LogIndex, Term),
         applied: SnapshotMeta,
@@ -44,8 +44,8 @@ impl LogCache {
         LogCache { base, entries, fresh, block, bytes: 0, read_bytes_max, hard_state, snapshot: applied }
     }
 
-    /// Keeps entries with data that raft-rs has just put into its log, until it hands them on. They came together, with
-    /// rising indexes.
+    /// Stores the data of stubs that raft-rs has just appended, until [`LogCache::complete`] needs it. The payloads
+    /// must be in index order.
     pub(super) fn keep(&mut self, payloads: &[Payload<'_>]) {
         if payloads.is_empty() {
             return;
@@ -68,8 +68,8 @@ impl LogCache {
         self.fresh.push_back(Entry { term, index, kind: EntryKind::Normal, data });
     }
 
-    /// The data of entries, one after the other, in memory of the log: the buffer that it came in may be larger, and
-    /// entries that came one after the other are forgotten one after the other.
+    /// Copies the payloads into contiguous memory that the log owns. Their source buffer may be much larger, and
+    /// entries that arrive together are also freed together.
     fn copy_to_block(&mut self, payloads: &[Payload<'_>]) -> Bytes {
         let len = payloads.iter().map(|payload| payload.data.len()).sum();
         let is_long = len > BLOCK_BYTES / 4;
@@ -83,10 +83,10 @@ impl LogCache {
         block.split().freeze()
     }
 
-    /// Takes what raft-rs hands on, each entry with its data again.
+    /// Converts the entries of a `Ready` to the core's type, and restores the data of the stubs.
     ///
     /// # Panics
-    /// The data of an entry was never kept.
+    /// Panics if a stub's data was not passed to [`LogCache::keep`].
     pub(super) fn complete(&mut self, entries: Vec<eraftpb::Entry>) -> Vec<Entry> {
         let complete = |entry: eraftpb::Entry| {
             if !wire::is_stub(&entry) {
@@ -104,7 +104,7 @@ impl LogCache {
         entries
     }
 
-    /// Puts entries in, cutting off what they overwrite.
+    /// Appends entries, after truncating the log at the first one's index.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base.0, "an entry from before the log's beginning");
@@ -118,7 +118,7 @@ impl LogCache {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets entries up to and including `index`, which must be applied.
+    /// Drops the entries up to and including `index`, which must be applied.
     pub(super) fn compact(&mut self, index: LogIndex) {
         assert!(index <= self.snapshot.index, "entries that are not applied cannot be forgotten");
         while self.base.0 < index {
@@ -126,7 +126,7 @@ impl LogCache {
         }
     }
 
-    /// Forgets entries until the others take no more than `bytes`, but none behind `at_most`, which must be applied.
+    /// Drops the oldest entries until at most `bytes` of data remain, but none after `at_most`, which must be applied.
     pub(super) fn compact_to_bytes(&mut self, bytes: u64, at_most: LogIndex) {
         assert!(at_most <= self.snapshot.index, "entries that are not applied cannot be forgotten");
         while self.bytes > bytes && self.base.0 < at_most {
@@ -140,7 +140,7 @@ impl LogCache {
         self.base = (entry.index, entry.term);
     }
 
-    /// Replaces everything by a snapshot.
+    /// Discards all entries, and restarts the log after the snapshot `meta`.
     pub(super) fn install(&mut self, meta: SnapshotMeta) {
         self.entries.clear();
         self.fresh.clear();
@@ -149,38 +149,38 @@ impl LogCache {
         self.snapshot = meta;
     }
 
-    /// Says which entry a snapshot would stand at from now on.
+    /// Records the applied index and its term, which later snapshots will have.
     pub(super) fn applied_to(&mut self, index: LogIndex, term: Term) {
         assert!(index >= self.snapshot.index, "the state does not go back");
         (self.snapshot.index, self.snapshot.term) = (index, term);
     }
 
-    /// Says what configuration a snapshot would have from now on.
+    /// Records the applied configuration, which later snapshots will have.
     pub(super) fn reconfigured(&mut self, conf_state: ConfState) {
         self.snapshot.conf_state = conf_state;
     }
 
-    /// The state as applied.
+    /// Returns the index, term and configuration of the applied state.
     pub(super) fn snapshot_meta(&self) -> &SnapshotMeta {
         &self.snapshot
     }
 
-    /// The entry before the first one here.
+    /// Returns the index just before the first entry in memory.
     pub(super) fn base(&self) -> LogIndex {
         self.base.0
     }
 
-    /// The last entry.
+    /// Returns the index of the last entry.
     pub(super) fn last(&self) -> LogIndex {
         LogIndex(self.base.0.0 + self.entries.len() as u64)
     }
 
-    /// The payload bytes in memory.
+    /// Returns the total size of the entry data in memory.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The term of an entry, if the log knows it.
+    /// Returns the term of the entry at `index`, if that is in memory or is the base.
     pub(super) fn term_of(&self, index: LogIndex) -> Option<Term> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -188,8 +188,8 @@ impl LogCache {
         self.at(index).map(|entry| entry.term)
     }
 
-    /// The entry that has this index and this term, if the log has it: two entries that agree in both are the same
-    /// (Raft, section 5.3).
+    /// Returns the entry with this index and term, if it is in memory. Index and term identify an entry (Raft, section
+    /// 5.3).
     pub(super) fn entry(&self, index: LogIndex, term: Term) -> Option<&Entry> {
         self.at(index).filter(|entry| entry.term == term)
     }
@@ -260,8 +260,8 @@ impl Storage for LogCache {
     }
 }
 
-/// The data of entries is written to blocks of this size.
+/// The size of the memory blocks that hold entry data.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// What an entry costs in a message beyond its payload, about.
+/// The approximate size of an entry in a message, excluding its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;

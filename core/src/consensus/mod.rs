@@ -1,8 +1,8 @@
-//! Consensus on raft-rs, fenced. The only place that knows raft-rs.
+//! The wrapper around raft-rs, and the only module that uses it.
 //!
-//! raft-rs is used as published. Everything it asks of its driver (persist before this, apply before that, never call
-//! in between) is honoured here and is invisible outside: the node sees [`RaftReady`]es of entries to write and entries to
-//! apply, and messages that may leave now.
+//! raft-rs is used unmodified. This module enforces the rules of its API (what must be persisted or applied first, and
+//! which calls must not be interleaved) and hides them from the node. The node sees only [`RaftReady`] values, with
+//! entries to write and entries to apply, and messages that are safe to send now.
 
 mod carried;
 mod conf_change;
@@ -36,19 +36,20 @@ use crate::peer::Speaker;
 use crate::types::WriteId;
 use crate::types::{LogIndex, NodeId, Term};
 
-/// What a member begins with: what its disk holds.
+/// The Raft state that was recovered from disk.
 pub(crate) struct Start {
     /// The hard state.
     pub(crate) hard_state: HardState,
-    /// The entry before the first of `entries`.
+    /// The index and term of the entry before the first of `entries`.
     pub(crate) base: (LogIndex, Term),
-    /// The entries after it.
+    /// The log entries after `base`.
     pub(crate) entries: Vec<Entry>,
-    /// Where the state machine stands: index, its entry's term, and the configuration exactly there.
+    /// The position of the state machine: the applied index, its term, and the configuration at that index.
     pub(crate) applied: SnapshotMeta,
-    /// Which life of this member this is; never used before.
+    /// The number of this incarnation, which has never been used before.
     pub(crate) boot: u64,
-    /// In terms up to this one, it may have acknowledged entries that its disk lost. `hard_state` is of a later term.
+    /// If set, the disk may have lost entries that the member acknowledged in terms up to this one. `hard_state` then
+    /// has a later term.
     pub(crate) lost_until: Option<Term>,
 }
 
@@ -63,104 +64,104 @@ pub(crate) struct SoftState {
     pub(crate) leader: NodeId,
 }
 
-/// A message for another member.
+/// An encoded Raft message for a peer.
 pub(crate) struct Outgoing {
-    /// To whom.
+    /// The recipient.
     pub(crate) to: NodeId,
-    /// Its kind.
+    /// The name of the message type, such as `append`.
     pub(crate) kind: &'static str,
-    /// As a frame.
+    /// The encoded frame.
     pub(crate) frame: Bytes,
-    /// For a snapshot: what it announces.
+    /// The snapshot's metadata, if this is a snapshot message.
     pub(crate) snapshot: Option<Box<SnapshotMeta>>,
 }
 
-/// What one `Ready` of raft-rs asks for.
+/// The work that one raft-rs `Ready` requests, in the core's own types.
 #[derive(Default)]
 pub(crate) struct RaftReady {
-    /// Entries to write, overwriting what has their indexes.
+    /// Entries to append to the WAL. They replace any existing entries from their first index on.
     pub(crate) entries: Vec<Entry>,
-    /// A hard state to write with them.
+    /// A hard state to write with the entries.
     pub(crate) hard_state: Option<HardState>,
-    /// Whether the write has to be durable before anything depends on it (a commit index alone need not be).
+    /// Whether the write needs an fsync. A change of only the commit index does not.
     pub(crate) must_sync: bool,
-    /// Entries to apply.
+    /// Committed entries to apply.
     pub(crate) committed: Vec<Entry>,
-    /// Reads that are confirmed: the round, and the index that they must see.
+    /// Completed ReadIndex rounds: the round's ID and the read index.
     pub(crate) reads: Vec<(u64, LogIndex)>,
-    /// A snapshot to install first; then nothing else may be asked of consensus until it is durable.
+    /// A snapshot to install. Consensus must not be used until it is durable.
     pub(crate) snapshot: Option<SnapshotMeta>,
-    /// With a snapshot: the last entry of the log that it replaces.
+    /// If there is a snapshot: the last index of the log that it replaces.
     pub(crate) replaced_last: LogIndex,
     number: u64,
-    /// The first and the last of the entries to write, and the term of the last: the entries themselves are handed to
-    /// the log before consensus hears that they were.
+    /// The first index, last index and last term of `entries`, which are moved to the WAL before
+    /// [`Consensus::submitted_to_wal`] is called.
     span: Option<(LogIndex, LogIndex, Term)>,
     later: Vec<Outgoing>,
 }
 
-/// Why a message from another member is not taken.
+/// The reason why a peer's Raft message was not processed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rejected {
-    /// It is malformed. Dropped.
+    /// The message is malformed, and is dropped.
     Malformed(&'static str),
-    /// Nothing can be taken now; the sender will try again.
+    /// The message cannot be processed now. The sender will retry.
     Busy,
-    /// It announces, in this term, a snapshot that has to be fetched first.
+    /// The leader of this term announces a snapshot, which has to be fetched first.
     NeedsSnapshot(Term, Box<SnapshotMeta>),
-    /// It proves that this member lost what it had acknowledged.
+    /// The message proves that this member has lost entries that it acknowledged.
     ProvesLoss(String),
-    /// Its sender leads without something that this member knows to be committed. raft-rs would acknowledge what it has
-    /// itself, or panic.
+    /// The sender is a leader that lacks an entry which this member knows to be committed. raft-rs would acknowledge
+    /// its own, different entry, or panic.
     LacksCommitted,
 }
 
-/// Why a proposal is not taken. Nothing was done.
+/// The reason why a proposal was not accepted. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// This member does not lead, or is handing leadership on.
+    /// This member is not the leader, or is transferring leadership.
     NotLeader,
-    /// Too much is uncommitted.
+    /// Too much data is uncommitted.
     Busy,
 }
 
-/// A member that may have been emptied.
+/// The state of a member whose data directory may have been emptied.
 #[derive(Default)]
 struct Newcomer {
-    /// What the first leader that it heard had committed by then.
+    /// The commit index in the first append message that it received.
     commit: Option<LogIndex>,
 }
 
-/// One member's consensus.
+/// One member's Raft state machine: a raft-rs `RawNode`, with its in-memory log and the messages that wait for fsyncs.
 pub(crate) struct Consensus {
     raw: RawNode<LogCache>,
-    /// What goes with each message.
+    /// The identity that each outgoing frame carries.
     speaker: Speaker,
     node: NodeId,
     boot: u64,
     timeouts: ElectionTimeouts,
     outbox: Outbox,
     outgoing: Vec<Outgoing>,
-    /// Entries of messages that were encoded lately.
+    /// A cache of recently encoded entries.
     encoded: EncodedEntries,
-    /// A snapshot that is not durable yet: until it is, raft-rs may not be touched.
+    /// A snapshot that is not durable yet. raft-rs must not be called until it is.
     installing: Option<(raft::Ready, SnapshotMeta, Vec<Outgoing>)>,
     last_ready: u64,
     repair: Repair,
-    /// It may have been emptied, and neither votes nor campaigns.
+    /// Set if the data directory may have been emptied. The member then neither votes nor campaigns.
     newcomer: Option<Newcomer>,
-    /// Proposals that are taken and not in the log yet, in the term of `uncommitted`.
+    /// The batch of accepted proposals that are not in the log yet. They belong to the term in `uncommitted`.
     proposed: Vec<Bytes>,
-    /// How many bytes of data those have.
+    /// The total size of `proposed`.
     proposed_bytes: u64,
-    /// The data of this member's own proposals that are not committed, in bytes, and the term that it proposed them in.
+    /// The term in which this member last accepted proposals, and the size of those that are still uncommitted.
     uncommitted: (Term, u64),
     uncommitted_bytes_max: u64,
     message_bytes_max: u64,
 }
 
 impl Consensus {
-    /// Starts from what the disk holds.
+    /// Starts Raft as a follower, from the recovered state.
     pub(crate) fn open(config: &NodeConfig, start: Start) -> Consensus {
         let commit = start.hard_state.commit.max(start.applied.index);
         let hard_state = HardState { commit, ..start.hard_state };
@@ -199,7 +200,7 @@ impl Consensus {
 
     // ---- looking ----
 
-    /// The member's role, term and leader.
+    /// Returns the member's current role, term and leader.
     pub(crate) fn soft_state(&self) -> SoftState {
         let role = match self.raw.raft.state {
             StateRole::Follower => Role::Follower,
@@ -210,87 +211,88 @@ impl Consensus {
         SoftState { role, term: Term(self.raw.raft.term), leader: NodeId(self.raw.raft.leader_id) }
     }
 
-    /// Whether this member leads.
+    /// Returns whether this member is the leader.
     pub(crate) fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether this member leads, and its log is committed up to its own term: only then it knows what was
-    /// acknowledged before it (Raft thesis, section 6.4).
+    /// Returns whether this member is the leader and has committed an entry of its own term. Only then does its commit
+    /// index cover everything that earlier leaders acknowledged (Raft thesis, section 6.4).
     pub(crate) fn leads_with_commit(&self) -> bool {
         // What a leader commits was handed to the log before. What is committed and was not is of an earlier leader.
         self.is_leader() && self.term_of(self.commit()) == Some(Term(self.raw.raft.term))
     }
 
-    /// Whether this member is one that only learns.
+    /// Returns whether this member is a learner in the applied configuration.
     pub(crate) fn is_learner(&self) -> bool {
         self.applied().conf_state.learners.contains(&self.node)
     }
 
-    /// The commit index.
+    /// Returns the commit index.
     pub(crate) fn commit(&self) -> LogIndex {
         LogIndex(self.raw.raft.raft_log.committed)
     }
 
-    /// The last entry of the log, durable or not.
+    /// Returns the index of the last log entry, whether it is durable or not.
     pub(crate) fn last(&self) -> LogIndex {
         self.raw.store().last()
     }
 
-    /// The last entry up to which the log, as it stands, is durable, and the durable term and vote.
+    /// Returns the index up to which the current log is durable, and the durable term and vote.
     pub(crate) fn durable(&self) -> (LogIndex, Term, NodeId) {
         self.outbox.durable()
     }
 
-    /// Where the state machine stands.
+    /// Returns the applied index, with its term and configuration.
     pub(crate) fn applied(&self) -> &SnapshotMeta {
         self.raw.store().snapshot_meta()
     }
 
-    /// The entry before the first one in memory.
+    /// Returns the index just before the first entry in memory.
     pub(crate) fn log_base(&self) -> LogIndex {
         self.raw.store().base()
     }
 
-    /// Payload bytes of the log in memory.
+    /// Returns the total size of the entry data in memory.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.raw.store().bytes()
     }
 
-    /// The term of an entry, if the log still knows it.
+    /// Returns the term of the entry at `index`, if it is still in the in-memory log.
     pub(crate) fn term_of(&self, index: LogIndex) -> Option<Term> {
         self.raw.store().term_of(index)
     }
 
-    /// Whether this member may lack entries that it had acknowledged. Until it has them it does not vote.
+    /// Returns whether this member may lack entries that it once acknowledged. It does not vote until it has them
+    /// again.
     pub(crate) fn is_repairing(&self) -> bool {
         self.repair.is_needed()
     }
 
-    /// Whether a snapshot is being installed, and nothing may be asked of consensus.
+    /// Returns whether a snapshot is being installed. Consensus accepts no input during that time.
     pub(crate) fn is_installing(&self) -> bool {
         self.installing.is_some()
     }
 
-    /// Whether the log has what that snapshot stands for, so that raft-rs would not install it.
+    /// Returns whether the log already covers this snapshot, so that raft-rs would not install it.
     pub(crate) fn contains(&self, meta: &SnapshotMeta) -> bool {
         meta.index <= self.commit() || self.term_of(meta.index) == Some(meta.term)
     }
 
-    /// Whether the leader still considers `peer` to be waiting for a snapshot.
+    /// Returns whether this member is the leader and `peer`'s progress is in the snapshot state.
     pub(crate) fn wants_snapshot(&self, peer: NodeId) -> bool {
         let progress = self.raw.raft.prs().get(peer.0);
         self.is_leader() && progress.is_some_and(|progress| progress.state == ProgressState::Snapshot)
     }
 
-    /// Up to where the leader knows the log of `peer` to be like its own, and whether it has heard of it lately; `None`
-    /// for who is no member.
+    /// Returns the leader's match index for `peer`, and whether the peer was recently active. Returns `None` if it is
+    /// not a member.
     pub(crate) fn matched(&self, peer: NodeId) -> Option<(LogIndex, bool)> {
         let progress = self.raw.raft.prs().get(peer.0)?;
         Some((LogIndex(progress.matched), progress.recent_active))
     }
 
-    /// The voter, other than this one, whose log is known to reach furthest, if it was heard of lately.
+    /// Returns the best target for a leadership transfer: the recently active other voter with the highest match index.
     pub(crate) fn best_successor(&self) -> Option<NodeId> {
         let conf = &self.applied().conf_state;
         let peers = conf.voters.iter().filter(|id| **id != self.node);
@@ -303,14 +305,15 @@ impl Consensus {
 
     // ---- asking ----
 
-    /// The cluster has run, and this log holds nothing but its founders. Its member may have been emptied: it has no
-    /// say in who leads before it has got back what it may have acknowledged.
+    /// Stops this member from voting and campaigning until it has caught up with a leader. Called when the cluster has
+    /// run before but this log has only bootstrap entries: the member may have lost entries that it acknowledged.
     pub(crate) fn abstain_as_newcomer(&mut self) {
         self.newcomer.get_or_insert_default();
     }
 
-    /// The last entry that is durable is of this term. If a leader sent it in its own term, everything that was
-    /// committed before it led is here, too; what it committed itself is as soon as the log reaches that.
+    /// Called when the last durable entry has the term `last_term`, which may end a repair or an abstention. An entry
+    /// of the current leader's term implies that everything committed in earlier terms is here. What that leader
+    /// committed itself is here once the log reaches its commit index.
     fn on_durable(&mut self, last_term: Term) {
         self.repair.on_durable(last_term);
         let (durable, ..) = self.outbox.durable();
@@ -321,12 +324,12 @@ impl Consensus {
         }
     }
 
-    /// From now on the member says this of itself.
+    /// Sets the identity that outgoing frames carry.
     pub(crate) fn set_identity(&mut self, speaker: Speaker) {
         self.speaker = speaker;
     }
 
-    /// The only voter has nobody to wait for.
+    /// Starts an election immediately if this member is the only voter and is not repairing its log.
     pub(crate) fn campaign_if_alone(&mut self) {
         let conf = &self.applied().conf_state;
         if conf.is_alone() && conf.voters[0] == self.node && !self.is_repairing() && self.raw.campaign().is_ok() {
@@ -335,7 +338,8 @@ impl Consensus {
         }
     }
 
-    /// One heartbeat interval went by.
+    /// Advances Raft's clock by one heartbeat interval. Does nothing while the member must not campaign, or while its
+    /// election timer is paused for a slow disk.
     pub(crate) fn tick(&mut self) {
         if self.installing.is_some() || self.could_win_unsynced() || self.is_repairing() || self.newcomer.is_some() {
             return;
@@ -352,7 +356,7 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// Takes a raft message that the network says comes from `from`.
+    /// Validates an encoded Raft message from the peer `from`, and passes it to raft-rs.
     pub(crate) fn receive(&mut self, from: NodeId, bytes: &[u8]) -> Result<(), Rejected> {
         if self.installing.is_some() {
             return Err(Rejected::Busy);
@@ -394,8 +398,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Whether a leader's log has something else where this member knows what is committed. None does by Raft's rules,
-    /// but disks may come back as they were a while ago.
+    /// Returns whether a leader's message conflicts with an entry that this member knows to be committed. Raft rules
+    /// that out, but it can happen after a disk was rolled back.
     fn contradicts_committed(&self, message: &eraftpb::Message) -> bool {
         if message.term < self.raw.raft.term {
             return false;
@@ -412,7 +416,7 @@ impl Consensus {
             .any(|(index, term)| known(index).is_some_and(|own| own != term))
     }
 
-    /// Whether raft-rs has the entry of this data in its log and has not handed it on yet.
+    /// Returns whether raft-rs has this payload's entry in its unstable log.
     fn is_taken(&self, payload: &wire::Payload<'_>) -> bool {
         let unstable = self.raw.raft.raft_log.unstable();
         let offset = payload.index.0.checked_sub(unstable.offset).and_then(|offset| usize::try_from(offset).ok());
@@ -420,15 +424,20 @@ impl Consensus {
         entry.is_some_and(|entry| wire::is_stub(entry) && entry.term == payload.term.0)
     }
 
-    /// Takes a snapshot message whose snapshot has been fetched and is durable, or that turned out not to be needed.
+    /// Passes a snapshot message to raft-rs, after the snapshot has been fetched and made durable, or has turned out to
+    /// be unnecessary.
     pub(crate) fn receive_fetched(&mut self, bytes: &[u8]) {
         assert!(self.installing.is_none(), "one snapshot at a time");
         let received = wire::decode(bytes).expect("decoded once before");
         self.step(received.message);
     }
 
-    /// Starts a round that confirms leadership; it comes back in [`RaftReady::reads`], or never. `round` is not used twice
-    /// in a life. Only for a leader that has committed in its term: raft-rs drops others silently.
+    /// Starts a ReadIndex round. Its result appears in [`RaftReady::reads`], or never. `round` must be unique in this
+    /// incarnation.
+    ///
+    /// # Panics
+    /// Panics during a snapshot installation, or unless this member is a leader that has committed in its term. raft-rs
+    /// would silently drop the request.
     pub(crate) fn read_index(&mut self, round: u64) {
         assert!(self.installing.is_none() && self.leads_with_commit(), "only a leader that knows confirms");
         let mut context = Vec::with_capacity(16);
@@ -438,7 +447,8 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// Hands leadership to `to`, if it can catch up in time.
+    /// Starts a leadership transfer to `to`, which succeeds if that member catches up in time. Does nothing on a
+    /// follower.
     pub(crate) fn transfer_leadership(&mut self, to: NodeId) {
         if self.installing.is_none() && self.is_leader() {
             // The successor gets what was gathered before it is asked to campaign; later it would be lost.
@@ -448,7 +458,7 @@ impl Consensus {
         }
     }
 
-    /// The link to `peer` was lost.
+    /// Reports to raft-rs that the connection to `peer` was lost.
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         if self.installing.is_none() && self.is_leader() {
             self.raw.report_unreachable(peer.0);
@@ -456,8 +466,9 @@ impl Consensus {
         }
     }
 
-    /// An attempt to send a snapshot to `peer` has ended without an acknowledgement: with `all_sent`, the log after it
-    /// is tried. Every attempt ends here, or its follower waits for ever.
+    /// Reports a snapshot transfer to `peer` that ended without an acknowledgement. If `all_sent` is set, Raft
+    /// continues with the entries after the snapshot. Every such transfer must be reported, or the follower waits
+    /// forever.
     pub(crate) fn snapshot_sent(&mut self, peer: NodeId, all_sent: bool) {
         if self.installing.is_none() && self.is_leader() {
             let status = if all_sent { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
@@ -468,12 +479,13 @@ impl Consensus {
 
     // ---- draining ----
 
-    /// Whether [`Consensus::next_ready`] would give one.
+    /// Returns whether [`Consensus::next_ready`] would return work.
     pub(crate) fn has_work(&self) -> bool {
         self.installing.is_none() && self.raw.has_ready()
     }
 
-    /// The next batch, if there is one. Its write must be reported by [`Consensus::submitted_to_wal`] before anything else.
+    /// Takes raft-rs's next `Ready`, if there is one. The caller must pass it to [`Consensus::submitted_to_wal`] before
+    /// any other call.
     pub(crate) fn next_ready(&mut self) -> Option<RaftReady> {
         if self.installing.is_some() || !self.raw.has_ready() {
             return None;
@@ -510,7 +522,8 @@ impl Consensus {
         Some(ready)
     }
 
-    /// The batch was handed to the log writer: `write` carries it if it has to be durable.
+    /// Reports that `ready` was appended to the WAL. `write` is the write whose fsync its messages must wait for, or
+    /// `None` if it needs no fsync.
     pub(crate) fn submitted_to_wal(&mut self, ready: &mut RaftReady, write: Option<WriteId>) {
         let later = std::mem::take(&mut ready.later);
         if let Some((_, _, held)) = &mut self.installing {
@@ -533,7 +546,8 @@ impl Consensus {
         }
     }
 
-    /// Everything up to and including `write` is durable.
+    /// Reports that all WAL writes up to and including `write` are durable, and releases the messages that waited for
+    /// them.
     pub(crate) fn persisted(&mut self, write: WriteId) {
         let completed = self.outbox.complete(write);
         if let Some(term) = completed.last_term {
@@ -546,12 +560,13 @@ impl Consensus {
         }
     }
 
-    /// Whether the disk has nothing in flight for consensus: a snapshot may be installed.
+    /// Returns whether no `Ready` is waiting for an fsync, which is the precondition for installing a snapshot.
     pub(crate) fn has_no_writes_in_flight(&self) -> bool {
         self.outbox.is_empty()
     }
 
-    /// The snapshot of the last batch is durable: the state machine has it, the log marks it.
+    /// Reports that the last `Ready`'s snapshot is installed: its WAL record is durable, and the state machine is
+    /// replaced.
     pub(crate) fn installed(&mut self, hard_state: Option<HardState>) {
         let (ready, meta, messages) = self.installing.take().expect("a snapshot was being installed");
         let number = ready.number();
@@ -564,7 +579,7 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// Entries up to `entry` were applied. Conf changes among them must have gone through
+    /// Reports that entries up to `index` are applied. Conf changes among them must have been passed to
     /// [`Consensus::apply_conf_change`] first.
     pub(crate) fn applied_to(&mut self, index: LogIndex, term: Term) {
         self.raw.mut_store().applied_to(index, term);
@@ -572,19 +587,19 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// Forgets entries up to `index`; followers that need them get a snapshot.
+    /// Drops the entries up to `index` from memory. A follower that needs them gets a snapshot.
     pub(crate) fn compact(&mut self, index: LogIndex) {
         if index > self.log_base() {
             self.raw.mut_store().compact(index);
         }
     }
 
-    /// Forgets entries, the oldest first, until the others take no more than `bytes` of payload, or up to `at_most`.
+    /// Drops the oldest entries from memory until at most `bytes` of data remain, but none after `at_most`.
     pub(crate) fn compact_to_bytes(&mut self, bytes: u64, at_most: LogIndex) {
         self.raw.mut_store().compact_to_bytes(bytes, at_most);
     }
 
-    /// Moves the messages that may leave now to the end of `out`.
+    /// Moves the messages that are safe to send now to the end of `out`.
     pub(crate) fn take_outgoing(&mut self, out: &mut Vec<Outgoing>) {
         out.append(&mut self.outgoing);
     }
@@ -597,19 +612,20 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// raft-rs draws a timeout of its own at every reset; it reads it at the next tick at the earliest.
+    /// Overwrites raft-rs's random election timeout with a deterministic one. raft-rs chooses a new timeout at every
+    /// reset, and does not read it before the next tick.
     fn fix_election_timeout(&mut self) {
         let ticks = self.timeouts.ticks(Term(self.raw.raft.term));
         self.raw.raft.set_randomized_election_timeout(ticks);
     }
 
-    /// A member that can win alone becomes leader inside the call that campaigns; raft-rs panics if entries of the
-    /// time before are still on their way to the disk.
+    /// Returns whether this member is the sole voter, is not leader, and has writes in flight. It would become leader
+    /// within the call that campaigns, and raft-rs panics if earlier entries are not persisted by then.
     fn could_win_unsynced(&self) -> bool {
         !self.is_leader() && !self.outbox.is_empty() && self.raw.raft.prs().is_singleton()
     }
 
-    /// The snapshot that `message` announces, if raft-rs would install it.
+    /// Returns the snapshot that `message` announces, if raft-rs would install it.
     fn snapshot_to_fetch(&self, message: &eraftpb::Message) -> Option<SnapshotMeta> {
         if message.msg_type != MessageType::MsgSnapshot as i32 || message.term < self.raw.raft.term {
             return None;
@@ -635,7 +651,7 @@ impl Consensus {
         (boot == self.boot).then_some((round, LogIndex(read.index)))
     }
 
-    /// Committed entries as they stand in the log.
+    /// Looks up committed entries, with their data, and deducts them from the uncommitted size.
     fn committed(&mut self, entries: &[eraftpb::Entry]) -> Vec<Entry> {
         let log = self.raw.store();
         let whole = |entry: &eraftpb::Entry| log.entry(LogIndex(entry.index), Term(entry.term)).cloned();
@@ -650,7 +666,7 @@ impl Consensus {
     }
 }
 
-/// How many ticks (heartbeat intervals) an election timeout has.
+/// Returns the election timeout in ticks (heartbeat intervals).
 fn election_ticks(config: &NodeConfig) -> usize {
     let ticks = config.election_timeout.as_nanos() / config.heartbeat_interval.max(Duration::from_nanos(1)).as_nanos();
     usize::try_from(ticks).unwrap_or(usize::MAX).clamp(2, 1 << 20)

@@ -1,9 +1,9 @@
-//! Messages that wait for the disk, and the writes they wait for.
+//! Holds outgoing Raft messages back until the WAL writes that they depend on are durable.
 //!
-//! Two rules. A message that tells others what this member knows (a vote, an acknowledgement) leaves when everything
-//! handed to the disk before it is durable. And no message at all leaves while the term or vote it was made under is
-//! not durable: a member that can win alone would otherwise lead a term that it may forget. The answer to a heartbeat
-//! says nothing of a log, and waits for that only.
+//! There are two rules. A message that reports this member's state, such as a vote or an append response, is sent when
+//! all earlier writes are durable. And no message at all is sent until the term and vote under which it was created are
+//! durable: a sole voter could otherwise lead a term that it forgets in a crash. A heartbeat response says nothing
+//! about the log, so only the second rule applies to it.
 
 use std::collections::VecDeque;
 
@@ -12,37 +12,37 @@ use crate::log::HardState;
 use crate::types::WriteId;
 use crate::types::{LogIndex, NodeId, Term};
 
-/// One `Ready` of raft-rs on its way to the disk.
+/// A raft-rs `Ready` whose WAL write is not durable yet.
 pub(super) struct InFlight {
-    /// The write that carries it; `None` until the log writer has named it.
+    /// The WAL write that contains it.
     pub(super) write: WriteId,
     /// raft-rs's number of the `Ready`.
     pub(super) ready: u64,
-    /// Its first and last entry.
+    /// The indexes of its first and last entry.
     pub(super) entries: Option<(LogIndex, LogIndex)>,
     /// The last entry's term.
     pub(super) last_term: Option<Term>,
     /// Its hard state, if it has to be durable.
     pub(super) hard_state: Option<HardState>,
-    /// What leaves when it is durable.
+    /// The messages to send when it is durable.
     pub(super) messages: Vec<Outgoing>,
 }
 
-/// What became of a completed write.
+/// The result of completing one or more writes.
 pub(super) struct Completed {
-    /// Messages that may leave now.
+    /// Messages that are now safe to send.
     pub(super) messages: Vec<Outgoing>,
-    /// raft-rs may be told that everything up to this `Ready` is persisted.
+    /// The number of the latest `Ready` that may be reported to raft-rs as persisted.
     pub(super) persisted: Option<u64>,
-    /// The term of the last entry that is durable now, if there are new ones.
+    /// The term of the last newly durable entry, if there is one.
     pub(super) last_term: Option<Term>,
 }
 
-/// The writes in flight, oldest first, and what is durable.
+/// The outstanding WAL writes with their held messages, oldest first, and the Raft state that is already durable.
 pub(super) struct Outbox {
     in_flight: VecDeque<InFlight>,
-    /// The newest `Ready` whose completion is known but not yet told to raft-rs, because a later write in flight
-    /// overwrites its entries.
+    /// The latest durable `Ready` that is not reported to raft-rs yet, because a later outstanding write overwrites its
+    /// entries.
     unreported: Option<u64>,
     durable_term: Term,
     durable_vote: NodeId,
@@ -50,7 +50,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// An empty outbox over what the disk holds.
+    /// Creates an empty outbox for a WAL that durably holds `hard_state` and the entries up to `last`.
     pub(super) fn new(hard_state: HardState, last: LogIndex) -> Outbox {
         Outbox {
             in_flight: VecDeque::new(),
@@ -61,34 +61,35 @@ impl Outbox {
         }
     }
 
-    /// Whether anything is on its way to the disk.
+    /// Returns whether no write is outstanding.
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// The last entry up to which the log, as it stands, is durable, and the durable term and vote. What the disk holds
-    /// from where a write in flight begins is about to be overwritten, and in the log no longer.
+    /// Returns the index up to which the current log is durable, and the durable term and vote. Entries on disk that an
+    /// outstanding write will overwrite do not count.
     pub(super) fn durable(&self) -> (LogIndex, Term, NodeId) {
         let kept = self.first_in_flight().map_or(self.durable_last, |first| LogIndex(first.0 - 1));
         (self.durable_last.min(kept), self.durable_term, self.durable_vote)
     }
 
-    /// The first index of all that a write in flight brings.
+    /// Returns the lowest index that an outstanding write contains.
     fn first_in_flight(&self) -> Option<LogIndex> {
         self.in_flight.iter().filter_map(|write| write.entries).map(|(first, _)| first).min()
     }
 
-    /// Whether a message made under this term and vote may leave at once.
+    /// Returns whether this term and vote are durable, so that a message created under them may be sent.
     pub(super) fn is_vote_durable(&self, term: Term, vote: NodeId) -> bool {
         self.durable_term == term && self.durable_vote == vote
     }
 
-    /// Hands a `Ready` to the disk.
+    /// Adds a `Ready` that was submitted to the WAL.
     pub(super) fn push(&mut self, write: InFlight) {
         self.in_flight.push_back(write);
     }
 
-    /// Lets messages wait for the newest write; gives them back if there is none.
+    /// Attaches the messages of a `Ready` that needs no fsync to the latest outstanding write. If there is none,
+    /// returns them as the error, and they may be sent immediately.
     pub(super) fn attach(&mut self, messages: Vec<Outgoing>, ready: u64) -> Result<(), Vec<Outgoing>> {
         match self.in_flight.back_mut() {
             Some(newest) => {
@@ -100,7 +101,7 @@ impl Outbox {
         }
     }
 
-    /// Everything up to and including `write` is durable.
+    /// Completes all writes up to and including `write`, and returns their held messages.
     pub(super) fn complete(&mut self, write: WriteId) -> Completed {
         let mut messages = Vec::new();
         let (mut done_last, mut last_term) = (None, None);
@@ -121,7 +122,7 @@ impl Outbox {
         Completed { messages, persisted: self.take_reportable(done_last), last_term }
     }
 
-    /// A snapshot is durable and replaces the log, and with it the hard state of its `Ready`.
+    /// Records that a snapshot at index `last` has durably replaced the log, together with its `Ready`'s hard state.
     pub(super) fn installed(&mut self, last: LogIndex, hard_state: Option<HardState>) {
         assert!(self.in_flight.is_empty(), "a snapshot is installed when the disk is quiet");
         self.unreported = None;
@@ -132,9 +133,10 @@ impl Outbox {
         }
     }
 
-    /// raft-rs checks a completion by (index, term) alone. When a later write in flight overwrites the completed
-    /// entries with others and a still later one brings the first back, that check passes although the disk may
-    /// pass through the version in between: so such a completion waits for the writes that overlap it.
+    /// Returns the `Ready` that may be reported as persisted, unless an outstanding write overlaps its entries.
+    ///
+    /// raft-rs checks a completion only by index and term. If a later write overwrites the entries and a still later
+    /// one restores them, that check passes although the disk may yet hold the version in between.
     fn take_reportable(&mut self, done_last: Option<LogIndex>) -> Option<u64> {
         let last = done_last.or(self.unreported.map(|_| self.durable_last))?;
         let is_overlapped = self.first_in_flight().is_some_and(|first| first <= last);

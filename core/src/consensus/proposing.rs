@@ -1,8 +1,8 @@
-//! Proposals, from the node to the log.
+//! Batches the leader's proposals before they are appended to the Raft log.
 //!
-//! What is proposed goes into the log in batches. A batch is one message to each follower, one write on each disk and
-//! one acknowledgement from each, however many entries it has; so a leader that is busy gathers what comes meanwhile,
-//! as etcd does while it waits for its own write. The node says when: see [`Consensus::append_proposed`].
+//! A batch costs one message to each follower, one write on each disk and one response from each follower, however many
+//! entries it has. So a busy leader accumulates proposals, as etcd does while it waits for its own write. The node
+//! decides when to call [`Consensus::append_proposed`].
 
 use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
@@ -11,8 +11,9 @@ use super::{Consensus, Refusal, wire};
 use crate::types::{LogIndex, Term};
 
 impl Consensus {
-    /// Takes a proposal for the next batch, if this member leads. Should it stop leading before, the proposal is lost,
-    /// like an entry that no other member has got yet.
+    /// Adds a proposal to the next batch. Fails if this member is not the leader, is transferring leadership, or has
+    /// too much uncommitted data. If leadership is lost before the batch is appended, the proposal is lost like an
+    /// unreplicated entry.
     pub(crate) fn propose(&mut self, data: Bytes) -> Result<(), Refusal> {
         if self.installing.is_some() || !self.is_leader() || self.is_transferring_leadership() {
             return Err(Refusal::NotLeader);
@@ -33,12 +34,12 @@ impl Consensus {
         Ok(())
     }
 
-    /// Whether this member is handing leadership on: it takes nothing more until that is done, or has failed.
+    /// Returns whether a leadership transfer is in progress. No proposal is accepted until it succeeds or fails.
     pub(crate) fn is_transferring_leadership(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// The proposals that are taken and not in the log yet: how many, and how many bytes of data.
+    /// Returns the number and the total size of the proposals in the next batch.
     pub(crate) fn proposed(&self) -> (usize, u64) {
         (self.proposed.len(), self.proposed_bytes)
     }
@@ -48,13 +49,13 @@ impl Consensus {
         std::mem::take(&mut self.proposed)
     }
 
-    /// Whether everything in the log is committed: a batch that is appended now waits for no other one.
+    /// Returns whether the whole log is committed, so that a new batch would not wait behind another.
     pub(crate) fn is_committed(&self) -> bool {
         self.raw.raft.raft_log.committed == self.raw.raft.raft_log.last_index()
     }
 
-    /// Appends what was proposed to the log: as one batch, or as several if it is more than one message may carry.
-    /// While leadership is being handed on, nothing is.
+    /// Appends the batched proposals to the Raft log, split into parts that each fit into a message. Keeps them during
+    /// a leadership transfer or snapshot installation, and drops them if their term's leadership has ended.
     pub(crate) fn append_proposed(&mut self) {
         let term = Term(self.raw.raft.term);
         if !self.is_leader() || self.uncommitted.0 != term {
@@ -73,7 +74,7 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// How many of `proposed` go into one message; one does, however large.
+    /// Returns how many of `proposed` fit into one message: at least one, however large.
     fn fits_one_message(&self, proposed: &[Bytes]) -> usize {
         let mut bytes = 0;
         let fits = |data: &&Bytes| {

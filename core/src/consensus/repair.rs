@@ -1,80 +1,82 @@
-//! Repair: what a member does that may have lost entries which it had acknowledged.
+//! Log repair: the rules for a member that may have lost entries which it had acknowledged, and why they are safe.
 //!
-//! # What was lost, and what was not
+//! # What was lost
 //!
-//! The log had a tail that no crash can have torn, so it was whole once, and it is cut off (see [`crate::wal`]). With
-//! it go entries, and the hard states that stood among them. But a durable mark bounds the terms: the member did
-//! nothing in a term later than `L` ([`crate::wal::Recovered::lost_until`]), neither voted nor acknowledged, and no
-//! message of such a term left it. So it goes on in a term after `L`, written down before it is opened, and whatever
-//! it may have promised in terms up to `L` it is never asked about again: a message of such a term is old to it.
+//! The WAL's tail had damage that no crash explains, so it was once intact, and it has been truncated (see
+//! [`crate::wal`]). Its entries and hard states are lost. But the durability watermark bounds the terms: the member did
+//! not vote, acknowledge or send any message in a term later than `L` ([`crate::wal::Recovered::lost_until`]). It
+//! therefore restarts in a term after `L`, which is persisted before it starts serving. Any promise that it made in a
+//! term up to `L` is then irrelevant, because it treats messages of those terms as stale.
 //!
-//! # What it must not do, and why
+//! # What the member must not do
 //!
-//! Call an entry *at stake* if it was committed in a term up to `L` by a quorum that counted this member's copy, which
-//! may be gone. (That includes commits that a leader makes after the loss, by an acknowledgement from before it.) The
-//! election restriction (Raft thesis, section 3.6.1) relies on each voter of such a quorum to refuse candidates that
-//! lack the entry. This member cannot: it does not know the entry any more. So it does not vote, neither really nor in
-//! a pre-vote, it does not campaign, and it takes no leadership, until it has the entry back.
+//! Call an entry *at stake* if it was committed in a term up to `L` by a quorum that included this member's copy, which
+//! may be lost. (This includes commits that a leader makes after the loss, based on an earlier acknowledgement.) The
+//! election restriction (Raft thesis, section 3.6.1) relies on every voter in such a quorum to reject candidates that
+//! lack the entry. This member cannot, since it no longer has the entry. So until it has the entry again, it grants no
+//! vote or pre-vote, does not campaign, and does not accept a leadership transfer.
 //!
 //! Let `C` be a quorum that committed an entry at stake, and `Q` the quorum that elects a leader of a term after `L`
-//! while this member does not vote. `Q` and `C` have a member in common, and it is another one. It had the entry before
-//! it voted: had it voted first, it would have been in the later term and would have refused the entry's leader. So
-//! the first leader after `L` has every entry at stake, and so have all that follow, by the usual induction.
+//! while this member abstains. `Q` and `C` share a member, which is not this one. That member had the entry before it
+//! voted: had it voted first, it would have been in the later term and rejected the entry's leader. So the first leader
+//! after `L` has every entry at stake, and by the usual induction so do all later leaders.
 //!
-//! # When it is over
+//! # When repair ends
 //!
-//! When an entry of a term after `L` is durable here. The leader of that term appended it behind everything it had,
-//! and what is before it in this log is what is before it in the leader's (log matching, section 3.5). So nothing is at
-//! stake any more, and this member's vote is worth what any vote is. The state needs no trace of its own for this: the
-//! durable mark says `L`, the log says the term of its last entry, and a restart compares the two again.
+//! Repair ends when an entry of a term after `L` is durable on this member. That term's leader appended it after all of
+//! its other entries, and the two logs are identical up to it (log matching, section 3.5). So nothing is at stake any
+//! more, and the member may vote again. No extra state is persisted for this: the watermark has `L`, the log has the
+//! term of its last entry, and a restart compares them again.
 //!
-//! # What it may do
+//! # What the member may do
 //!
-//! It acknowledges entries of leaders of terms after `L`, as they become durable: such a leader counts copies only for
-//! entries of its own term (section 3.6.2), and who has one of those has all before it. It confirms such a leader's
-//! reads: who replaces that leader needs a quorum without this member, or one of its later votes. A leader of a term
-//! up to `L` gets neither; it learns of the later term and steps down (so raft-rs answers with pre-vote or
-//! check-quorum). That one disturbance is needed: such a leader believes that this member still has what it once
-//! acknowledged, and would never send it again.
+//! It acknowledges entries from leaders of terms after `L` as they become durable. Such a leader counts replicas only
+//! for entries of its own term (section 3.6.2), and a member that has one of those has all earlier ones. It also
+//! confirms that leader's ReadIndex rounds, since any successor needs a quorum without this member, or one of its later
+//! votes. A leader of a term up to `L` gets neither: it learns of the later term and steps down (raft-rs responds in
+//! this way when pre-vote or check-quorum is on). This one disruption is necessary, because that leader believes that
+//! this member still has what it once acknowledged, and would never resend it.
 //!
-//! Alone, or with one other voter, nobody could be elected without this member, so it would wait for ever: such a
-//! member is not opened. And if so many voters lose their tails at once that the others are no quorum, there is no
-//! leader until an operator decides; the entries may indeed be gone. "Protocol-Aware Recovery for Consensus-Based
-//! Storage" (Alagappan and others, FAST 2018) waits in that case too; it asks the others about each lost entry, where
-//! this takes the whole tail from a leader.
+//! With one or two voters, no leader can be elected without this member, so it refuses to start rather than wait
+//! forever. If so many voters lose their tails at once that the rest are not a quorum, there is no leader until an
+//! operator intervenes, and the entries may really be lost. "Protocol-Aware Recovery for Consensus-Based Storage"
+//! (Alagappan and others, FAST 2018) also waits in that case. It queries the peers about each lost entry, whereas detcd
+//! fetches the whole tail from a leader.
 
 use raft::eraftpb::MessageType;
 
 use crate::log::ConfState;
 use crate::types::Term;
 
-/// Whether a member may vote.
+/// Tracks whether a member is repairing its log, and therefore must not vote.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Repair {
     lost_until: Option<Term>,
 }
 
 impl Repair {
-    /// Of a member that may have lost everything.
+    /// The state of a member that may have lost entries of any term.
     pub(super) const ALL_AT_STAKE: Repair = Repair { lost_until: Some(Term(u64::MAX)) };
 
-    /// Of a member that may have lost what it acknowledged in terms up to this one.
+    /// Returns the state of a member that may have lost acknowledged entries of terms up to `lost_until`, or none if
+    /// that is `None`.
     pub(super) fn of(lost_until: Option<Term>) -> Repair {
         Repair { lost_until }
     }
 
-    /// Whether there may be entries at stake.
+    /// Returns whether the member may still lack entries that it acknowledged.
     pub(super) fn is_needed(self) -> bool {
         self.lost_until.is_some()
     }
 
-    /// Whether a message of this kind may be taken.
+    /// Returns whether a Raft message of this type may be processed. Vote requests and `MsgTimeoutNow` may not during
+    /// repair.
     pub(super) fn allows(self, kind: i32) -> bool {
         let asks_for_more = [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote, MessageType::MsgTimeoutNow];
         !self.is_needed() || asks_for_more.iter().all(|asking| kind != *asking as i32)
     }
 
-    /// An entry of this term is durable, as the last one.
+    /// Records the term of the last durable entry. Repair ends if it is later than the terms with possible losses.
     pub(super) fn on_durable(&mut self, last_term: Term) {
         if self.lost_until.is_some_and(|lost| last_term > lost) {
             self.lost_until = None;
@@ -83,7 +85,7 @@ impl Repair {
 }
 
 impl ConfState {
-    /// Whether a leader can be elected without one of the voters.
+    /// Returns whether a leader can be elected while one voter abstains.
     pub(crate) fn elects_without_one(&self) -> bool {
         let elects = |voters: &[_]| voters.len() > 2;
         elects(&self.voters) && (self.voters_outgoing.is_empty() || elects(&self.voters_outgoing))

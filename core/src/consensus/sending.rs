@@ -1,4 +1,4 @@
-//! raft-rs's messages, with the data of their entries, as frames.
+//! Encodes raft-rs's outgoing messages as frames, and restores the data of their entries.
 
 use std::ops::Range;
 
@@ -8,33 +8,34 @@ use super::{Consensus, Outgoing, convert, wire};
 use crate::peer;
 use crate::types::{LogIndex, NodeId, Term};
 
-/// How much is kept of what was encoded before another message is made, in bytes.
+/// The size above which the cache of encoded entries is trimmed before the next message.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// Entries that were encoded, one after the other as in the log. A leader sends the same ones to every follower, and
-/// again to those that messages reach out of order.
+/// A cache of consecutive encoded entries. A leader sends the same entries to every follower, and resends them after
+/// messages arrive out of order.
 #[derive(Default)]
 pub(super) struct EncodedEntries {
-    /// The index of the first one.
+    /// The index of the first cached entry.
     first: u64,
     kept: Vec<Kept>,
     bytes: Vec<u8>,
 }
 
-/// An entry that was encoded.
+/// The location of an encoded entry in the cache.
 #[derive(Clone, Copy)]
 struct Kept {
-    /// With the index, this says which one it is.
+    /// The entry's term, which identifies it together with its index.
     term: u64,
-    /// How long its data is.
+    /// The size of its data.
     data_bytes: u64,
-    /// Where its bytes end.
+    /// The offset at which its encoding ends.
     end: usize,
 }
 
 impl EncodedEntries {
-    /// Makes room for a message that begins with the entry at `index`, and says where its bytes begin. Of more than is
-    /// kept, only what the message itself can use stays: the same one goes to all followers, however long it is.
+    /// Prepares the cache for a message that starts at the entry `index`, and returns that entry's byte offset. An
+    /// oversized cache keeps only the entries from `index` on, because the same message goes to all followers, however
+    /// large it is.
     fn begin(&mut self, index: u64) -> usize {
         match self.offset(index) {
             Some(offset) if self.bytes.len() <= KEPT_BYTES_MAX => self.start_of(offset),
@@ -55,13 +56,13 @@ impl EncodedEntries {
         }
     }
 
-    /// This entry, if it is encoded already.
+    /// Returns the location of `entry` if it is cached.
     fn kept(&self, entry: &eraftpb::Entry) -> Option<Kept> {
         let kept = self.kept.get(self.offset(entry.index)?)?;
         (kept.term == entry.term).then_some(*kept)
     }
 
-    /// Encodes `entry`, which has this data and is not kept; the entries before it in the message come before it here.
+    /// Encodes `entry` with `data` into the cache. The message's earlier entries must be cached already.
     fn put(&mut self, entry: &eraftpb::Entry, data: &[u8]) -> Kept {
         let offset = self.offset(entry.index).expect("the entries of a message have one index after the other");
         // The log may have had others from there on.
@@ -73,7 +74,7 @@ impl EncodedEntries {
         kept
     }
 
-    /// Where the entry at `index` stands, or would stand next.
+    /// Returns the position in `kept` of the entry at `index`, if it is cached or would be the next one.
     fn offset(&self, index: u64) -> Option<usize> {
         let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
         (offset <= self.kept.len()).then_some(offset)
@@ -85,13 +86,13 @@ impl EncodedEntries {
 }
 
 impl Consensus {
-    /// Messages leave ordered by destination, so that no hash table inside raft-rs decides.
+    /// Queues messages for sending, sorted by recipient so that the order does not depend on a hash table in raft-rs.
     pub(super) fn send(&mut self, mut messages: Vec<Outgoing>) {
         messages.sort_by_key(|message| message.to);
         self.outgoing.append(&mut messages);
     }
 
-    /// raft-rs's messages as frames, with the data of their entries.
+    /// Encodes raft-rs's messages as frames, including the data of their entries.
     pub(super) fn frames(&mut self, messages: Vec<eraftpb::Message>) -> Vec<Outgoing> {
         let mut encoded = std::mem::take(&mut self.encoded);
         let frames = messages.iter().filter_map(|message| self.frame(message, &mut encoded)).collect();
@@ -99,7 +100,8 @@ impl Consensus {
         frames
     }
 
-    /// A message as a frame. `None` if entries of it left the log before they were encoded: then it counts as lost.
+    /// Encodes one message. Returns `None`, as if the message were lost, if some of its entries are no longer in the
+    /// log.
     fn frame(&self, message: &eraftpb::Message, encoded: &mut EncodedEntries) -> Option<Outgoing> {
         let entries = self.encode_entries(&message.entries, encoded)?;
         let to = NodeId(message.to);
@@ -113,8 +115,7 @@ impl Consensus {
         })
     }
 
-    /// Encodes those of `entries` that are not encoded yet, as many as a message may carry, and says where their bytes
-    /// stand.
+    /// Encodes the uncached `entries`, up to the message size limit, and returns the message's byte range in the cache.
     fn encode_entries(&self, entries: &[eraftpb::Entry], encoded: &mut EncodedEntries) -> Option<Range<usize>> {
         let Some(first) = entries.first() else { return Some(0..0) };
         let start = encoded.begin(first.index);
@@ -135,7 +136,7 @@ impl Consensus {
         Some(start..end)
     }
 
-    /// The data of an entry of raft-rs's, which stands in the log.
+    /// Returns the data of a raft-rs entry. A stub's data is looked up in the log.
     fn data<'a>(&'a self, entry: &'a eraftpb::Entry) -> Option<&'a [u8]> {
         if wire::is_stub(entry) {
             let whole = self.raw.store().entry(LogIndex(entry.index), Term(entry.term))?;

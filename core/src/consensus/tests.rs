@@ -1,4 +1,4 @@
-//! Each fence around raft-rs, by the schedule that fails without it.
+//! Tests for each safeguard around raft-rs, each with a schedule of events that fails without the safeguard.
 
 use std::collections::BTreeSet;
 

@@ -1,37 +1,38 @@
-//! What a raft message must be before raft-rs may see it: raft-rs panics on malformed ones, or believes them.
+//! Validates incoming Raft messages before raft-rs sees them, because raft-rs trusts malformed messages or panics on
+//! them.
 
 use raft::eraftpb::{EntryType, Message, MessageType};
 
 use crate::types::{LogIndex, NodeId, Term};
 
-/// Beyond this a term is not one that elections reached.
+/// No real election reaches this term.
 const TERM_MAX: u64 = 1 << 62;
 
-/// What the check knows of the member.
+/// The receiver's state, against which a message is validated.
 pub(super) struct LocalState {
-    /// This member.
+    /// The receiver's ID.
     pub(super) node: NodeId,
-    /// Its term.
+    /// Its current term.
     pub(super) term: Term,
-    /// Who leads it; 0 for nobody.
+    /// Its leader, or 0 if none is known.
     pub(super) leader: NodeId,
-    /// The last entry of its log.
+    /// The index of its last log entry.
     pub(super) last: LogIndex,
 }
 
-/// Why a message is not taken.
+/// The reason why a message failed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// It is malformed, or of a kind that members do not send each other here.
+    /// The message is malformed, or has a type that detcd members never send to each other.
     Malformed(&'static str),
-    /// It proves that this member lost entries that it had acknowledged.
+    /// The message proves that this member has lost entries that it acknowledged.
     ProvesLoss {
-        /// How far the leader knows this member's log to reach.
+        /// The index up to which the leader knows that this member had the log.
         commit: LogIndex,
     },
 }
 
-/// Checks a message that the network says comes from `from`.
+/// Validates a Raft message that arrived from the peer `from`.
 pub(super) fn check(here: &LocalState, from: NodeId, message: &Message) -> Result<(), Refused> {
     require(MessageType::is_valid(message.msg_type), "unknown message type")?;
     let kind = message.get_msg_type();

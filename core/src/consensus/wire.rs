@@ -1,9 +1,8 @@
-//! Raft messages between members: raft-rs's own encoding, written and read without what entries carry ever being
-//! inside raft-rs.
+//! Encodes and decodes Raft messages in raft-rs's protobuf format, while keeping entry data out of raft-rs.
 //!
-//! raft-rs copies an entry's data each time that the entry passes from one of its hands to the next, some five times
-//! on each member. So it is given the entries without their data, marked by [`is_stub`]; the log cache keeps the
-//! data, and it is put in when a message leaves and taken out when one arrives.
+//! raft-rs copies an entry's data about five times on each member. So it is given *stubs*: entries without their data,
+//! which [`is_stub`] recognizes. The log cache holds the data, which is inserted into outgoing messages and extracted
+//! from incoming ones.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -15,12 +14,12 @@ use crate::fields::{put_length, skip, varint};
 use crate::log::{Entry, EntryKind};
 use crate::types::{LogIndex, Term};
 
-/// The numbers of the fields of a message that are not plain numbers.
+/// The field numbers of a message's length-delimited fields.
 const ENTRIES_TAG: Tag = 7;
 const SNAPSHOT_TAG: Tag = 9;
 const CONTEXT_TAG: Tag = 12;
 
-/// The numbers of an entry's fields.
+/// The field numbers of an entry.
 const KIND_TAG: Tag = 1;
 const TERM_TAG: Tag = 2;
 const INDEX_TAG: Tag = 3;
@@ -28,29 +27,29 @@ const DATA_TAG: Tag = 4;
 const SYNC_TAG: Tag = 5;
 const ENTRY_CONTEXT_TAG: Tag = 6;
 
-/// Room for so many entries is taken at once; few messages have more.
+/// The maximum number of entries for which memory is reserved in advance. Few messages have more.
 pub(super) const ENTRIES_AT_ONCE: usize = 256;
 
-/// How many plain numbers a message has.
+/// The number of varint fields in a message.
 const NUMBERS: usize = 13;
 
-/// An entry for raft-rs whose data stands elsewhere.
+/// Returns a stub: a raft-rs entry whose data is held by the log cache.
 pub(super) fn stub(term: Term, index: LogIndex) -> eraftpb::Entry {
     // A field that raft-rs itself does not use any more, and never sets.
     eraftpb::Entry { term: term.0, index: index.0, sync_log: true, ..Default::default() }
 }
 
-/// Whether an entry of raft-rs's has its data elsewhere.
+/// Returns whether a raft-rs entry is a stub, whose data is held by the log cache.
 pub(super) fn is_stub(entry: &eraftpb::Entry) -> bool {
     entry.sync_log
 }
 
 // ---- writing ----
 
-/// What comes before the entries of a message.
+/// A buffer for the fields that are encoded before a message's entries.
 pub(super) type MessageHead = Head<{ NUMBERS * 12 }>;
 
-/// What comes before and what comes after the entries of `message`.
+/// Encodes all of `message` except its entries. Returns the bytes that go before them and those that go after them.
 pub(super) fn encode_around(message: &eraftpb::Message) -> (MessageHead, Vec<u8>) {
     let (mut head, mut tail) = (Head::new(), Vec::new());
     put_numbers(message, &mut head);
@@ -63,7 +62,7 @@ pub(super) fn encode_around(message: &eraftpb::Message) -> (MessageHead, Vec<u8>
     (head, tail)
 }
 
-/// Appends one entry of a message, with its data, to `out`.
+/// Appends the encoding of one entry, with `data` as its data, to `out`.
 pub(super) fn encode_entry(entry: &eraftpb::Entry, data: &[u8], out: &mut Vec<u8>) {
     let (mut head, mut tail) = (Head::<{ 4 * 11 }>::new(), Vec::new());
     head.number(KIND_TAG, kind_number(entry));
@@ -83,7 +82,7 @@ pub(super) fn encode_entry(entry: &eraftpb::Entry, data: &[u8], out: &mut Vec<u8
     }
 }
 
-/// The plain numbers of a message; 0 is not written.
+/// Encodes a message's varint fields, omitting those that are 0.
 fn put_numbers(message: &eraftpb::Message, head: &mut MessageHead) {
     head.number(1, i64::from(message.msg_type) as u64);
     head.number(2, message.to);
@@ -106,16 +105,16 @@ fn kind_number(entry: &eraftpb::Entry) -> u64 {
 
 // ---- reading ----
 
-/// A message as it arrived.
+/// A decoded message, with the entry data split off.
 #[derive(Debug)]
 pub(super) struct Received<'a> {
-    /// For raft-rs; entries whose data is in `payloads` are marked.
+    /// The message for raft-rs. Entries whose data is in `payloads` are stubs.
     pub(super) message: eraftpb::Message,
-    /// What the entries of the message carry for the state machine, in their order.
+    /// The data of the stubs, in order.
     pub(super) payloads: Vec<Payload<'a>>,
 }
 
-/// What an entry carries for the state machine, where it stands in the message.
+/// An entry's data, borrowed from the encoded message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Payload<'a> {
     /// The entry's term.
@@ -127,7 +126,7 @@ pub(super) struct Payload<'a> {
 }
 
 impl Received<'_> {
-    /// All entries of the message, as they would stand in the log.
+    /// Returns the message's entries in the core's type, with their data.
     pub(super) fn into_entries(self) -> Vec<Entry> {
         let mut payloads = self.payloads.into_iter();
         let entries = self.message.entries.into_iter();
@@ -144,10 +143,10 @@ impl Received<'_> {
     }
 }
 
-/// Reads a message. Takes every encoding that Protocol Buffers allow, and skips fields that it does not know.
+/// Decodes a Raft message. Accepts any valid protobuf encoding, and skips unknown fields.
 ///
 /// # Errors
-/// It is not a raft message.
+/// Fails if `bytes` is not a valid encoding of a Raft message.
 pub(super) fn decode(bytes: &[u8]) -> Result<Received<'_>, Malformed> {
     let mut received = Received { message: eraftpb::Message::default(), payloads: Vec::new() };
     let message = &mut received.message;
@@ -187,7 +186,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Received<'_>, Malformed> {
     Ok(received)
 }
 
-/// Reads an entry, to the end of `entries`; its data, if that is the state machine's, comes apart from it.
+/// Decodes an entry and appends it to `entries`. A normal entry becomes a stub, and its data goes to `payloads`.
 #[inline]
 fn decode_entry<'a>(
     mut rest: &'a [u8],
@@ -223,8 +222,7 @@ fn decode_entry<'a>(
     Ok(())
 }
 
-/// How many entries a message is likely to have that begins with this one: as many as if the others were not much
-/// shorter.
+/// Estimates the number of entries in a message, assuming that the others are not much shorter than the first.
 fn expected_count(entry: &[u8], rest: &[u8]) -> usize {
     let count = 1 + rest.len() / entry.len().max(1);
     (count + count / 8).min(ENTRIES_AT_ONCE)

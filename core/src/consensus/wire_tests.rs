@@ -1,3 +1,5 @@
+//! Tests of the Raft message codec against raft-rs's own protobuf encoding.
+
 use proptest::prelude::*;
 use prost::Message as _;
 

@@ -1,4 +1,8 @@
-//! Accepted: a client's request is checked and goes where the table of requests says that it is answered.
+//! The entry point for client requests: validates each one, and dispatches it as the table of requests in
+//! `contract/requests.rs` specifies.
+//!
+//! A request passes `validate_and_accept`, `check_learner_restriction`, `authorize_and_dispatch` and `dispatch`. The
+//! macros at the end of this file generate `dispatch`, which sends a write such as `Request::Put` to `queue_proposal`.
 
 use super::clients::calls::Kind;
 use super::clients::reads::{LeaseOp, Waiter};
@@ -14,7 +18,9 @@ use crate::time::Instant;
 use crate::types::{CallId, LeaseId};
 
 impl Member {
-    /// A client calls.
+    /// Registers a client's call with its deadline, and validates the request. Fails the call if the member is
+    /// stopping, has too many pending calls, or finds the request invalid. Defers it if the member is not ready to
+    /// serve it.
     pub(super) fn validate_and_accept(
         &mut self,
         call: CallId,
@@ -45,7 +51,8 @@ impl Member {
         }
     }
 
-    /// Those who came too early have their turn, as far as the member is ready for them.
+    /// Publishes this member's attributes if necessary, and resumes the deferred requests that it is now ready to
+    /// serve.
     pub(super) fn release_deferred(&mut self, out: &mut Outputs) {
         self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
         // A snapshot is shown when it is installed.
@@ -63,7 +70,8 @@ impl Member {
         }
     }
 
-    /// A request has its turn. A learner tells what it has, and no more: clients are to go to the others.
+    /// Passes a request on to authorization, unless this member is a learner: a learner serves only Status and
+    /// serializable Range requests.
     fn check_learner_restriction(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         let is_for_all = match &request {
             Request::Status(_) => true,
@@ -108,7 +116,8 @@ impl Member {
         self.clients.read_now(&self.ctx, &self.log, &self.store, call, request, out);
     }
 
-    /// What a compaction left behind may have to be waited for, longer than requests may; the rest is read.
+    /// Serves HashKV. A request for the revision of a recent compaction waits, without a deadline, until that
+    /// compaction's hash is computed. Any other request is an ordinary read.
     fn hash_kv(&mut self, call: CallId, request: pb::HashKvRequest, out: &mut Outputs) {
         if self.store.hashes.has_compaction(request.revision) {
             self.clients.calls.clear_deadline(call);
@@ -133,7 +142,8 @@ macro_rules! define_dispatch {
     ($($name:ident: $variant:ident($message:ident => $response:ident)
         $effect:ident, for $who:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
         impl Member {
-            /// Hands a request that was checked to whom the table names.
+            /// Calls the function that the table of requests names for this request, which must be validated and
+            /// authorized.
             pub(super) fn dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
                 match request {
                     $(Request::$variant(request) => dispatch!(self, call, request, out, $variant, $($by)+),)+

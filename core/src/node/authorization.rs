@@ -1,8 +1,9 @@
-//! Who is let in (contract, section 1.6), before a request is judged once more where it has its effect.
+//! Authorizes a request when it arrives (contract, section 1.6). It is checked again on the state where it takes
+//! effect.
 //!
-//! So who may do nothing costs no entry of the log and no sync, and raises no alarm. But this member may not have heard
-//! yet of a login or a grant that was acknowledged elsewhere. Before it refuses, it makes sure as for a linearizable
-//! read: a refusal is as new as an answer would be.
+//! The first check ensures that an unauthorized request costs no log entry or fsync, and raises no alarm. However, this
+//! member may not yet have applied a login or a grant that another member has acknowledged. So before it denies a
+//! request, it runs a ReadIndex round and repeats the check, which makes denials linearizable, too.
 
 use super::clients::reads::Waiter;
 use super::member::Member;
@@ -13,7 +14,7 @@ use crate::mark::Mark;
 use crate::time::Instant;
 use crate::types::{CallId, NodeId};
 
-/// A change of users or roles that waits for the cluster to have a version that knows them.
+/// A change of users or roles that waits until the cluster version supports authentication.
 pub(super) struct DeferredAuthChange {
     call: CallId,
     request: Request,
@@ -21,7 +22,8 @@ pub(super) struct DeferredAuthChange {
 }
 
 impl Member {
-    /// Lets a request go its way, if its caller may ask for it.
+    /// Dispatches a request if its caller has permission. Otherwise denies it, or queues it to be checked again after a
+    /// ReadIndex round.
     pub(super) fn authorize_and_dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         match self.check_permission(call, &request) {
             Ok(()) => self.dispatch(call, request, out),
@@ -32,7 +34,7 @@ impl Member {
         }
     }
 
-    /// Judges those for whom this member has made sure that it knows everything.
+    /// Repeats the permission check of requests whose ReadIndex round has completed, and dispatches or denies them.
     pub(super) fn reauthorize(&mut self, out: &mut Outputs) {
         for (call, request) in std::mem::take(&mut self.clients.to_reauthorize) {
             match self.check_permission(call, &request) {
@@ -56,8 +58,9 @@ impl Member {
         view.permits(&caller, request)
     }
 
-    /// What this member answers alone it also refuses alone. Only a token is good on every member at once, as long as
-    /// there is a leader to ask.
+    /// Returns whether a denial must be checked again after a ReadIndex round. A request that is served locally is also
+    /// denied locally. The exception is an unknown token while there is a leader: a new token must work on all members
+    /// at once.
     fn needs_recheck(&self, request: &Request, refusal: Status) -> bool {
         let is_answered_alone = match request {
             Request::Range(range) => range.serializable,
@@ -71,13 +74,14 @@ impl Member {
         !is_answered_alone || (refusal == Status::InvalidAuthToken && leader != NodeId(0))
     }
 
-    /// Proposes a change of users, roles or tokens, as soon as all members know what that is.
+    /// Queues a change of users, roles or tokens for proposal. If the cluster version does not support authentication
+    /// yet, the change is deferred for a few election timeouts.
     pub(super) fn queue_auth_change(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         let until = self.ctx.now + self.ctx.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
         self.try_auth_change(DeferredAuthChange { call, request, until }, out);
     }
 
-    /// Proposes those that came too early, or gives them up.
+    /// Queues the deferred auth changes if the cluster version now supports them, and fails those that have timed out.
     pub(super) fn retry_deferred_auth_changes(&mut self, out: &mut Outputs) {
         for edit in std::mem::take(&mut self.deferred_auth_changes) {
             if self.clients.calls.is_pending(edit.call) {

@@ -1,4 +1,5 @@
-//! What a member knows of itself: who it is, how it is configured, and what time it is.
+//! The context that all parts of a member share (identity, configuration, current time), with functions that send
+//! messages to peers.
 
 use std::time::Duration;
 
@@ -14,51 +15,51 @@ use crate::state_machine::{Command, encode_request};
 use crate::time::Instant;
 use crate::types::{NodeId, Term};
 
-/// Bits of a request id that count within one boot.
+/// The number of low bits of a request ID that hold the sequence number. The boot number is above them.
 const SEQUENCE_BITS: u32 = 40;
 
-/// The id of a request: unique among all of one member's requests, in all its lives.
+/// Builds a request ID that is unique among this member's requests, even across restarts.
 pub(crate) fn request_id(boot: u64, sequence: u64) -> u64 {
     assert!(sequence < 1 << SEQUENCE_BITS, "a member proposes less than 2^40 times between two restarts");
     (boot << SEQUENCE_BITS) | sequence
 }
 
-/// Another member that waits for an answer.
+/// A request that a follower forwarded to this member, and that has no reply yet.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerCall {
-    /// Which member.
+    /// The follower that sent the request.
     pub(crate) peer: NodeId,
-    /// Its life.
+    /// The follower's boot number.
     pub(crate) boot: u64,
-    /// Its request.
+    /// The follower's sequence number for the request.
     pub(crate) sequence: u64,
-    /// After this nobody waits for the answer any more: the member asks again under another sequence.
+    /// When the follower stops waiting for the reply. It then retries under a new sequence number.
     pub(crate) until: Instant,
-    /// For whom.
+    /// The client on whose behalf the follower asks.
     pub(crate) caller: Caller,
 }
 
-/// A member by itself. What all its parts may look at, and none changes.
+/// A member's identity, configuration and current time. The member's parts read it, and only `Member` changes it.
 pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
-    /// Which life of this member this is.
+    /// The number of this incarnation. It increases with every restart.
     pub(super) boot: u64,
-    /// The time of this step.
+    /// The time of the current step.
     pub(super) now: Instant,
-    /// What it says of itself to other members.
+    /// The identity that this member puts into every frame that it sends.
     pub(super) speaker: Speaker,
-    /// It was asked to stop, and begins nothing new.
+    /// Whether the member is shutting down or has been removed. It then starts no new work.
     pub(super) is_stopping: bool,
 }
 
 impl NodeContext {
-    /// An entry's bytes. Its proposer's member id is in the field that etcd no longer uses.
+    /// Encodes an entry's data. The proposer's member ID goes into the `id` field, which etcd no longer uses.
     pub(super) fn encode_entry(&self, mut entry: etcd::InternalRaftRequest) -> bytes::Bytes {
         entry.id = self.config.node_id.0;
         encode_request(&entry)
     }
 
-    /// The name and client URLs that it goes by.
+    /// Returns this member's configured name and client URLs.
     pub(super) fn attributes(&self) -> etcd::MemberAttributes {
         let this_member = self.config.members.iter().find(|member| member.id == self.config.node_id);
         etcd::MemberAttributes {
@@ -67,19 +68,19 @@ impl NodeContext {
         }
     }
 
-    /// The sequence of the proposal, if this member made it in this life.
+    /// Returns the sequence number of `command` if this member proposed it in the current incarnation.
     pub(super) fn sequence_of(&self, command: &Command) -> Option<u64> {
         let (proposer, id) = command.origin();
         let first = request_id(self.boot, 0);
         (proposer == self.config.node_id && id > first && id < request_id(self.boot + 1, 0)).then(|| id - first)
     }
 
-    /// How long to wait before asking another member again.
+    /// Returns how long to wait before a request to a peer is sent again.
     pub(super) fn retry_interval(&self) -> Duration {
         self.config.heartbeat_interval * 2
     }
 
-    /// Asks the leader of a term.
+    /// Sends a request that needs no client identity to `to`, the leader of `term`.
     pub(super) fn forward_request(
         &self,
         to: NodeId,
@@ -91,7 +92,7 @@ impl NodeContext {
         self.forward_request_for(&Caller::Nobody, to, term, sequence, what, out);
     }
 
-    /// Asks the leader of a term on behalf of a client.
+    /// Sends a request to `to`, the leader of `term`, on behalf of the client `caller`.
     pub(super) fn forward_request_for(
         &self,
         caller: &Caller,
@@ -107,14 +108,15 @@ impl NodeContext {
         self.send_peer(to, Body::Forward(request), out);
     }
 
-    /// Sends a message of ours to another member.
+    /// Sends one of detcd's own (non-Raft) messages to a peer.
     pub(super) fn send_peer(&self, to: NodeId, body: Body, out: &mut Outputs) {
         let kind = peer::kind(&body);
         let frame = peer::encode(&self.speaker, to, body);
         out.effects.push(Effect::Send { to, kind, frame });
     }
 
-    /// Did nothing of what `request` wants under `sequence`, and never will.
+    /// Rejects the part of the forwarded `request` that is numbered `sequence`. The rejection is final: this member has
+    /// not executed it and never will.
     pub(super) fn refuse_peer(
         &self,
         to: NodeId,
@@ -128,7 +130,7 @@ impl NodeContext {
         self.send_peer(to, Body::ForwardReply(pb::ForwardReply { boot: request.boot, sequence, what }), out);
     }
 
-    /// Answers a forwarded request.
+    /// Sends the reply to a forwarded request.
     pub(super) fn reply_to_peer(&self, requester: &PeerCall, what: pb::forward_reply::What, out: &mut Outputs) {
         let PeerCall { peer, boot, sequence, .. } = *requester;
         self.send_peer(peer, Body::ForwardReply(pb::ForwardReply { boot, sequence, what: Some(what) }), out);

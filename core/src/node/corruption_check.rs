@@ -1,10 +1,12 @@
-//! When a member compares its data with that of the others: before it serves clients, and as long as it leads.
+//! Selects the corruption check to run: the initial check before a member serves clients, or the leader's periodic
+//! check.
 
 use super::member::Member;
 use crate::effect::Outputs;
 
 impl Member {
-    /// Goes on with what there is to compare.
+    /// Advances the initial corruption check if it is pending, and the periodic one otherwise. Halts the member if the
+    /// initial check fails.
     pub(super) fn compare_data(&mut self, out: &mut Outputs) {
         if !self.deferred.wants_comparison() {
             return self.store.compare_members(&self.ctx, &mut self.clients, &self.log, &self.peers, out);

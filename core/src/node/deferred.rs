@@ -1,14 +1,16 @@
-//! Clients who come before a member is ready for them: they wait.
+//! Requests that arrive before a restarted member is ready to serve them, and the read barrier that defers them.
 //!
-//! A member may have shown all that it had applied before it stopped, and shows no less in its next life. All of that
-//! was committed and stood in its log; but which of the last entries were committed the disk does not always know. So
-//! the member waits until it has applied the last one that it had. If a leader of a later term replaced that one, an
-//! entry of that term will do: whoever led it had everything that was committed before (Raft, section 5.4). A member
-//! whose log is empty, or was damaged, does not know what it may have shown, and waits for an entry of a later term.
+//! Before a restart, clients may have read everything that the member had applied, and they must not see older state
+//! afterwards. All those entries were committed and are in the log, but the commit index on disk may lag. The member
+//! therefore defers reads until it has applied the last entry of its recovered log. If a leader of a later term has
+//! replaced that entry, any entry of that term suffices, because that leader had every committed entry (Raft, section
+//! 5.4). A member whose log is empty or was damaged cannot know what it had served, and waits for an entry of a later
+//! term.
 //!
-//! A member may also have to compare its data with that of the others first.
+//! Requests also wait for the initial corruption check, if it is enabled.
 //!
-//! Who asks for the members finds this one among them with its URLs for clients: etcd's clients look there for it.
+//! MemberList also waits until this member's client URLs are published, because etcd's clients look for them in the
+//! response.
 
 use crate::contract::{Request, validate};
 use crate::input::StreamOp;
@@ -16,39 +18,40 @@ use crate::log::SnapshotMeta;
 use crate::node_status::Readiness;
 use crate::types::{CallId, LogIndex, StreamId, Term};
 
-/// How many of those who waited have their turn in one step.
+/// The maximum number of deferred requests that are released at once.
 const RELEASED_PER_STEP: usize = 256;
 
-/// What a member may have shown in an earlier life.
+/// The log position that a restarted member must apply before it serves reads, so that they never go back in time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadBarrier {
-    /// The last entry of its log; `None` if that need not be all.
+    /// The last index of the recovered log. `None` if the member may have had more entries than it recovered.
     pub(crate) last: Option<LogIndex>,
-    /// No entry that it may have shown is of a later term.
+    /// The latest term of any entry that the member may have served. Applying an entry of a later term passes the
+    /// barrier.
     pub(crate) term: Term,
 }
 
-/// Something that a client wants.
+/// A deferred client request.
 pub(crate) enum Deferred {
-    /// An answer.
+    /// A unary call.
     Call(CallId, Request),
-    /// Something of its stream.
+    /// A request on a watch stream.
     Stream(StreamId, StreamOp),
 }
 
-/// Who came too early, in the order in which they came.
+/// The deferred requests in order of arrival, and the conditions that they wait for.
 pub(crate) struct DeferredQueue {
     read_barrier: ReadBarrier,
-    /// It has applied all that it may have shown.
+    /// Whether the applied state has passed the read barrier.
     is_past_barrier: bool,
-    /// Its data is that of the others, as far as it has to know that.
+    /// Whether the initial corruption check has passed or is disabled.
     is_compared: bool,
     is_listed: bool,
     waiting: Vec<Deferred>,
 }
 
 impl DeferredQueue {
-    /// Of a member that has just been opened.
+    /// Creates an empty queue. If `compares` is set, requests also wait for the initial corruption check.
     pub(crate) fn new(read_barrier: ReadBarrier, compares: bool) -> DeferredQueue {
         DeferredQueue {
             read_barrier,
@@ -63,17 +66,17 @@ impl DeferredQueue {
         self.is_past_barrier && self.is_compared
     }
 
-    /// Whether its data has to be compared now: it has everything, and clients wait for nothing else.
+    /// Returns whether the initial corruption check should run now: the read barrier is passed, and the check is not.
     pub(crate) fn wants_comparison(&self) -> bool {
         self.is_past_barrier && !self.is_compared
     }
 
-    /// Its data is that of the others.
+    /// Records that the initial corruption check has passed.
     pub(crate) fn set_compared(&mut self) {
         self.is_compared = true;
     }
 
-    /// Whom the member serves.
+    /// Returns how ready the member is to serve clients.
     pub(crate) fn readiness(&self) -> Readiness {
         match (self.is_caught_up(), self.is_listed) {
             (false, _) => Readiness::CatchingUp,
@@ -82,13 +85,13 @@ impl DeferredQueue {
         }
     }
 
-    /// Whether there is nothing left to do here.
+    /// Returns whether the member is fully ready and the queue is empty.
     pub(crate) fn is_done(&self) -> bool {
         self.readiness() == Readiness::Ready && self.waiting.is_empty()
     }
 
-    /// Whether this request has to wait. What a member knows of itself it tells at any time, and a write is answered
-    /// when it is applied, after all that was there before.
+    /// Returns whether `request` must be deferred. Status and Defragment never are. Writes are not either, because
+    /// their response is sent when they are applied, which is after all earlier entries.
     pub(crate) fn must_defer(&self, request: &Request) -> bool {
         match request {
             Request::Status(_) | Request::Defragment(_) => false,
@@ -98,34 +101,34 @@ impl DeferredQueue {
         }
     }
 
-    /// Whether what belongs to a stream has to wait, if only for what came before it.
+    /// Returns whether watch requests must be deferred: the member is not caught up, or earlier ones are still queued.
     pub(crate) fn holds_streams(&self) -> bool {
         !self.is_caught_up() || self.waiting.iter().any(|deferred| matches!(deferred, Deferred::Stream(..)))
     }
 
-    /// How many wait.
+    /// Returns the number of deferred requests.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Somebody waits.
+    /// Defers a request.
     pub(crate) fn push(&mut self, deferred: Deferred) {
         self.waiting.push(deferred);
     }
 
-    /// Forgets whom nobody wants to be answered any more.
+    /// Drops the requests for which `wanted` returns false.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&Deferred) -> bool) {
         self.waiting.retain(wanted);
     }
 
-    /// The state machine stands there now, and the replicated list of members may have this one.
+    /// Updates the readiness from the applied position, and from whether this member's attributes are published.
     pub(crate) fn update_progress(&mut self, applied: &SnapshotMeta, is_listed: bool) {
         let ReadBarrier { last, term } = self.read_barrier;
         self.is_past_barrier |= applied.term > term || last.is_some_and(|last| applied.index >= last);
         self.is_listed |= is_listed;
     }
 
-    /// Some whose turn it is.
+    /// Removes and returns a bounded number of requests that can now be served, in order of arrival.
     pub(crate) fn take_ready(&mut self) -> Vec<Deferred> {
         let (is_caught_up, is_listed, mut released) = (self.is_caught_up(), self.is_listed, 0);
         let has_turn = |deferred: &mut Deferred| {
@@ -136,7 +139,7 @@ impl DeferredQueue {
         self.waiting.extract_if(.., has_turn).collect()
     }
 
-    /// Whether somebody has a turn.
+    /// Returns whether any deferred request can now be served.
     pub(crate) fn has_work(&self) -> bool {
         self.is_caught_up() && self.waiting.iter().any(|deferred| self.is_listed || !asks_for_members(deferred))
     }

@@ -1,7 +1,7 @@
-//! The number of a data directory, by which others tell it from another one of the same member.
+//! The ID of a data directory, which lets peers detect that a member's directory was emptied or replaced.
 //!
-//! It is drawn once and stands in the name of an empty file beside the log, where no damaged sector can change it.
-//! Versions that do not know it pass such a file over.
+//! The ID is chosen at random, once. It is stored in the name of an empty file beside the WAL, where a damaged sector
+//! cannot change it. Older versions of detcd ignore that file.
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, FileName, HaltReason};
@@ -9,13 +9,13 @@ use crate::input::{DiskError, DiskReply, Listing};
 use crate::types::DiskOp;
 use crate::wal::WAL_DIR;
 
-/// How the file's name ends.
+/// The extension of the ID file.
 const EXTENSION: &str = ".directory";
 
-/// Sees to it that the files of a directory tell its number, and no other.
+/// Ensures that the data directory contains exactly one ID file, with the right ID.
 pub(super) struct DirectoryId {
     number: u64,
-    /// The others know it, so that a later life learns it without the file.
+    /// Whether the ID is in the replicated state or the log, so that a restart can recover it without the file.
     is_known: bool,
     stage: Stage,
 }
@@ -27,8 +27,8 @@ enum Stage {
 }
 
 impl DirectoryId {
-    /// The directory has `number`, or none if that is 0; its files tell those that were `found`. A start on an empty
-    /// directory may have left one, before its data was brought back.
+    /// Starts creating the file for the ID `number`, unless it exists or `number` is 0, and removes the other ID files
+    /// in `found`. Such a file remains if the member was started on an empty directory before its data was restored.
     pub(super) fn begin(found: &[u64], number: u64, is_known: bool, disk: &mut DiskQueue) -> DirectoryId {
         for other in found.iter().filter(|other| **other != number) {
             disk.issue(DiskAction::Remove { file: file_of(*other) });
@@ -40,20 +40,20 @@ impl DirectoryId {
         DirectoryId { number, is_known, stage: Stage::Creating(op) }
     }
 
-    /// The number; 0 if there was no room for the file, so that a later life would not know it.
+    /// Returns the ID, or 0 if the disk had no space for the file and a restart could not recover the ID.
     pub(super) fn number(&self) -> u64 {
         self.number
     }
 
-    /// Whether the number is there to stay, or there is none.
+    /// Returns whether no disk operation is outstanding: the ID file is durable, or none will be written.
     pub(super) fn is_done(&self) -> bool {
         matches!(self.stage, Stage::Done)
     }
 
-    /// Takes a completion; whether it was for this.
+    /// Handles a completed disk operation. Returns false if the operation belongs to another component.
     ///
     /// # Errors
-    /// The disk failed.
+    /// Returns the reason to halt if the operation failed with an I/O error.
     pub(super) fn disk_done(
         &mut self,
         op: DiskOp,
@@ -85,7 +85,7 @@ fn file_of(number: u64) -> FileName {
     format!("{WAL_DIR}/{number:016x}{EXTENSION}").into()
 }
 
-/// The numbers that the files of a directory tell: one, as a rule.
+/// Returns the IDs of all ID files in a directory listing. There is normally one.
 pub(super) fn numbers_of(listing: &Listing) -> Vec<u64> {
     let number = |(file, _): &(String, u64)| {
         let name = file.strip_prefix(WAL_DIR)?.strip_prefix('/')?.strip_suffix(EXTENSION)?;

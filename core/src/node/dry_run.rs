@@ -1,4 +1,4 @@
-//! Opens a data directory only to see whether a member would go on with it.
+//! A dry run of recovery, which reports whether a member could start from a data directory without writing to it.
 
 use crate::config::NodeConfig;
 use crate::effect::{DiskAction, Effect, HaltReason, Note, Outputs};
@@ -8,20 +8,22 @@ use crate::wal::ReadFile;
 
 use super::Node;
 
-/// What a member would make of a data directory.
+/// The outcome of recovery from a data directory, as predicted by [`Node::try_open`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trial {
-    /// It goes on with all that is there.
+    /// Clean: the member starts from the data in the directory.
     GoesOn,
-    /// For this damage it gets everything back from the others.
+    /// Rebuild from peers: the data has this damage, so the member starts with an empty log and fetches everything
+    /// again.
     BeginsAnew(HaltReason),
-    /// It halts.
+    /// Fatal: the member refuses to start, for this reason.
     Halts(HaltReason),
 }
 
 impl Node {
-    /// What a member of this configuration would make of these files. A member itself is asked: it reads everything
-    /// before it writes anything, and here it goes no further.
+    /// Returns the outcome of starting a member with `config` on the files in `listing`, without modifying them.
+    ///
+    /// This runs the real recovery code, with `read` serving its reads, and stops before the first write.
     pub fn try_open(config: NodeConfig, listing: Listing, read: ReadFile<'_>) -> Trial {
         let now = Instant::default();
         let mut out = Outputs::default();

@@ -1,4 +1,4 @@
-//! Leadership goes to the member that a client names.
+//! The MoveLeader request: leadership transfer to a member that the client names.
 
 use crate::contract::{Response, Status};
 use crate::effect::Outputs;
@@ -6,14 +6,15 @@ use crate::node::member::Member;
 use crate::proto::etcdserverpb as pb;
 use crate::types::{CallId, NodeId};
 
-/// A client that waits for another leader.
+/// A MoveLeader call that waits for its target to become leader.
 pub(super) struct LeadershipTransfer {
     call: CallId,
     to: NodeId,
 }
 
 impl Member {
-    /// A client wants another member to lead. It is answered when that one does.
+    /// Starts a leadership transfer for a MoveLeader call, which is answered when the target has become leader. Fails
+    /// the call if this member is not the leader or the target is not a voter.
     pub(super) fn move_leader(&mut self, call: CallId, request: pb::MoveLeaderRequest, out: &mut Outputs) {
         let to = NodeId(request.target_id);
         if !self.log.consensus.is_leader() {
@@ -26,8 +27,8 @@ impl Member {
         }
     }
 
-    /// Answers who has waited for the member that leads now, and forgets who waits no more. An attempt that failed is
-    /// made again at the next tick.
+    /// Answers the MoveLeader calls whose target is now the leader, and drops those that are no longer pending. If
+    /// `is_tick` is set, retries transfers that have failed.
     pub(super) fn advance_transfers(&mut self, is_tick: bool, out: &mut Outputs) {
         let leader = self.log.consensus.soft_state().leader;
         for LeadershipTransfer { call, to } in std::mem::take(&mut self.transfers) {

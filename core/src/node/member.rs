@@ -1,4 +1,4 @@
-//! A member that takes part: its parts, and the way of an input through them.
+//! A serving member: its parts, and the order in which each step runs them.
 
 use crate::config::NodeConfig;
 use crate::consensus::{Consensus, Outgoing, Rejected, SoftState, Start};
@@ -32,7 +32,7 @@ use crate::time::Instant;
 use crate::types::{DiskOp, NodeId, Term, WriteId};
 use crate::wal;
 
-/// What a member is made of when its disk has been read.
+/// The result of recovery, from which a [`Member`] is built.
 pub(super) struct MemberStart {
     pub(super) config: NodeConfig,
     pub(super) consensus: Start,
@@ -40,26 +40,26 @@ pub(super) struct MemberStart {
     pub(super) writer: wal::Writer,
     pub(super) disk: DiskQueue,
     pub(super) checkpoints: Checkpoints,
-    /// The number of its data directory.
+    /// The ID of the data directory.
     pub(super) directory: u64,
-    /// What it may have shown before.
+    /// How far the member must apply the log before it serves reads.
     pub(super) read_barrier: ReadBarrier,
-    /// Damaged files that stay until it has everything back.
+    /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(super) damaged_files: Vec<FileName>,
 }
 
-/// Why a member is over.
+/// The reason why a member has terminated.
 pub(super) enum Exit {
-    /// It stopped cleanly.
+    /// It shut down cleanly.
     Stopped,
-    /// It must not go on.
+    /// It halted on a fatal error.
     Halted(HaltReason),
 }
 
-/// So often a leader tells the others where its state stands.
+/// The interval, in ticks, at which a leader sends its state digest to the other members.
 const STATE_INTERVAL_TICKS: u64 = 10;
 
-/// A member that takes part.
+/// A member that has finished recovery and participates in the cluster.
 pub(super) struct Member {
     pub(super) ctx: NodeContext,
     pub(super) clients: Clients,
@@ -71,11 +71,11 @@ pub(super) struct Member {
     pub(super) transfers: Vec<LeadershipTransfer>,
     pub(super) deferred_member_changes: Vec<DeferredMemberChange>,
     pub(super) deferred_auth_changes: Vec<DeferredAuthChange>,
-    /// Damaged files that stay until it has everything back.
+    /// Damaged files, which are kept until the member has been rebuilt from its peers.
     damaged_files: Vec<FileName>,
-    /// The promotion that this member asks for itself.
+    /// The proposal by which this member, as a learner, requests its own promotion.
     pub(super) promotion: InternalProposal,
-    /// The role, term and leader that observers were told last.
+    /// The soft state that `observe_soft_state` last saw.
     soft_state: SoftState,
     next_tick: Instant,
     pub(super) stopping: Option<Stopping>,
@@ -84,7 +84,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// A member over what its disk held; it takes part from now on.
+    /// Builds a member from the recovered state. A sole voter campaigns immediately.
     pub(super) fn new(start: MemberStart, now: Instant, out: &mut Outputs) -> Member {
         let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, read_barrier, damaged_files } =
             start;
@@ -122,7 +122,16 @@ impl Member {
         member
     }
 
-    /// Takes one input; says whether it was the last.
+    /// Processes one input. Returns `Some` if the member has terminated and must not be stepped again.
+    ///
+    /// The order of the phases matters:
+    ///
+    /// 1. The time is set first, because all other code reads it from `ctx`.
+    /// 2. The input is handled. This mostly queues work: proposals, reads and Raft messages. If it halts the member,
+    ///    the step ends here, so that no queued message is sent and nothing more is written.
+    /// 3. `run_timers` runs on every input, not only on a wakeup, so that a busy member still ticks. It follows the
+    ///    input, so that a heartbeat or a completion that has already arrived counts before a timeout does.
+    /// 4. `settle` comes last, because it carries out what both earlier phases have queued.
     pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Exit> {
         self.ctx.now = now;
         if self.log_is_stopped() {
@@ -157,7 +166,7 @@ impl Member {
         self.exit.take()
     }
 
-    /// The last writes of a log that takes no more.
+    /// Processes an input during the last phase of shutdown, when the WAL only finishes its outstanding writes.
     fn step_stopped(&mut self, input: Input, out: &mut Outputs) -> Option<Exit> {
         match input {
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
@@ -183,12 +192,12 @@ impl Member {
         self.exit.take()
     }
 
-    /// The store as applied.
+    /// Returns an immutable view of the applied state.
     pub(super) fn view(&self) -> StoreView {
         self.store.state.view()
     }
 
-    /// When the member wants to be woken.
+    /// Returns the time of the next timer, or `now` if work is left over from the last step.
     pub(super) fn next_wakeup(&self, now: Instant) -> Wakeup {
         if self.log_is_stopped() {
             return Wakeup { at: Instant::NEVER, why: "the last writes" };
@@ -260,8 +269,8 @@ impl Member {
         }
     }
 
-    /// Says nothing to a member that it does not listen to, but who it is, or why, so that the operator of that one
-    /// knows.
+    /// Drops a frame from a rejected peer. Where that helps the peer's operator, replies with this member's identity or
+    /// with the reason for the rejection.
     fn reject_peer(&self, speaker: &Speaker, unheard: Unheard, body: &Body, out: &mut Outputs) {
         match unheard {
             Unheard::OlderVersion => out.mark(Mark::OlderMember),
@@ -281,8 +290,8 @@ impl Member {
         }
     }
 
-    /// Another member knows this one with another data directory. If this one is empty, that is the right one. Else
-    /// there are two histories.
+    /// Handles a peer's report that the cluster knows this member with a different data directory. If this member's log
+    /// is empty, it has lost its data and halts. Otherwise the histories have diverged, and the peer is rejected.
     fn on_unknown_directory(&mut self, from: NodeId, unknown: pb::UnknownDirectory) {
         if unknown.directory != self.ctx.speaker.directory {
             return;
@@ -294,18 +303,18 @@ impl Member {
         }
     }
 
-    /// A leader does not have the history that this member knows to be committed.
+    /// Rejects all further frames from a leader that lacks entries which this member knows to be committed.
     fn reject_diverged_leader(&mut self, leader: NodeId, out: &mut Outputs) {
         self.peers.record_divergence(leader, Unheard::LostHistory);
         out.mark(Mark::LostHistory);
     }
 
-    /// Whether its log holds nothing but the founders.
+    /// Returns whether the log holds nothing beyond the bootstrap entries.
     fn is_empty(&self) -> bool {
         self.log.consensus.last().0 <= self.ctx.config.members.len() as u64
     }
 
-    /// What the state says of the founding goes with each message.
+    /// Copies the cluster incarnation ID from the applied state into the identity that outgoing frames carry.
     fn refresh_incarnation_id(&mut self) {
         let founding = self.store.state.as_view().founding();
         if self.ctx.speaker.founding != founding {
@@ -394,11 +403,21 @@ impl Member {
         }
     }
 
-    /// Nothing may follow.
+    /// Ends the member with a fatal error when the current step returns. Only the first reason is kept.
     pub(super) fn halt(&mut self, reason: HaltReason) {
         self.exit.get_or_insert(Exit::Halted(reason));
     }
 
+    /// Runs the Raft tick and the periodic work if a heartbeat interval has passed, then fires the expired deadlines.
+    ///
+    /// Most of these calls are independent, but their order is the order of the effects, so changing it changes the
+    /// simulator's digests. The real dependencies are:
+    ///
+    /// - Proposals, Raft messages and disk actions are only queued here, and `settle` carries them out afterwards.
+    /// - `advance_ticks` follows `write_watermark`, so that the first tick syncs the watermark, and precedes the test
+    ///   of `STATE_INTERVAL_TICKS`.
+    /// - The Raft tick precedes everything that tests for leadership or reads the term, because it can make a leader
+    ///   step down.
     fn run_timers(&mut self, out: &mut Outputs) {
         if self.ctx.now >= self.next_tick {
             // A late member does not tick twice for what it missed: others waited only once.
@@ -440,7 +459,19 @@ impl Member {
         self.snapshots.receiving_wakeup(&self.ctx, &mut self.log, out);
     }
 
-    /// Carries everything that the input set off as far as it goes now.
+    /// Carries out all work that the input and the timers have queued, as far as possible without waiting for I/O.
+    ///
+    /// `settle_round` repeats until Raft has no `Ready` left, because a round can propose entries or commit them. The
+    /// rest runs once, in this order:
+    ///
+    /// 1. The lease clock and the watchers catch up, the in-memory log is trimmed and a checkpoint may begin. They
+    ///    follow the rounds, so that they see everything that this step applied.
+    /// 2. `flush` turns all WAL appends of this step into disk actions. It follows every append, so that they share a
+    ///    write and an fsync.
+    /// 3. Messages are emitted before the disk actions, so that replication overlaps the leader's own write. Messages
+    ///    that need an fsync first are still held back by `Consensus`.
+    /// 4. `finish_stop` and `leave_if_removed` come last, so that a member terminates only after it has emitted this
+    ///    step's messages and writes.
     fn settle(&mut self, out: &mut Outputs) {
         loop {
             self.settle_round(out);
@@ -466,8 +497,21 @@ impl Member {
         self.leave_if_removed(out);
     }
 
-    // Apart from the loop around it: there, the compiler would lay out before the first round where everything stands
-    // that any of these may touch, and most of them have nothing to do at most steps.
+    /// Runs one pass over Raft's output, the state machine and the pending requests. The order is:
+    ///
+    /// 1. `drain_consensus` comes first: it supplies the committed entries and ReadIndex results that the rest uses.
+    /// 2. `apply_some` precedes everything that reads the applied state: the divergence report, the incarnation ID,
+    ///    deferred requests, the quota, the sweep, hashes and reads. It also requeues proposals that an old leader
+    ///    lost.
+    /// 3. `observe_soft_state` follows it, because applying a membership change can make a leader step down. It
+    ///    precedes proposals and lease operations, which must not use the state of a former leadership.
+    /// 4. `release_deferred`, `enforce_quota` and `advance_sweep` queue proposals, so they precede `propose_waiting`
+    ///    and `forward_waiting`. `propose_held` goes first, so that held proposals are appended before newer ones.
+    /// 5. `append_proposed` follows both `propose_*` calls, so that their proposals form one batch.
+    /// 6. `reply_keep_alives` follows `advance_reads`, which produces the leader's keepalive results.
+    ///
+    /// This function is not inlined. Inside the loop of `settle`, the compiler would hoist the address computations of
+    /// all these calls in front of the first round, although most of them have nothing to do in most steps.
     #[inline(never)]
     fn settle_round(&mut self, out: &mut Outputs) {
         self.drain_consensus(out);
@@ -516,7 +560,8 @@ impl Member {
         }
     }
 
-    /// Takes the batches that there are. Whether the last one has a snapshot, that is installed before anything else.
+    /// Processes every pending Raft `Ready`. Returns true if it stopped at one that contains a snapshot, which must be
+    /// installed before Raft can continue.
     #[inline(never)]
     fn process_readies(&mut self, out: &mut Outputs) -> bool {
         while let Some(mut ready) = self.log.consensus.next_ready() {
@@ -537,6 +582,7 @@ impl Member {
         false
     }
 
+    /// Reacts to a change of role, term or leader: reports it, and drops or resets the state that only a leader has.
     fn observe_soft_state(&mut self, out: &mut Outputs) {
         let soft_state = self.log.consensus.soft_state();
         if soft_state == self.soft_state {
@@ -561,7 +607,8 @@ impl Member {
         }
     }
 
-    /// Takes the messages that may leave. A snapshot among them is one of the state as it stands now.
+    /// Collects the Raft messages that may be sent now. A snapshot message starts a snapshot transfer, or is dropped if
+    /// the state has moved past its index.
     fn take_outgoing(&mut self, out: &mut Outputs) {
         let mut position = self.log.outgoing.len();
         self.log.consensus.take_outgoing(&mut self.log.outgoing);

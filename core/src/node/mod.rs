@@ -1,14 +1,17 @@
-//! A member behind its one door: opens a data directory, takes part, stops.
+//! A cluster member as a deterministic state machine: it recovers from a data directory, serves, and shuts down, all
+//! through [`Node::step`].
 //!
-//! A member has a few parts, and a function says in its signature which of them it may touch: `ctx` (who it is, and
-//! what time it is), `clients` (who waits for what), `log` (consensus and its way to the disk), `store` (the replicated
-//! state and what hangs on it), `snapshots`. The way of a put through them:
+//! A serving member (`member`) has five main parts, and a function's signature shows which of them it can touch: `ctx`
+//! (identity, configuration and the current time), `clients` (pending requests), `log` (Raft and the WAL), `store` (the
+//! replicated state, watches and lease deadlines) and `snapshots`. A put passes through them as follows:
 //!
-//! 1. accepted: `accept` checks the request, `admission` its caller, and the table of requests says who answers it;
-//! 2. proposed: `clients/propose` settles what is not a function of the state, and the leader takes it for its log;
-//! 3. durable: `log` writes it, and `member` lets leave what waited for that;
-//! 4. applied: `store/apply` changes the state, when a quorum has it;
-//! 5. answered: `clients/answer` tells the client.
+//! 1. Accept: `accept` validates the request, `authorization` checks its caller, and the table of requests selects the
+//!    function that serves it.
+//! 2. Propose: `clients/propose` encodes the entry and queues it. Later in the same step, `Member::settle_round`
+//!    proposes it to Raft, or forwards it to the leader.
+//! 3. Persist: `log` writes the entry to the WAL. After the fsync, `member` sends the messages that waited for it.
+//! 4. Apply: once a quorum has the entry, `store/apply` applies it to the state machine.
+//! 5. Respond: `clients/respond` sends the response to the client.
 
 mod accept;
 mod authorization;
@@ -43,27 +46,30 @@ pub use self::dry_run::Trial;
 use self::member::Member;
 use self::opening::{Opened, Opening};
 
-/// A cluster member without its body: the driver supplies time, bytes and seeds, and carries out the effects.
+/// A cluster member that does no I/O. Its driver (the server or the simulator) supplies the time, the inputs and a
+/// random seed, and performs the effects that each step returns.
 pub struct Node {
     now: Instant,
     lifecycle: Lifecycle,
-    /// Not before that is a disk asked again that had no room for a log.
+    /// The earliest time at which to retry a WAL allocation that failed during recovery because the disk was full.
     retry_at: Instant,
-    /// What the member had last, once it is over; empty before.
+    /// The last view of the store, kept after the node has stopped or halted. Empty until then.
     last_view: StoreView,
 }
 
 enum Lifecycle {
-    /// Reading what the disk holds.
+    /// Recovering from the data directory.
     Opening(Box<Opening>),
-    /// Taking part, or stopping.
+    /// Serving, or shutting down.
     Serving(Box<Member>),
     /// Stopped or halted.
     Terminated,
 }
 
 impl Node {
-    /// Opens a data directory from the names and sizes of its files; everything else happens in [`Node::step`].
+    /// Creates a node and starts recovery from a data directory, given the names and sizes of its files.
+    ///
+    /// The first disk actions are appended to `out`. Recovery continues as their results are passed to [`Node::step`].
     pub fn open(config: NodeConfig, listing: Listing, now: Instant, out: &mut Outputs) -> Node {
         let mut node = Node { now, lifecycle: Lifecycle::Terminated, retry_at: now, last_view: StoreView::default() };
         match Opening::begin(config, &listing, out) {
@@ -73,9 +79,11 @@ impl Node {
         node
     }
 
-    /// Takes one input at time `now` and appends effects and notes to `out`. Never fails, never blocks; bounded work.
+    /// Processes one input at time `now`, and appends the resulting effects and notes to `out`. A step does a bounded
+    /// amount of work, never blocks, and returns no error: a fatal error is reported as [`Effect::Halt`].
     ///
-    /// `now` never goes back.
+    /// # Panics
+    /// Panics if `now` is earlier than in the previous step.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         self.now = now;
@@ -90,7 +98,7 @@ impl Node {
         }
     }
 
-    /// When [`Input::Wakeup`] is wanted next.
+    /// Returns the time at which the driver should next send [`Input::Wakeup`], and the reason.
     pub fn next_wakeup(&self) -> Wakeup {
         match &self.lifecycle {
             Lifecycle::Serving(member) => member.next_wakeup(self.now),
@@ -102,9 +110,10 @@ impl Node {
         }
     }
 
-    /// The store as of the last step: immutable, O(1), to be published before the effects of that step are performed.
+    /// Returns an immutable view of the store as of the last step, in O(1). The driver must publish it to readers
+    /// before it performs that step's effects.
     ///
-    /// A driver that keeps it no longer than it needs spares the next step copies of what that step writes.
+    /// Drop the view as soon as possible: while it is held, the next step has to copy what it modifies.
     pub fn view(&self) -> StoreView {
         match &self.lifecycle {
             Lifecycle::Serving(member) => member.view(),
@@ -112,7 +121,7 @@ impl Node {
         }
     }
 
-    /// A look from outside.
+    /// Returns the node's current phase, Raft state, log positions and health.
     pub fn status(&self) -> NodeStatus {
         match &self.lifecycle {
             Lifecycle::Opening(opening) => NodeStatus::of_phase(opening.phase()),
@@ -121,7 +130,7 @@ impl Node {
         }
     }
 
-    /// How many watchers the member serves.
+    /// Returns the number of watchers that the member currently serves.
     pub fn watcher_count(&self) -> usize {
         match &self.lifecycle {
             Lifecycle::Serving(member) => member.store.watches.watcher_count(),
@@ -184,7 +193,7 @@ impl Node {
     }
 }
 
-/// Answers what waits for an answer from a node that does not serve.
+/// Handles an input while the node is not serving: calls fail with [`Status::Stopped`], and other inputs are ignored.
 fn refuse(input: Input, out: &mut Outputs) {
     match input {
         Input::Call { call, .. } | Input::CallBy { call, .. } => {

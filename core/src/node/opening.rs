@@ -1,5 +1,5 @@
-//! Opening: read the log, read the checkpoint it goes on from, make the log ready to be written, and only then take
-//! part. Nothing is written before everything has been read and found whole.
+//! Recovery at startup: reads the WAL, loads the checkpoint that it continues from, and opens the WAL for writing.
+//! Nothing is written until everything has been read and verified.
 
 use std::time::Duration;
 
@@ -22,25 +22,25 @@ use super::member::MemberStart;
 use super::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
 
-/// A node that reads what its disk holds.
+/// A node that is recovering from its data directory.
 pub(super) struct Opening {
     reading: Reading,
     stage: Stage,
 }
 
-/// What all stages share.
+/// The state that all stages of recovery share.
 struct Reading {
     config: NodeConfig,
-    /// This member's name, as it was told.
+    /// This member's configured name.
     own_name: String,
-    /// The directory's number, as its files tell it.
+    /// The IDs of the directory's ID files.
     directories: Vec<u64>,
     disk: DiskQueue,
-    /// The checkpoint files there are, and their sizes.
+    /// The files in the checkpoint directory, with their sizes.
     checkpoint_files: Vec<(FileName, u64)>,
-    /// The segments of the log there are, current ones and others.
+    /// All WAL segment files, including obsolete ones.
     segment_files: Vec<FileName>,
-    /// What a member that begins anew leaves until it has everything back.
+    /// Damaged files, which are kept until the member has been rebuilt from its peers.
     damaged_files: Vec<FileName>,
     pending_read: DiskOp,
     pending_file: FileName,
@@ -55,7 +55,7 @@ enum Stage {
 }
 
 impl Stage {
-    /// What is left to begin anew with, if what is read is damaged.
+    /// Returns what is known for a rebuild from peers, in case the data that this stage reads is damaged.
     fn anew(&self) -> Option<Anew> {
         match self {
             Stage::Log(recovery) => recovery.anew(),
@@ -76,32 +76,32 @@ struct LoadingCheckpoint {
 struct OpeningWriter {
     writer: Writer,
     directory_id: DirectoryId,
-    /// What has to be durable before the member takes part.
+    /// The write that must be durable before the member starts serving.
     wait_for: WriteId,
     start: Start,
     state: StateMachine,
     read_barrier: ReadBarrier,
     checkpoint: Option<SnapshotMeta>,
-    /// Older checkpoints, which are not needed any more when the log is durable.
+    /// Older checkpoints, which can be removed once the WAL is durable.
     superseded: Vec<FileName>,
 }
 
-/// How far opening came.
+/// The progress of recovery.
 pub(super) enum Opened {
-    /// It waits for the disk.
+    /// Recovery is waiting for the disk.
     NotYet(Box<Opening>),
-    /// The member takes part from here.
+    /// Recovery is complete, and the member can start.
     Ready(Box<MemberStart>),
 }
 
-/// What the draw of a directory's number is for.
+/// The PRNG stream for directory IDs.
 const DIRECTORY: u64 = 0xd1;
 
-/// How much of a checkpoint is read at once.
+/// The size of each read from a checkpoint file.
 const READ_BYTES: u64 = 256 << 10;
 
 impl Opening {
-    /// Begins with the names and sizes of the files.
+    /// Starts recovery from the names and sizes of the files in the data directory.
     pub(super) fn begin(config: NodeConfig, listing: &Listing, out: &mut Outputs) -> Result<Opened, HaltReason> {
         let own = config.members.iter().find(|member| member.id == config.node_id);
         let own_name = own.expect("a node is one of the members that it is told of").name.clone();
@@ -128,12 +128,12 @@ impl Opening {
         opening.advance(out)
     }
 
-    /// What is read so far.
+    /// Returns the loading phase, with the number of bytes read so far and the total.
     pub(super) fn phase(&self) -> Phase {
         Phase::Loading { read_bytes: self.reading.read_bytes, total_bytes: self.reading.total_bytes }
     }
 
-    /// Takes a completion.
+    /// Handles a completed disk operation, and continues recovery.
     pub(super) fn disk_done(
         mut self: Box<Self>,
         op: DiskOp,
@@ -166,13 +166,13 @@ impl Opening {
         self.advance(out)
     }
 
-    /// How long to wait before the disk is asked again for room that it refused; `None` if it did not.
+    /// Returns how long to wait before retrying a WAL allocation that found the disk full, or `None` if none did.
     pub(super) fn space_retry_interval(&self) -> Option<Duration> {
         let lacks_room = matches!(&self.stage, Stage::Writer(opening) if opening.writer.lacks_room());
         lacks_room.then_some(self.reading.config.heartbeat_interval)
     }
 
-    /// Asks again for that room.
+    /// Retries the WAL allocation that found the disk full, and continues recovery.
     pub(super) fn retry(mut self: Box<Self>, out: &mut Outputs) -> Result<Opened, HaltReason> {
         if let Stage::Writer(opening) = &mut self.stage {
             opening.writer.retry_allocate(&mut self.reading.disk);
@@ -180,7 +180,7 @@ impl Opening {
         self.advance(out)
     }
 
-    /// Goes as far as it can without the disk.
+    /// Continues recovery until it is complete or has to wait for the disk.
     fn advance(mut self: Box<Self>, out: &mut Outputs) -> Result<Opened, HaltReason> {
         loop {
             let reading = &mut self.reading;
@@ -294,7 +294,8 @@ impl Reading {
         }
     }
 
-    /// The log is read: begins with the newest checkpoint that it marks and goes on from, or with the founders' state.
+    /// Chooses the initial state after the WAL has been read: the newest checkpoint that has a WAL snapshot record, or
+    /// else the bootstrap state.
     fn after_log(&mut self, recovered: Recovered, out: &mut Outputs) -> Result<Stage, HaltReason> {
         if recovered.is_anew() {
             return Ok(self.open_for_rebuild(recovered));
@@ -331,8 +332,8 @@ impl Reading {
         Ok(self.open_writer(recovered, None, state))
     }
 
-    /// What the member had is damaged. It begins anew and gets everything back from the others, if they can elect a
-    /// leader without it, and if it is known what it must not do until then; otherwise this is the reason to halt.
+    /// Starts a rebuild from peers after damage was found. Returns `reason` as an error instead if the peers cannot
+    /// elect a leader without this member, or if no watermark bounds the terms in which it may have voted.
     fn begin_rebuild(
         &mut self,
         anew: Option<Anew>,
@@ -349,7 +350,7 @@ impl Reading {
         Ok(self.open_for_rebuild(anew.into_recovered()))
     }
 
-    /// Opens a log that began anew; all else that is there stays until the member has everything back.
+    /// Opens the new WAL of a member that is being rebuilt. The old files are kept until the rebuild is complete.
     fn open_for_rebuild(&mut self, recovered: Recovered) -> Stage {
         let is_former = |file: &FileName| !recovered.has_segment(file);
         self.damaged_files = std::mem::take(&mut self.segment_files).into_iter().filter(is_former).collect();
@@ -367,7 +368,7 @@ impl Reading {
         self.open_writer(recovered, None, state)
     }
 
-    /// Whether a member may begin here that the log does not hold yet.
+    /// Checks that a member may bootstrap or join a cluster in this directory, whose WAL holds no member yet.
     fn may_begin(&self) -> Result<(), HaltReason> {
         let NodeConfig { may_found, joins, node_id, members, .. } = &self.config;
         // One that joins may have been killed before its log had the mark of what it got. A founder has a log first.
@@ -386,12 +387,12 @@ impl Reading {
         Err(HaltReason::Foreign { what })
     }
 
-    /// Whether the member joins a cluster, and has got nothing of it yet.
+    /// Returns whether the member is joining or being rebuilt, and has not received anything yet.
     fn begins_with_nothing(&self, recovered: &Recovered) -> bool {
         (self.config.joins || recovered.is_anew()) && !has_founders(recovered)
     }
 
-    /// A directory may have been copied from another member. That one would then be there twice.
+    /// Rejects a data directory that was copied from another member, which would otherwise run twice.
     fn check_name(&self) -> Result<(), HaltReason> {
         let Reading { config, own_name, .. } = self;
         let own = config.members.iter().find(|member| member.id == config.node_id);
@@ -405,8 +406,9 @@ impl Reading {
         }
     }
 
-    /// A tail that a crash can have torn was never acknowledged, as far as anyone can tell. One that no crash leaves
-    /// may have been: then the others have to help, if they can.
+    /// Checks that the member may start after the WAL's tail was truncated. A torn tail is assumed to be
+    /// unacknowledged. Damage that no crash explains may have hit acknowledged entries, so the peers must be able to
+    /// repair it.
     fn check_cut_tail(&self, recovered: &Recovered, out: &mut Outputs) -> Result<(), HaltReason> {
         let Some(CutTail { file, offset, zero_until, rot }) = &recovered.cut else { return Ok(()) };
         assert!(zero_until > offset, "a cut tail has bytes");
@@ -429,7 +431,7 @@ impl Reading {
         self.checkpoint_files.iter().find(|(file, _)| &**file == name).map(|(_, size_bytes)| *size_bytes)
     }
 
-    /// Everything is read and whole: from here on the disk is written.
+    /// Opens the WAL for writing, after everything has been read and verified. This issues the first writes.
     fn open_writer(&mut self, recovered: Recovered, checkpoint: Option<SnapshotMeta>, state: StateMachine) -> Stage {
         let superseded = self.remove_leftovers(&recovered.marks, checkpoint.as_ref());
         let begins_with_nothing = checkpoint.is_none() && self.begins_with_nothing(&recovered);
@@ -480,14 +482,14 @@ impl Reading {
         }))
     }
 
-    /// What clients may have seen of what the disk holds, or of what it held.
+    /// Computes the read barrier: the newest state that clients may have seen before the restart.
     fn read_barrier_of(&self, start: &Start) -> ReadBarrier {
         let last = start.entries.last().map_or(start.base, |entry| (entry.index, entry.term));
         let knows_all = last.0 > self.founders_meta().index && start.lost_until.is_none();
         ReadBarrier { last: knows_all.then_some(last.0), term: start.lost_until.unwrap_or_default().max(last.1) }
     }
 
-    /// Where the founders' state stands: after the conf changes that name them, one each, in term 1.
+    /// Returns the position of the bootstrap state: after one conf change for each initial member, in term 1.
     fn founders_meta(&self) -> SnapshotMeta {
         let mut voters: Vec<NodeId> = self.config.members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
@@ -495,9 +497,9 @@ impl Reading {
         SnapshotMeta { index: LogIndex(self.config.members.len() as u64), term: Term(1), conf_state }
     }
 
-    /// Removes what no restart would begin with. Returns the marked checkpoints that the newest one has taken the place
-    /// of. They go when the log is durable as it was read: until then the newest one's mark may be lost, and a restart
-    /// would begin with an older one.
+    /// Removes temporary files and checkpoints that no restart would use. Returns the older checkpoints that have a WAL
+    /// snapshot record. They may be removed only when the recovered WAL is durable: until then the newest record could
+    /// be lost, and a restart would need an older checkpoint.
     fn remove_leftovers(&mut self, records: &[SnapshotMeta], checkpoint: Option<&SnapshotMeta>) -> Vec<FileName> {
         let mut superseded = Vec::new();
         let is_recorded = |term, index| records.iter().any(|record| (record.term, record.index) == (term, index));
@@ -521,8 +523,8 @@ impl Reading {
     }
 }
 
-/// Why a log cannot be opened that goes on from a checkpoint that is not there. If the end of the log is rotten, that
-/// is why: the mark of a newer checkpoint stood there, for which the one before was removed.
+/// Builds the error for a WAL whose checkpoint is missing. If the WAL's tail is corrupt, that is reported as the cause:
+/// the tail held the snapshot record of a newer checkpoint, which had replaced the missing one.
 fn missing_checkpoint(recovered: &Recovered) -> HaltReason {
     if let Some(CutTail { file, offset, rot: Some(rot), .. }) = &recovered.cut {
         let what = format!("{rot}, and no checkpoint is left that the log before it goes on from");
@@ -533,13 +535,13 @@ fn missing_checkpoint(recovered: &Recovered) -> HaltReason {
     HaltReason::Damaged { file: checkpoint_name(newest.term, newest.index), offset: 0, what }
 }
 
-/// Whether the log holds its founders, or goes on behind them. The hard state that commits them is written behind them
-/// in the first write of all; a log without it was created and never served, and is founded once more.
+/// Returns whether the WAL was bootstrapped. The hard state that commits the bootstrap entries follows them in the very
+/// first write. A WAL without it has never served, and is bootstrapped again.
 fn has_founders(recovered: &Recovered) -> bool {
     !recovered.fresh && recovered.hard_state.commit > LogIndex(0)
 }
 
-/// The members that the first entries name: those of term 1, in which nobody ever led.
+/// Returns the initial members, from the conf changes of term 1, which never has a leader.
 fn founders(entries: &[Entry]) -> Vec<Member> {
     let bootstrap = entries.iter().take_while(|entry| entry.term == Term(1) && entry.kind == EntryKind::ConfChange);
     let member = |entry: &Entry| match MemberChange::decode(&entry.data).ok()? {
@@ -554,7 +556,7 @@ fn founders(entries: &[Entry]) -> Vec<Member> {
     bootstrap.filter_map(member).collect()
 }
 
-/// The number of its directory that a member told the others last, if it stands in these entries.
+/// Returns the directory ID that the member `own` last published in these entries, if any.
 fn published_directory(entries: &[Entry], own: NodeId) -> Option<u64> {
     let published =
         entries.iter().rev().filter_map(Command::publication).filter(|published| published.member_id == own.0);

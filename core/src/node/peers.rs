@@ -1,4 +1,4 @@
-//! What other members say of themselves, and to whom this one does not listen.
+//! Tracks the identity that each peer sends with its frames, and decides which peers are rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,27 +9,30 @@ use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::NodeId;
 
-/// Who has been silent for so many election timeouts is not spoken of any more: it may be gone for good.
+/// A rejected peer is no longer reported after this many election timeouts of silence, since it may be gone.
 const REPORTED_ELECTION_TIMEOUTS: u32 = 10;
 
-/// The other members, as far as they were heard.
+/// The last known identity of each peer that has sent a frame.
 #[derive(Default)]
 pub(crate) struct Peers {
     known: BTreeMap<NodeId, PeerInfo>,
 }
 
-/// What a member said last.
+/// What is known from a peer's last frame.
 struct PeerInfo {
     at: Instant,
     speaker: Speaker,
-    /// It showed that its history is another one than this member's.
+    /// Set if the peer's history is known to have diverged from this member's.
     proven: Option<Unheard>,
-    /// Why this member does not listen to it.
+    /// Why the peer is rejected, if it is.
     rejection: Option<Unheard>,
 }
 
 impl Peers {
-    /// A member speaks. On an error, whatever it says has to be passed over.
+    /// Records the identity in a peer's frame, and checks it against the applied state.
+    ///
+    /// # Errors
+    /// Returns the reason if the peer is rejected. The caller must then drop the frame.
     pub(crate) fn record_and_check(
         &mut self,
         now: Instant,
@@ -44,26 +47,26 @@ impl Peers {
         rejection.map_or(Ok(()), Err)
     }
 
-    /// A member, which was just heard, has shown that its history is another one, and how.
+    /// Rejects `member`, whose last frame showed a diverged history, for as long as it keeps its data directory.
     pub(crate) fn record_divergence(&mut self, member: NodeId, why: Unheard) {
         if let Some(info) = self.known.get_mut(&member) {
             (info.proven, info.rejection) = (Some(why), Some(why));
         }
     }
 
-    /// The newest version that a member can be part of, if it was heard so lately.
+    /// Returns the newest cluster version that `member` supports, or `None` if it sent no frame within `lately`.
     pub(crate) fn version_of(&self, member: NodeId, now: Instant, lately: Duration) -> Option<u64> {
         let info = self.known.get(&member)?;
         (now - info.at <= lately).then_some(info.speaker.version)
     }
 
-    /// Whether it is pointless to say something to a member: it would answer, and not be listened to. One that has been
-    /// silent for `lately` may have changed, and may wait to be spoken to.
+    /// Returns whether the last frame of `member` was rejected and arrived within `lately`. Sending to such a peer is
+    /// pointless. One that has been silent for longer may have been fixed, and may be waiting to be contacted.
     pub(crate) fn is_rejected(&self, member: NodeId, now: Instant, lately: Duration) -> bool {
         self.known.get(&member).is_some_and(|info| info.rejection.is_some() && now - info.at <= lately)
     }
 
-    /// A member that is not listened to, and why, if it has spoken lately.
+    /// Returns a rejected peer that has sent a frame recently, with the reason, for the member's status.
     pub(crate) fn rejected_peer(&self, now: Instant, election_timeout: Duration) -> Option<(NodeId, Unheard)> {
         let lately = election_timeout * REPORTED_ELECTION_TIMEOUTS;
         let mut speaking = self.known.iter().filter(|(_, info)| now - info.at <= lately);
@@ -71,7 +74,7 @@ impl Peers {
     }
 }
 
-/// Why a member has to be passed over that says this of itself.
+/// Returns the reason to reject a peer with this identity, if there is one.
 fn rejection_reason(view: &StoreView, speaker: &Speaker) -> Option<Unheard> {
     let Speaker { version, founding, directory, .. } = *speaker;
     let known_directory = view.directory_of(speaker.member);

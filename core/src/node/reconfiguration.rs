@@ -1,25 +1,26 @@
-//! Changes of the members (contract, section 1.4). A client asks any member, which proposes the change; the leader
-//! judges it, since it knows whom it hears and how far they are, and takes one at a time.
+//! Membership changes (contract, section 1.4). A client may ask any member, which proposes the change. The leader
+//! checks that it is safe, since only the leader knows which members are reachable and caught up, and appends one
+//! change at a time.
 //!
-//! What depends on the list of members alone, such as whether somebody belongs to it, is judged where the change is
-//! applied: on all members alike.
+//! Checks that depend only on the member list, such as whether a member exists, are made when the change is applied,
+//! and so have the same result on all members.
 //!
 //! # Before the members have agreed on a version
 //!
-//! Changes take a version of the cluster that it has when all its members have been heard to know it. A founder that
-//! never came, or died before, would hold it up for ever. So one change is possible in any version: to remove a member
-//! that the leader does not hear, if all that it does hear know changes. That is sound whatever program the silent ones
-//! have:
+//! Membership changes need a minimum cluster version, which is reached only after every member has reported that it
+//! supports it. An initial member that never started, or died early, would block this forever. So one change is allowed
+//! in any version: removing a member that the leader cannot reach, provided that all reachable members support
+//! membership changes. This is safe whichever version the unreachable members run:
 //!
-//! - every released version reads this entry, and changes list and votes by it alike. So nobody gets an entry that it
-//!   does not know, also not one that is silent now and stays a member;
-//! - the version rises when all that are left have been heard, and stands behind the removal in the log. If the removed
-//!   member gets it all the same, from a leader that has not applied the removal yet, it has read before that it is a
-//!   member no more;
-//! - if it comes back later, with an older program or with the log that it had, nobody listens to it: it is no member,
-//!   or its version is too old. And without the others it has no majority.
+//! - Every released version can decode this entry, and changes the member list and the voters in the same way. So no
+//!   member receives an unknown entry, not even one that is unreachable now and remains a member.
+//! - The version is raised after all remaining members have reported, so that entry follows the removal in the log. If
+//!   the removed member still receives it, from a leader that has not applied the removal yet, it reads its own removal
+//!   first.
+//! - If the removed member returns later, with an older binary or with its old log, its peers reject it, because it is
+//!   not a member or its version is too old. It has no majority without them.
 //!
-//! A leader of an older program would take a change for something else, so it is asked for none.
+//! A leader that runs an older binary would misinterpret a change, so none is forwarded to it.
 
 use crate::config::MEMBERS_CHANGE_SINCE;
 use crate::contract::{Status, validate};
@@ -36,14 +37,13 @@ use crate::state_machine::{MemberAction, MemberAttributes, MemberChange, StoreVi
 use crate::time::Instant;
 use crate::types::{CallId, NodeId};
 
-/// What the draw of a member's id is for.
+/// The PRNG stream for member IDs.
 const MEMBER: u64 = 0x3e;
 
-/// The members of a new cluster, or one of which all have been upgraded, agree on its version within so many election
-/// timeouts.
+/// The number of election timeouts within which a new or fully upgraded cluster agrees on its version.
 pub(super) const AGREED_WITHIN_ELECTION_TIMEOUTS: u32 = 3;
 
-/// A change that waits for the cluster to have a version in which its members can change.
+/// A membership change that waits until the cluster version supports such changes.
 pub(super) struct DeferredMemberChange {
     call: CallId,
     node_id: NodeId,
@@ -51,11 +51,11 @@ pub(super) struct DeferredMemberChange {
     until: Instant,
 }
 
-/// A learner may be promoted when it has this much of the leader's log, in percent.
+/// The percentage of the leader's log that a learner must have before it can be promoted.
 const LEARNER_READY_PERCENT: u128 = 90;
 
 impl Member {
-    /// Somebody is to join.
+    /// Serves MemberAdd: queues a proposal to add a voter or a learner.
     pub(super) fn add_member(&mut self, call: CallId, request: pb::MemberAddRequest, out: &mut Outputs) {
         let pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner, id } = request;
         let attributes = MemberAttributes { peer_urls, ..MemberAttributes::default() };
@@ -65,12 +65,12 @@ impl Member {
         self.queue_member_change(call, id, action(attributes), out);
     }
 
-    /// Somebody is to leave.
+    /// Serves MemberRemove: queues a proposal to remove a member.
     pub(super) fn remove_member(&mut self, call: CallId, request: pb::MemberRemoveRequest, out: &mut Outputs) {
         self.queue_member_change(call, NodeId(request.id), MemberAction::Remove, out);
     }
 
-    /// A learner is to vote.
+    /// Serves MemberPromote: queues a proposal to make a learner a voter.
     pub(super) fn promote_member(&mut self, call: CallId, request: pb::MemberPromoteRequest, out: &mut Outputs) {
         self.queue_member_change(call, NodeId(request.id), MemberAction::Promote, out);
     }
@@ -97,7 +97,7 @@ impl Member {
         self.insert_change(call, node_id, action, out);
     }
 
-    /// Whether nobody leads, and this member is not connected to enough others to change that.
+    /// Returns whether there is no leader and this member is connected to fewer than a quorum of voters.
     fn is_cut_off(&self) -> bool {
         let leader = self.log.consensus.soft_state().leader;
         let voters = &self.log.consensus.applied().conf_state.voters;
@@ -117,7 +117,8 @@ impl Member {
         }
     }
 
-    /// Proposes the changes that came too early, or gives them up.
+    /// Queues the deferred membership changes if the cluster version now supports them. A change that has timed out
+    /// fails, except for a removal, which is proposed anyway.
     pub(super) fn retry_deferred_member_changes(&mut self, out: &mut Outputs) {
         let can = self.store.state.as_view().version() >= MEMBERS_CHANGE_SINCE;
         for deferred in std::mem::take(&mut self.deferred_member_changes) {
@@ -133,7 +134,7 @@ impl Member {
         }
     }
 
-    /// A learner that is to be promoted as soon as it may be asks for that itself, again and again.
+    /// On an auto-promoting learner, proposes its own promotion. It is repeated until the leader accepts it.
     pub(super) fn request_own_promotion(&mut self) {
         let NodeContext { config, is_stopping, .. } = &self.ctx;
         let leader = self.log.consensus.soft_state().leader;
@@ -150,7 +151,8 @@ impl Member {
 }
 
 impl Clients {
-    /// Takes a change of the members for the log, if this member leads and finds it safe.
+    /// Appends a membership change to the log if this member is the leader and the change is safe. A leader that is
+    /// asked to remove itself transfers leadership instead, and its successor makes the change.
     pub(crate) fn try_change(
         &self,
         ctx: &NodeContext,
@@ -184,19 +186,19 @@ impl Clients {
     }
 }
 
-/// What a leader looks at.
+/// The state on which a leader checks whether a membership change is safe.
 struct ChangeCheck<'a> {
     ctx: &'a NodeContext,
     log: &'a Log,
     view: &'a StoreView,
     peers: &'a Peers,
     clients: &'a Clients,
-    /// Whether the member that was asked wants strict checks.
+    /// Whether the member that received the request has strict reconfiguration checks enabled.
     is_strict: bool,
 }
 
 impl ChangeCheck<'_> {
-    /// Before all members are known to know changes, only one that is silent may be removed.
+    /// Checks a change before the cluster version supports changes. Only an unreachable member may be removed then.
     fn check_before_version_agreed(&self, change: &MemberChange) -> Result<(), ProposeError> {
         if self.is_new_leader() {
             return Err(ProposeError::Later);
@@ -240,7 +242,7 @@ impl ChangeCheck<'_> {
         }
     }
 
-    /// Whether those that are connected are a quorum even if the new member never starts.
+    /// Checks that the connected voters remain a quorum even if the new member never starts.
     fn may_grow(&self) -> Result<(), ProposeError> {
         let voters = self.voters().count();
         if !self.is_strict || voters == 1 {
@@ -259,7 +261,7 @@ impl ChangeCheck<'_> {
         self.unhealthy_if(self.connected(Some(leaving)) < quorum(voters))
     }
 
-    /// Whether this member has to hear the others first.
+    /// Returns whether this leader was elected too recently to know which members are reachable.
     fn is_new_leader(&self) -> bool {
         let began = self.clients.timeout_causes.elected_at();
         began.is_some_and(|began| self.ctx.now - began < self.ctx.config.election_timeout)
@@ -276,13 +278,13 @@ impl ChangeCheck<'_> {
         self.view.members().filter(|member| !member.is_learner)
     }
 
-    /// How many voters have ever started, and how many there are, but for one.
+    /// Returns the number of voters that have ever started, and the number of all voters, excluding `without`.
     fn started(&self, without: Option<NodeId>) -> (usize, usize) {
         let others = || self.voters().filter(|member| without != Some(NodeId(member.id)));
         (others().filter(|member| !member.name.is_empty()).count(), others().count())
     }
 
-    /// How many voters have been connected for a while, but for one.
+    /// Returns the number of voters that have been connected for long enough, excluding `without`.
     fn connected(&self, without: Option<NodeId>) -> usize {
         let ids = self.voters().map(|member| NodeId(member.id)).filter(|id| without != Some(*id));
         ids.filter(|id| self.is_connected(*id)).count()

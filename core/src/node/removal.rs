@@ -1,10 +1,11 @@
-//! A member that was removed stays until it is not needed any more.
+//! Shutdown of a removed member, which keeps running while the others may still need its vote.
 //!
-//! A change of who votes counts when it is applied, and others may not have applied it yet: they have the entry, and
-//! have not heard that it is committed. If whoever told them is gone, they need the votes of a majority of the former
-//! members to go on, and that of the removed one may be among them. (Two members, of which the leader is removed: the
-//! other one would wait for ever.) So it still answers who asks for its vote. It does not campaign, serves no clients,
-//! and goes when enough of the others have told it that they know, or when nobody has spoken to it for a while.
+//! A membership change takes effect when it is applied. Other members may have the entry without knowing that it is
+//! committed. If the leader then disappears, they need a majority of the old configuration to elect a new one, and that
+//! may include the removed member. (For example, if the leader of two members is removed, the other would wait
+//! forever.) So a removed member still responds to vote requests, but it does not campaign or serve clients. It exits
+//! when a majority of the remaining voters have confirmed the removal, or when no peer has contacted it for several
+//! election timeouts.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +17,25 @@ use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
 use crate::types::NodeId;
 
-/// Whoever needs a vote asks for it more often than once in so many election timeouts.
+/// A removed member exits after this many election timeouts without a frame. A candidate asks for votes more often.
 const IDLE_ELECTION_TIMEOUTS: u32 = 5;
 
-/// A member that was removed.
+/// The state of a member that has been removed and has not exited yet.
 pub(super) struct Leaving {
-    /// Who has said that it knows.
+    /// The peers that have confirmed the removal.
     confirmed_by: BTreeSet<NodeId>,
-    /// When it goes if nobody speaks to it before.
+    /// When the member exits, unless a peer contacts it first.
     until: Instant,
 }
 
 impl Member {
-    /// Another member knows that this one was removed.
+    /// Records that the peer `by` has applied this member's removal, and stops serving clients.
     pub(super) fn on_removal_reported(&mut self, by: NodeId, out: &mut Outputs) {
         self.begin_leaving(out).confirmed_by.insert(by);
     }
 
-    /// Somebody speaks to this member, who may need its vote.
+    /// Extends the exit deadline of a removed member. Called for each frame, since its sender may need this member's
+    /// vote.
     pub(super) fn postpone_exit(&mut self) {
         let until = self.leaves_at();
         if let Some(leaving) = &mut self.leaving {
@@ -55,7 +57,7 @@ impl Member {
         self.leaving.get_or_insert_with(|| Leaving { confirmed_by: BTreeSet::new(), until })
     }
 
-    /// Whoever was removed goes, if nobody needs it any more.
+    /// If this member has been removed, stops serving clients, and halts once its vote is no longer needed.
     pub(super) fn leave_if_removed(&mut self, out: &mut Outputs) {
         if self.leaving.is_none() && self.store.state.as_view().has_removed(self.ctx.config.node_id) {
             self.begin_leaving(out);
@@ -68,7 +70,8 @@ impl Member {
         }
     }
 
-    /// Whoever knows that this member was removed says so when it speaks.
+    /// If this member has been removed, sends a hello to each voter that has not confirmed it. A voter that has applied
+    /// the removal replies with a confirmation.
     pub(super) fn poll_removal_status(&self, out: &mut Outputs) {
         let Some(leaving) = &self.leaving else { return };
         let voters = self.log.consensus.applied().conf_state.voters.iter().copied();

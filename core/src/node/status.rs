@@ -1,4 +1,4 @@
-//! What a member tells of itself: to whoever drives it, and to clients who ask for its status.
+//! A member's status, both for the driver and for the Status RPC.
 
 use crate::consensus::SoftState;
 use crate::contract::Status;
@@ -8,7 +8,7 @@ use crate::proto::etcdserverpb as etcd;
 use crate::types::NodeId;
 
 impl Member {
-    /// A look from outside.
+    /// Returns the member's current phase, Raft state, log positions and health.
     pub(super) fn status(&self) -> NodeStatus {
         let SoftState { role, term, leader } = self.log.consensus.soft_state();
         NodeStatus {
@@ -30,7 +30,7 @@ impl Member {
         }
     }
 
-    /// What it is doing with its life.
+    /// Returns whether the member is serving, repairing its log or stopping.
     pub(super) fn phase(&self) -> Phase {
         match (&self.stopping, self.log.consensus.is_repairing()) {
             (Some(_), _) => Phase::Stopping,
@@ -39,7 +39,7 @@ impl Member {
         }
     }
 
-    /// What a client is told.
+    /// Builds the response to the Status RPC.
     pub(super) fn status_response(&self) -> etcd::StatusResponse {
         let status = self.status();
         let mut errors = Vec::new();
@@ -74,7 +74,7 @@ impl Member {
     }
 }
 
-/// An alarm as a status tells of it: the text of the message in Go.
+/// Formats an alarm for the `errors` of a Status response, as Go prints etcd's message.
 fn alarm_text(alarm: &etcd::AlarmMember) -> String {
     let name = etcd::AlarmType::try_from(alarm.alarm).map_or(alarm.alarm.to_string(), |kind| kind.as_str_name().into());
     format!("memberID:{} alarm:{name}", alarm.member_id)

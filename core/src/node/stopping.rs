@@ -1,5 +1,5 @@
-//! Stopping cleanly: hand leadership on, let clients have their answers, finish what is on its way to the disk, and say
-//! so.
+//! Graceful shutdown: transfers leadership, lets pending calls finish, completes outstanding WAL writes, and then
+//! reports that the member has stopped.
 
 use crate::contract::Status;
 use crate::effect::{Effect, Note, Outputs};
@@ -8,27 +8,28 @@ use crate::node_status::Phase;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId};
 
-/// A member that stops.
+/// The progress of a graceful shutdown.
 pub(super) struct Stopping {
-    /// Until when a leader waits for a successor.
+    /// The deadline for the leadership transfer.
     successor_until: Instant,
-    /// What its log had then. A member that knows it to be committed can show it in its next life without the others.
+    /// The last log index when shutdown began. The member waits to apply it, so that after a restart it can serve reads
+    /// without its peers.
     logged: LogIndex,
-    /// Until when calls that were taken may be answered.
+    /// The deadline for pending calls to finish.
     answers_until: Instant,
-    /// The log was told to stop.
+    /// Whether the WAL writer has been stopped.
     log_stopped: bool,
 }
 
 impl Member {
-    /// Gives leadership, if this member has it, to the one that has most of the log.
+    /// If this member is the leader, transfers leadership to the active voter with the longest log.
     pub(super) fn transfer_to_successor(&mut self) {
         if let Some(successor) = self.log.consensus.best_successor().filter(|_| self.log.consensus.is_leader()) {
             self.log.consensus.transfer_leadership(successor);
         }
     }
 
-    /// Begins to stop: takes no more calls, and looks for a successor.
+    /// Starts a graceful shutdown: rejects new calls, ends watches, and transfers leadership.
     pub(super) fn begin_stop(&mut self, out: &mut Outputs) {
         if self.stopping.is_some() {
             return;
@@ -44,7 +45,8 @@ impl Member {
         self.ctx.is_stopping = true;
     }
 
-    /// Goes on stopping as far as it goes now.
+    /// Advances a shutdown, if one has begun. Stops the WAL when the leadership transfer and the pending calls have
+    /// finished or timed out, and terminates the member when the WAL has stopped.
     pub(super) fn finish_stop(&mut self, out: &mut Outputs) {
         let Some(stopping) = &mut self.stopping else { return };
         if !stopping.log_stopped {
@@ -69,7 +71,7 @@ impl Member {
         }
     }
 
-    /// Whether the log takes nothing more.
+    /// Returns whether shutdown has stopped the WAL, which then accepts no more writes.
     pub(super) fn log_is_stopped(&self) -> bool {
         self.stopping.as_ref().is_some_and(|stopping| stopping.log_stopped)
     }

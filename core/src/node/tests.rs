@@ -1,4 +1,4 @@
-//! Members from inside, where the door shows a mistake only by bad luck.
+//! White-box tests of a member's internal state, for bugs that the `step` API would expose only by chance.
 
 mod comparison;
 

@@ -1,4 +1,4 @@
-//! What clients say on their watch streams, on its way to the watchers.
+//! Passes operations on watch streams to the watch hub, after deferring and authorizing them as necessary.
 
 use super::deferred::Deferred;
 use super::member::Member;
@@ -10,6 +10,7 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::types::StreamId;
 
 impl Member {
+    /// Handles an operation on a watch stream. Defers watch requests until the member has caught up.
     pub(super) fn on_stream_op(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
         match op {
             StreamOp::Request(_) | StreamOp::RequestBy(..) if self.deferred.holds_streams() => {
@@ -29,6 +30,7 @@ impl Member {
         }
     }
 
+    /// Executes an operation on a watch stream without deferring it.
     pub(super) fn stream_now(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
         let header = self.store.header(&self.ctx, &self.log);
         match op {
@@ -51,7 +53,8 @@ impl Member {
         }
     }
 
-    /// A watcher is judged when it is created (contract, section 1.2). Nothing else on a stream is a use of its token.
+    /// Executes a watch request. Only a create request is authorized (contract, section 1.2), and only it counts as a
+    /// use of the stream's token.
     fn watch(&mut self, stream: StreamId, caller: &Caller, request: WatchRequest, out: &mut Outputs) {
         let (view, header) = (self.store.state.as_view(), self.store.header(&self.ctx, &self.log));
         // One with a negative start is refused for that, whoever asks.

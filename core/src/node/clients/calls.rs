@@ -1,5 +1,5 @@
-//! The calls that wait for an answer, and their deadlines. Whoever holds a call's number elsewhere asks here whether an
-//! answer is still wanted; so an answer is given once or not at all.
+//! The table of pending calls and their deadlines. All other code checks here whether a call is still pending, so each
+//! call is answered at most once.
 
 use std::collections::BTreeSet;
 
@@ -8,51 +8,51 @@ use crate::in_order::InOrder;
 use crate::time::Instant;
 use crate::types::CallId;
 
-/// The calls that wait.
+/// The calls that have not been answered yet.
 #[derive(Default)]
 pub(crate) struct Calls {
     waiting: InOrder<Waiting, CallId>,
-    /// A tree: clients choose their deadlines, in whatever order.
+    /// The calls by deadline. This is a tree because clients choose deadlines in any order.
     deadlines: BTreeSet<(Instant, CallId)>,
 }
 
-/// A call that waits.
+/// A pending call.
 struct Waiting {
     caller: Caller,
     deadline: Instant,
     kind: Kind,
 }
 
-/// What a call wants, as far as it matters when it waits in vain.
+/// The kind of a call, which determines the error that it gets on a timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// To read.
+    /// A read.
     Read,
-    /// To keep a lease alive.
+    /// A lease keepalive.
     KeepAlive,
-    /// To write.
+    /// A write.
     Write {
-        /// When it began.
+        /// When the call arrived.
         begun: Instant,
     },
 }
 
 impl Calls {
-    /// A call begins to wait.
+    /// Registers a new pending call.
     pub(crate) fn begin(&mut self, call: CallId, caller: Caller, deadline: Instant, kind: Kind) {
         let before = self.waiting.insert(call, Waiting { caller, deadline, kind });
         assert!(before.is_none(), "call {call} is used twice");
         self.deadlines.insert((deadline, call));
     }
 
-    /// The call is answered, or given up: true if an answer was still wanted.
+    /// Removes a call. Returns whether it was still pending, in which case the caller may answer it.
     pub(crate) fn finish(&mut self, call: CallId) -> bool {
         let Some(Waiting { deadline, .. }) = self.waiting.remove(call) else { return false };
         self.deadlines.remove(&(deadline, call));
         true
     }
 
-    /// The call has no deadline any more, if an answer is still wanted.
+    /// Removes the deadline of a pending call, so that it never times out.
     pub(crate) fn clear_deadline(&mut self, call: CallId) {
         if let Some(Waiting { deadline, .. }) = self.waiting.get_mut(call) {
             self.deadlines.remove(&(*deadline, call));
@@ -61,17 +61,17 @@ impl Calls {
         }
     }
 
-    /// Whether an answer is still wanted.
+    /// Returns whether the call is still waiting for its response.
     pub(crate) fn is_pending(&self, call: CallId) -> bool {
         self.waiting.get(call).is_some()
     }
 
-    /// Who made the call; nobody if no answer is wanted any more.
+    /// Returns the client that made the call, or `Caller::Nobody` if the call is no longer pending.
     pub(crate) fn caller(&self, call: CallId) -> Caller {
         self.waiting.get(call).map(|waiting| waiting.caller.clone()).unwrap_or_default()
     }
 
-    /// Takes out a call whose deadline has passed.
+    /// Removes and returns one call whose deadline has passed.
     pub(crate) fn pop_overdue(&mut self, now: Instant) -> Option<(CallId, Kind)> {
         let (deadline, call) = self.deadlines.first().copied()?;
         if deadline > now {
@@ -82,17 +82,17 @@ impl Calls {
         Some((call, kind))
     }
 
-    /// The next deadline.
+    /// Returns the earliest deadline.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// How many wait.
+    /// Returns the number of pending calls.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Takes out all of them, in the order of their numbers.
+    /// Removes all pending calls, and returns their IDs in ascending order.
     pub(crate) fn drain(&mut self) -> Vec<CallId> {
         self.deadlines.clear();
         std::mem::take(&mut self.waiting).into_items().map(|(call, _)| call).collect()

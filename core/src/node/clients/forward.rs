@@ -1,4 +1,5 @@
-//! Requests between members: a follower asks the leader of one term on behalf of its clients.
+//! Request forwarding: a follower sends its clients' proposals, reads and lease operations to the leader of a specific
+//! term, and the leader replies.
 
 use crate::consensus::SoftState;
 use crate::contract::{Caller, Status};
@@ -17,7 +18,7 @@ use crate::proto::etcdserverpb as etcd;
 use crate::types::{LeaseId, LogIndex, NodeId, Term};
 
 impl Clients {
-    /// Sends everything that waits for a leader to the leader, if this member follows one.
+    /// Forwards the waiting proposals, lease operations and reads to the leader, if another member is the leader.
     pub(crate) fn forward_waiting(
         &mut self,
         ctx: &NodeContext,
@@ -41,7 +42,7 @@ impl Clients {
         }
     }
 
-    /// Another member asks this one as the leader of a term.
+    /// Handles a request that `peer` forwarded to this member as the leader of the request's term.
     pub(crate) fn on_forward_request(
         &mut self,
         ctx: &NodeContext,
@@ -79,7 +80,7 @@ impl Clients {
         }
     }
 
-    /// A leader answers this member.
+    /// Handles the leader's reply to a forwarded request. Ignores replies to an earlier incarnation.
     pub(crate) fn on_forward_reply(&mut self, ctx: &NodeContext, reply: pb::ForwardReply, out: &mut Outputs) {
         use pb::forward_reply::What;
         let Some(what) = reply.what else { return };
@@ -95,7 +96,7 @@ impl Clients {
         }
     }
 
-    /// The leader of `term` did nothing, and never will: the request may go elsewhere.
+    /// Handles a rejection by the leader of `term`. It will never execute the request, so a retry is safe.
     fn on_forward_refused(&mut self, ctx: &NodeContext, sequence: u64, term: Term, reason: Reason, out: &mut Outputs) {
         self.reads.refused(sequence);
         if let Some(forwarded) = self.forwarded_lease_ops.open.get_mut(&sequence) {

@@ -1,7 +1,8 @@
-//! Proposals of a follower's clients, on their way to the leader.
+//! Forwards a follower's proposals to the leader, and accepts them there.
 //!
-//! A busy follower sends them in batches: while as many messages with proposals are unanswered as may be, it gathers
-//! what comes meanwhile. An idle one sends each at once. A proposal is answered by being applied, or refused.
+//! An idle follower sends each proposal immediately. A busy one batches them: while the maximum number of messages is
+//! in flight, new proposals accumulate. The leader replies only to reject a proposal; the follower learns of success by
+//! applying the entry.
 
 use std::time::Duration;
 
@@ -21,41 +22,41 @@ use crate::proto::detcdpeer::refused::Reason;
 use crate::time::Instant;
 use crate::types::{NodeId, Term};
 
-/// What the leader takes in one step, in bytes of proposals.
+/// The maximum size of the proposals in one message, which bounds the leader's work in one step.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 
-/// What a proposal costs it beside its data.
+/// The overhead that each proposal adds to that size.
 const PROPOSAL_BYTES: u64 = 256;
 
-/// A proposal that another member asked this one for, as the leader of a term.
+/// A proposal that a follower forwarded to this member as the leader of a term.
 pub(crate) struct Forwarded {
     peer: NodeId,
-    /// The request that it came with, without its proposals.
+    /// The request that carried it, without the proposals.
     asked: pb::ForwardRequest,
     proposal: pb::Proposal,
 }
 
-/// The messages with proposals that may be unanswered, to the leader of one term.
+/// Flow control for forwarded proposals: the messages in flight to the leader of one term.
 #[derive(Default)]
 pub(crate) struct ForwardsInFlight {
     term: Term,
-    /// In the order in which they left.
+    /// The messages in the order in which they were sent.
     messages: Vec<Message>,
-    /// How many proposals had left their leader when the messages were last looked through.
+    /// The value of `Proposals::forwarded_changes` when `messages` was last pruned.
     seen_changes: u64,
 }
 
 /// A message with proposals.
 struct Message {
-    /// The last of them stands for all.
+    /// The last proposal in the message. The message counts as answered when that one is.
     last_sequence: u64,
     bytes: u64,
-    /// From then on the message may be lost, or the answer, and holds up no other.
+    /// When the message, or its reply, is presumed lost and stops counting against the limit.
     until: Instant,
 }
 
 impl ForwardsInFlight {
-    /// Whether as many as may be are unanswered by the leader of `term`.
+    /// Drops messages that are answered, expired or of another term, and returns whether `max` are still in flight.
     fn prune_and_check_full(&mut self, term: Term, now: Instant, max: usize, proposals: &Proposals) -> bool {
         if self.term != term {
             *self = ForwardsInFlight { term, ..ForwardsInFlight::default() };
@@ -69,12 +70,12 @@ impl ForwardsInFlight {
         self.messages.len() >= max
     }
 
-    /// A message leaves to the leader of the term that was asked about last.
+    /// Records a message that was sent in the term last passed to `prune_and_check_full`.
     fn begin(&mut self, message: Message) {
         self.messages.push(message);
     }
 
-    /// What is on its way to the leader, in bytes of proposals.
+    /// Returns the total size of the proposals in flight.
     fn bytes(&self, now: Instant, proposals: &Proposals) -> u64 {
         let is_under_way = |message: &&Message| now < message.until && proposals.is_forwarded(message.last_sequence);
         self.messages.iter().filter(is_under_way).map(|message| message.bytes).sum()
@@ -82,7 +83,8 @@ impl ForwardsInFlight {
 }
 
 impl Clients {
-    /// Sends the leader of `term` the proposals that it may be asked for, and again those that it did not answer.
+    /// Sends the waiting proposals to the leader of `term`, subject to flow control, and resends those that are
+    /// overdue.
     pub(crate) fn forward_proposals(
         &mut self,
         ctx: &NodeContext,
@@ -111,7 +113,7 @@ impl Clients {
         }
     }
 
-    /// Those whose time to be sent again has come.
+    /// Returns the forwarded proposals that are due to be resent. Stops resending those of an earlier term.
     fn proposals_to_repeat(&mut self, ctx: &NodeContext, term: Term) -> Vec<u64> {
         let mut due = self.proposals.due(ctx.now);
         due.retain(|sequence| {
@@ -126,7 +128,7 @@ impl Clients {
         due
     }
 
-    /// How many of these proposals go into one message; one does, however large.
+    /// Returns how many of these proposals fit into one message: at least one, however large.
     fn fits_one_forward(&self, ctx: &NodeContext, sequences: &[u64]) -> usize {
         let mut bytes = 0;
         let fits = |sequence: &&u64| {
@@ -154,7 +156,8 @@ impl Clients {
         ctx.forward_request(leader, term, 0, What::Propose(pb::Proposals { proposals }), out);
     }
 
-    /// Another member asks this one, as the leader of a term, to propose.
+    /// Handles proposals that `peer` forwarded. Drops duplicates, holds the others during a leadership transfer, and
+    /// otherwise proposes or rejects them.
     pub(crate) fn on_forwarded_proposals(
         &mut self,
         ctx: &NodeContext,
@@ -184,7 +187,7 @@ impl Clients {
         }
     }
 
-    /// Proposes what another member forwarded, refuses it, or holds it if its time is yet to come.
+    /// Proposes a forwarded proposal, rejects it, or holds it if it is a membership change that has to wait.
     fn take_forwarded(
         &mut self,
         ctx: &NodeContext,
@@ -209,9 +212,9 @@ impl Clients {
         }
     }
 
-    /// Takes what was held while leadership was being handed on, if that has failed; if it was done, the next leader
-    /// may be asked. A refusal is final, so none is given before that is known. Changes of members wait here, too, for
-    /// the one before them.
+    /// Retries the held proposals unless a leadership transfer is in progress. If the transfer failed, they are
+    /// proposed. If it succeeded, they are rejected, so that the follower can ask the new leader. They are held until
+    /// then because a rejection is final. Membership changes are also held, until the previous change is applied.
     pub(crate) fn propose_held(
         &mut self,
         ctx: &NodeContext,
@@ -229,15 +232,14 @@ impl Clients {
     }
 }
 
-/// How long a message may take, if so many bytes of proposals are on their way with it. One sent again too soon would
-/// be in its own way.
+/// Returns the resend timeout for a message, given the `bytes` in flight. A premature copy would only add to the delay.
 fn answered_within(ctx: &NodeContext, bytes: u64) -> Duration {
     let batches = u32::try_from(bytes / BATCH_BYTES_MAX).unwrap_or(u32::MAX);
     // If it was lost, there has to be time for another.
     ctx.retry_interval().saturating_mul(batches.saturating_add(1)).min(ctx.config.request_timeout() / 2)
 }
 
-/// What the member that asked is told.
+/// Converts an error into the rejection reason that is sent to the follower.
 fn reason(error: ProposeError) -> Reason {
     match error {
         ProposeError::NoSpace => Reason::NoSpace,

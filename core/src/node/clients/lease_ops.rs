@@ -1,4 +1,5 @@
-//! Renewing a lease, and asking for its remaining time: by this member's clock if it leads, else by its leader's.
+//! Lease keepalive and time-to-live requests. The leader serves them from its lease clock, and a follower forwards
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, NodeId, Term};
 
-/// Lease operations that were forwarded and not answered yet, by sequence.
+/// The lease operations that were forwarded to the leader and have no reply yet, by sequence number.
 #[derive(Default)]
 pub(crate) struct ForwardedLeaseOps {
     pub(crate) open: BTreeMap<u64, ForwardedLeaseOp>,
@@ -29,12 +30,12 @@ pub(crate) struct ForwardedLeaseOp {
 }
 
 impl ForwardedLeaseOps {
-    /// When the next one is to be asked again.
+    /// Returns the earliest time at which an operation is due for a retry.
     pub(crate) fn next_again(&self) -> Option<Instant> {
         self.open.values().map(|forwarded| forwarded.again_at).min()
     }
 
-    /// Takes out those whose time or term is over.
+    /// Removes and returns the operations that have timed out or were sent in another term.
     fn take_stale(&mut self, now: Instant, term: Term) -> Vec<(CallId, LeaseOp)> {
         let stale = |forwarded: &ForwardedLeaseOp| forwarded.again_at <= now || forwarded.term != term;
         let keys: Vec<u64> = self.open.iter().filter(|(_, f)| stale(f)).map(|(sequence, _)| *sequence).collect();
@@ -44,7 +45,7 @@ impl ForwardedLeaseOps {
 }
 
 impl Clients {
-    /// A lease operation of a client of this member is confirmed.
+    /// Executes a local client's lease operation, after ReadIndex has confirmed this member's leadership.
     pub(crate) fn lease_op(
         &mut self,
         ctx: &NodeContext,
@@ -85,7 +86,8 @@ impl Clients {
         }
     }
 
-    /// One of a client of another member is.
+    /// Executes a forwarded lease operation after ReadIndex has confirmed this member's leadership, and replies to the
+    /// follower.
     pub(crate) fn forwarded_lease_op(
         &mut self,
         ctx: &NodeContext,
@@ -122,7 +124,7 @@ impl Clients {
         ctx.reply_to_peer(&requester, pb::forward_reply::What::Lease(state), out);
     }
 
-    /// Those that the leader of `term` was not asked, or did not answer, wait again.
+    /// Requeues the forwarded lease operations that have timed out or were sent in a term other than `term`.
     pub(crate) fn take_back_lease_ops(&mut self, ctx: &NodeContext, term: Term) {
         for (call, op) in self.forwarded_lease_ops.take_stale(ctx.now, term) {
             if self.calls.is_pending(call) {
@@ -131,7 +133,7 @@ impl Clients {
         }
     }
 
-    /// Asks the leader for those of this member's clients.
+    /// Forwards the waiting lease operations of local clients to the leader.
     pub(crate) fn forward_lease_ops(
         &mut self,
         ctx: &NodeContext,
@@ -153,7 +155,7 @@ impl Clients {
         }
     }
 
-    /// The leader answers.
+    /// Handles the leader's reply to a forwarded lease operation.
     pub(crate) fn on_lease_reply(&mut self, sequence: u64, state: &pb::LeaseState, out: &mut Outputs) {
         let Some(forwarded) = self.forwarded_lease_ops.open.remove(&sequence) else { return };
         let call = forwarded.call;

@@ -1,7 +1,7 @@
-//! What clients want of a member, from the call to the answer: their calls, what they have proposed, what they read.
+//! Tracks client requests from arrival to response: pending calls, proposals, linearizable reads and lease operations.
 //!
-//! A write goes through here forwards: it is proposed (`propose`), by another member if this one follows
-//! (`forward_proposals`), and answered (`answer`) when it is applied.
+//! A write is queued and proposed in `propose`, or forwarded to the leader in `forward_proposals`. `respond` answers it
+//! when its entry is applied.
 
 pub(crate) mod calls;
 pub(crate) mod forward;
@@ -26,35 +26,35 @@ use crate::node::context::NodeContext;
 use crate::node::store::Store;
 use crate::types::CallId;
 
-/// What clients of this member, and other members for theirs, are waiting for.
+/// All pending requests, both from this member's clients and forwarded by followers.
 #[derive(Default)]
 pub(crate) struct Clients {
     pub(crate) calls: Calls,
     pub(crate) timeout_causes: TimeoutCauses,
     pub(crate) reads: Reads,
-    /// What this member wants in the log, for its clients or for itself.
+    /// This member's unapplied proposals, both for clients and internal.
     pub(crate) proposals: Proposals,
     forwards: ForwardsInFlight,
     pub(crate) dedup: ForwardDedup,
-    /// What others forwarded while leadership was being handed on.
+    /// Forwarded proposals that wait for a leadership transfer or for an earlier membership change.
     held: Vec<Forwarded>,
     pub(crate) forwarded_lease_ops: ForwardedLeaseOps,
-    /// Keepalives that are confirmed.
+    /// Keepalive responses that are ready to be sent.
     lease_replies: Vec<LeaseReply>,
-    /// Compactions whose records are not gone yet.
+    /// Physical compactions whose records are not deleted yet.
     compacting: Vec<Compacting>,
-    /// Requests that seemed forbidden, and can be judged now.
+    /// Denied requests whose ReadIndex round has completed, and whose permissions can now be checked again.
     pub(crate) to_reauthorize: Vec<(CallId, Request)>,
 }
 
 impl Clients {
-    /// Who made a call, as other members are to be told.
+    /// Returns the identity of a call's client, in the form that is sent to other members.
     pub(crate) fn identify(&self, store: &Store, call: CallId) -> Caller {
         let view = store.state.as_view();
         view.auth().identify(&self.calls.caller(call))
     }
 
-    /// Forgets what nobody waits for any more and nothing has been done about.
+    /// Drops the reads and proposals whose calls are no longer pending.
     pub(crate) fn forget_unwanted(&mut self, ctx: &NodeContext) {
         let calls = &self.calls;
         self.reads.retain(ctx.now, |call| calls.is_pending(call));

@@ -1,10 +1,10 @@
-//! Proposals of this member's clients, from the call to the applied entry.
+//! Tracks this member's proposals until they are applied, and ensures that each is applied at most once.
 //!
-//! A proposal is named by (member, boot, sequence), which travels in the entry; whoever applies the entry finds out
-//! whether one of its own calls waits for it. It is appended by the leader of *one* term, at most once: here if this
-//! member leads, else by the leader it is forwarded to, which accepts it for its own term only and remembers what it
-//! has accepted. Once it may have been appended it is not proposed again before its outcome is known: it was applied,
-//! or an entry of a later term was. Terms in a log never go back, so no entry of the earlier one can follow that.
+//! A proposal is identified by (member, boot, sequence). That ID is part of the entry, so a member that applies an
+//! entry can find its own pending call. A proposal is offered to the leader of *one* term at a time: this member
+//! itself, or the leader that it is forwarded to, which accepts it only in that term and drops duplicates. Once it may
+//! have been appended, it is not proposed again until its outcome is known: either it was applied, or an entry of a
+//! later term was. Terms in a log never decrease, so in the second case the proposal is lost for certain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +15,20 @@ use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
 use crate::types::{CallId, NodeId, Term};
 
-/// Where a proposal is.
+/// The state of an unapplied proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalState {
-    /// Nowhere: no leader could be asked yet, or the one of term `after` refused it and does not judge it again.
+    /// Waiting for a leader: it was not sent yet, or the leader of the term `after` rejected or lost it.
     Waiting {
-        /// Only the leader of a later term may be asked, or this member itself if it leads.
+        /// It may be forwarded only in a later term than this. This member may still append it if it becomes leader.
         after: Term,
     },
-    /// In this member's hands as leader of that term: in its log, or gathered for the next batch.
+    /// Accepted by this member as leader: it is in the log or in the next batch.
     Appended {
         /// The term.
         term: Term,
     },
-    /// Sent to the leader of that term, and to be sent again at that time while the term lasts.
+    /// Forwarded to the leader of `term`, and resent periodically while that term lasts.
     Forwarded {
         /// The term.
         term: Term,
@@ -43,15 +43,15 @@ impl ProposalState {
     }
 }
 
-/// One proposal.
+/// An unapplied proposal.
 pub(crate) struct Proposal {
-    /// Who waits; `None` if the member itself proposed it.
+    /// The call that waits for it, or `None` for an internal proposal.
     pub(crate) call: Option<CallId>,
     /// The encoded `InternalRaftRequest`, or `ConfChange`.
     pub(crate) data: Bytes,
-    /// The data is a `ConfChange`.
+    /// Whether the data is a `ConfChange`.
     pub(crate) changes_members: bool,
-    /// Where it is.
+    /// Its current state.
     pub(crate) state: ProposalState,
 }
 
@@ -60,31 +60,32 @@ pub(crate) struct Proposal {
 pub(crate) struct Proposals {
     last_sequence: u64,
     open: InOrder<Proposal>,
-    /// Those at [`ProposalState::Waiting`], with the term whose leader is not to be asked any more.
+    /// The proposals in [`ProposalState::Waiting`], ordered by its `after` term.
     waiting: InOrder<(), (Term, u64)>,
-    /// Those at [`ProposalState::Forwarded`], by the time to send them again.
+    /// The proposals in [`ProposalState::Forwarded`], ordered by resend time.
     again: InOrder<(), (Instant, u64)>,
-    /// The newest term of which an entry was applied.
+    /// The term of the last applied entry.
     applied_term: Term,
-    /// What became of those up to this sequence may stand in a snapshot, where nobody sees it.
+    /// Proposals up to this sequence number may have been applied inside a snapshot, so they are never proposed again.
     snapshot_barrier: u64,
-    /// How often one was at [`ProposalState::Forwarded`] and is not there any more, or is anew.
+    /// Counts how often a proposal has left [`ProposalState::Forwarded`] or was resent.
     forwarded_changes: u64,
 }
 
 impl Proposals {
-    /// A sequence never used in this life; read rounds and forwarded requests count with them.
+    /// Returns a sequence number that is unique in this incarnation. ReadIndex rounds and forwarded requests use them,
+    /// too.
     pub(crate) fn next_sequence(&mut self) -> u64 {
         self.last_sequence += 1;
         self.last_sequence
     }
 
-    /// Keeps a proposal until it is applied or refused.
+    /// Adds a proposal in the waiting state. It stays until it is applied or rejected.
     pub(crate) fn insert(&mut self, sequence: u64, call: Option<CallId>, data: Bytes) {
         self.insert_one(sequence, call, data, false);
     }
 
-    /// The same for a change of the members.
+    /// Adds a membership change in the waiting state. It stays until it is applied or rejected.
     pub(crate) fn insert_change(&mut self, sequence: u64, call: Option<CallId>, data: Bytes) {
         self.insert_one(sequence, call, data, true);
     }
@@ -96,17 +97,18 @@ impl Proposals {
         self.waiting.insert((Term(0), sequence), ());
     }
 
-    /// The proposal of that sequence.
+    /// Returns the proposal with this sequence number, if it is still tracked.
     pub(crate) fn get(&self, sequence: u64) -> Option<&Proposal> {
         self.open.get(sequence)
     }
 
-    /// The proposal is somewhere else now.
+    /// Changes the state of a proposal.
     pub(crate) fn set_state(&mut self, sequence: u64, state: ProposalState) {
         self.transition(sequence, state);
     }
 
-    /// The proposal goes to the leader of `term`, as this message.
+    /// Records that a proposal is forwarded to the leader of `term` and is due to be resent at `again_at`. Returns the
+    /// message to send.
     pub(crate) fn forward(&mut self, sequence: u64, term: Term, again_at: Instant) -> pb::Proposal {
         let proposal = self.transition(sequence, ProposalState::Forwarded { term, again_at });
         pb::Proposal {
@@ -134,8 +136,8 @@ impl Proposals {
         proposal
     }
 
-    /// An entry of this term is about to be applied. What was proposed in an earlier one, and was not applied, never
-    /// will be: it waits for a leader again.
+    /// Called before an entry of `term` is applied. If the term is new, unapplied proposals of earlier terms are lost
+    /// for certain, and return to the waiting state.
     pub(crate) fn requeue_lost(&mut self, term: Term) {
         if term == self.applied_term {
             return;
@@ -153,12 +155,13 @@ impl Proposals {
         }
     }
 
-    /// A snapshot takes the place of entries that this member does not see.
+    /// Called when a snapshot is installed. It may contain any of the existing proposals, so `requeue_lost` must not
+    /// propose those again.
     pub(crate) fn set_snapshot_barrier(&mut self) {
         self.snapshot_barrier = self.last_sequence;
     }
 
-    /// The proposal is over: applied, or refused, or nobody waits for it.
+    /// Removes a proposal that was applied, rejected or abandoned.
     pub(crate) fn remove(&mut self, sequence: u64) -> Option<Proposal> {
         let proposal = self.open.remove(sequence)?;
         self.forwarded_changes += u64::from(proposal.state.is_forwarded());
@@ -166,7 +169,8 @@ impl Proposals {
         Some(proposal)
     }
 
-    /// Takes out what waits for a leader, and whose call is not wanted any more: it is never done. Gives the calls.
+    /// Removes the waiting proposals whose calls are no longer pending, and returns those calls. These proposals will
+    /// never take effect.
     pub(crate) fn remove_unsent(&mut self, is_pending: impl Fn(CallId) -> bool) -> BTreeSet<CallId> {
         let call = |sequence: &u64| self.open.get(*sequence).and_then(|proposal| proposal.call);
         let unwanted = |sequence: u64| call(&sequence).filter(|call| !is_pending(*call)).map(|call| (sequence, call));
@@ -179,7 +183,7 @@ impl Proposals {
             .collect()
     }
 
-    /// Forgets the calls for which `is_pending` does not hold. One that may have been appended can still take effect.
+    /// Removes the proposals whose calls are no longer pending. One that may have been appended can still take effect.
     pub(crate) fn retain(&mut self, is_pending: impl Fn(CallId) -> bool) {
         let unwanted = |proposal: &Proposal| proposal.call.is_some_and(|call| !is_pending(call));
         let over: Vec<u64> = self.open.iter().filter(|(_, p)| unwanted(p)).map(|(sequence, _)| sequence).collect();
@@ -188,40 +192,40 @@ impl Proposals {
         }
     }
 
-    /// The sequences that the leader of `term` may be asked to propose.
+    /// Returns the sequence numbers of the waiting proposals that may be forwarded to the leader of `term`.
     pub(crate) fn waiting(&self, term: Term) -> Vec<u64> {
         let numbers = self.waiting.iter().map(|(number, ())| number);
         numbers.take_while(|(after, _)| *after < term).map(|(_, sequence)| sequence).collect()
     }
 
-    /// All sequences that wait for a leader: for a member that leads.
+    /// Returns the sequence numbers of all waiting proposals, for a leader to append.
     pub(crate) fn all_waiting(&self) -> Vec<u64> {
         self.waiting.iter().map(|((_, sequence), ())| sequence).collect()
     }
 
-    /// The sequences that are to be sent again by `now`, in order of their times.
+    /// Returns the sequence numbers of the forwarded proposals that are due to be resent by `now`, earliest first.
     pub(crate) fn due(&self, now: Instant) -> Vec<u64> {
         let numbers = self.again.iter().map(|(number, ())| number);
         numbers.take_while(|(again_at, _)| *again_at <= now).map(|(_, sequence)| sequence).collect()
     }
 
-    /// Whether a leader was asked for that proposal, and has neither refused it nor is it applied.
+    /// Returns whether the proposal was forwarded and is neither applied nor rejected yet.
     pub(crate) fn is_forwarded(&self, sequence: u64) -> bool {
         self.get(sequence).is_some_and(|proposal| proposal.state.is_forwarded())
     }
 
-    /// How often a proposal that a leader was asked for was refused, applied, forgotten or sent again: what
-    /// [`Proposals::is_forwarded`] says is the same as long as this is.
+    /// Returns a counter that increases whenever a forwarded proposal is rejected, applied, dropped or resent. While it
+    /// is unchanged, [`Proposals::is_forwarded`] stays true for every proposal for which it was.
     pub(crate) fn forwarded_changes(&self) -> u64 {
         self.forwarded_changes
     }
 
-    /// When the next forwarded proposal is to be sent again.
+    /// Returns when the next forwarded proposal is due to be resent.
     pub(crate) fn next_again(&self) -> Option<Instant> {
         self.again.first().map(|(again_at, _)| again_at)
     }
 
-    /// Whether none waits for a leader.
+    /// Returns whether no proposal is waiting for a leader.
     pub(crate) fn none_waiting(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -244,26 +248,26 @@ fn unlist(
     }
 }
 
-/// Which proposals a leader has judged in its term, so that a message that comes twice is appended once, and a refusal
-/// is final: whoever gets one may propose elsewhere.
+/// The leader's deduplication table for the forwarded proposals of its term. It ensures that a resent proposal is
+/// appended only once, and that a rejection is final, so that the follower can safely try another leader.
 #[derive(Default)]
 pub(crate) struct ForwardDedup {
     term: Term,
     by_member: BTreeMap<NodeId, SeenSequences>,
 }
 
-/// What a leader has to do with a forwarded proposal.
+/// The result of looking up a forwarded proposal in the deduplication table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DedupResult {
-    /// It is new: append it or refuse it.
+    /// The proposal is new: append or reject it.
     New,
-    /// It was judged before; a second answer could contradict the first.
+    /// The proposal was handled before: drop it, since a second reply could contradict the first.
     Duplicate,
-    /// It is for a term that this member did not lead in this life: it cannot know what became of it.
+    /// This incarnation has no table for the proposal's term: drop it, since its outcome is unknown here.
     OtherTerm,
 }
 
-/// The sequences judged from one life of a member: everything below `floor`, and those in `above`.
+/// The sequence numbers seen from one incarnation of a follower: all below `floor`, and those in `above`.
 #[derive(Default)]
 struct SeenSequences {
     boot: u64,
@@ -271,17 +275,17 @@ struct SeenSequences {
     above: InOrder<()>,
 }
 
-/// How many sequences of one member are told apart; older ones count as judged, which is safe: their sender gets no
-/// answer and reports an unknown outcome.
+/// The number of sequence numbers that are remembered for each follower. Older ones count as duplicates, which is safe:
+/// the follower gets no reply, and reports an unknown outcome.
 const WINDOW: usize = 1 << 16;
 
 impl ForwardDedup {
-    /// This member begins to lead.
+    /// Clears the table when this member becomes the leader of `term`.
     pub(crate) fn begin(&mut self, term: Term) {
         *self = ForwardDedup { term, by_member: BTreeMap::new() };
     }
 
-    /// Takes note of a forwarded proposal for the leader of `term`.
+    /// Records a proposal that was forwarded to the leader of `term`, and returns whether it is new.
     pub(crate) fn record(&mut self, term: Term, from: NodeId, boot: u64, sequence: u64) -> DedupResult {
         if self.term != term || term == Term(0) {
             return DedupResult::OtherTerm;

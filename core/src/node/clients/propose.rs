@@ -1,6 +1,8 @@
-//! Proposed: what is wanted in the log gets a sequence, and stays with this member until it is applied or refused.
+//! Queues writes as proposals, and proposes them to Raft on the leader. A proposal gets a sequence number, and is
+//! tracked until it is applied or rejected.
 //!
-//! What a member proposes for itself, not for a client, is one thing at a time, and again if it seems to be lost.
+//! Internal proposals, which a member makes without a client, are in flight one at a time for each purpose, and are
+//! repeated if they appear to be lost.
 
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
@@ -15,22 +17,26 @@ use crate::state_machine::MemberChange;
 use crate::time::Instant;
 use crate::types::CallId;
 
-/// A proposal of the member's own that may be on its way.
+/// A handle on an internal proposal (one without a client) that may be in flight.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct InternalProposal {
-    /// Its sequence, and when to give it up.
+    /// Its sequence number, and the time at which it is presumed lost.
     pending: Option<(u64, Instant)>,
 }
 
 impl InternalProposal {
-    /// The sequence of what was proposed last.
+    /// Returns the sequence number of the proposal, if one was made.
     pub(crate) fn sequence(self) -> Option<u64> {
         self.pending.map(|(sequence, _)| sequence)
     }
 }
 
 impl Clients {
-    /// Proposes a write. Everything that is not a function of the state is settled here and travels in the entry.
+    /// Checks a write against the quota, encodes it as an entry, and queues it. Later in the step,
+    /// `Member::settle_round` passes it to `propose_waiting` on a leader or `forward_waiting` on a follower.
+    ///
+    /// Values that do not follow from the replicated state, such as a new lease's ID, are chosen here and stored in the
+    /// entry.
     pub(crate) fn queue_proposal(
         &mut self,
         ctx: &NodeContext,
@@ -54,7 +60,7 @@ impl Clients {
         self.queue_entry(ctx, Some(call), sequence, entry, out);
     }
 
-    /// Proposes an entry under a sequence that nothing else has.
+    /// Encodes an entry and queues it under an unused sequence number. Fails the call if the entry is too large.
     fn queue_entry(
         &mut self,
         ctx: &NodeContext,
@@ -73,7 +79,7 @@ impl Clients {
         self.proposals.insert(sequence, call, data);
     }
 
-    /// Proposes what waits, if this member leads.
+    /// Proposes all queued proposals to Raft, if this member is the leader and is not transferring leadership.
     pub(crate) fn propose_waiting(
         &mut self,
         ctx: &NodeContext,
@@ -105,7 +111,7 @@ impl Clients {
         }
     }
 
-    /// A proposal was refused for good; nothing was done.
+    /// Drops a proposal that was definitely not appended, and fails its call with `status`.
     pub(crate) fn refuse_proposal(&mut self, sequence: u64, status: Status, out: &mut Outputs) {
         let Some(proposal) = self.proposals.remove(sequence) else { return };
         if let Some(call) = proposal.call {
@@ -113,12 +119,12 @@ impl Clients {
         }
     }
 
-    /// Whether it is on its way: neither applied nor refused, and not for so long that it may be lost.
+    /// Returns whether an internal proposal is in flight: it is not applied or rejected, and has not timed out.
     pub(crate) fn is_under_way(&self, ctx: &NodeContext, proposal: InternalProposal) -> bool {
         proposal.pending.is_some_and(|(sequence, until)| until > ctx.now && self.proposals.get(sequence).is_some())
     }
 
-    /// Proposes a change of the members in the place of `before`, which is given up. `change` gets its id.
+    /// Queues an internal membership change under a new request ID, and abandons the earlier attempt `before`.
     pub(crate) fn queue_internal_change(
         &mut self,
         ctx: &NodeContext,
@@ -134,7 +140,7 @@ impl Clients {
         InternalProposal { pending: Some((sequence, ctx.now + ctx.config.request_timeout())) }
     }
 
-    /// Proposes `entry` in the place of `before`, which is given up.
+    /// Queues `entry` as an internal proposal, and abandons the earlier attempt `before`.
     pub(crate) fn queue_internal(
         &mut self,
         ctx: &NodeContext,

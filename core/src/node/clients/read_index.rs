@@ -1,4 +1,5 @@
-//! Reads on their way: a round confirms them, and when its index is applied they are executed.
+//! Drives linearizable reads: starts ReadIndex rounds on the leader, and serves each read once its read index is
+//! applied.
 
 use crate::effect::{Note, Outputs};
 use crate::node::clients::Clients;
@@ -10,7 +11,8 @@ use crate::proto::detcdpeer as pb;
 use crate::types::LogIndex;
 
 impl Clients {
-    /// Starts a read round if one is wanted, and answers the reads that may be.
+    /// Starts a ReadIndex round if reads are waiting and this member is the leader, and serves the reads whose read
+    /// index has been applied.
     pub(crate) fn advance_reads(&mut self, ctx: &NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
         self.reads.unpark_if_wanted();
         if self.reads.is_empty() {
@@ -27,13 +29,14 @@ impl Clients {
         }
     }
 
-    /// A round came back: what waited for it may be answered once `index` is applied.
+    /// Handles the result of a ReadIndex round: its reads can be served once `index` is applied.
     pub(crate) fn on_read_index(&mut self, round: u64, index: LogIndex, out: &mut Outputs) {
         for (call, term) in self.reads.complete_round(round, index) {
             out.notes.push(Note::ReadConfirmed { call, term });
         }
     }
 
+    /// Serves a request whose read index, `index`, has been applied.
     pub(crate) fn serve_waiter(
         &mut self,
         ctx: &NodeContext,

@@ -1,68 +1,68 @@
-//! Linearizable reads: rounds that confirm leadership, shared by all reads that wait.
+//! The queue of linearizable reads, which are batched into ReadIndex rounds.
 //!
-//! A read joins only a round that starts after it arrived. The leader's rounds are raft-rs's ReadIndex with contexts of
-//! our own; a follower asks the leader by a message of our own and shares the answer likewise. A confirmed read waits
-//! until its index is applied here. Renewing a lease and asking for its remaining time are confirmed like reads.
+//! A read joins only a round that starts after it arrived. The leader runs a round through raft-rs's ReadIndex, with
+//! its own request context. A follower requests the read index from the leader with a detcd message. A read then waits
+//! until that index is applied locally. Lease keepalives and time-to-live requests go through the same rounds.
 
 use crate::contract::ReadRequest;
 use crate::node::context::PeerCall;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, Revision, Term};
 
-/// What waits for a confirmed index.
+/// A request that waits for a ReadIndex round.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
     /// A client's read.
     Read {
         /// Its call.
         call: CallId,
-        /// What it reads.
+        /// The read to execute.
         request: ReadRequest,
         /// The term in which it arrived.
         since: Term,
     },
-    /// A lease operation of a client of this member, which leads.
+    /// A local client's lease operation.
     Lease {
         /// Its call.
         call: CallId,
-        /// What it wants.
+        /// The operation to execute.
         op: LeaseOp,
     },
-    /// A request of a client of this member that it would refuse by what it knows.
+    /// A request that the local auth state denies, and that is checked again after the round.
     Reauthorize {
         /// Its call.
         call: CallId,
-        /// What it wants.
+        /// The request to authorize.
         request: Box<crate::contract::Request>,
     },
-    /// New watchers of this member, which are on probation.
+    /// The batch of new watchers whose permissions still have to be verified.
     Watchers,
-    /// A request of another member.
+    /// A request that a follower forwarded.
     Forwarded {
-        /// Who asked.
+        /// The follower's request, for the reply.
         requester: PeerCall,
-        /// `None` for a read index.
+        /// The lease operation, or `None` if the follower only wants the read index.
         lease: Option<LeaseOp>,
     },
 }
 
-/// What is wanted of the leader's lease clock.
+/// An operation on the leader's lease clock.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LeaseOp {
-    /// Renew it.
+    /// Renews a lease.
     KeepAlive {
-        /// Which.
+        /// The lease to renew.
         lease: LeaseId,
-        /// This member's revision when its client asked: the answer's, so that none names a revision after the renewal
-        /// (contract, section 1.3). Without meaning when another member asks.
+        /// This member's revision when the request arrived. The response carries it, so that it never names a revision
+        /// later than the renewal (contract, section 1.3). Unused in a forwarded request.
         revision: Revision,
     },
-    /// How long has it to live, and which keys?
+    /// Gets a lease's remaining time, and optionally its keys.
     TimeToLive(crate::proto::etcdserverpb::LeaseTimeToLiveRequest),
 }
 
 impl LeaseOp {
-    /// Which lease.
+    /// Returns the lease that the operation refers to.
     pub(crate) fn lease(&self) -> LeaseId {
         match self {
             LeaseOp::KeepAlive { lease, .. } => *lease,
@@ -71,48 +71,49 @@ impl LeaseOp {
     }
 }
 
-/// A round on its way.
+/// A ReadIndex round in flight.
 pub(crate) struct Round {
-    /// Names it; never used twice in a life.
+    /// The round's ID, which is unique in this incarnation.
     pub(crate) id: u64,
-    /// The term it asks in.
+    /// The term in which it started.
     pub(crate) term: Term,
-    /// When it is given up and its reads start anew.
+    /// When it times out, and its reads return to the queue.
     pub(crate) until: Instant,
     waiters: Vec<Waiter>,
 }
 
-/// Reads by how far they are.
+/// The pending reads by stage: waiting for a round, in the current round, waiting for their read index to be applied,
+/// or parked until a retry.
 #[derive(Default)]
 pub(crate) struct Reads {
     waiting: Vec<Waiter>,
     round: Option<Round>,
     confirmed: Vec<(LogIndex, Waiter)>,
     parked: Vec<Waiter>,
-    /// Something changed that who is parked may wait for.
+    /// Whether the parked reads should be retried at the next `unpark_if_wanted`.
     unpark_wanted: bool,
 }
 
 impl Reads {
-    /// A read arrives; the next round that starts will carry it.
+    /// Queues a read for the next round. It never joins a round that has already started.
     pub(crate) fn enqueue(&mut self, waiter: Waiter) {
         self.waiting.push(waiter);
     }
 
-    /// Whether a round should start now.
+    /// Returns whether reads are waiting and no round is in flight.
     pub(crate) fn wants_round(&self) -> bool {
         self.round.is_none() && !self.waiting.is_empty()
     }
 
-    /// Starts a round with everything that waits. `id` names it; it is never used twice in a life.
+    /// Starts a round with all waiting reads. `id` must be unique in this incarnation.
     pub(crate) fn start_round(&mut self, id: u64, term: Term, until: Instant) {
         assert!(self.wants_round(), "a round without need");
         let waiters = std::mem::take(&mut self.waiting);
         self.round = Some(Round { id, term, until, waiters });
     }
 
-    /// A round came back. Rounds that were given up change nothing. Gives the reads that arrived in an earlier term
-    /// than the one in which they are confirmed now, and the latter.
+    /// Assigns the read index `index` to the reads of round `id`. Does nothing if that round was abandoned. Returns the
+    /// calls that arrived in an earlier term than the round's, each with the round's term.
     pub(crate) fn complete_round(&mut self, id: u64, index: LogIndex) -> Vec<(CallId, Term)> {
         if self.round.as_ref().is_none_or(|round| round.id != id) {
             return Vec::new();
@@ -127,7 +128,7 @@ impl Reads {
         waited
     }
 
-    /// The round is given up if its time is over or its term is; its reads wait for the next one.
+    /// Abandons the current round if it has timed out or the term has changed. Its reads wait for the next round.
     pub(crate) fn give_up_stale(&mut self, now: Instant, term: Term) {
         if self.round.as_ref().is_some_and(|round| round.until <= now || round.term != term) {
             self.give_up();
@@ -140,7 +141,7 @@ impl Reads {
         }
     }
 
-    /// Who was asked refuses the round: its reads ask again after the next tick, or as soon as somebody else leads.
+    /// Handles the leader's rejection of round `id`: parks its reads until the next tick or leader change.
     pub(crate) fn refused(&mut self, id: u64) {
         if self.round.as_ref().is_some_and(|round| round.id == id) {
             let round = self.round.take().expect("looked at");
@@ -148,8 +149,8 @@ impl Reads {
         }
     }
 
-    /// This member does not lead any more: what other members asked is theirs to ask again elsewhere. Lease operations
-    /// of its own clients have to be confirmed anew, by a leader whose clock they are to be judged by.
+    /// Called when this member stops being leader. Drops forwarded requests, which their senders retry elsewhere.
+    /// Requeues local lease operations, which need a new round and the new leader's lease clock.
     pub(crate) fn step_down(&mut self) {
         self.give_up();
         let (leases, rest) = std::mem::take(&mut self.confirmed)
@@ -163,7 +164,7 @@ impl Reads {
         self.confirmed.retain(|(_, waiter)| is_local(waiter));
     }
 
-    /// Takes out everything whose index is applied.
+    /// Removes and returns the reads whose read index is at most `applied`.
     pub(crate) fn release(&mut self, applied: LogIndex) -> Vec<(LogIndex, Waiter)> {
         if self.confirmed.iter().all(|(index, _)| *index > applied) {
             return Vec::new();
@@ -173,7 +174,7 @@ impl Reads {
         ready
     }
 
-    /// Lease operations of this member's clients that have no round yet, taken out to be forwarded to the leader.
+    /// Removes and returns the local lease operations that are not in a round, so that they can be forwarded.
     pub(crate) fn take_lease_ops(&mut self) -> Vec<(CallId, LeaseOp)> {
         if self.waiting.is_empty() {
             return Vec::new();
@@ -189,18 +190,17 @@ impl Reads {
         leases.into_iter().map(op).collect()
     }
 
-    /// A lease operation's forwarded answer is confirmed at `index`.
+    /// Queues a read for which the leader's reply to a lease operation supplied the read index.
     pub(crate) fn confirmed_elsewhere(&mut self, index: LogIndex, waiter: Waiter) {
         self.confirmed.push((index, waiter));
     }
 
-    /// A read that cannot be answered yet, although it is confirmed, asks again after the next tick, or as soon as
-    /// somebody else leads.
+    /// Parks a request that cannot be answered yet. It joins a new round after the next tick or leader change.
     pub(crate) fn park(&mut self, waiter: Waiter) {
         self.parked.push(waiter);
     }
 
-    /// Keeps the calls for which `is_pending` holds, and what other members still wait for at `now`.
+    /// Drops the calls that are no longer pending, and the forwarded requests that have expired by `now`.
     pub(crate) fn retain(&mut self, now: Instant, is_pending: impl Fn(CallId) -> bool) {
         let wanted = |waiter: &Waiter| match waiter {
             Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Reauthorize { call, .. } => {
@@ -217,36 +217,37 @@ impl Reads {
         self.confirmed.retain(|(_, waiter)| wanted(waiter));
     }
 
-    /// Whether none waits, at whatever stage.
+    /// Returns whether no read is pending at any stage.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.round.is_none() && self.confirmed.is_empty() && self.parked.is_empty()
     }
 
-    /// How many wait, at whatever stage.
+    /// Returns the number of pending reads at all stages.
     pub(crate) fn len(&self) -> usize {
         let in_round = self.round.as_ref().map_or(0, |round| round.waiters.len());
         self.waiting.len() + in_round + self.confirmed.len() + self.parked.len()
     }
 
-    /// A tick went by, or somebody else leads.
+    /// Moves the parked reads back to the queue. Called on every tick and leader change.
     pub(crate) fn unpark(&mut self) {
         self.waiting.append(&mut self.parked);
         self.unpark_wanted = false;
     }
 
-    /// What somebody who is parked may wait for has happened, and more of it may follow at once.
+    /// Schedules the parked reads for a retry at the next `unpark_if_wanted`, so that several events cause only one
+    /// retry.
     pub(crate) fn unpark_soon(&mut self) {
         self.unpark_wanted = true;
     }
 
-    /// Nothing more of that follows at once.
+    /// Moves the parked reads back to the queue if `unpark_soon` was called.
     pub(crate) fn unpark_if_wanted(&mut self) {
         if self.unpark_wanted {
             self.unpark();
         }
     }
 
-    /// When the round is to be given up.
+    /// Returns when the current round times out.
     pub(crate) fn next_wakeup(&self) -> Option<Instant> {
         self.round.as_ref().map(|round| round.until)
     }

@@ -1,4 +1,4 @@
-//! Answered: a call gets its one answer, when what it waited for is done.
+//! Sends responses to clients. Each call gets at most one, when the work that it waited for is complete.
 
 use crate::contract::{ReadRequest, Response, Status};
 use crate::effect::{Effect, Outputs};
@@ -11,19 +11,19 @@ use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::Command;
 use crate::types::{CallId, LeaseId, Revision};
 
-/// The answer to a keepalive.
+/// A keepalive response that is ready to be sent.
 pub(crate) struct LeaseReply {
-    /// Who waits.
+    /// The call to answer.
     pub(crate) call: CallId,
     /// The lease.
     pub(crate) lease: LeaseId,
-    /// The revision to tell.
+    /// The revision for the response header.
     pub(crate) revision: Revision,
-    /// The TTL to tell; 0 for a lease that does not exist.
+    /// The TTL for the response, or 0 if the lease does not exist.
     pub(crate) ttl_s: i64,
 }
 
-/// A physical compaction: its answer comes when its records are gone (contract, section 1.1 Compact).
+/// A physical compaction, whose response is sent when its records have been deleted (contract, section 1.1 Compact).
 pub(crate) struct Compacting {
     call: CallId,
     revision: Revision,
@@ -31,7 +31,7 @@ pub(crate) struct Compacting {
 }
 
 impl Clients {
-    /// Has a read executed on the store as it stands, if its caller may read that there.
+    /// Authorizes a read against the current state, and passes it to the driver to execute on a view of that state.
     pub(crate) fn read_now(
         &mut self,
         ctx: &NodeContext,
@@ -52,7 +52,7 @@ impl Clients {
         }
     }
 
-    /// Answers a call whose entry is applied, at once or when what it asked for is done.
+    /// Answers a call whose entry has been applied. A physical compaction is answered later, by `answer_swept`.
     pub(crate) fn answer_applied(
         &mut self,
         store: &Store,
@@ -74,7 +74,7 @@ impl Clients {
         }
     }
 
-    /// Answers those whose records are gone.
+    /// Answers the physical compactions whose records have all been deleted.
     pub(crate) fn answer_swept(&mut self, store: &Store, out: &mut Outputs) {
         if self.compacting.is_empty() {
             return;
@@ -91,7 +91,7 @@ impl Clients {
         }
     }
 
-    /// Answers the keepalives that the leader confirmed.
+    /// Sends the responses to the keepalives that the leader has processed.
     pub(crate) fn reply_keep_alives(&mut self, ctx: &NodeContext, log: &Log, store: &Store, out: &mut Outputs) {
         if self.lease_replies.is_empty() {
             return;
@@ -103,7 +103,7 @@ impl Clients {
         }
     }
 
-    /// Answers a call, if an answer is still wanted.
+    /// Sends the response to a call, unless the call was already answered, canceled or timed out.
     pub(crate) fn reply(&mut self, call: CallId, result: Result<Response, Status>, out: &mut Outputs) {
         if self.calls.finish(call) {
             out.effects.push(Effect::Reply { call, result });

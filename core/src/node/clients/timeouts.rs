@@ -1,5 +1,5 @@
-//! What a write is told whose time is over before its outcome is known: what the cause may be, by what this member
-//! knows of leaders and links (contract, section 2).
+//! Times out calls, and chooses the error for a write with an unknown outcome from the recent leader changes and
+//! connection losses (contract, section 2).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,54 +13,54 @@ use crate::node::log::Log;
 use crate::time::Instant;
 use crate::types::NodeId;
 
-/// What may have held up writes.
+/// The recent leader changes and connection losses, which may explain why a write timed out.
 #[derive(Default)]
 pub(crate) struct TimeoutCauses {
-    /// When this member last learnt of a leader that was not the one before.
+    /// When this member last saw the leader change.
     elected_at: Option<Instant>,
-    /// The last leader.
+    /// The last known leader.
     leader: NodeId,
-    /// The links that were told to be down, or up again, and since when. Of others nothing is known.
+    /// For each peer whose link has changed state: whether it is up, and since when. Other links are assumed to be up.
     links: BTreeMap<NodeId, (bool, Instant)>,
 }
 
 impl TimeoutCauses {
-    /// This member follows, or is, that leader; 0 for none.
+    /// Records the current leader, or 0 if there is none.
     pub(crate) fn leader(&mut self, leader: NodeId, now: Instant) {
         if leader != NodeId(0) && leader != self.leader {
             (self.leader, self.elected_at) = (leader, Some(now));
         }
     }
 
-    /// A link to another member went up or down.
+    /// Records that the link to `peer` went up or down.
     pub(crate) fn link(&mut self, peer: NodeId, up: bool, now: Instant) {
         self.links.insert(peer, (up, now));
     }
 
-    /// When this member last learnt of a leader that was not the one before.
+    /// Returns when this member last saw the leader change.
     pub(crate) fn elected_at(&self) -> Option<Instant> {
         self.elected_at
     }
 
-    /// Whether the link is not known to be down.
+    /// Returns whether the link to `peer` is not known to be down.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         self.links.get(&peer).is_none_or(|(up, _)| *up)
     }
 
-    /// Whether nothing is known of a break of the link for so long.
+    /// Returns whether the link to `peer` has been up for at least `time`, as far as is known.
     pub(crate) fn is_connected_for(&self, peer: NodeId, time: Duration, now: Instant) -> bool {
         self.links.get(&peer).is_none_or(|(up, at)| *up && now - *at >= time)
     }
 
-    /// Whether nothing is known of a break of the link since then.
+    /// Returns whether the link to `peer` has been up since `since`, as far as is known.
     fn was_connected(&self, peer: NodeId, since: Instant) -> bool {
         self.links.get(&peer).is_none_or(|(up, at)| *up && *at < since)
     }
 }
 
 impl Clients {
-    /// Answers the calls whose time is over. A write that no leader was asked for is not done any more, and is told the
-    /// one thing after which etcd's Go client asks again by itself.
+    /// Fails the calls whose deadline has passed. A write that is still waiting for a leader is dropped, and fails with
+    /// `DeadlineExceeded`, the one error after which etcd's Go client retries by itself.
     pub(crate) fn end_overdue(&mut self, ctx: &NodeContext, log: &Log, out: &mut Outputs) {
         let overdue: Vec<_> = std::iter::from_fn(|| self.calls.pop_overdue(ctx.now)).collect();
         if overdue.is_empty() {
@@ -79,7 +79,7 @@ impl Clients {
         }
     }
 
-    /// What a write is told that began then.
+    /// Returns the timeout error for a write that arrived at `begun`.
     fn timeout_of_write(&self, ctx: &NodeContext, log: &Log, begun: Instant) -> Status {
         let election = 2 * ctx.config.election_timeout;
         if self.timeout_causes.elected_at.is_some_and(|elected| begun < elected && elected < begun + election) {

@@ -1,8 +1,8 @@
-//! What a member without room on its disk still takes.
+//! Decides which entries a member still accepts when its disk is full.
 //!
-//! It refuses proposals, but goes on with what frees space, and with the entries that open a leader's term or change
-//! the members: without these nobody could read or be replaced. Heartbeats, votes and answers cost next to nothing and
-//! are taken in any case.
+//! It rejects ordinary proposals. It accepts entries that free space, a new leader's empty entry, and membership
+//! changes: without the latter two, reads and member replacement would be impossible. Heartbeats, votes and responses
+//! need almost no space, and are always accepted.
 
 use bytes::Bytes;
 
@@ -14,23 +14,23 @@ use crate::node::log::Log;
 use crate::state_machine::Command;
 use crate::wal::Claim;
 
-/// What an entry takes in the log beside its data, at most.
+/// The maximum size of an entry in the WAL, excluding its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 80;
 
-/// What the mark of a snapshot takes in the log, with the configuration of a large cluster.
+/// The maximum size of a WAL snapshot record, including the configuration of a large cluster.
 const SNAPSHOT_RECORD_BYTES_MAX: u64 = 1 << 10;
 
-/// A leader without room that has handed leadership on, and got it back, keeps it for this many election timeouts: its
-/// successors have no room either, and somebody has to take the deletions.
+/// After a leader with a full disk has transferred leadership and regained it, it stays leader for this many election
+/// timeouts: the other disks are full, too, and some member has to accept deletions.
 const KEEP_ELECTION_TIMEOUTS: u32 = 5;
 
-/// What an entry with so much data takes in the log, at most.
+/// Returns the maximum WAL size of an entry with `data_bytes` of data.
 fn wal_bytes_of(data_bytes: usize) -> u64 {
     data_bytes as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 impl Log {
-    /// Whether a proposal may be appended, beside those that are not handed to the log yet.
+    /// Returns whether the WAL has space for this proposal, in addition to those that are already batched.
     pub(crate) fn has_space_to_propose(&self, kind: EntryKind, data: &Bytes) -> bool {
         let (proposals, data_bytes) = self.consensus.proposed();
         let bytes = data_bytes + proposals as u64 * ENTRY_OVERHEAD_BYTES + wal_bytes_of(data.len());
@@ -38,7 +38,7 @@ impl Log {
             || (self.writer.has_room_for(bytes, Claim::Relief) && is_relief(kind, data))
     }
 
-    /// Whether a member without room may take this raft message.
+    /// Returns whether a WAL that is short of space can still hold what this encoded Raft message contains.
     pub(crate) fn has_space_to_receive(&self, message: &[u8]) -> bool {
         match consensus::carried(message) {
             Carried::Nothing => true,
@@ -52,13 +52,13 @@ impl Log {
         }
     }
 
-    /// Whether writes are refused for want of room on this disk, if only larger ones.
+    /// Returns whether writes, or at least large ones, are being rejected for lack of disk space.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.lacks_reserve || !self.writer.has_room() || self.has_refused_for_space && self.writer.lacks_room()
     }
 
-    /// Whether a leader has no room, be it for a larger proposal only, and did not find out lately that the others have
-    /// none either.
+    /// Returns whether a leader should transfer leadership because its disk has no space for some proposals. Returns
+    /// false for a while after a transfer, since the other disks may be full, too.
     pub(crate) fn should_transfer_for_disk_space(&self, ctx: &NodeContext) -> bool {
         let pause = ctx.config.election_timeout * KEEP_ELECTION_TIMEOUTS;
         let lacks_room = self.lacked_space || self.lacks_reserve || !self.writer.has_room();
@@ -66,7 +66,7 @@ impl Log {
     }
 }
 
-/// Whether an entry frees space, or the cluster cannot go on without it.
+/// Returns whether an entry adds no data to the store: it frees space, or the cluster needs it to make progress.
 fn is_relief(kind: EntryKind, data: &Bytes) -> bool {
     Command::decode(kind, data).is_ok_and(|command| command.adds_no_data())
 }

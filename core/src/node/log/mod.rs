@@ -1,6 +1,6 @@
-//! The log of a member: what it agrees on with the others, and its way to the disk.
+//! A member's Raft log: the consensus state in memory, and the WAL that persists it.
 //!
-//! A proposal that is taken here is durable when its write is, and committed when a quorum has it.
+//! An accepted proposal is durable when its WAL write has been fsynced, and committed when it is durable on a quorum.
 
 pub(crate) mod disk_space;
 pub(crate) mod writes;
@@ -18,50 +18,50 @@ use crate::time::Instant;
 use crate::types::{LogIndex, NodeId, Term, WriteId};
 use crate::wal;
 
-/// Why something was not proposed. Nothing was done.
+/// The reason why a proposal was not accepted. Nothing was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposeError {
-    /// The log has no room on the disk.
+    /// The disk has no space for the entry.
     NoSpace,
-    /// Too much is under way.
+    /// Too many entries are uncommitted or unapplied.
     Busy,
-    /// This member does not lead, or is handing leadership on.
+    /// This member is not the leader, or is transferring leadership.
     NotLeader,
-    /// A change of the members has to wait for the one before it, or for another leader.
+    /// A membership change must wait for the previous one, or for another leader.
     Later,
-    /// A change of the members might cost the cluster its quorum, or is not possible yet.
+    /// A membership change could cost the cluster its quorum, or is not possible yet.
     Rejected(Status),
 }
 
-/// How many ticks lie between two synced marks of the log, if it has grown.
+/// The interval, in ticks, between fsyncs of the durability watermark, if the log has grown.
 const WATERMARK_SYNC_INTERVAL_TICKS: u64 = 10;
 
-/// The log, in memory and on the disk.
+/// The Raft log in memory and on disk.
 pub(crate) struct Log {
     pub(crate) consensus: Consensus,
-    /// Messages that leave at the end of the step.
+    /// Messages to send at the end of the step.
     pub(crate) outgoing: Vec<Outgoing>,
     pub(crate) writer: wal::Writer,
     pub(crate) disk: DiskQueue,
-    /// When the writes were handed to the disk that are not durable yet, oldest first.
+    /// The WAL writes that are not durable yet, with their start times.
     pub(crate) writes: WritesInFlight,
-    /// Up to where it is durable that the log is committed.
+    /// The commit index that is known to be durable in the WAL.
     durable_commit: LogIndex,
-    /// The write that carries more of that.
+    /// The outstanding write that persists a newer commit index, and that index.
     commit_write: Option<(WriteId, LogIndex)>,
     pub(crate) ticks: u64,
-    /// Since it last got room it refused something for want of it.
+    /// Whether an entry was rejected for lack of disk space since the WAL last gained space.
     pub(crate) has_refused_for_space: bool,
-    /// The disk has less left than the next checkpoint takes.
+    /// Whether the disk has less space left than the next checkpoint needs.
     pub(crate) lacks_reserve: bool,
-    /// A proposal found no room since the last tick.
+    /// Whether a proposal was rejected for lack of disk space since the last tick.
     lacked_space: bool,
-    /// When this member handed leadership on last, because its disk could not write.
+    /// When this member last started a leadership transfer because its disk was stalled or full.
     transferred_at: Option<Instant>,
 }
 
 impl Log {
-    /// The log that the disk held.
+    /// Creates the log from the recovered Raft state and the opened WAL.
     pub(crate) fn new(consensus: Consensus, writer: wal::Writer, disk: DiskQueue) -> Log {
         Log {
             durable_commit: consensus.commit(),
@@ -79,24 +79,26 @@ impl Log {
         }
     }
 
-    /// Whether this member leads that term, and goes on doing so.
+    /// Returns whether this member is the leader of the term `asked` and is not stopping.
     pub(crate) fn leads_in(&self, ctx: &NodeContext, asked: Term) -> bool {
         let term = self.consensus.soft_state().term;
         self.consensus.is_leader() && asked == term && !ctx.is_stopping
     }
 
-    /// Whether another member leads, as far as this one knows.
+    /// Returns whether this member knows of a leader other than itself.
     pub(crate) fn follows(&self, ctx: &NodeContext) -> bool {
         let SoftState { role, leader, .. } = self.consensus.soft_state();
         role != Role::Leader && leader != NodeId(0) && leader != ctx.config.node_id
     }
 
-    /// Whether this member leads with all that was committed before, and so tends the store.
+    /// Returns whether this member is a leader that has committed an entry of its term and is not stopping. Only such a
+    /// leader proposes maintenance, such as compactions.
     pub(crate) fn is_active_leader(&self, ctx: &NodeContext) -> bool {
         self.consensus.leads_with_commit() && !ctx.is_stopping
     }
 
-    /// Takes a proposal for the log, if this member leads and the disk has room.
+    /// Proposes `data` to Raft. Fails if the disk is full, if `applied` lags too far behind the commit index, if too
+    /// much is uncommitted, or if this member is not the leader.
     pub(crate) fn try_propose(
         &mut self,
         ctx: &NodeContext,
@@ -114,7 +116,8 @@ impl Log {
         })
     }
 
-    /// Takes a change of the members for the log, if the disk has room. It has to be judged before.
+    /// Proposes a membership change to Raft if the disk has space. The caller must have checked that the change is
+    /// safe.
     pub(crate) fn try_change(&mut self, data: &bytes::Bytes) -> Result<(), ProposeError> {
         self.check_space(EntryKind::ConfChange, data)?;
         self.consensus.propose_change(data);
@@ -129,8 +132,11 @@ impl Log {
         Err(ProposeError::NoSpace)
     }
 
-    /// Whether this member knows durably that an entry is committed, and so knows it in its next life, too. If it does
-    /// not, it sees to it. What was applied and is not known any more may be missed: who was removed is gone by then.
+    /// Returns whether the commit index in the WAL is durably at least `index`. If it is not, starts an fsync of the
+    /// hard state, unless one is outstanding.
+    ///
+    /// A membership change is applied only after this returns true. Otherwise a restart could forget the change, and
+    /// the member could need the vote of a removed peer that has already exited.
     pub(crate) fn ensure_commit_durable(&mut self, ctx: &NodeContext, index: LogIndex) -> bool {
         if self.durable_commit < index && self.commit_write.is_none() {
             let write = self.writer.sync_state();
@@ -140,12 +146,12 @@ impl Log {
         self.durable_commit >= index
     }
 
-    /// Whether an entry that is committed waits for that to be durable.
+    /// Returns whether the fsync that `ensure_commit_durable` started is still outstanding.
     pub(crate) fn is_syncing_commit(&self) -> bool {
         self.commit_write.is_some()
     }
 
-    /// Everything up to and including `write` is durable.
+    /// Records that all WAL writes up to and including `write` are durable.
     pub(crate) fn on_durable(&mut self, write: WriteId) {
         self.writes.on_durable(write);
         if let Some((_, commit)) = self.commit_write.take_if(|(waited_for, _)| *waited_for <= write) {
@@ -153,7 +159,8 @@ impl Log {
         }
     }
 
-    /// Hands a batch to the disk. What it carries is durable when the write is.
+    /// Appends the entries and hard state of a Raft `Ready` to the WAL, and tells consensus which write it has to wait
+    /// for.
     pub(crate) fn write(&mut self, ctx: &NodeContext, ready: &mut RaftReady, out: &mut Outputs) {
         let appended =
             |entry: &Entry| Note::Appended { index: entry.index, term: entry.term, entry: entry_digest(entry) };
@@ -168,9 +175,9 @@ impl Log {
         self.consensus.submitted_to_wal(ready, waits);
     }
 
-    /// Lets the next batch of proposals go: if this member's disk may write it, if nothing else waits for being
-    /// committed, or if it fills a message. Otherwise more is gathered, as one batch costs the cluster as much as one
-    /// entry does.
+    /// Appends the batched proposals to the Raft log if the WAL can write them now, if no other entries are
+    /// uncommitted, or if they fill a message. Otherwise the batch keeps growing, since it costs the cluster as much as
+    /// a single entry.
     pub(crate) fn append_proposed(&mut self, ctx: &NodeContext) {
         let (proposals, bytes) = self.consensus.proposed();
         let is_full = bytes >= ctx.config.append_bytes_max;
@@ -179,8 +186,9 @@ impl Log {
         }
     }
 
-    /// Records how far the log is durable, so that damage below is told from a torn tail: at every tick for the case
-    /// that the process dies, and with a sync now and then for the case that the power fails.
+    /// Writes the durability watermark, which lets recovery distinguish corruption below it from a torn tail. Called on
+    /// every tick, which covers a process crash. It is fsynced every `WATERMARK_SYNC_INTERVAL_TICKS`, which covers a
+    /// power loss.
     pub(crate) fn write_watermark(&mut self) {
         if self.ticks.is_multiple_of(WATERMARK_SYNC_INTERVAL_TICKS) {
             self.writer.write_mark(&mut self.disk);
@@ -195,8 +203,8 @@ impl Log {
         self.ticks += 1;
     }
 
-    /// A leader whose disk stalls, or has no room, hands leadership on: others can acknowledge writes, it cannot. It
-    /// keeps it if all disks are slow: elections have to be written down, too.
+    /// Transfers leadership if this leader's disk is stalled or full, since other members can still acknowledge writes.
+    /// If all disks are slow, the leader stays, because an election needs fsyncs, too.
     pub(crate) fn transfer_leadership_if_stalled(&mut self, ctx: &NodeContext, out: &mut Outputs) {
         let timeout = ctx.config.election_timeout;
         let (durable, ..) = self.consensus.durable();

@@ -1,4 +1,4 @@
-//! Since when the log's writes have been under way: a disk that takes too long is known by the oldest of them.
+//! Detects a stalled disk from the age of the oldest outstanding WAL write.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use crate::time::Instant;
 use crate::types::WriteId;
 
-/// The writes that are not durable yet, oldest first, with the time at which they were handed to the log.
+/// The WAL writes that are not durable yet, oldest first, each with the time at which it was submitted.
 #[derive(Debug, Default)]
 pub(crate) struct WritesInFlight {
     open: VecDeque<(WriteId, Instant)>,
-    /// The oldest one that a quorum was seen to have without this disk, by the time at which it was handed over; and
-    /// when that was seen first.
+    /// For the oldest write that a quorum has persisted without this member: when it was submitted, and when that was
+    /// first noticed.
     elsewhere: Option<(Instant, Instant)>,
 }
 
-/// A disk stalls that takes so many times as long as those of a quorum. All may be slow, and a write may have to wait
-/// for another one here and not there.
+/// A disk is stalled if it takes this many times as long as a quorum's disks. The factor allows for all disks being
+/// slow, and for a write that is queued behind another only on this member.
 const STALLED_TIMES: u32 = 4;
 
 impl WritesInFlight {
-    /// Hands a write to the log at `now`.
+    /// Records that `write` was submitted to the WAL at `now`.
     pub(crate) fn begin(&mut self, write: WriteId, now: Instant) {
         match self.open.back_mut() {
             Some((newest, _)) if *newest >= write => {}
@@ -30,15 +30,17 @@ impl WritesInFlight {
         }
     }
 
-    /// Everything up to and including `write` is durable.
+    /// Records that all writes up to and including `write` are durable.
     pub(crate) fn on_durable(&mut self, write: WriteId) {
         while self.open.front().is_some_and(|(oldest, _)| *oldest <= write) {
             self.open.pop_front();
         }
     }
 
-    /// Whether this disk stalls: the oldest one has been under way for longer than `timeout`, and others took it much
-    /// faster. To be asked again and again; `is_elsewhere` says that a quorum has entries which are not durable here.
+    /// Returns whether the disk is stalled: the oldest write is older than `timeout`, and a quorum persisted it much
+    /// faster. `is_elsewhere` says whether entries are committed that are not durable here.
+    ///
+    /// Call this on every tick: it measures the quorum's latency by recording when `is_elsewhere` was first set.
     pub(crate) fn detect_stall(&mut self, now: Instant, is_elsewhere: bool, timeout: Duration) -> bool {
         let Some(begun) = self.oldest().filter(|_| is_elsewhere) else { return false };
         let seen = match self.elsewhere {
@@ -50,7 +52,7 @@ impl WritesInFlight {
         here > timeout && here > there * STALLED_TIMES
     }
 
-    /// Since when the oldest one has been under way.
+    /// Returns when the oldest outstanding write was submitted.
     fn oldest(&self) -> Option<Instant> {
         self.open.front().map(|(_, at)| *at)
     }

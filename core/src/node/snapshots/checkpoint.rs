@@ -1,7 +1,9 @@
-//! Checkpoints: when one is due, writing it beside the work, and dropping the log behind it.
+//! Checkpoints (snapshot files on disk): decides when one is due, writes it in the background, and releases the WAL
+//! before it.
 //!
-//! Order: the file is durable under its name; then the log gets a snapshot mark; when that is durable, older log
-//! segments and checkpoints go. The planted bug `scenarios/bugs/snap-wal-order` has it the other way round.
+//! The order is essential. First the file becomes durable under its final name. Then a snapshot record is appended to
+//! the WAL. Only when that is durable are older WAL segments and checkpoints removed. The planted bug
+//! `scenarios/bugs/snap-wal-order` reverses this order.
 
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
 use crate::input::{DiskError, DiskReply};
@@ -18,37 +20,37 @@ use crate::state_machine::StateMachine;
 use crate::types::{DiskOp, LogIndex, WriteId};
 use crate::wal::Claim;
 
-/// What an entry counts beside its payload: as much as a record beside its key and value.
+/// The size that an entry counts for in addition to its data. It equals the overhead of an MVCC record.
 const ENTRY_FLAT_BYTES: u64 = 64;
 
-/// A member whose disk is full makes a checkpoint when the log since the last one has this part of the state's size.
+/// On a full disk, a checkpoint is due when the log has grown by the state's size divided by this number.
 const CRAMPED_GROWTH: u64 = 8;
 
-/// The log since the last checkpoint grows to this many times [`crate::NodeConfig::log_bytes_max`], at most.
+/// The log since the last checkpoint grows to at most this multiple of [`crate::NodeConfig::log_bytes_max`].
 const LOG_FACTOR_MAX: u64 = 32;
 
-/// The log in memory may grow to this many times its usual bounds, of bytes and of entries, while followers get a
-/// snapshot or catch up from one.
+/// The in-memory log may grow to this multiple of its byte and entry limits while followers receive a snapshot or catch
+/// up after one.
 const LOG_FACTOR_SENDING: u64 = 8;
 
-/// After a checkpoint that found no room, another is tried so many ticks later.
+/// The number of ticks before a checkpoint is retried after the disk was full.
 const RETRY_TICKS: u64 = 10;
 
-/// This member's checkpoints.
+/// This member's newest checkpoint, and the progress of the next one.
 pub(crate) struct Checkpoints {
-    /// The one that a restart would begin with; none for the founders' state.
+    /// The checkpoint that a restart would load, or `None` if it would start from the bootstrap state.
     newest: Option<SnapshotMeta>,
-    /// Where the state stood then.
+    /// The applied index of that checkpoint or bootstrap state.
     newest_index: LogIndex,
-    /// What the state took when the newest one was begun, and what was applied since.
+    /// The size of the state when the last checkpoint was started. `applied_bytes` counts the entries applied since.
     state_bytes: u64,
     applied_bytes: u64,
-    /// The version that the cluster had then.
+    /// The cluster version at that time.
     version: u64,
-    /// None is begun before this tick, as there was no room lately.
+    /// No checkpoint starts before this tick, because the disk was recently full.
     not_before_tick: u64,
     writing: Option<Writing>,
-    /// A durable file whose mark is on its way to the log.
+    /// A durable checkpoint file whose WAL snapshot record is not durable yet.
     pending_record: Option<(WriteId, SnapshotMeta)>,
 }
 
@@ -56,12 +58,13 @@ struct Writing {
     meta: SnapshotMeta,
     chunks: SnapshotWriter,
     file: CheckpointFile,
-    /// What the state took when the checkpoint before was begun, and what was applied from then to this one.
+    /// The previous `state_bytes` and `applied_bytes`, which are restored if this checkpoint is abandoned.
     before: (u64, u64),
 }
 
 impl Checkpoints {
-    /// A member that began with this checkpoint, or with the founders' state; either is `state`.
+    /// Creates the tracker for a member that recovered `state` from the checkpoint `newest`, or bootstrapped it if that
+    /// is `None`.
     pub(crate) fn new(newest: Option<SnapshotMeta>, state: &StateMachine) -> Checkpoints {
         let (newest_index, state_bytes) = (state.applied(), stored_bytes(state));
         Checkpoints {
@@ -76,7 +79,7 @@ impl Checkpoints {
         }
     }
 
-    /// So many entries were applied, with so many bytes of payload.
+    /// Adds newly applied entries and their data bytes to the log growth since the last checkpoint.
     pub(crate) fn applied(&mut self, (entries, payload_bytes): (u64, u64)) {
         self.applied_bytes += payload_bytes + entries * ENTRY_FLAT_BYTES;
     }
@@ -86,7 +89,7 @@ impl Checkpoints {
         self.version = state.as_view().version();
     }
 
-    /// Those whose files are there, or are being written.
+    /// Returns the checkpoints whose files exist or are being written.
     pub(super) fn kept(&self) -> impl Iterator<Item = &SnapshotMeta> {
         let writing = self.writing.as_ref().map(|writing| &writing.meta);
         self.newest.iter().chain(self.pending_record.as_ref().map(|(_, meta)| meta)).chain(writing)
@@ -97,14 +100,15 @@ impl Checkpoints {
     }
 }
 
-/// What the state takes by the replicated measure.
+/// Returns the logical size of the state, which is equal on all members.
 pub(super) fn stored_bytes(state: &StateMachine) -> u64 {
     let (stored_bytes, _) = state.as_view().logical_bytes();
     u64::try_from(stored_bytes).expect("nothing takes less than nothing")
 }
 
 impl Snapshots {
-    /// Begins a checkpoint if one is due, and writes the next chunk of the one under way.
+    /// Starts a checkpoint if one is due, maintains the disk reserve, and writes the next chunk of the current
+    /// checkpoint.
     pub(crate) fn checkpoint_step(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, out: &mut Outputs) {
         if self.checkpoint_is_due(ctx, log, store) {
             let meta = store.applied_meta(log);
@@ -154,7 +158,8 @@ impl Snapshots {
         may && wanted && log.ticks >= not_before_tick && log.writer.has_room_for(0, Claim::Relief)
     }
 
-    /// Forgets applied entries when too many are in memory. They stay on the disk until a checkpoint has what they did.
+    /// Drops applied entries from memory when the log exceeds its limits. They stay in the WAL until a checkpoint
+    /// covers them.
     pub(crate) fn trim_log(&self, ctx: &NodeContext, log: &mut Log, store: &Store) {
         if log.consensus.is_installing() {
             return;
@@ -177,7 +182,8 @@ impl Snapshots {
         }
     }
 
-    /// A disk operation that was not the log's ended.
+    /// Handles a completed disk operation that is not the WAL's: one for the reserve, a checkpoint or an incoming
+    /// snapshot.
     pub(crate) fn file_done(
         &mut self,
         ctx: &NodeContext,
@@ -223,7 +229,7 @@ impl Snapshots {
         self.received_file_done(ctx, log, op, result, out)
     }
 
-    /// Gives the checkpoint under way up.
+    /// Abandons the checkpoint that is being written, if any, and removes its temporary file.
     pub(crate) fn checkpoint_abandon(&mut self, log: &mut Log, out: &mut Outputs) {
         if let Some(writing) = self.checkpoints.writing.take() {
             writing.file.abandon(&mut log.disk);
@@ -236,14 +242,15 @@ impl Snapshots {
         }
     }
 
-    /// The file of a checkpoint is durable under its name: the log gets its mark.
+    /// Appends the WAL snapshot record for a checkpoint whose file is durable.
     fn append_snapshot_record(&mut self, ctx: &NodeContext, log: &mut Log, meta: SnapshotMeta) {
         let write = log.writer.append([], None, Some(meta.clone()));
         log.writes.begin(write, ctx.now);
         self.checkpoints.pending_record = Some((write, meta));
     }
 
-    /// A snapshot was installed; its mark is on its way to the log.
+    /// Makes a received snapshot the next checkpoint, in place of any that is in progress. `write` carries its WAL
+    /// snapshot record.
     pub(crate) fn checkpoint_replaced(
         &mut self,
         log: &mut Log,
@@ -260,7 +267,8 @@ impl Snapshots {
         self.checkpoints.pending_record = Some((write, meta));
     }
 
-    /// Everything up to `write` is durable in the log: what a newly marked checkpoint makes superfluous goes.
+    /// Called when the WAL is durable up to `write`. If that includes a new snapshot record, removes the previous
+    /// checkpoint and the WAL segments that are no longer needed.
     pub(crate) fn on_snapshot_record_durable(&mut self, log: &mut Log, write: WriteId, out: &mut Outputs) {
         let is_recorded = self.checkpoints.pending_record.as_ref().is_some_and(|(record, _)| *record <= write);
         if !is_recorded {

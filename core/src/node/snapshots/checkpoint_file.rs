@@ -1,5 +1,5 @@
-//! Writing one checkpoint file: chunk by chunk under a temporary name, synced, renamed, and the name made durable.
-//! Until then the file does not count.
+//! Writes one checkpoint file atomically: appends chunks under a temporary name, fsyncs the file, renames it, and
+//! fsyncs the directory. The checkpoint is valid only after that.
 
 use bytes::Bytes;
 
@@ -21,9 +21,9 @@ pub(crate) struct CheckpointFile {
 enum Stage {
     /// Waits for the next chunk.
     Idle,
-    /// Takes room for a chunk.
+    /// Allocating disk space for a chunk.
     Allocating(DiskOp, Bytes),
-    /// There was none.
+    /// The disk had no space for the chunk.
     Denied(Bytes),
     Writing(DiskOp),
     Syncing(DiskOp),
@@ -31,45 +31,45 @@ enum Stage {
     SyncingDir(DiskOp),
 }
 
-/// How far a completion brought the file.
+/// The effect of a completed disk operation on the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FileProgress {
-    /// The operation belongs to somebody else.
+    /// The operation belongs to another component.
     NotOurs,
-    /// Under way.
+    /// The next operation has been issued.
     Busy,
-    /// A chunk is written; the next may come.
+    /// A chunk has been written, and the next may be pushed.
     Wrote,
-    /// The file is complete and durable under its name.
+    /// The file is complete and durable under its final name.
     Complete,
-    /// There is no room. Nothing is lost but the attempt, which may be made again.
+    /// The disk is full. Nothing is lost, and the operation may be retried.
     NoSpace,
 }
 
 impl CheckpointFile {
-    /// A file for the snapshot that stands at `meta`.
+    /// Creates a writer for the checkpoint that `meta` identifies. Does not touch the disk yet.
     pub(crate) fn new(meta: &SnapshotMeta) -> CheckpointFile {
         let name = checkpoint_name(meta.term, meta.index);
         CheckpointFile { tmp: FileName::from(format!("{name}.tmp")), name: name.into(), offset: 0, stage: Stage::Idle }
     }
 
-    /// How much is written, in bytes.
+    /// Returns the number of bytes written so far.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.offset
     }
 
-    /// Whether a chunk may be pushed.
+    /// Returns whether the file is ready for the next chunk.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Idle)
     }
 
-    /// Writes a chunk at the end.
+    /// Starts appending a chunk. The file must be idle.
     pub(crate) fn push(&mut self, chunk: Bytes, disk: &mut DiskQueue) {
         assert!(self.is_idle(), "one chunk at a time");
         self.allocate(chunk, disk);
     }
 
-    /// Asks again for the room that was refused, if some was.
+    /// Retries the allocation that found the disk full, if there was one.
     pub(crate) fn retry(&mut self, disk: &mut DiskQueue) {
         match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Denied(chunk) => self.allocate(chunk, disk),
@@ -83,21 +83,21 @@ impl CheckpointFile {
         self.stage = Stage::Allocating(op, chunk);
     }
 
-    /// All chunks are written: makes the file count.
+    /// Starts the fsync and rename that complete the file. All chunks must have been written.
     pub(crate) fn finish(&mut self, disk: &mut DiskQueue) {
         assert!(self.is_idle(), "one thing at a time");
         self.stage = Stage::Syncing(disk.issue(DiskAction::Sync { file: self.tmp.clone() }));
     }
 
-    /// Gives the attempt up.
+    /// Removes the temporary file.
     pub(crate) fn abandon(self, disk: &mut DiskQueue) {
         disk.issue(DiskAction::Remove { file: self.tmp });
     }
 
-    /// Takes a completion.
+    /// Handles a completed disk operation, and issues the next one.
     ///
     /// # Errors
-    /// The disk failed: the node must not go on.
+    /// Returns the reason to halt if the operation failed with an I/O error.
     pub(crate) fn disk_done(
         &mut self,
         op: DiskOp,

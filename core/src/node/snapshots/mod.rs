@@ -1,4 +1,4 @@
-//! Whole states: checkpoints on this member's disk, and snapshots on their way between members.
+//! Copies of the whole state: checkpoints on this member's disk, and snapshots that are sent between members.
 
 pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_file;
@@ -13,7 +13,7 @@ use crate::node::snapshots::reserve::Reserve;
 use crate::node::snapshots::send::Sending;
 use crate::snapshot::checkpoint_name;
 
-/// What is being written, sent and received.
+/// The state of checkpoint writing, snapshot transfers and the disk reserve.
 pub(crate) struct Snapshots {
     pub(crate) checkpoints: Checkpoints,
     pub(crate) sending: Sending,
@@ -22,13 +22,14 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// The checkpoints that the disk held; nothing is on its way.
+    /// Creates the state for a member with these recovered checkpoints and no transfer in progress.
     pub(crate) fn new(checkpoints: Checkpoints) -> Snapshots {
         let (sending, receiving) = (Sending::default(), Receiving::default());
         Snapshots { checkpoints, sending, receiving, reserve: Reserve::default() }
     }
 
-    /// Whether a checkpoint has this name, or will have it. An older one may have had it before.
+    /// Returns whether a current or incoming checkpoint has this file name, which an older, damaged file may also have
+    /// had.
     pub(crate) fn uses(&self, file: &str) -> bool {
         let mut kept = self.checkpoints.kept().chain(self.receiving.fetched());
         kept.any(|meta| checkpoint_name(meta.term, meta.index) == *file)

@@ -1,8 +1,8 @@
-//! Receiving a snapshot: pull it in chunks, check it while it arrives, make it durable as a checkpoint, and only then
-//! let raft-rs know of it. While it is installed nothing else touches consensus.
+//! Receives a snapshot: pulls it in chunks, verifies it as it arrives, makes it durable as a checkpoint, and only then
+//! passes the snapshot message to raft-rs. Nothing else uses consensus during the installation.
 //!
-//! Chunks are on their way while the disk writes those before, and the sender hears of this member again and again
-//! until the snapshot is installed: a slow disk here must not look like a member that is gone.
+//! Chunks are fetched while earlier ones are being written. The receiver keeps contacting the sender until the snapshot
+//! is installed, so that a slow disk is not mistaken for a dead follower.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -29,29 +29,30 @@ use crate::state_machine::StateMachine;
 use crate::time::Instant;
 use crate::types::{DiskOp, NodeId, Term, WriteId};
 
-/// A sender that gives nothing for this many election timeouts is given up. Longer than the sender waits for this
-/// member: while it still holds what it sends, going on is cheaper than beginning anew.
+/// A transfer is abandoned after this many election timeouts without a chunk. That is longer than the sender's own
+/// timeout, because continuing is cheaper than restarting while the sender still has the snapshot.
 const IDLE_ELECTION_TIMEOUTS: u32 = send::IDLE_ELECTION_TIMEOUTS + 1;
 
-/// So many chunks may wait for the disk. As many as are on their way may come at once, and hold nobody up.
+/// The maximum number of chunks that wait for the disk. It lets a full window arrive at once without stalling the
+/// sender.
 const CHUNKS_WAITING_MAX: usize = 2 * CHUNKS_IN_FLIGHT_MAX;
 
-/// A snapshot on its way in.
+/// The state of an incoming snapshot transfer.
 #[derive(Default)]
 pub(crate) struct Receiving {
     fetch: Option<Fetch>,
     installing: Option<Installing>,
-    /// The newest one that the same leader announced while another was whole: begun when that is done with.
+    /// A newer snapshot that the same leader announced after the current one had fully arrived. It is fetched
+    /// afterwards.
     announced: Option<Announced>,
-    /// When the sender is to hear of this member again.
+    /// When to send the next fetch request.
     next_fetch_at: Instant,
-    /// How often it was asked for the same lately: the more, the less often it is asked. A slow link has to carry all
-    /// that is sent again.
+    /// The number of recent retries. They back off, because a slow link also has to carry every resent chunk.
     retries: u32,
 }
 
-/// A snapshot whose mark is on its way to the log. Until that is durable clients see the state before: after a loss of
-/// power the member would begin with it, and show them less than they had seen.
+/// A snapshot whose WAL snapshot record is not durable yet. Until it is, clients see the previous state: a power loss
+/// would return the member to that state, and reads would go back in time.
 struct Installing {
     write: WriteId,
     hard_state: Option<HardState>,
@@ -60,47 +61,47 @@ struct Installing {
     state: Box<StateMachine>,
 }
 
-/// A snapshot that a leader has.
+/// A snapshot that a leader has announced in a Raft message.
 pub(crate) struct Announced {
     pub(crate) from: NodeId,
-    /// The term of its leadership.
+    /// The leader's term.
     pub(crate) leads_in: Term,
     pub(crate) meta: SnapshotMeta,
-    /// The raft message that announced it, for raft-rs when everything is here.
+    /// The Raft message, which is passed to raft-rs when the snapshot has been fetched.
     pub(crate) message: Bytes,
 }
 
 struct Fetch {
     announced: Announced,
     file: CheckpointFile,
-    /// The chunks before this one are here.
+    /// The number of the next chunk that is needed.
     next: u64,
-    /// They are all that there are.
+    /// Whether the last chunk has arrived.
     is_whole: bool,
     stage: Stage,
     give_up_at: Instant,
 }
 
 enum Stage {
-    /// Chunks arrive and are written.
+    /// Chunks are arriving and being written.
     Fetching(Arriving),
-    /// Everything is written; the file becomes durable.
+    /// All chunks are written, and the file is being made durable.
     Finishing(Box<StateMachine>),
-    /// Waits until the log's writes are done.
+    /// The file is durable. Installation waits for the outstanding WAL writes.
     Loaded(Box<StateMachine>),
 }
 
 #[derive(Default)]
 struct Arriving {
     loader: Box<SnapshotLoader>,
-    /// What came before the one that is next.
+    /// Chunks that arrived ahead of the next one that is needed.
     out_of_order: BTreeMap<u64, pb::SnapshotChunk>,
-    /// What is to be written after the one that is being written.
+    /// Verified chunks that wait for the disk.
     waiting: VecDeque<Bytes>,
 }
 
 impl Receiving {
-    /// What is being fetched.
+    /// Returns the metadata of the snapshot that is being fetched.
     pub(super) fn fetched(&self) -> Option<&SnapshotMeta> {
         self.fetch.as_ref().map(|fetch| &fetch.announced.meta)
     }
@@ -117,7 +118,7 @@ impl Stage {
         Stage::Fetching(Arriving::default())
     }
 
-    /// Drops what was loaded, where time allows: it may be a whole state.
+    /// Passes the loaded state to the driver to drop, since it may be large.
     fn discard(self, out: &mut Outputs) {
         let loaded = match &self {
             Stage::Fetching(arriving) => arriving.loader.partial(),
@@ -128,7 +129,7 @@ impl Stage {
 }
 
 impl Fetch {
-    /// How many chunks can be taken; none when all are here.
+    /// Returns how many more chunks can be buffered now, or 0 if all have arrived.
     fn capacity(&self) -> usize {
         match &self.stage {
             Stage::Fetching(arriving) if !self.is_whole => arriving.capacity(),
@@ -136,15 +137,15 @@ impl Fetch {
         }
     }
 
-    /// Whether everything that came is written, and only the sender can bring this further.
+    /// Returns whether all received chunks are written, so that progress depends only on the sender.
     fn waits_for_sender(&self) -> bool {
         self.capacity() > 0 && self.file.is_idle()
     }
 
-    /// Takes the chunks that are next, as far as they are here and there is room; how many.
+    /// Feeds the chunks that are next in order to the loader, as far as the buffer allows, and returns their number.
     ///
     /// # Errors
-    /// One does not add up.
+    /// Fails if a chunk is damaged.
     fn take_arrived(&mut self) -> Result<usize, SnapshotError> {
         let mut taken = 0;
         while self.capacity() > 0
@@ -160,7 +161,7 @@ impl Fetch {
         Ok(taken)
     }
 
-    /// Writes the next chunk, if there is one and none is being written.
+    /// Starts writing the next buffered chunk if the file is idle.
     fn write_waiting(&mut self, disk: &mut DiskQueue) {
         if self.file.is_idle()
             && let Stage::Fetching(arriving) = &mut self.stage
@@ -172,12 +173,12 @@ impl Fetch {
 }
 
 impl Receiving {
-    /// Whether nothing is on its way.
+    /// Returns whether no snapshot is being fetched or installed.
     pub(crate) fn is_idle(&self) -> bool {
         self.fetch.is_none() && self.installing.is_none()
     }
 
-    /// A snapshot that is loaded and waits for the disk to be quiet, and whose it is.
+    /// Returns the sender and the state of a snapshot that is fully loaded and waits to be installed.
     pub(crate) fn loaded(&self) -> Option<(NodeId, &StateMachine)> {
         match self.fetch.as_ref()? {
             Fetch { stage: Stage::Loaded(state), announced, .. } => Some((announced.from, state)),
@@ -185,24 +186,24 @@ impl Receiving {
         }
     }
 
-    /// Whether there is one.
+    /// Returns whether a fully loaded snapshot waits to be installed.
     pub(crate) fn is_loaded(&self) -> bool {
         self.loaded().is_some()
     }
 
-    /// Asks again for the room that the disk refused to what arrives, if it did.
+    /// Retries the incoming file's allocation, if it found the disk full.
     pub(crate) fn retry_file(&mut self, disk: &mut DiskQueue) {
         if let Some(fetch) = &mut self.fetch {
             fetch.file.retry(disk);
         }
     }
 
-    /// When to ask again.
+    /// Returns when the next fetch request is due.
     pub(crate) fn next_wakeup(&self) -> Option<Instant> {
         (!self.is_idle()).then_some(self.next_fetch_at)
     }
 
-    /// Whom this member pulls a snapshot from, and what it has to say about it.
+    /// Returns the sender of the current snapshot, and the fetch request to send to it.
     fn next_fetch(&self) -> Option<(NodeId, pb::SnapshotFetch)> {
         if let Some(Installing { from, meta: SnapshotMeta { index, term, .. }, .. }) = &self.installing {
             return Some((*from, pb::SnapshotFetch { index: index.0, term: term.0, chunk: 0, room: 0 }));
@@ -215,13 +216,14 @@ impl Receiving {
     }
 }
 
-/// How long a sender may give nothing.
+/// Returns how long to wait for a chunk before the transfer is abandoned.
 fn sender_timeout(ctx: &NodeContext) -> Duration {
     ctx.config.election_timeout * IDLE_ELECTION_TIMEOUTS
 }
 
 impl Snapshots {
-    /// A leader announces a snapshot that this member does not have.
+    /// Handles a leader's announcement of a snapshot that this member needs. Starts fetching it, unless it is being
+    /// fetched, is outdated, or has to wait for the current one to be installed.
     pub(crate) fn snapshot_announced(
         &mut self,
         ctx: &NodeContext,
@@ -259,7 +261,7 @@ impl Snapshots {
         self.receiving_send_fetch(ctx, out);
     }
 
-    /// Begins with what was announced while another one was whole, if it still brings something.
+    /// Starts fetching the snapshot whose announcement was postponed, if it is still needed.
     fn receiving_begin_announced(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let announced = self.receiving.announced.take();
         if let Some(announced) = announced.filter(|announced| !log.consensus.contains(&announced.meta)) {
@@ -267,7 +269,8 @@ impl Snapshots {
         }
     }
 
-    /// Asks for the next chunks, or says that this member is at work, when it is time to; or gives up.
+    /// Runs the transfer's timers: repeats the fetch request, which also serves as a keepalive, or abandons a transfer
+    /// that has timed out or is no longer needed.
     pub(crate) fn receiving_wakeup(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         if let Some(fetch) = &self.receiving.fetch
             && !fetch.is_whole
@@ -294,7 +297,7 @@ impl Snapshots {
         ctx.send_peer(to, Body::SnapshotFetch(request), out);
     }
 
-    /// A chunk arrives.
+    /// Handles a snapshot chunk from `from`. Ignores chunks of other snapshots, and those outside the window.
     pub(crate) fn snapshot_chunk(
         &mut self,
         ctx: &NodeContext,
@@ -323,7 +326,7 @@ impl Snapshots {
         }
     }
 
-    /// Takes what has arrived, sees that it is written, and tells the sender if that makes a difference.
+    /// Verifies and writes the chunks that have arrived, and requests more if the window has moved.
     fn receiving_take(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let give_up_at = ctx.now + sender_timeout(ctx);
         let fetch = self.receiving.fetch.as_mut().expect("something of it arrived or was written");
@@ -343,7 +346,7 @@ impl Snapshots {
         }
     }
 
-    /// A disk operation ended that may be the file's.
+    /// Handles a completed disk operation that may belong to the incoming snapshot's file.
     pub(crate) fn received_file_done(
         &mut self,
         ctx: &NodeContext,
@@ -385,7 +388,7 @@ impl Snapshots {
         }
     }
 
-    /// All chunks are written: the file becomes durable if they are the snapshot that was announced.
+    /// Completes the file after all chunks are written, if they form the announced snapshot.
     fn received_whole(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_mut().expect("it was received");
         let Stage::Fetching(Arriving { loader, .. }) = std::mem::replace(&mut fetch.stage, Stage::begun()) else {
@@ -417,7 +420,8 @@ impl Snapshots {
         fetch.stage = Stage::Loaded(state);
     }
 
-    /// The log has by itself what is being fetched. raft-rs says so to the leader, which may wait for it.
+    /// Cancels a transfer because the log has caught up by itself. raft-rs still gets the snapshot message, so that it
+    /// responds to the leader, which may be waiting.
     fn receiving_cancel_redundant(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let Some(fetch) = &self.receiving.fetch else { return };
         let message = fetch.announced.message.clone();
@@ -425,7 +429,7 @@ impl Snapshots {
         log.consensus.receive_fetched(&message);
     }
 
-    /// Gives up what is being fetched.
+    /// Abandons the snapshot that is being fetched, if any, and removes its file.
     pub(crate) fn receiving_abandon(&mut self, log: &mut Log, out: &mut Outputs) {
         let Some(fetch) = self.receiving.fetch.take() else { return };
         if matches!(fetch.stage, Stage::Finishing(_) | Stage::Loaded(_)) {
@@ -437,7 +441,7 @@ impl Snapshots {
         fetch.stage.discard(out);
     }
 
-    /// Lets raft-rs know of a loaded snapshot, when the log's writes are done; true if it did.
+    /// Passes a loaded snapshot's message to raft-rs if no WAL write is outstanding. Returns whether it did.
     pub(crate) fn install_when_quiet(&self, log: &mut Log) -> bool {
         if !self.receiving.is_loaded() || !log.consensus.has_no_writes_in_flight() || log.consensus.is_installing() {
             return false;
@@ -447,7 +451,7 @@ impl Snapshots {
         true
     }
 
-    /// raft-rs did not want the loaded snapshot after all: it has the entries by now, or the term has changed.
+    /// Discards a fetched snapshot that raft-rs does not need, because the log has caught up or the term has changed.
     pub(crate) fn install_refused(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         if self.receiving.fetch.is_some() {
             out.mark(Mark::SnapshotNotNeeded);
@@ -456,7 +460,7 @@ impl Snapshots {
         self.receiving_begin_announced(ctx, log, out);
     }
 
-    /// raft-rs takes the loaded snapshot: the log gets its mark.
+    /// Starts installing a snapshot that raft-rs has accepted, by appending its snapshot record to the WAL.
     pub(crate) fn install_begin(
         &mut self,
         ctx: &NodeContext,
@@ -480,8 +484,8 @@ impl Snapshots {
         log.consensus.submitted_to_wal(ready, Some(write));
     }
 
-    /// Everything up to `write` is durable: true if that was a snapshot's mark. Then the state is replaced, and
-    /// consensus goes on.
+    /// Called when the WAL is durable up to `write`. If that includes the record of the snapshot that is being
+    /// installed, replaces the state machine, resumes consensus and returns true.
     pub(crate) fn install_durable(
         &mut self,
         ctx: &NodeContext,

@@ -1,10 +1,11 @@
-//! Room on the disk that is kept for the next checkpoint and for another segment of the log. On a full disk a member
-//! could not write its state down without it, and would never let go of the log that fills the disk.
+//! The disk reserve: space that is set aside for the next checkpoint and one more WAL segment. Without it, a member
+//! with a full disk could not write a checkpoint, and so could never release the WAL that fills the disk.
 //!
-//! It is a file as long as both may get, and grows with the state. When one of them finds no room, the file goes, and
-//! what it took is theirs. Where the disk does not have so much, it is what there is. While that is less than the next
-//! checkpoint takes, clients are refused as if the log had no room: the state must not outgrow it, and deletions and
-//! compactions make it fit again. If others took all that there was, nothing is left to be kept, and the log decides.
+//! The reserve is a file of that size, which grows with the state. When a checkpoint or the WAL runs out of space, the
+//! file is removed. If the disk has too little space, the reserve takes what there is. While that is less than the next
+//! checkpoint needs, clients' writes are rejected as on a full disk, so that the state does not outgrow it; deletions
+//! and compactions make it fit again. If other programs have used all the space, there is no reserve, and only the
+//! WAL's own space decides.
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, HaltReason};
@@ -16,28 +17,28 @@ use crate::node::store::Store;
 use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE};
 use crate::types::DiskOp;
 
-/// After it found no room, more is asked for so many ticks later; and so long the log may find none before it gets the
+/// The number of ticks before a failed allocation is retried, and for which the WAL may lack space before it gets the
 /// reserve.
 const RETRY_TICKS: u64 = 10;
 
-/// What a checkpoint takes beside records and leases: its header, which names the members.
+/// The maximum size of a checkpoint's header, which lists the members.
 const HEADER_BYTES_MAX: u64 = 16 << 10;
 
-/// What a lease takes in a checkpoint, at most.
+/// The maximum size of a lease in a checkpoint.
 const LEASE_BYTES_MAX: u64 = 64;
 
-/// The reserve of a member.
+/// The state of the reserve file.
 #[derive(Default)]
 pub(crate) struct Reserve {
     bytes: u64,
     stage: Stage,
-    /// The disk refused more when it was asked last.
+    /// Whether the last allocation found the disk full.
     is_denied: bool,
-    /// The disk refused this much just now, and is asked for a little less.
+    /// The size that was just denied. The next attempt asks for slightly less.
     refused_bytes: Option<u64>,
-    /// Not before this tick is it asked again.
+    /// The earliest tick for the next allocation.
     next_tick: u64,
-    /// Since which tick the log has no room, although no checkpoint is on its way.
+    /// The tick since which the WAL has lacked space while no checkpoint was in progress.
     log_waits_since: Option<u64>,
 }
 
@@ -45,36 +46,36 @@ pub(crate) struct Reserve {
 enum Stage {
     #[default]
     Idle,
-    /// Grows to so many bytes.
+    /// Growing the file to this size.
     Growing(DiskOp, u64),
-    /// That becomes durable, as all else does: a loss of power leaves few states to begin with.
+    /// Fsyncing the file, like all others, to limit the number of states that a power loss can leave.
     Syncing(DiskOp),
-    /// So does its name.
+    /// Fsyncing its directory.
     SyncingDir(DiskOp),
-    /// Makes room for others.
+    /// Removing the file to free its space.
     Going(DiskOp),
 }
 
-/// What a completion meant to the reserve.
+/// The effect of a completed disk operation on the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReserveProgress {
-    /// It was for somebody else.
+    /// The operation belongs to another component.
     NotOurs,
-    /// It has grown, or could not.
+    /// The reserve has grown, or failed to grow.
     Kept,
-    /// It is gone: whoever was refused may ask again.
+    /// The reserve's space is free, so failed allocations may be retried.
     Gone,
 }
 
-/// What the next checkpoint may take: by the replicated measure, a record takes more than its bytes there.
+/// Returns an upper bound on the size of the next checkpoint. A record's logical size exceeds its size in the file.
 fn checkpoint_bytes(store: &Store) -> u64 {
     let view = store.state.as_view();
     stored_bytes(&store.state) + view.lease_count() * LEASE_BYTES_MAX + view.auth().stored_bytes() + HEADER_BYTES_MAX
 }
 
 impl Reserve {
-    /// Sees to it that the reserve is as large as it has to be, and gives it to a log that needs it. `is_busy` while
-    /// something is written that needs room itself, or makes some.
+    /// Grows or shrinks the reserve to the size that is needed, and releases it to a WAL that has run out of space.
+    /// `is_busy` says that a checkpoint or snapshot is being written, which needs space itself or will free some.
     pub(crate) fn maintain(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, is_busy: bool) {
         let checkpoint_bytes = checkpoint_bytes(store);
         self.update_lacks_reserve(log, checkpoint_bytes);
@@ -100,7 +101,7 @@ impl Reserve {
         }
     }
 
-    /// Tells the log whether there is enough for the next checkpoint.
+    /// Records in `log` whether the reserve is too small for the next checkpoint.
     fn update_lacks_reserve(&self, log: &mut Log, checkpoint_bytes: u64) {
         let is_short = self.is_denied && (1..checkpoint_bytes).contains(&self.bytes);
         // The log keeps a segment for the mark of the last checkpoint until an entry follows it: one has to be taken.
@@ -111,8 +112,8 @@ impl Reserve {
         log.lacks_reserve = lacks;
     }
 
-    /// Gives the room to whoever was refused some, if there is as much as that needs. Whether there is anything to wait
-    /// for.
+    /// Starts removing the reserve file if it is idle and has at least `needed_bytes`. Returns whether it did, in which
+    /// case [`ReserveProgress::Gone`] follows.
     pub(crate) fn release(&mut self, needed_bytes: u64, disk: &mut DiskQueue) -> bool {
         if self.bytes == 0 || self.bytes < needed_bytes || !matches!(self.stage, Stage::Idle) {
             return false;
@@ -122,21 +123,22 @@ impl Reserve {
         true
     }
 
-    /// Whether there is nothing left of it.
+    /// Returns whether the reserve holds no space.
     pub(crate) fn is_gone(&self) -> bool {
         self.bytes == 0
     }
 
-    /// Whether the disk has yet to be asked for it: after a start, and once it made room for others. A checkpoint that
-    /// began before would have the log yield to it, and refuse writes, on a disk that is not full.
+    /// Returns whether the reserve has yet to be allocated, after startup or after a release. A checkpoint must wait
+    /// for that: otherwise the WAL would yield its space to the checkpoint, and reject writes although the disk is not
+    /// full.
     pub(crate) fn awaits_first_allocation(&self, log: &Log) -> bool {
         self.bytes == 0 && !self.is_denied && !log.writer.lacks_room()
     }
 
-    /// Takes a completion.
+    /// Handles a completed disk operation, and issues the next one.
     ///
     /// # Errors
-    /// The disk failed: the node must not go on.
+    /// Returns the reason to halt if the operation failed with an I/O error.
     pub(crate) fn disk_done(
         &mut self,
         op: DiskOp,

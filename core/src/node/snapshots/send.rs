@@ -1,6 +1,8 @@
-//! Sending snapshots: raft-rs announces one, its follower pulls it in chunks. Every attempt ends when its follower
-//! acknowledges it or falls silent; raft-rs would wait for ever otherwise. A follower that has got one is owed the log
-//! after it: without that it would need the next one, and then the next.
+//! Sends snapshots: raft-rs announces one, and the follower pulls it in chunks.
+//!
+//! An attempt ends when the follower acknowledges the snapshot or times out; raft-rs on its own would wait forever. The
+//! leader then keeps the log after the snapshot until the follower has caught up, which would otherwise need one
+//! snapshot after another.
 
 use std::collections::BTreeMap;
 
@@ -18,41 +20,42 @@ use crate::snapshot::SnapshotWriter;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId};
 
-/// A follower that asks for nothing for this many election timeouts has lost the attempt.
+/// An attempt fails after this many election timeouts without a request from the follower.
 pub(crate) const IDLE_ELECTION_TIMEOUTS: u32 = 3;
 
-/// The snapshots on their way, one a follower, and the followers that catch up from one.
+/// The outgoing snapshot transfers, at most one for each follower, and the followers that are catching up after one.
 #[derive(Default)]
 pub(crate) struct Sending {
     to: BTreeMap<NodeId, Attempt>,
     catching_up: BTreeMap<NodeId, CatchingUp>,
 }
 
-/// A snapshot on its way to a follower.
+/// A snapshot transfer to one follower.
 struct Attempt {
     meta: SnapshotMeta,
     window: Window,
     until: Instant,
 }
 
-/// A follower that has its snapshot, and not yet the log after it.
+/// A follower that has received its snapshot, but not yet the log after it.
 struct CatchingUp {
-    /// It needs the log after this.
+    /// The follower needs the entries after this index.
     needs_after: LogIndex,
-    /// Until when it has to be heard of.
+    /// When the leader stops keeping entries for the follower, unless it responds before then.
     until: Instant,
 }
 
 impl Sending {
-    /// The index after which the log is needed by followers that get a snapshot or have got one. One that needs more
-    /// than the log that begins after `base` needs another snapshot in any case, and does not count.
+    /// Returns the lowest index after which a follower needs the log, among those that are receiving a snapshot or
+    /// catching up after one. Ignores followers that are behind `base`, the start of the log: they need another
+    /// snapshot anyway.
     pub(crate) fn oldest_needed(&self, base: LogIndex) -> Option<LogIndex> {
         let sent = self.to.values().map(|attempt| attempt.meta.index);
         let needed = sent.chain(self.catching_up.values().map(|follower| follower.needs_after));
         needed.filter(|index| *index >= base).min()
     }
 
-    /// This member does not lead any more.
+    /// Drops all transfers. Called when this member stops being leader.
     pub(crate) fn forget_all(&mut self, out: &mut Outputs) {
         self.catching_up.clear();
         std::mem::take(&mut self.to).into_values().for_each(|mut attempt| attempt.window.discard(out));
@@ -66,8 +69,8 @@ impl Sending {
 }
 
 impl Snapshots {
-    /// raft-rs announces a snapshot of the state as it stands to `to`; false if the state has moved on meanwhile, and
-    /// the announcement must not leave.
+    /// Starts the transfer of a snapshot that raft-rs announces to `to`. Returns false if the state has moved past
+    /// `meta`, in which case the announcement must not be sent.
     pub(crate) fn begin_sending(
         &mut self,
         ctx: &NodeContext,
@@ -90,8 +93,8 @@ impl Snapshots {
         true
     }
 
-    /// A follower says which chunks it has, and for how many more it has room. Without room it is at work, which its
-    /// disk may make longer than silence is borne.
+    /// Handles a follower's fetch request, which says which chunk it needs next and how many it can take, by sending
+    /// those chunks. A request for zero chunks is a keepalive from a follower that waits for its disk.
     pub(crate) fn snapshot_fetched(
         &mut self,
         ctx: &NodeContext,
@@ -131,8 +134,8 @@ impl Snapshots {
         }
     }
 
-    /// Ends the attempts that were acknowledged, or whose followers fell silent, and looks how far those are that got
-    /// theirs.
+    /// Ends the transfers that were acknowledged or have timed out, and updates the progress of followers that are
+    /// catching up. Called on every tick.
     pub(crate) fn sending_tick(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let peers: Vec<NodeId> = self.sending.to.keys().copied().collect();
         for peer in peers {
@@ -169,7 +172,7 @@ impl Snapshots {
     }
 }
 
-/// Until when an attempt waits for a sign of its follower.
+/// Returns the deadline for the follower's next message.
 fn sending_until(ctx: &NodeContext) -> Instant {
     ctx.now + ctx.config.election_timeout * IDLE_ELECTION_TIMEOUTS
 }

@@ -1,5 +1,5 @@
-//! What a follower may have of a snapshot and has not confirmed: a few chunks are on their way at once, so that the
-//! round trip does not set the pace.
+//! The sliding window of a snapshot transfer. Several chunks are in flight at once, so that throughput is not limited
+//! by the round-trip time.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,41 +9,40 @@ use bytes::Bytes;
 use crate::effect::{Effect, Garbage, Outputs};
 use crate::snapshot::SnapshotWriter;
 
-/// So many chunks are on their way to a follower at once, beside copies of one that seems to be lost. What raft-rs
-/// sends waits behind them.
+/// The maximum number of chunks in flight to a follower, not counting resent ones. Raft messages queue behind them.
 pub(crate) const CHUNKS_IN_FLIGHT_MAX: usize = 4;
 
-/// The chunks of a snapshot from the first that its follower has not confirmed to one beyond what was sent.
+/// The buffered chunks of a snapshot, from the first unacknowledged one to one past the last that was sent.
 pub(crate) struct Window {
-    /// Makes the chunks after `made`; gone, and with it the state as it was, when there are no more.
+    /// Produces the chunks after `made`. It is dropped, with its view of the state, after the last chunk.
     writer: Option<SnapshotWriter>,
     chunk_bytes: usize,
     made: VecDeque<Bytes>,
-    /// The number of the first in `made`.
+    /// The number of the first chunk in `made`.
     first: u64,
-    /// Those before this one were sent.
+    /// All chunks before this number have been sent.
     sent: u64,
 }
 
-/// What to do about a follower's request.
+/// The response to a follower's fetch request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum WindowAction {
-    /// Send the chunks of these numbers, if any.
+    /// Send the chunks in this range, which may be empty.
     Send(Range<u64>),
-    /// Nothing: a later request was here before.
+    /// Ignore the request: a later one has already arrived.
     Overtaken,
-    /// It has more than was made: it goes on with an attempt that has ended.
+    /// The follower claims chunks that were never produced, so it is continuing an earlier attempt.
     Ahead,
 }
 
 impl Window {
-    /// Nothing is sent yet. Chunks get about `chunk_bytes` long.
+    /// Creates a window that splits the output of `writer` into chunks of about `chunk_bytes`.
     pub(crate) fn new(writer: SnapshotWriter, chunk_bytes: usize) -> Window {
         Window { writer: Some(writer), chunk_bytes, made: VecDeque::new(), first: 0, sent: 0 }
     }
 
-    /// The follower has the chunks before `first`, and room for so many from there on. If it says that again, and there
-    /// is nothing new for it, it lacks the first of them.
+    /// Handles a request from a follower that has all chunks before `first` and can take `capacity` more. If the
+    /// request is a repeat and there is nothing new to send, chunk `first` is presumed lost and is resent.
     pub(crate) fn acknowledge(&mut self, first: u64, capacity: u32, out: &mut Outputs) -> WindowAction {
         let Some(confirmed) = first.checked_sub(self.first) else { return WindowAction::Overtaken };
         if confirmed > self.made.len() as u64 {
@@ -63,18 +62,18 @@ impl Window {
         WindowAction::Send(if again && end > first { first..first + 1 } else { first..first })
     }
 
-    /// A chunk of [`WindowAction::Send`], and whether it is the last one.
+    /// Returns a chunk that [`WindowAction::Send`] named, and whether it is the last of the snapshot.
     pub(crate) fn chunk(&self, number: u64) -> (Bytes, bool) {
         let offset = (number - self.first) as usize;
         (self.made[offset].clone(), self.writer.is_none() && offset + 1 == self.made.len())
     }
 
-    /// Whether there is nothing that was not sent.
+    /// Returns whether every chunk of the snapshot has been sent at least once.
     pub(crate) fn is_all_sent(&self) -> bool {
         self.writer.is_none() && self.sent >= self.first + self.made.len() as u64
     }
 
-    /// Makes chunks until there are `count` of them, or all.
+    /// Produces chunks until `count` are buffered or the snapshot ends.
     fn make(&mut self, count: usize, out: &mut Outputs) {
         while self.made.len() < count
             && let Some(writer) = &mut self.writer
@@ -86,7 +85,7 @@ impl Window {
         }
     }
 
-    /// Drops the state that it was about, where time allows.
+    /// Passes the view of the state to the driver to drop, since that may be slow.
     pub(crate) fn discard(&mut self, out: &mut Outputs) {
         let writer = self.writer.take();
         out.effects.extend(writer.map(|writer| Effect::Discard(Garbage(writer.into_view()))));

@@ -1,4 +1,4 @@
-//! Applied: committed entries change the state, in order, and whoever waits for one hears what came of it.
+//! Applies committed entries to the state machine in order, and answers the calls that wait for them.
 
 use crate::effect::{Note, Outputs};
 use crate::log::{Entry, EntryKind};
@@ -10,17 +10,17 @@ use crate::seed;
 use crate::state_machine::{Asker, Command, LeaseChange};
 use crate::types::{LeaseId, LogIndex, NodeId};
 
-/// A step applies entries of about this many bytes, and goes on in the next.
+/// The approximate number of entry bytes that one call of `apply_some` applies.
 const APPLY_BYTES_PER_STEP: usize = 256 << 10;
 
-/// What an entry costs beside its payload when a step's work is bounded.
+/// The overhead that each entry adds to that budget.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// What each record that an entry sweeps costs then.
+/// The cost, against that budget, of each record that an entry deletes after a compaction.
 const SWEPT_RECORD_BYTES: usize = 64;
 
 impl Store {
-    /// A positive lease id that no lease has here.
+    /// Returns a random positive lease ID that is not in use in the local state.
     pub(crate) fn draw_lease(&self, ctx: &NodeContext, sequence: u64) -> LeaseId {
         for attempt in 0.. {
             let drawn = seed::draw(ctx.config.seed, &[ctx.config.node_id.0, ctx.boot, sequence, attempt]);
@@ -32,11 +32,11 @@ impl Store {
         unreachable!("there are more ids than leases")
     }
 
-    /// Applies what is committed, a bounded amount. Gives how many entries that were, and the bytes
-    /// of their payload.
+    /// Applies committed entries, up to a byte budget. Stops before a membership change until its commit index is
+    /// durable. Returns the number of applied entries and the size of their data.
     ///
     /// # Errors
-    /// The next entry asks for something that this version does not know. It is not applied, and none behind it.
+    /// Returns the index of an entry that this version cannot interpret. Neither it nor any later entry is applied.
     pub(crate) fn apply_some(
         &mut self,
         ctx: &NodeContext,
@@ -79,6 +79,18 @@ impl Store {
         Ok((entries, payload_bytes))
     }
 
+    /// Applies one committed entry, of which `command` is the decoded data.
+    ///
+    /// The replicated state changes in a single call, `StateMachine::apply_for`. Everything else is local to this
+    /// member:
+    ///
+    /// 1. Before it, a new leader's first entry starts the lease clock, and proposals that were lost with an earlier
+    ///    term are requeued. The values that later steps compare against are saved.
+    /// 2. After it, new watchers are reauthorized if the auth state changed, and an accepted membership change is
+    ///    passed to Raft. The quota, tokens, divergence check, compaction hashes and lease clock are updated.
+    /// 3. Last, if a local call proposed the entry, it gets its response.
+    ///
+    /// The caller must then call `publish_applied`, which informs Raft and the watchers.
     pub(crate) fn apply(
         &mut self,
         ctx: &NodeContext,
@@ -144,13 +156,13 @@ impl Store {
         }
     }
 
-    /// Whether observers are told how an entry was judged.
+    /// Returns whether the authorization result of this entry is reported to observers in a note.
     fn is_noted(&self, command: &Command<'_>) -> bool {
         let Command::Request(request) = command else { return false };
         request.auth.is_some() || (request.lease_revoke.is_some() && self.state.as_view().auth().is_enabled())
     }
 
-    /// Who votes changes with the list of members, and not if that stayed as it was.
+    /// Passes a membership change that the state machine has accepted on to Raft, so that both keep the same members.
     fn reconfigure(&self, log: &mut Log, entry: &Entry, out: &mut Outputs) {
         if entry.kind == EntryKind::Normal {
             return;

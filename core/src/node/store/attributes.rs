@@ -1,4 +1,4 @@
-//! A member publishes its name and client URLs through the log, as etcd's members do, and its data directory's number.
+//! Publishes a member's name and client URLs through the log, as etcd does, together with its data directory ID.
 
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
@@ -9,22 +9,23 @@ use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::types::{LogIndex, NodeId};
 
-/// What is known of this member's publishing.
+/// The progress of publishing this member's attributes.
 #[derive(Default)]
 pub(crate) struct Attributes {
-    /// Published, as far as this member has applied, when the cluster had this version.
+    /// The cluster version in which the applied state was last found to have the attributes.
     done_in: u64,
     proposal: InternalProposal,
 }
 
 impl Store {
-    /// The version of the cluster in which the replicated list of members has what this one has to tell; 0 if it does
-    /// not have it yet.
+    /// Returns the cluster version in which this member's attributes were last found in the replicated member list, or
+    /// 0 if they are not published yet.
     pub(crate) fn listed_in(&self) -> u64 {
         self.attributes.done_in
     }
 
-    /// Publishes the name and client URLs if the state does not have them, again if that takes too long.
+    /// Proposes this member's name, client URLs and directory ID if the applied state lacks them. Retries after a
+    /// timeout.
     pub(crate) fn publish_attributes(
         &mut self,
         ctx: &NodeContext,

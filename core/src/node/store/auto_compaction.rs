@@ -1,5 +1,5 @@
-//! Compaction without being asked (contract, section 4: `--auto-compaction-mode`), as etcd does it: every member takes
-//! samples of the revision, and the one that leads proposes.
+//! Automatic compaction (contract, section 4: `--auto-compaction-mode`). As in etcd, every member samples the revision,
+//! and the leader proposes the compactions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,32 +16,32 @@ use crate::proto::etcdserverpb as etcd;
 use crate::time::Instant;
 use crate::types::Revision;
 
-/// Periodic compaction compacts at least this often, however long it keeps revisions.
+/// Periodic mode compacts at least this often, however long the retention is.
 const PERIOD_MAX: Duration = Duration::from_secs(3600);
 
-/// How many samples periodic compaction takes in a period.
+/// The number of revision samples per period in periodic mode.
 const SAMPLES_PER_PERIOD: u32 = 10;
 
-/// Between two looks there is this much time at least.
+/// The minimum time between two polls.
 const BETWEEN_MIN: Duration = Duration::from_millis(1);
 
-/// What is known for the compactions to come.
+/// The schedule of automatic compaction.
 #[derive(Debug)]
 pub(crate) struct Compactor {
     mode: AutoCompaction,
-    /// When to look next.
+    /// When to poll next.
     next_at: Instant,
-    /// Periodic: the revisions at the last looks, oldest first.
+    /// Periodic mode: the revisions at the last polls, oldest first.
     samples: VecDeque<Revision>,
-    /// Periodic: not before that is anything compacted; never before the first look.
+    /// Periodic mode: the earliest time for the next compaction. `NEVER` until the first poll.
     due_at: Instant,
-    /// Periodic: what was asked for last, and when, until it is done.
+    /// Periodic mode: the revision and time of the last requested compaction, until it is applied.
     requested: Option<(Revision, Instant)>,
     proposal: InternalProposal,
 }
 
 impl Compactor {
-    /// A compactor that begins to count at `now`.
+    /// Creates a compactor whose schedule starts at `now`.
     pub(crate) fn new(mode: AutoCompaction, now: Instant) -> Compactor {
         let mut compactor = Compactor {
             mode,
@@ -59,13 +59,13 @@ impl Compactor {
         compactor
     }
 
-    /// When it wants to look next.
+    /// Returns when the compactor should be polled next.
     pub(crate) fn next_at(&self) -> Instant {
         self.next_at
     }
 
-    /// Looks at the revision, at `now`: up to which one to compact, if it is time to. What is proposed counts as done
-    /// when it is found compacted at a later look; else it is asked for again.
+    /// Samples the revision, and returns the revision to compact at if a compaction is due. It is requested again until
+    /// a later poll finds it applied.
     fn poll(&mut self, now: Instant, revision: Revision, compacted: Revision) -> Option<Revision> {
         if now < self.next_at {
             return None;
@@ -81,7 +81,7 @@ impl Compactor {
         wanted.filter(|wanted| *wanted > compacted.max(0))
     }
 
-    /// Compacts at the oldest sample, which is as old as the period or a little older.
+    /// Polls in periodic mode, which compacts at the oldest sample: one period old, or slightly older.
     fn poll_periodic(
         &mut self,
         now: Instant,
@@ -113,7 +113,7 @@ impl Compactor {
 }
 
 impl Store {
-    /// Takes a sample if it is time to, and proposes a compaction if one is due and this member leads.
+    /// Samples the revision when that is due. On the leader, also proposes a compaction if one is due.
     pub(crate) fn compact_automatically(
         &mut self,
         ctx: &NodeContext,

@@ -1,10 +1,10 @@
-//! What the members have is compared: the hashes of their histories up to one revision (contract, section 1.5 CORRUPT).
+//! The corruption check: compares the members' MVCC hashes at one revision (contract, section 1.5 CORRUPT).
 //!
-//! The leader does so when a member has found out that its state is another one ([`super::divergence`]); and again and
-//! again, with the present history and with what the last compaction left behind, each as often as is configured. Who
-//! differs from a quorum gets the alarm. If no quorum has one hash, nobody can tell who is right, and the alarm is of
-//! member 0, as in etcd. A member that has just started may compare itself with the others, before it serves clients.
-//! Who is silent, or has compacted meanwhile, is passed over.
+//! The leader runs it when a member reports a different state digest ([`super::divergence`]). It also runs it at the
+//! configured intervals, for the current revision and for the last compaction. A member whose hash differs from a
+//! quorum's gets a CORRUPT alarm. If no quorum agrees on a hash, the alarm is raised for member 0, as in etcd. A member
+//! can also check itself against its peers at startup, before it serves clients. Members that do not reply, or have
+//! compacted in the meantime, are skipped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,10 +26,10 @@ use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::{NodeId, Revision};
 
-/// How long a leader waits for members that are there and have not told their hash.
+/// How long the leader waits for the hashes of reachable members.
 const HASH_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// When something is to be done again and again.
+/// An optional periodic timer.
 struct Timer {
     every: Option<Duration>,
     next_at: Instant,
@@ -47,38 +47,38 @@ impl Timer {
     }
 }
 
-/// What a member does to compare what it has with the others.
+/// The schedule and progress of corruption checks.
 pub(crate) struct Comparison {
     history: Timer,
     compaction: Timer,
     round: Option<HashRound>,
-    /// The last compaction after which all members had the same.
+    /// The last compaction revision at which all members had the same hash.
     agreed: Revision,
-    /// Who has another state than this member had, which leads.
+    /// A member that has reported a state digest different from this leader's, which triggers a check.
     pub(crate) wanted_by: Option<NodeId>,
-    /// Not before that is it wanted again.
+    /// The earliest time at which such a report triggers another check.
     wanted_from: Instant,
 }
 
-/// One comparison that is under way.
+/// A corruption check in progress.
 struct HashRound {
     revision: Revision,
-    /// Who is known to have another state.
+    /// The member whose different state digest triggered the check, if any.
     wanted_by: Option<NodeId>,
     replies: BTreeMap<NodeId, HashReply>,
     until: Instant,
-    /// When to ask those again who are silent.
+    /// When to resend the request to members that have not replied.
     ask_at: Instant,
 }
 
-/// What came of a comparison.
+/// The result of a corruption check.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CheckResult {
-    /// All members have the same.
+    /// All members have the same hash.
     Agree,
-    /// These have something else than a quorum; member 0 if there is none.
+    /// These members differ from a quorum. Contains only member 0 if no quorum agrees.
     Corrupt(Vec<NodeId>),
-    /// Those who could be compared have the same.
+    /// Inconclusive: no difference was found, but not all members could be compared.
     Open,
 }
 
@@ -89,14 +89,14 @@ impl Comparison {
         Comparison { history, compaction, round: None, agreed: 0, wanted_by: None, wanted_from: now }
     }
 
-    /// A member tells its hash.
+    /// Records a member's hash, if it is for the revision of the current check.
     pub(crate) fn on_reply(&mut self, member: NodeId, reply: HashReply) {
         if let Some(round) = self.round.as_mut().filter(|round| round.revision == reply.revision) {
             round.replies.insert(member, reply);
         }
     }
 
-    /// What to compare now, if it is time to.
+    /// Returns a new check if one is due, and advances the timers.
     fn poll_round(&mut self, now: Instant, view: &StoreView, compaction: Option<Revision>) -> Option<HashRound> {
         let wanted_by = self.wanted_by.take().filter(|_| now >= self.wanted_from);
         if wanted_by.is_some() {
@@ -114,7 +114,8 @@ impl HashRound {
         HashRound { revision, wanted_by: None, replies: BTreeMap::new(), until: now + timeout, ask_at: now }
     }
 
-    /// Whether one of `members` has to be waited for. They are asked, and after a while once more.
+    /// Requests the hashes of the `members` that have not replied, with retries. Returns whether to keep waiting for
+    /// them.
     fn poll_members(&mut self, ctx: &NodeContext, members: impl Iterator<Item = NodeId>, out: &mut Outputs) -> bool {
         let silent: Vec<NodeId> = members.filter(|member| !self.replies.contains_key(member)).collect();
         if silent.is_empty() || ctx.now >= self.until {
@@ -129,7 +130,7 @@ impl HashRound {
         true
     }
 
-    /// Judges what so many members told, or did not.
+    /// Compares the hashes received so far, in a cluster of `members` members.
     fn evaluate(&self, own_id: NodeId, members: usize) -> CheckResult {
         let reference = self.replies.get(&own_id).filter(|reference| reference.compacted <= self.revision);
         let Some(reference) = reference else { return CheckResult::Open };
@@ -152,13 +153,13 @@ fn members(view: &StoreView) -> impl Iterator<Item = NodeId> + '_ {
     view.members().map(|member| NodeId(member.id))
 }
 
-/// Whether there are others, who know the question.
+/// Returns whether there are other members, and the cluster version supports hash requests.
 fn can_compare(view: &StoreView) -> bool {
     members(view).nth(1).is_some() && view.version() >= HASHES_ARE_TOLD_SINCE
 }
 
 impl Store {
-    /// Goes on with a comparison, or begins one, if it is time to and this member leads.
+    /// On the leader, starts a corruption check if one is due, and advances the current one.
     pub(crate) fn compare_members(
         &mut self,
         ctx: &NodeContext,
@@ -188,7 +189,7 @@ impl Store {
         }
     }
 
-    /// All have told their hashes who will.
+    /// Evaluates a finished check, and proposes a CORRUPT alarm for each member that differs.
     fn conclude(&mut self, ctx: &NodeContext, clients: &mut Clients, round: &HashRound, out: &mut Outputs) {
         let verdict = round.evaluate(ctx.config.node_id, members(self.state.as_view()).count());
         if let Some(member) = round.wanted_by.filter(|_| !matches!(verdict, CheckResult::Corrupt(_))) {
@@ -224,8 +225,8 @@ impl Store {
         }
     }
 
-    /// Compares this member, which has just started, with all that answer in time; `None` until that is over. It must
-    /// not go on if it has something else than they.
+    /// Advances the initial corruption check, which compares this member with all peers that reply in time. Returns
+    /// `None` while it is running, and the reason to halt if this member differs from a quorum or no quorum agrees.
     pub(crate) fn compare_itself(&mut self, ctx: &NodeContext, out: &mut Outputs) -> Option<Result<(), HaltReason>> {
         let view = self.state.as_view();
         if !can_compare(view) {

@@ -1,10 +1,10 @@
-//! Whether another member has the same history as this one.
+//! Detects diverged histories by comparing state digests.
 //!
-//! Raft tells entries apart by index and term. That is enough as long as disks keep what they promised. But with one
-//! that comes back as it was a while ago, a term may come twice, and then two leaders have written different entries
-//! under one name. So a leader tells the others now and then the digest of its state. Who has another one at the same
-//! place says so, and then the leader compares the data of all members, and raises the alarm CORRUPT. It costs next to
-//! nothing: each member has that digest at each entry anyway.
+//! Raft identifies an entry by its index and term, which suffices as long as disks keep what they have fsynced. If a
+//! disk is rolled back to an earlier state, a term can be used twice, and two leaders can write different entries with
+//! the same index and term. So the leader periodically sends its state digest and applied index. A member with a
+//! different digest at that index reports it. The leader then runs a corruption check, which raises the CORRUPT alarm.
+//! This costs almost nothing, because every member already has the digest after each entry.
 
 use crate::config::HASHES_ARE_TOLD_SINCE;
 use crate::digest::Digest;
@@ -16,11 +16,11 @@ use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::types::{LogIndex, NodeId};
 
-/// What another member said of its state, until this one stands there, too.
+/// Holds the leader's state digest until this member has applied the same index and can compare it.
 #[derive(Default)]
 pub(crate) struct DivergenceCheck {
     reported: Option<PeerDigest>,
-    /// Who had another state at the same place.
+    /// The peer whose digest differed from this member's at the same index.
     diverged: Option<NodeId>,
 }
 
@@ -31,7 +31,7 @@ struct PeerDigest {
 }
 
 impl DivergenceCheck {
-    /// This member's state is that at this entry.
+    /// Compares the pending digest, if it is for `index`, with `state`, this member's digest after applying that index.
     pub(crate) fn applied(&mut self, index: LogIndex, state: Digest) {
         let Some(reported) = self.reported.take_if(|reported| reported.applied <= index) else { return };
         if reported.applied == index && reported.state != state {
@@ -39,14 +39,15 @@ impl DivergenceCheck {
         }
     }
 
-    /// Who turned out to have another state than this member had there.
+    /// Returns and clears the peer whose digest was found to differ.
     pub(crate) fn take_diverged(&mut self) -> Option<NodeId> {
         self.diverged.take()
     }
 }
 
 impl Store {
-    /// Another member says where it stands, if it does, or that it stands elsewhere.
+    /// Handles a hello from the peer `by`. It may carry a state digest to compare, or report that the peer's digest
+    /// differs from this member's, which schedules a corruption check.
     pub(crate) fn compare_state(&mut self, by: NodeId, hello: &pb::Hello) {
         if hello.differs {
             self.comparison.wanted_by = Some(by);
@@ -60,7 +61,8 @@ impl Store {
         }
     }
 
-    /// As the leader, tells these members where it stands.
+    /// On the leader, sends the applied index and state digest to the member `to`, or to all other members if it is
+    /// `None`.
     pub(crate) fn send_state_digest(&self, ctx: &NodeContext, log: &Log, to: Option<NodeId>, out: &mut Outputs) {
         let view = self.state.as_view();
         if !log.consensus.is_leader() || view.version() < HASHES_ARE_TOLD_SINCE {

@@ -1,10 +1,10 @@
-//! Hashes of the history, which take too long for a step: the driver takes them, one at a time.
+//! MVCC hashes. They take too long for one step, so the driver computes them, one at a time.
 //!
-//! Each of the last ten compactions leaves the hash of what was there just before it, as in etcd (contract, section 1.5
-//! HashKV). The slices of a compaction look only at what was written since the one before, and the hash covers
-//! everything; so it is taken of the store as it was, whose view is kept until then. Writers do not notice: they leave
-//! every view alone. Who asks meanwhile waits, so that all members answer alike, however fast they are. A member that
-//! was restarted, or took a snapshot, answers from what is left.
+//! As in etcd, the hash of the store just before each of the last ten compactions is kept (contract, section 1.5
+//! HashKV). A compaction's sweep visits only the records written since the previous compaction, but the hash covers all
+//! of them. So it is computed from a view of the old store, which is immutable and does not block writers. Requests
+//! wait until the hash is ready, so that fast and slow members give the same answer. After a restart or a snapshot, a
+//! member answers from the records that remain.
 
 use std::collections::VecDeque;
 
@@ -21,49 +21,49 @@ use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::StoreView;
 use crate::types::{CallId, HashId, NodeId, Revision};
 
-/// How many compactions leave a hash, as in etcd.
+/// The number of compactions whose hash is kept, as in etcd.
 const COMPACTIONS_MAX: usize = 10;
 
-/// Who wants to know a hash.
+/// The origin of a request for a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HashRequester {
-    /// A client, of what a compaction left behind. Others are told by a read.
+    /// A client that wants the hash of a recent compaction. Other HashKV calls are served as reads.
     Client(CallId),
-    /// A member that compares the others with itself; this one, too.
+    /// A member that runs a corruption check, which may be this one.
     Member(NodeId),
 }
 
-/// What a compaction leaves behind.
+/// A recent compaction and its hash.
 struct Compaction {
     revision: Revision,
-    /// The compaction before it.
+    /// The revision of the previous compaction.
     compacted: Revision,
     hash: OfCompaction,
 }
 
 enum OfCompaction {
-    /// It is still to be taken, of the store before the compaction.
+    /// The hash still has to be computed, from this view of the store before the compaction.
     Due(StoreView),
-    /// The driver takes it.
+    /// The driver is computing the hash.
     Begun,
     Taken(u32),
 }
 
-/// The hashes that are known, are taken, or are wanted.
+/// The hashes that are computed, in progress or requested.
 #[derive(Default)]
 pub(crate) struct Hashes {
-    /// Oldest first, which is also the order in which their hashes are taken.
+    /// The recent compactions, oldest first. Their hashes are computed in this order.
     compactions: VecDeque<Compaction>,
     requesters: Vec<(HashRequester, Revision)>,
-    /// The one that the driver takes, still without the hash.
+    /// The computation that the driver is running, with its reply except for the hash.
     begun: Option<(HashId, HashReply)>,
-    /// The last one that it took, if that is no compaction's, until it is told.
+    /// The last computed hash that is not a compaction's, until it has been sent.
     taken: Option<HashReply>,
     last_id: HashId,
 }
 
 impl Hashes {
-    /// The store was compacted at `revision`; `before` is what it was until then.
+    /// Records a compaction at `revision`, and keeps `before`, the view just before it, to compute its hash.
     pub(crate) fn compacted(&mut self, revision: Revision, before: StoreView, out: &mut Outputs) {
         let compacted = before.store.mvcc.compacted();
         self.compactions.push_back(Compaction { revision, compacted, hash: OfCompaction::Due(before) });
@@ -72,29 +72,30 @@ impl Hashes {
         }
     }
 
-    /// Another store takes the place of the one that all this is of.
+    /// Drops all hashes. Called when a snapshot replaces the store.
     pub(crate) fn forget(&mut self, out: &mut Outputs) {
         self.compactions.drain(..).for_each(|compaction| discard(compaction, out));
         (self.begun, self.taken) = (None, None);
     }
 
-    /// Whether a compaction at `revision` has left a hash, which may have to be taken yet.
+    /// Returns whether a recent compaction was at `revision`. Its hash may not be computed yet.
     pub(crate) fn has_compaction(&self, revision: Revision) -> bool {
         self.compactions.iter().any(|compaction| compaction.revision == revision)
     }
 
-    /// The revision of the last compaction that has left a hash.
+    /// Returns the revision of the latest compaction whose hash is kept.
     pub(crate) fn last_compaction(&self) -> Option<Revision> {
         self.compactions.back().map(|compaction| compaction.revision)
     }
 
-    /// Somebody wants to know the hash up to a revision, as soon as that is applied. A member has one wish at a time.
+    /// Requests the hash at `revision`, to be computed once that revision is applied. Replaces any earlier request from
+    /// the same requester.
     pub(crate) fn request(&mut self, requester: HashRequester, revision: Revision) {
         self.requesters.retain(|(other, _)| *other != requester);
         self.requesters.push((requester, revision));
     }
 
-    /// The driver took a hash.
+    /// Stores a hash that the driver has computed. Ignores the result of an obsolete computation.
     pub(crate) fn hashed(&mut self, id: HashId, hash: u32) {
         let Some((_, begun)) = self.begun.take_if(|(begun, _)| *begun == id) else { return };
         let is_begun = |compaction: &&mut Compaction| matches!(compaction.hash, OfCompaction::Begun);
@@ -110,7 +111,7 @@ impl Hashes {
         waits || !self.requesters.is_empty() || self.taken.is_some()
     }
 
-    /// What can be told of the history up to `revision`; `None` if it is to be waited for.
+    /// Returns the reply for `revision`, or `None` if its hash is not computed yet.
     fn known(&self, view: &StoreView, revision: Revision) -> Option<HashReply> {
         if let Some(compaction) = self.compactions.iter().find(|compaction| compaction.revision == revision) {
             return match compaction.hash {
@@ -123,7 +124,7 @@ impl Hashes {
         self.taken.filter(|taken| taken.revision == revision).or(gone)
     }
 
-    /// Takes out who can be told.
+    /// Removes and returns the requests that can be answered now, each with its reply.
     fn take_answerable(&mut self, view: &StoreView) -> Vec<(HashRequester, HashReply)> {
         let mut answerable = Vec::new();
         for (requester, revision) in std::mem::take(&mut self.requesters) {
@@ -136,7 +137,7 @@ impl Hashes {
         answerable
     }
 
-    /// Has the next hash taken: those of compactions first, as they keep what was swept.
+    /// Asks the driver for the next hash. Compactions go first, because their views keep deleted records in memory.
     fn begin(&mut self, view: &StoreView, out: &mut Outputs) {
         if self.begun.is_some() {
             return;
@@ -160,7 +161,7 @@ impl Hashes {
     }
 }
 
-/// What was swept since may go with the view.
+/// Passes a compaction's view to the driver to drop, since that may free many records.
 fn discard(compaction: Compaction, out: &mut Outputs) {
     if let OfCompaction::Due(before) = compaction.hash {
         out.effects.push(Effect::Discard(Garbage(before)));
@@ -168,7 +169,7 @@ fn discard(compaction: Compaction, out: &mut Outputs) {
 }
 
 impl Store {
-    /// Tells the hashes that are known, and has the next one taken.
+    /// Answers the requests whose hash is ready, and starts the next computation.
     pub(crate) fn advance_hashes(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         if !self.hashes.has_work() {
             return;

@@ -1,5 +1,5 @@
-//! What a leader says of leases in the log: that they have ended, and how much time they had left, for the next
-//! leader's clock.
+//! The leader's lease proposals: revocations of expired leases, and lease checkpoints, which record the remaining TTLs
+//! for the next leader.
 
 use crate::contract::Caller;
 use crate::effect::{Note, Outputs};
@@ -14,9 +14,10 @@ use crate::proto::etcdserverpb as etcd;
 use crate::types::LeaseId;
 
 impl Store {
-    /// An entry is about to be applied. If it is the first one of this leader's term, the clock begins: the state has
-    /// all that former leaders wrote down and were told, and nothing about leases was answered in this term before.
-    /// What was granted by entries of former terms, and is answered only now, counts from now like the others.
+    /// Starts the lease clock if `entry`, which is about to be applied, is the first of this leader's term. At that
+    /// point the state contains everything from earlier leaders, and no lease request has been answered in this term. A
+    /// lease that was granted in an earlier term, even if its response is sent only now, counts from now like all
+    /// others.
     pub(crate) fn begin_lease_clock(&mut self, ctx: &NodeContext, entry: &Entry) {
         if self.leads_in == Some(entry.term) {
             self.leases.lead(ctx.now);
@@ -24,7 +25,7 @@ impl Store {
         }
     }
 
-    /// Proposes what the leader's clock has to write down of leases.
+    /// On the leader, proposes the lease checkpoints that are due.
     pub(crate) fn checkpoint_leases(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log) {
         if !log.consensus.leads_with_commit() {
             return;
@@ -38,8 +39,8 @@ impl Store {
         }
     }
 
-    /// Renews a caller's lease by the leader's clock. If a checkpoint stands in the way, it is cleared, and whoever
-    /// asked has to wait: [`Reads::park`](crate::node::clients::reads::Reads::park).
+    /// Renews a lease on the leader's clock. If the lease has a checkpoint with less than its full TTL, proposes to
+    /// clear it. The request must then wait: see [`Reads::park`](crate::node::clients::reads::Reads::park).
     pub(crate) fn renew_lease(
         &mut self,
         ctx: &NodeContext,
@@ -58,7 +59,8 @@ impl Store {
         renewal
     }
 
-    /// A checkpoint is applied. Who waits for one that cleared a lease's need not wait for a tick.
+    /// Handles an applied lease checkpoint. If it clears an earlier one, parked keepalives are retried before the next
+    /// tick.
     pub(crate) fn lease_checkpointed(
         &mut self,
         ctx: &NodeContext,
@@ -73,8 +75,9 @@ impl Store {
         }
     }
 
-    /// Whether a checkpoint with the remaining seconds of leases was taken for the log. Only this leader may say so:
-    /// nothing is forwarded, and while it leads, nothing that was taken is lost.
+    /// Proposes a checkpoint with the remaining seconds of some leases, and returns whether Raft accepted it. It is
+    /// never forwarded, because only this leader knows those times. An accepted proposal is not lost while the
+    /// leadership lasts.
     fn propose_lease_checkpoint(
         &self,
         ctx: &NodeContext,
@@ -97,14 +100,15 @@ impl Store {
         log.try_propose(ctx, self.applied(), data).is_ok()
     }
 
-    /// The clock knows the lease, if there is one, however far it is with taking leases in.
+    /// Ensures that the lease clock tracks the lease `id`, if it exists, even while a new leader is still loading
+    /// leases.
     pub(crate) fn adopt_lease(&mut self, ctx: &NodeContext, id: LeaseId) {
         if let Some(time) = self.state.as_view().lease_time(id) {
             self.leases.adopt(id, time, ctx.now);
         }
     }
 
-    /// Proposes to revoke what the leader's clock says has ended.
+    /// On the leader, proposes to revoke the leases whose deadlines have passed.
     pub(crate) fn expire_leases(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log, out: &mut Outputs) {
         if !log.consensus.leads_with_commit() {
             return;

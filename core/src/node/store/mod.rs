@@ -1,7 +1,7 @@
-//! The store of a member: the replicated state, and what this member makes of it for its watchers and leases.
+//! A member's store: the replicated state machine, with the local watch hub and lease clock that follow it.
 //!
-//! What a leader, or any member, proposes of itself because the state asks for it is here, too: that leases end, that
-//! compacted records go, that its name is known.
+//! The submodules also make the internal proposals that the state calls for, such as revoking expired leases, deleting
+//! compacted records and publishing the member's attributes.
 
 pub(crate) mod apply;
 pub(crate) mod attributes;
@@ -41,19 +41,19 @@ use crate::time::Instant;
 use crate::types::{LogIndex, Term};
 use crate::watch::WatchHub;
 
-/// The replicated state, and what hangs on it.
+/// The replicated state machine, and the local state that depends on it. The MVCC data itself is in `state`.
 pub(crate) struct Store {
     pub(crate) state: StateMachine,
-    /// Committed entries that are to be applied.
+    /// Committed entries that are not applied yet.
     pub(crate) unapplied: VecDeque<Entry>,
     pub(crate) watches: WatchHub,
     pub(crate) leases: LeaseClock,
-    /// The term in which this member began to lead, until the first entry of that term is applied.
+    /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
     attributes: Attributes,
     quota: Quota,
     sweep: Sweep,
-    /// Not before that is a newer version of the cluster proposed.
+    /// The earliest time at which to propose a newer cluster version.
     next_raise: Instant,
     pub(crate) compactor: Compactor,
     pub(crate) hashes: Hashes,
@@ -64,7 +64,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// The store that the disk held.
+    /// Creates a store around the recovered state machine.
     pub(crate) fn new(config: &NodeConfig, state: StateMachine, now: Instant) -> Store {
         Store {
             state,
@@ -87,19 +87,19 @@ impl Store {
         }
     }
 
-    /// The index of the last applied entry.
+    /// Returns the index of the last applied entry.
     pub(crate) fn applied(&self) -> LogIndex {
         self.state.as_view().applied()
     }
 
-    /// Where the state stands in the log, to take a snapshot of it.
+    /// Returns the snapshot metadata (index, term and configuration) of the applied state.
     pub(crate) fn applied_meta(&self, log: &Log) -> SnapshotMeta {
         let meta = log.consensus.applied().clone();
         assert_eq!(meta.index, self.state.as_view().applied(), "log and state stand at one place");
         meta
     }
 
-    /// The header of this member's responses.
+    /// Returns a response header with the current revision and term.
     pub(crate) fn header(&self, ctx: &NodeContext, log: &Log) -> ResponseHeader {
         let term = log.consensus.soft_state().term;
         ResponseHeader {
@@ -110,7 +110,8 @@ impl Store {
         }
     }
 
-    /// Completes a response's header, which has its revision from the state machine.
+    /// Fills in the cluster ID, member ID and term of a response's header. The revision stays as the state machine set
+    /// it.
     pub(crate) fn stamp(&self, ctx: &NodeContext, log: &Log, mut response: Response) -> Response {
         let here = self.header(ctx, log);
         let header = response.header_mut().get_or_insert_default();
@@ -118,7 +119,7 @@ impl Store {
         response
     }
 
-    /// Entries up to `last` are applied: the store shows it, consensus and watchers know it.
+    /// Informs Raft and the watchers that entries up to `last` are applied. Does nothing if `last` is `None`.
     pub(crate) fn publish_applied(
         &mut self,
         ctx: &NodeContext,

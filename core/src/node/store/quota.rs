@@ -1,11 +1,12 @@
-//! The quota: how large the store may get before it takes no more (contract, section 1.5 NOSPACE).
+//! The storage quota, and the NOSPACE alarm that enforces it (contract, section 1.5 NOSPACE).
 //!
-//! Each member looks at its own quota and at the size of the store, which is replicated: before it proposes a client's
-//! write, and after data was added through whichever member. If the quota is reached, it proposes an alarm. The alarm
-//! is part of the state, so that all members refuse the same entries from there on, whatever their own quotas are. What
-//! was proposed before it was seen may exceed the quota by as much as may be uncommitted at once.
+//! Each member compares its own quota with the replicated size of the store, before it proposes a client's write and
+//! after it applies any entry that adds data. If the quota is reached, it proposes an alarm. The alarm is replicated,
+//! so from then on all members reject the same entries, whatever their own quotas are. Writes that were proposed
+//! earlier can exceed the quota by at most the limit on uncommitted data.
 //!
-//! A client is refused when the alarm is on, and not before: whoever hears of it finds the alarm in the list.
+//! A write is rejected only after the alarm is applied, so a client that gets the error also finds the alarm in the
+//! list.
 
 use crate::contract::{Request, Status};
 use crate::effect::Outputs;
@@ -19,35 +20,36 @@ use crate::state_machine::Command;
 use crate::time::Instant;
 use crate::types::CallId;
 
-/// What a member does about its quota.
+/// The state of quota enforcement on this member.
 #[derive(Default)]
 pub(crate) struct Quota {
-    /// Data was added since the size was looked at last.
+    /// Whether data was added since the size was last checked.
     has_grown: bool,
-    /// The alarm that this member wants to be raised.
+    /// This member's proposal to raise the alarm.
     alarm: InternalProposal,
-    /// Not before that is another one proposed.
+    /// The earliest time at which to propose the alarm again.
     next_alarm: Instant,
-    /// Writes that would reach the quota, and wait for the alarm.
+    /// Writes that would reach the quota, and wait for the alarm to be applied.
     waiting: Vec<(CallId, Request)>,
 }
 
 impl Quota {
-    /// An entry is applied.
+    /// Records whether an applied entry may have added data.
     pub(crate) fn applied(&mut self, command: &Command<'_>) {
         self.has_grown |= !command.adds_no_data();
     }
 }
 
 impl Store {
-    /// Whether so many bytes more would reach this member's quota.
+    /// Returns whether adding `cost_bytes` to the store would reach this member's quota.
     pub(crate) fn reaches_quota(&self, ctx: &NodeContext, cost_bytes: i64) -> bool {
         let quota_bytes = ctx.config.quota_bytes;
         let (logical_bytes, _) = self.state.as_view().logical_bytes();
         quota_bytes >= 0 && logical_bytes.saturating_add(cost_bytes) >= quota_bytes
     }
 
-    /// Refuses a write that would reach the quota, as soon as the alarm is on.
+    /// Rejects a write that would reach the quota. If the alarm is not active yet, proposes it and holds the write
+    /// until then.
     pub(crate) fn refuse_for_quota(
         &mut self,
         ctx: &NodeContext,
@@ -64,8 +66,8 @@ impl Store {
         self.quota.waiting.push((call, request));
     }
 
-    /// Raises the alarm if what was applied has reached the quota. When an alarm is applied, or seems to be lost, those
-    /// who wait for it have another turn: the store may have shrunk meanwhile.
+    /// Proposes the alarm if the applied data has reached the quota. Retries the held writes once the alarm is applied
+    /// or presumed lost, since the store may have shrunk.
     pub(crate) fn enforce_quota(&mut self, ctx: &NodeContext, clients: &mut Clients, out: &mut Outputs) {
         if std::mem::take(&mut self.quota.has_grown) && self.reaches_quota(ctx, 0) {
             self.propose_quota_alarm(ctx, clients, 0, out);
@@ -80,7 +82,7 @@ impl Store {
         }
     }
 
-    /// Whether none is on its way, nor was one refused just now.
+    /// Returns whether no alarm proposal is in flight, and none was rejected recently.
     fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients) -> bool {
         let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
         !clients.is_under_way(ctx, self.quota.alarm) && (is_on || ctx.now >= self.quota.next_alarm)

@@ -1,5 +1,5 @@
-//! Compactions after they are decided: the leader proposes to sweep what they made unreadable, a slice at a time, so
-//! that it is gone soon on a cluster that nobody writes to, too.
+//! The sweep, which physically deletes compacted records. The leader proposes it in slices, so that it finishes
+//! promptly even if the cluster has no writes.
 
 use std::time::Duration;
 
@@ -12,19 +12,20 @@ use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::time::Instant;
 
-/// Between two slices there is this much time at least.
+/// The minimum time between two slices.
 const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// The sweep of a member.
+/// The pacing of the sweep's proposals.
 #[derive(Default)]
 pub(crate) struct Sweep {
     slice: InternalProposal,
-    /// Not before that is another slice proposed.
+    /// The earliest time at which to propose the next slice.
     next_at: Instant,
 }
 
 impl Store {
-    /// When the sweep wants to go on.
+    /// Returns when the next slice is due. Returns `None` if there is nothing to sweep, a slice is in flight, or this
+    /// member is not the leader.
     pub(crate) fn next_sweep(&self, ctx: &NodeContext, clients: &Clients, log: &Log) -> Option<Instant> {
         (self.state.as_view().is_sweeping()
             && log.is_active_leader(ctx)
@@ -32,7 +33,7 @@ impl Store {
         .then_some(self.sweep.next_at)
     }
 
-    /// Proposes the next slice of the sweep, if this member leads and the last one is over.
+    /// On the leader, proposes the next slice of the sweep if it is due.
     pub(crate) fn advance_sweep(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         if self.next_sweep(ctx, clients, log).is_some_and(|at| at <= ctx.now) {
             // A slice that is refused is tried again, but not at once.

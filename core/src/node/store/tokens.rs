@@ -1,7 +1,7 @@
-//! When simple tokens end: after `token_ttl` without use at any member, and up to a third later.
+//! Expiry of simple tokens: a token expires after no member has seen it for `token_ttl`, or up to a third longer.
 //!
-//! Each member tells the log now and then which ones it was shown. Each also notes how far the log was at what time, so
-//! that a change of leader gives no token more time; the one that leads proposes their end.
+//! Each member periodically proposes the list of tokens that clients have used on it. Each also samples its applied
+//! index over time, so that a leader change does not extend any token. The leader proposes the expiry of idle tokens.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,26 +20,26 @@ use crate::state_machine::{Command, StoreView};
 use crate::time::Instant;
 use crate::types::LogIndex;
 
-/// How often a member looks in the time that a token has.
+/// How many times in each token TTL a member checks its tokens.
 const LOOKS_PER_TTL: u32 = 16;
-/// The leader waits so many looks longer, for the others to tell of a use at the last moment.
+/// The leader waits this many extra checks, so that other members can report a last-moment use.
 const LOOKS_OF_GRACE: u32 = 2;
-/// One entry tells of so many tokens at most.
+/// The maximum number of used tokens that one entry reports.
 const TOKENS_PER_ENTRY_MAX: usize = 8_192;
 
-/// What a member knows of the age of tokens.
+/// This member's record of token use and age.
 #[derive(Default)]
 pub(crate) struct TokenClock {
-    /// Those that were shown here since the log last told of them.
+    /// The tokens that were used on this member since an applied entry last reported them.
     used: BTreeSet<Bytes>,
-    /// How far the log was applied at the last looks, oldest first.
+    /// The applied index at each recent check, oldest first.
     samples: VecDeque<(Instant, LogIndex)>,
     next_look: Instant,
     proposal: InternalProposal,
 }
 
 impl TokenClock {
-    /// A caller asks for something.
+    /// Records that `caller`'s token was used, if it is a valid simple token.
     pub(crate) fn record_use(&mut self, view: &StoreView, caller: &Caller) {
         if let Caller::Token(hash) = caller
             && !self.used.contains(hash)
@@ -49,7 +49,7 @@ impl TokenClock {
         }
     }
 
-    /// An entry is applied.
+    /// Forgets the used tokens that an applied entry reports.
     pub(crate) fn applied(&mut self, command: &Command<'_>) {
         if let Some(AuthChange::Tokens(upkeep)) = command.auth_change() {
             for hash in &upkeep.used {
@@ -60,7 +60,7 @@ impl TokenClock {
 }
 
 impl Store {
-    /// Tells of the tokens that were used, and has idle ones end, if it is time to.
+    /// Periodically proposes the list of recently used tokens and, on the leader, the expiry of idle ones.
     pub(crate) fn maintain_tokens(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         let (clock, view) = (&mut self.token_clock, self.state.as_view());
         if ctx.now < clock.next_look || !view.auth().is_enabled() || ctx.is_stopping {

@@ -1,4 +1,4 @@
-//! The version of the cluster: what every member knows, and so may be proposed, sent and written.
+//! Raises the cluster version, which determines the entries, messages and file formats that members may use.
 
 use crate::node::clients::Clients;
 use crate::node::context::{NodeContext, request_id};
@@ -8,11 +8,11 @@ use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::seed;
 
-/// What the draw of a founding's number is for.
+/// The PRNG stream for cluster incarnation IDs.
 const INCARNATION_ID: u64 = 0xf0;
 
 impl Store {
-    /// Proposes the newest version that all members know, if the cluster has an older one and this member leads.
+    /// On the leader, proposes the newest version that all members support, if it is newer than the cluster's.
     pub(crate) fn raise_version(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log, peers: &Peers) {
         let before = self.state.as_view().version();
         if before >= ctx.config.version || !log.is_active_leader(ctx) || ctx.now < self.next_raise {

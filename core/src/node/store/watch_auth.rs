@@ -1,8 +1,9 @@
-//! New watchers, until their member knows what was true when it let them in (contract, section 1.6).
+//! Reauthorizes new watchers until a ReadIndex round shows that the member's auth state was current (contract, section
+//! 1.6).
 //!
-//! A watcher is judged at once and needs no quorum, but it lasts. A member that lags must not give it for good to
-//! somebody whose permission was gone already. So the member makes sure, as for a linearizable read, and until then
-//! judges it again after each change of users and roles, before any later event goes out.
+//! A watcher is authorized immediately, without a quorum, and is long-lived. A lagging member must not grant it
+//! permanently to a user whose permission was already revoked. So the member starts a ReadIndex round. Until that
+//! completes, it checks the watcher again after every change of users or roles, before any later event is sent.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +15,23 @@ use crate::node::clients::reads::{Reads, Waiter};
 use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::types::StreamId;
 
-/// A stream with so many is not judged one by one: a client may create and cancel without end.
+/// The number of unverified watchers that are tracked for a stream, since a client can create and cancel without limit.
+/// A stream that reaches it needs permission for the whole key space.
 const WATCHERS_PER_STREAM_MAX: usize = 64;
 
 type Watchers = BTreeMap<StreamId, Vec<(Caller, WatchCreateRequest)>>;
 
-/// Watchers on probation.
+/// The new watchers that are still reauthorized after each auth change.
 #[derive(Default)]
 pub(crate) struct UnverifiedWatchers {
-    /// Those for whom a round is asked for, if one is.
+    /// The watchers that wait for the requested ReadIndex round, if there is one.
     in_round: Option<Watchers>,
-    /// Those who came after that.
+    /// The watchers that were created later, and need the next round.
     next: Watchers,
 }
 
 impl UnverifiedWatchers {
-    /// One was let in.
+    /// Starts tracking a newly authorized watcher, and requests a ReadIndex round unless one is pending.
     pub(crate) fn begin(&mut self, stream: StreamId, caller: &Caller, create: &WatchCreateRequest, reads: &mut Reads) {
         let watchers = self.next.entry(stream).or_default();
         if watchers.len() < WATCHERS_PER_STREAM_MAX {
@@ -40,7 +42,7 @@ impl UnverifiedWatchers {
         }
     }
 
-    /// Those who were asked for have passed, and it is the turn of the next.
+    /// Releases the watchers whose round has completed, and requests a round for those that were created since.
     pub(crate) fn start_next_round(&mut self, reads: &mut Reads) {
         self.in_round = Some(std::mem::take(&mut self.next)).filter(|next| !next.is_empty());
         if self.in_round.is_some() {
@@ -48,14 +50,15 @@ impl UnverifiedWatchers {
         }
     }
 
-    /// A stream is gone.
+    /// Drops the watchers of a closed stream.
     pub(crate) fn forget(&mut self, stream: StreamId) {
         self.in_round.iter_mut().chain([&mut self.next]).for_each(|watchers| drop(watchers.remove(&stream)));
     }
 }
 
 impl Store {
-    /// Users or roles may have changed. Streams end with a status upon which clients ask again, and are judged anew.
+    /// Checks the unverified watchers against the current users and roles. A stream with a denied watcher ends with a
+    /// retryable status, so that the client recreates its watchers and each is authorized again.
     pub(crate) fn reauthorize_watchers(&mut self, out: &mut Outputs) {
         let view = self.state.as_view();
         let everything = WatchCreateRequest { range_end: "\0".into(), ..Default::default() };

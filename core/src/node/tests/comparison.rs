@@ -1,4 +1,4 @@
-//! Members whose data is not that of the others: from outside nobody can bring that about.
+//! Tests of the corruption check. They change a member's data directly, which the `step` API does not allow.
 
 use std::cell::Cell;
 use std::rc::Rc;
