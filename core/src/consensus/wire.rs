@@ -205,7 +205,7 @@ fn decode_entry<'a>(
             (TERM_TAG, NUMBER) => term = varint(&mut rest)?,
             (INDEX_TAG, NUMBER) => index = varint(&mut rest)?,
             (DATA_TAG, BYTES) => data = delimited(&mut rest)?,
-            // Read and forgotten: here, it is a mark that only this member sets.
+            // Ignored: this field flags a stub, and only the local member may set it.
             (SYNC_TAG, NUMBER) => drop(varint(&mut rest)?),
             (ENTRY_CONTEXT_TAG, BYTES) => context = delimited(&mut rest)?.to_vec(),
             key => skip(key, ENTRY_CONTEXT_TAG, &mut rest)?,

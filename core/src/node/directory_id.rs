@@ -73,7 +73,7 @@ impl DirectoryId {
                 Stage::Done
             }
             Err(DiskError::Io(error)) => {
-                let what = "write down the number of the data directory".to_string();
+                let what = "create the ID file of the data directory".to_string();
                 return Err(HaltReason::Disk { what, error: error.clone() });
             }
         };

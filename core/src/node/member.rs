@@ -242,7 +242,7 @@ impl Member {
             return self.reject_peer(&speaker, unheard, &body, out);
         }
         self.postpone_exit();
-        // A founding gets its number when all members have been heard, and so was this one.
+        // The incarnation ID is chosen after all members have been heard, so this member has run before.
         let may_be_emptied = !self.ctx.config.joins && self.is_empty();
         if speaker.founding != 0 && self.ctx.speaker.founding == 0 && may_be_emptied {
             self.log.consensus.abstain_as_newcomer();
@@ -553,7 +553,7 @@ impl Member {
             self.snapshots.receiving_abandon(&mut self.log, out);
         }
         let offered = self.snapshots.install_when_quiet(&mut self.log);
-        // Asked before the way through all that a batch may need: at most steps there is none.
+        // Checked before the call, which is not inlined: most steps have no `Ready`.
         let installs = self.log.consensus.has_work() && self.process_readies(out);
         if offered && !installs {
             self.snapshots.install_refused(&self.ctx, &mut self.log, out);
@@ -565,7 +565,7 @@ impl Member {
     #[inline(never)]
     fn process_readies(&mut self, out: &mut Outputs) -> bool {
         while let Some(mut ready) = self.log.consensus.next_ready() {
-            // What stands in the batch was done in the role that the member has now: observers hear of that first.
+            // The `Ready` was produced in the member's current role, so observers must learn of the role first.
             self.observe_soft_state(out);
             if let Some(meta) = ready.snapshot.clone() {
                 self.snapshots.install_begin(&self.ctx, &mut self.log, &mut self.store, &mut ready, meta, out);

@@ -283,7 +283,10 @@ impl Reading {
                 };
                 let view = state.view();
                 if view.cluster_id() != self.config.cluster_id {
-                    let what = format!("{file} is of another cluster than the log, {}", view.cluster_id());
+                    let what = format!(
+                        "checkpoint {file} belongs to cluster {}, but the WAL belongs to another",
+                        view.cluster_id()
+                    );
                     return Err(HaltReason::Foreign { what });
                 }
                 self.config.members = view.members().map(Member::from).collect();
@@ -325,7 +328,7 @@ impl Reading {
         }
         let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
         if has_founders(&recovered) && !starts_with(&recovered.entries, &bootstrap) {
-            let what = "the log does not begin with the members that founded the cluster".to_string();
+            let what = "the WAL does not begin with the cluster's initial members".to_string();
             return Err(HaltReason::Foreign { what });
         }
         let state = StateMachine::genesis(self.config.cluster_id, &self.config.members);
@@ -371,16 +374,16 @@ impl Reading {
     /// Checks that a member may bootstrap or join a cluster in this directory, whose WAL holds no member yet.
     fn may_begin(&self) -> Result<(), HaltReason> {
         let NodeConfig { may_found, joins, node_id, members, .. } = &self.config;
-        // One that joins may have been killed before its log had the mark of what it got. A founder has a log first.
+        // A joining member may have crashed before its snapshot record was written. An initial member has a WAL first.
         let checkpoint = self.checkpoint_files.iter().find(|(file, _)| parse_checkpoint_name(file).is_some());
         if let Some((file, _)) = checkpoint.filter(|_| !joins) {
-            let what = "the log that goes on from this checkpoint is missing".to_string();
+            let what = "the WAL that continues from this checkpoint is missing".to_string();
             return Err(HaltReason::Damaged { file: file.to_string(), offset: 0, what });
         }
         let what = if !may_found && !joins {
-            "it holds no member, and this one is to found no cluster".to_string()
+            "it holds no member, and this member is not configured to bootstrap a new cluster".to_string()
         } else if !members.iter().any(|member| member.id == *node_id) {
-            format!("it was made for member {node_id}, and that is none of those that this one is told of")
+            format!("it was created for member {node_id}, which is not among the configured members")
         } else {
             return Ok(());
         };
@@ -399,7 +402,7 @@ impl Reading {
         let is_anothers = config.members.iter().any(|other| other.id != config.node_id && other.name == *own_name);
         match own {
             Some(own) if is_anothers && own.name != *own_name => {
-                let what = format!("it is that of {:?}, and {own_name:?} is another member", own.name);
+                let what = format!("it belongs to member {:?}, and {own_name:?} is another member", own.name);
                 Err(HaltReason::Foreign { what })
             }
             _ => Ok(()),
@@ -420,7 +423,7 @@ impl Reading {
         let newest = recovered.marks.iter().rev().find(|record| record.index > LogIndex(0)).unwrap_or(&founders);
         if !newest.conf_state.elects_without_one() {
             let what =
-                format!("{rot}, in what may have been acknowledged; too few other voters are there to repair it");
+                format!("{rot}, in entries that may have been acknowledged; too few other voters exist to repair it");
             return Err(HaltReason::Damaged { file: file.to_string(), offset: *offset, what });
         }
         out.mark(Mark::RottenTailCut);
@@ -527,11 +530,11 @@ impl Reading {
 /// the tail held the snapshot record of a newer checkpoint, which had replaced the missing one.
 fn missing_checkpoint(recovered: &Recovered) -> HaltReason {
     if let Some(CutTail { file, offset, rot: Some(rot), .. }) = &recovered.cut {
-        let what = format!("{rot}, and no checkpoint is left that the log before it goes on from");
+        let what = format!("{rot}, and no checkpoint is left from which the intact part of the WAL continues");
         return HaltReason::Damaged { file: file.to_string(), offset: *offset, what };
     }
     let newest = recovered.marks.last().cloned().unwrap_or_default();
-    let what = "the log goes on from this checkpoint, and the file is missing".to_string();
+    let what = "the WAL continues from this checkpoint, but the file is missing".to_string();
     HaltReason::Damaged { file: checkpoint_name(newest.term, newest.index), offset: 0, what }
 }
 

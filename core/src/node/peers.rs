@@ -78,8 +78,8 @@ impl Peers {
 fn rejection_reason(view: &StoreView, speaker: &Speaker) -> Option<Unheard> {
     let Speaker { version, founding, directory, .. } = *speaker;
     let known_directory = view.directory_of(speaker.member);
-    // One that joins knows no founding, and is listed. Who is not has the data of a cluster that had none yet, and of
-    // which this member was made a new one.
+    // A joining member has no incarnation ID, but is in the member list. An unlisted peer without one has data from
+    // before the old cluster had an ID, and this member has since been forced into a new cluster.
     let is_of_none = || founding == 0 && !view.members().any(|member| member.id == speaker.member.0);
     if version < view.version() {
         Some(Unheard::OlderVersion)

@@ -47,7 +47,7 @@ impl Member {
             errors.push(Status::NoLeader.message().to_string());
         }
         if let Some((peer, why)) = status.unheard {
-            errors.push(format!("member {peer} is not listened to: {why}"));
+            errors.push(format!("rejecting messages from member {peer}: {why}"));
         }
         if status.is_disk_full {
             errors.push(Status::DiskFull.message().to_string());

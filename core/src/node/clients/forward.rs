@@ -109,7 +109,7 @@ impl Clients {
         }
         match reason {
             Reason::NotLeader => {
-                // The same leader would not judge it twice in its term.
+                // The same leader would drop a second copy as a duplicate in its term.
                 self.proposals.set_state(sequence, ProposalState::Waiting { after: term });
                 out.mark(Mark::ForwardedProposalRefused);
             }

@@ -42,7 +42,7 @@ impl Log {
     pub(crate) fn has_space_to_receive(&self, message: &[u8]) -> bool {
         match consensus::carried(message) {
             Carried::Nothing => true,
-            // Its mark is all that goes into this log, and the log before it goes; its file asks for room of its own.
+            // Only its snapshot record goes into the WAL, and the older WAL is released. Its file allocates separately.
             Carried::Snapshot => self.writer.has_room_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief),
             Carried::Entries(entries) => {
                 let bytes = entries.iter().map(|entry| wal_bytes_of(entry.data.len())).sum();

@@ -120,12 +120,12 @@ impl Snapshots {
             out.mark(Mark::CheckpointBegun);
         }
         if (log.lacks_reserve || log.writer.lacks_room()) && self.checkpoints.newest.is_some() {
-            // What the newest mark kept may go as soon as something is written behind it.
+            // The segment with the newest snapshot record may be released as soon as an entry follows it.
             log.writer.release_rest(self.checkpoints.newest_index.next(), &mut log.disk);
         }
         let is_busy = self.checkpoints.is_busy() || !self.receiving.is_idle();
         self.reserve.maintain(ctx, log, store, is_busy);
-        // What the reserve gave is for the checkpoint. Its mark may need another segment, so this ends with the file.
+        // The reserve's space is for the checkpoint file. Once that is done, its snapshot record may need a segment.
         log.writer.yield_room(self.checkpoints.writing.is_some() && self.reserve.is_gone());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {

@@ -331,7 +331,7 @@ impl Snapshots {
         let give_up_at = ctx.now + sender_timeout(ctx);
         let fetch = self.receiving.fetch.as_mut().expect("something of it arrived or was written");
         let had_capacity = fetch.capacity() > 0;
-        // What is written now makes room for what came early.
+        // Starting a write frees buffer space for chunks that arrived out of order.
         fetch.write_waiting(&mut log.disk);
         let Ok(taken) = fetch.take_arrived() else {
             out.mark(Mark::SnapshotChunkDamaged);
@@ -363,7 +363,7 @@ impl Snapshots {
             FileProgress::NotOurs => {
                 // It was for a file that was given up, but a disk that has failed is not trusted with others either.
                 if let Err(error @ DiskError::Io(_)) = result {
-                    return Err(HaltReason::of_disk("tidy up".to_owned(), error));
+                    return Err(HaltReason::of_disk("remove or write an obsolete file".to_owned(), error));
                 }
             }
             FileProgress::Busy => {}

@@ -104,7 +104,7 @@ impl Reserve {
     /// Records in `log` whether the reserve is too small for the next checkpoint.
     fn update_lacks_reserve(&self, log: &mut Log, checkpoint_bytes: u64) {
         let is_short = self.is_denied && (1..checkpoint_bytes).contains(&self.bytes);
-        // The log keeps a segment for the mark of the last checkpoint until an entry follows it: one has to be taken.
+        // The WAL keeps the segment with the last snapshot record until an entry follows it, so one must be accepted.
         let lacks = is_short && !log.writer.waits_for_entry();
         if log.lacks_reserve && !lacks && !log.writer.lacks_room() {
             log.has_refused_for_space = false;
@@ -153,7 +153,10 @@ impl Reserve {
             return Ok(ReserveProgress::NotOurs);
         }
         if let Err(DiskError::Io(error)) = result {
-            return Err(HaltReason::Disk { what: format!("keep room in {RESERVE_FILE}"), error: error.clone() });
+            return Err(HaltReason::Disk {
+                what: format!("reserve disk space in {RESERVE_FILE}"),
+                error: error.clone(),
+            });
         }
         match std::mem::take(&mut self.stage) {
             Stage::Growing(_, size_bytes) => self.on_allocated(size_bytes, result.is_ok(), log),

@@ -93,7 +93,7 @@ impl Compactor {
         let between = (interval / SAMPLES_PER_PERIOD).max(BETWEEN_MIN);
         self.next_at = now + between;
         if self.samples.is_empty() {
-            // The first look may be late, and the period counts from its sample.
+            // The first poll may be late, and the period counts from its sample.
             self.due_at = now + period;
         }
         if let Some((_, at)) = self.requested.take_if(|(requested, _)| *requested <= compacted) {

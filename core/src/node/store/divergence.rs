@@ -54,7 +54,7 @@ impl Store {
         }
         let state = Digest(u128::from(hello.state_high) << 64 | u128::from(hello.state_low));
         let applied = LogIndex(hello.applied);
-        // One that was told before and is still to be reached comes first.
+        // An earlier digest from the same peer, whose index is not applied yet, takes precedence.
         if applied > LogIndex(0) && self.divergence.reported.as_ref().is_none_or(|reported| reported.by != by) {
             self.divergence.reported = Some(PeerDigest { by, applied, state });
             self.divergence.applied(self.applied(), self.state.digest());
