@@ -86,8 +86,7 @@ pub(super) struct Member {
 impl Member {
     /// Builds a member from the recovered state. A sole voter campaigns immediately.
     pub(super) fn new(start: MemberStart, now: Instant, out: &mut Outputs) -> Member {
-        let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, read_barrier, damaged_files } =
-            start;
+        let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, .. } = start;
         assert_eq!(state.as_view().applied(), consensus.applied.index, "log and state begin at one place");
         let boot = consensus.boot;
         // Members of the first version know nothing of what comes after their ids.
@@ -103,13 +102,13 @@ impl Member {
             stopping: None,
             leaving: None,
             exit: None,
-            deferred: DeferredQueue::new(read_barrier, config.compares_itself),
+            deferred: DeferredQueue::new(start.read_barrier, config.compares_itself),
             ctx: NodeContext { config, boot, now, speaker, is_stopping: false },
             peers: Peers::default(),
             transfers: Vec::new(),
             deferred_member_changes: Vec::new(),
             deferred_auth_changes: Vec::new(),
-            damaged_files,
+            damaged_files: start.damaged_files,
             promotion: InternalProposal::default(),
         };
         member.log.consensus.set_identity(speaker);

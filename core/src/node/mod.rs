@@ -3,15 +3,10 @@
 //!
 //! A serving member (`member`) has five main parts, and a function's signature shows which of them it can touch: `ctx`
 //! (identity, configuration and the current time), `clients` (pending requests), `log` (Raft and the WAL), `store` (the
-//! replicated state, watches and lease deadlines) and `snapshots`. A put passes through them as follows:
+//! replicated state, watches and lease deadlines) and `snapshots`.
 //!
-//! 1. Accept: `accept` validates the request, `authorization` checks its caller, and the table of requests selects the
-//!    function that serves it.
-//! 2. Propose: `clients/propose` encodes the entry and queues it. Later in the same step, `Member::settle_round`
-//!    proposes it to Raft, or forwards it to the leader.
-//! 3. Persist: `log` writes the entry to the WAL. After the fsync, `member` sends the messages that waited for it.
-//! 4. Apply: once a quorum has the entry, `store/apply` applies it to the state machine.
-//! 5. Respond: `clients/respond` sends the response to the client.
+//! A put passes through `accept`, `authorization`, `clients/propose`, `log`, `store/apply` and `clients/respond`, in
+//! that order. ARCHITECTURE.md describes each stage under "The path of a put".
 
 mod accept;
 mod authorization;
