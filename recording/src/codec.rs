@@ -1,4 +1,5 @@
-//! Numbers and strings of bytes, of which records are made. What cannot be taken gives nothing.
+//! Encodes and decodes the varints and length-prefixed byte strings that records consist of. Decoding returns `None` on
+//! malformed input.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,7 +8,7 @@ use prost::encoding::{decode_varint, encode_varint};
 pub(crate) trait Put {
     fn numbers<const N: usize>(&mut self, numbers: [u64; N]);
     fn blob(&mut self, bytes: &[u8]);
-    /// What `put` appends, as [`Take::blob`] takes it.
+    /// Appends what `put` writes, prefixed with its length, so that [`Take::blob`] can read it.
     fn measured(&mut self, put: impl FnOnce(&mut Vec<u8>));
     fn message(&mut self, message: &impl Message);
 }

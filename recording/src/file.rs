@@ -1,11 +1,12 @@
-//! A stretch as a file.
+//! The file format of a recording segment.
 //!
 //! ```text
-//! stretch := "detcd-recording 1\n" | block with what opens the others, empty if they are clear | block...
+//! segment := "detcd-recording 1\n" | block with the HPKE encapsulated key, empty if unencrypted | block...
 //! block   := length u32 | crc32c of the length u32 | crc32c of the bytes u32 | bytes        little-endian
 //! ```
 //!
-//! A file may end within a block: its member was killed, or still writes. Or with zeros: it lost power.
+//! A file may end in the middle of a block if its member was killed or is still writing, or with zeros after a power
+//! loss.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -21,17 +22,17 @@ const FORMAT: &str = "detcd-recording ";
 const FIRST_LINE: &str = "detcd-recording 1\n";
 const HEAD_BYTES: u64 = 12;
 const SECTOR_BYTES: u64 = 512;
-/// What a block takes beside its records: its head, and a seal.
+/// The maximum overhead of a block: its header and the authentication tag.
 pub(crate) const FRAMING_MAX: u64 = HEAD_BYTES + 16;
 
 pub(crate) fn name(number: u64) -> String {
     format!("{number:010}.stretch")
 }
 
-/// The stretches in a folder with their numbers, the oldest first.
+/// Lists the recording segments in `directory` with their sequence numbers, oldest first.
 ///
 /// # Errors
-/// The folder cannot be read.
+/// Fails if the directory cannot be read.
 pub fn stretches(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -51,7 +52,8 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub fn create(path: &Path, key: Option<&PublicKey>) -> io::Result<Writer> {
-        let sealing = key.map(|key| key.sealer().ok_or_else(|| io::Error::other("nothing is secret with this key")));
+        let sealing =
+            key.map(|key| key.sealer().ok_or_else(|| io::Error::other("the public key is not safe to encrypt with")));
         let (told, sealer) = sealing.transpose()?.unzip();
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(FIRST_LINE.as_bytes())?;
@@ -80,25 +82,25 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Errors are one line without the path.
+    /// Opens a segment and reads its header. Error messages do not include the path.
     pub fn open(path: &Path, key: Option<&PrivateKey>) -> Result<Reader, String> {
         let (mut file, mut line) = (BufReader::new(File::open(path).map_err(|error| error.to_string())?), Vec::new());
         (&mut file).take(40).read_until(b'\n', &mut line).map_err(|error| error.to_string())?;
         if !FIRST_LINE.as_bytes().starts_with(&line) {
             return Err(match String::from_utf8_lossy(&line).trim_end().strip_prefix(FORMAT) {
-                Some(other) => format!("a recording of version {}; this build reads version 1", other.escape_debug()),
-                None => "not a recording of detcd".into(),
+                Some(other) => format!("recording format version {}; this build reads version 1", other.escape_debug()),
+                None => "not a detcd recording".into(),
             });
         }
         let mut reader = Reader { path: path.into(), file, offset: line.len() as u64, opener: None };
         if let Some(told) = reader.block()?.filter(|told| !told.is_empty()) {
-            let key = key.ok_or("it is encrypted; --private-key names the file that opens it")?;
-            reader.opener = Some(key.opener(&told).ok_or("its first block is damaged")?);
+            let key = key.ok_or("the recording is encrypted; pass its key with --private-key")?;
+            reader.opener = Some(key.opener(&told).ok_or("the first block is corrupt")?);
         }
         Ok(reader)
     }
 
-    /// The next one; nothing at the end.
+    /// Reads and decrypts the next block. Returns `None` at the end of the file.
     pub fn block(&mut self) -> Result<Option<Bytes>, String> {
         let start = self.offset;
         let Some(head) = self.exactly(HEAD_BYTES)? else { return Ok(None) };
@@ -109,19 +111,22 @@ impl Reader {
         let Some(bytes) = self.exactly(word(0).into())? else { return Ok(None) };
         match &mut self.opener {
             _ if word(2) != crc32c(&bytes) => self.torn(start, &[head, bytes].concat()),
-            Some(opener) => Ok(Some(opener.open(&bytes, &[]).map_err(|_| "this key does not open it")?.into())),
+            Some(opener) => {
+                Ok(Some(opener.open(&bytes, &[]).map_err(|_| "cannot decrypt the recording with this key")?.into()))
+            }
             None => Ok(Some(bytes.into())),
         }
     }
 
-    /// The block at `start` is not right. That is the end if there are only zeros from its beginning on, or from that
-    /// of a sector which has a part of what was `read` last.
+    /// Handles a checksum mismatch in the block at `start`. It is a torn write, and so the end of the file, if only
+    /// zeros follow from the start of the block, or from a sector boundary within the bytes last `read`. Otherwise the
+    /// file is corrupt.
     fn torn(&mut self, start: u64, read: &[u8]) -> Result<Option<Bytes>, String> {
         let zeros_from = self.offset - read.iter().rev().take_while(|byte| **byte == 0).count() as u64;
         let is_unwritten = zeros_from == start || zeros_from.next_multiple_of(SECTOR_BYTES) < self.offset;
         match is_unwritten && (&mut self.file).bytes().all(|byte| matches!(byte, Ok(0))) {
             true => Ok(None),
-            false => Err(format!("it is damaged at offset {start}")),
+            false => Err(format!("corrupt block at offset {start}")),
         }
     }
 

@@ -1,7 +1,8 @@
-//! The folder of a recording while it is written: new stretches come, and the oldest go when it is full.
+//! Writes to a recording directory: adds segments, and deletes old ones to stay within the size limit.
 //!
-//! A member that fails at each start would soon push out what made it so. So the file `served` has the number of the
-//! last stretch in which it was ready for clients, and failed starts make room for each other first.
+//! A member in a crash loop would soon evict the segment that shows the cause. To prevent that, the file `served` holds
+//! the number of the last segment in which the member was ready for clients, and the segments of failed starts are
+//! evicted first.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -27,7 +28,7 @@ pub(crate) struct Folder {
     bytes_max: u64,
     /// Held as long as this one writes.
     lock: File,
-    /// The sizes of the stretches before the present one, by their numbers.
+    /// The sizes of the segments before the current one, by sequence number.
     older: BTreeMap<u64, u64>,
     served: Option<u64>,
     number: u64,
@@ -35,11 +36,11 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Begins a stretch behind those that are there.
+    /// Locks the directory, creating it if needed, and starts a new segment after the existing ones.
     pub fn open(path: PathBuf, key: Option<PublicKey>, bytes_max: u64) -> io::Result<Folder> {
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let lock = File::open(&path)?;
-        lock.try_lock().map_err(|_| io::Error::other("it is in use; each member records into a folder of its own"))?;
+        lock.try_lock().map_err(|_| io::Error::other("it is in use; each member needs its own recording directory"))?;
         let there = file::stretches(&path)?;
         let number = there.last().map_or(1, |(number, _)| number.saturating_add(1));
         let sized = |(number, path): (u64, PathBuf)| fs::metadata(path).map(|it| (number, it.len()));
@@ -49,12 +50,12 @@ impl Folder {
         Ok(Folder { path, key, bytes_max, lock, older, served, number, writer })
     }
 
-    /// Nothing more is written, and another one may.
+    /// Releases the lock, so that another recorder can use the directory. Nothing may be written afterwards.
     pub fn release(&self) -> io::Result<()> {
         self.lock.unlock()
     }
 
-    /// The member is ready for clients.
+    /// Records that the member became ready for clients in the current segment.
     pub fn serves(&mut self) -> io::Result<()> {
         self.served = Some(self.number);
         let mut file =
@@ -62,7 +63,8 @@ impl Folder {
         write!(file, "{}", self.number)
     }
 
-    /// Failed starts but the first, then the oldest, and at last the one that served.
+    /// Picks the segment to evict: failed starts other than the first, then the oldest, and finally the last one that
+    /// served.
     fn next_to_go(&self) -> Option<u64> {
         let rank = |number: &u64| match self.served.and_then(|served| number.checked_sub(served)) {
             Some(2..) => 0,
@@ -83,7 +85,8 @@ impl Folder {
         self.writer.bytes + records.len() as u64 + file::FRAMING_MAX
     }
 
-    /// A stretch has half of all. So the last one that had room stays, however often a member starts that has none.
+    /// Returns whether `records` fit into the current segment. A segment may use half of the size limit, so the last
+    /// segment that fitted survives any number of starts that do not fit.
     pub fn has_room(&self, records: &[u8]) -> bool {
         self.bytes_with(records) <= self.bytes_max / 2
     }

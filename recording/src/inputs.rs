@@ -1,4 +1,4 @@
-//! Inputs as bytes, and back.
+//! Encodes and decodes a node's inputs.
 
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request};

@@ -1,5 +1,5 @@
-//! Encryption to a public key: HPKE (RFC 9180) with X25519, HKDF-SHA256 and ChaCha20-Poly1305. Each stretch has a
-//! context of its own, in which its blocks are sealed in order.
+//! Public-key encryption of recordings: HPKE (RFC 9180) with X25519, HKDF-SHA256 and ChaCha20-Poly1305. Each segment
+//! has its own HPKE context, which seals its blocks in order.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -18,24 +18,24 @@ const PRIVATE: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x6e\x04\x2
 pub(crate) type Sealer = AeadCtxS<ChaCha20Poly1305, HkdfSha256, X25519>;
 pub(crate) type Opener = AeadCtxR<ChaCha20Poly1305, HkdfSha256, X25519>;
 
-/// What a recording is encrypted to.
+/// The X25519 public key that a recording is encrypted with.
 #[derive(Clone)]
 pub struct PublicKey(<X25519 as Kem>::PublicKey);
 
-/// What opens it.
+/// The X25519 private key that decrypts a recording.
 #[derive(Clone)]
 pub struct PrivateKey(<X25519 as Kem>::PrivateKey);
 
 impl PublicKey {
-    /// Reads one from a PEM file.
+    /// Reads the public key from a PEM file.
     ///
     /// # Errors
-    /// One line that says how to make one.
+    /// Fails if the file cannot be read or holds no X25519 public key. The message says how to create one.
     pub fn read(path: &Path) -> Result<PublicKey, String> {
-        read(path, PUBLIC, "public X25519 key, as `openssl pkey -pubout` writes it").map(PublicKey)
+        read(path, PUBLIC, "public X25519 key; create one with `openssl pkey -pubout`").map(PublicKey)
     }
 
-    /// A new context, and what its reader needs beside the private key.
+    /// Creates an HPKE context, and returns it with the encapsulated key that the reader needs.
     pub(crate) fn sealer(&self) -> Option<(Vec<u8>, Sealer)> {
         let (told, sealer) = hpke::setup_sender(&OpModeS::Base, &self.0, INFO).ok()?;
         Some((<X25519 as Kem>::EncappedKey::to_bytes(&told).to_vec(), sealer))
@@ -43,15 +43,15 @@ impl PublicKey {
 }
 
 impl PrivateKey {
-    /// Reads one from a PEM file.
+    /// Reads the private key from a PEM file.
     ///
     /// # Errors
-    /// One line that says what it has to be.
+    /// Fails if the file cannot be read or holds no X25519 private key. The message says how to create one.
     pub fn read(path: &Path) -> Result<PrivateKey, String> {
-        read(path, PRIVATE, "private key as `openssl genpkey -algorithm x25519` writes it").map(PrivateKey)
+        read(path, PRIVATE, "private X25519 key; create one with `openssl genpkey -algorithm x25519`").map(PrivateKey)
     }
 
-    /// The public key that belongs to it.
+    /// Returns the matching public key.
     pub fn public(&self) -> PublicKey {
         PublicKey(X25519::sk_to_pk(&self.0))
     }
@@ -66,5 +66,5 @@ fn read<K: Deserializable>(path: &Path, prefix: &[u8], wanted: &str) -> Result<K
     let read = File::open(path).and_then(|file| file.take(1 << 16).read_to_end(&mut text));
     read.map_err(|error| format!("{}: {error}", path.display()))?;
     let key = pem::parse(text).ok().and_then(|pem| K::from_bytes(pem.contents().strip_prefix(prefix)?).ok());
-    key.ok_or_else(|| format!("{}: this is no {wanted}", path.display()))
+    key.ok_or_else(|| format!("{}: not a {wanted}", path.display()))
 }

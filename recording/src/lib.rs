@@ -1,12 +1,13 @@
-//! The flight recorder: what goes through a member's door, written down by a [`Recorder`] and made to happen again by a
-//! [`Player`].
+//! The flight recorder. A [`Recorder`] writes every input of a member's `Node::step`, and a summary of its outputs, to
+//! disk. A [`Player`] replays the inputs and checks that the outputs are the same.
 //!
-//! A recording is a folder of *stretches*, files that are numbered in order. One begins at a start of the member, or
-//! with a checkpoint of its state, so that the oldest can go. From a start on, a node is driven through the same steps.
-//! A checkpoint has no consensus in it: from there on, the entries that were applied are applied again, reads and the
-//! events of watchers come from that store, and the rest is shown as it was recorded.
+//! A recording is a directory of numbered *segments* (`*.stretch` files). Each segment begins either at a start of the
+//! member or with a checkpoint of its state, so the oldest segments can be deleted. From a start, the player drives a
+//! real node through the same steps. A checkpoint has no Raft state, so from a checkpoint the player only reapplies the
+//! applied entries to the store. It computes reads and watch events from that store, and reports everything else as
+//! recorded.
 //!
-//! What this crate does *not* know: networks, the simulator, how steps are shown to people.
+//! This crate does not depend on the network or the simulator. Displaying the steps is the job of `detcd-replay`.
 
 mod codec;
 mod file;

@@ -1,4 +1,5 @@
-//! What came of a step, as bytes. A replay has to come to the same bytes; without a node, they are what can be shown.
+//! Encodes a summary of a step's outputs. A replay must produce the same bytes. When only the store is replayed, the
+//! summary is what gets displayed.
 
 use bytes::Bytes;
 use detcd_core::api::{Response, Status};
@@ -16,39 +17,40 @@ const LOADING: Phase = Phase::Loading { read_bytes: 0, total_bytes: 0 };
 const PHASES: [Phase; 5] = [LOADING, Phase::Repairing, Phase::Serving, Phase::Stopping, Phase::Halted];
 const KINDS: [EntryKind; 3] = [EntryKind::Normal, EntryKind::ConfChange, EntryKind::ConfChangeV2];
 
-/// What came of a step.
+/// The recorded summary of one step's outputs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
-    /// How the member stands, if that has changed: phase, role, term, leader, indexes and the digest of its state.
+    /// The member's status after the step, if it changed: phase, role, term, leader, log indexes and state digest.
     pub status: Option<NodeStatus>,
-    /// What it did.
+    /// The actions that the member took in the step.
     pub done: Vec<Done>,
 }
 
-/// Something that a member did.
+/// One action of a member in a recorded step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Done {
-    /// It applied an entry.
+    /// Applied this entry to the state machine.
     Applied(Entry),
-    /// It took over a snapshot.
+    /// Installed a snapshot received from a peer.
     Installed,
-    /// It sent somebody a frame with this [`fingerprint`].
+    /// Sent this peer a frame with this [`fingerprint`].
     Sent(NodeId, u64),
-    /// It asked its disk for something; with the fingerprint of what it wrote.
+    /// Started this disk operation. The number is the [`fingerprint`] of the appended bytes, or 0 if it is no append.
     Disk(DiskOp, u64),
-    /// It answered a call.
+    /// Replied to this call with this response or error.
     Replied(CallId, Box<Result<Response, Status>>),
-    /// It let a call read the state after an entry.
+    /// Allowed this call to read the store as of this applied index.
     Read(CallId, LogIndex),
-    /// It told a stream something: with so many events, from one revision to another.
+    /// Sent a watch response on this stream: the response without its events, the number of events, and their first and
+    /// last revision.
     Pushed(StreamId, WatchResponse, u64, [Revision; 2]),
-    /// It ended a stream.
+    /// Ended this watch stream.
     Ended(StreamId),
-    /// It stopped, or halted for this reason.
+    /// Stopped cleanly (`None`), or halted for this reason.
     Over(Option<String>),
 }
 
-/// What stands for some bytes in an outcome.
+/// Returns the 64-bit hash that an [`Outcome`] stores instead of the bytes of a frame or disk write.
 pub fn fingerprint(bytes: &[u8]) -> u64 {
     Digest::of(bytes).0 as u64
 }
@@ -57,7 +59,7 @@ fn place<T: PartialEq>(all: &[T], one: &T) -> u64 {
     all.iter().position(|other| other == one).unwrap_or(0) as u64
 }
 
-/// `told` is the last status that was written.
+/// Encodes a step's outcome. The status is included only if it differs from `last_status`, which is then updated.
 pub(crate) fn put(to: &mut Vec<u8>, out: &Outputs, status: &NodeStatus, told: &mut Option<NodeStatus>) {
     if told.as_ref() != Some(status) {
         let NodeStatus { phase, role, term, leader, commit, applied, last, durable, state, .. } = told.insert(*status);

@@ -1,4 +1,4 @@
-//! Playing a recording: each step again, compared with what came of it then.
+//! Replays a recording step by step, and compares each outcome with the recorded one.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,46 +16,47 @@ use crate::record::{self, Beginning, Record};
 use crate::store::Store;
 use crate::watchers::Watchers;
 
-/// What a step begins with.
+/// What triggered a step.
 #[derive(Clone, Debug)]
 pub enum Happening {
-    /// The member starts.
+    /// The member started.
     Start,
-    /// It takes an input.
+    /// The member received this input.
     Input(Box<Input>),
-    /// It stops, halts or panics, and what led there is not recorded.
+    /// The member stopped, halted or panicked, and the input that caused it was not recorded.
     End,
 }
 
-/// A step that was made again.
+/// One replayed step, with its recorded and its replayed outcome.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// Of the member's life, or of what is recorded of it without a gap: then it has `steps`, and there is no node.
+    /// The header of the segment at which this gapless replay began. If its `steps` is 0, that is the member's start
+    /// and a full node is replayed; otherwise it is a checkpoint, and only the store is.
     pub since: Arc<Beginning>,
-    /// So many steps of this life are not recorded since the last step that was played.
+    /// The number of this incarnation's steps that are missing from the recording just before this one.
     pub missing: u64,
-    /// When, on the member's clock.
+    /// The time of the step on the member's monotonic clock.
     pub now: Instant,
-    /// What happened.
+    /// What triggered the step.
     pub what: Happening,
-    /// What came of it then.
+    /// The recorded outcome.
     pub was: Outcome,
-    /// What comes of it now.
+    /// The outputs that the replay produced.
     pub out: Outputs,
-    /// How the member stands after it.
+    /// The member's status after the step.
     pub status: NodeStatus,
-    /// Its store then.
+    /// The member's store after the step.
     pub view: StoreView,
-    /// What it said, if it panicked.
+    /// The panic message, if the step panicked.
     pub panic: Option<String>,
 }
 
-/// Why a recording is not played to its end; one line each.
+/// The reason why a replay stopped before the end of the recording, with a one-line message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// A file cannot be used.
+    /// A segment is unreadable, corrupt, or cannot be decrypted.
     Unreadable(String),
-    /// A step comes to something else than it did.
+    /// The replay diverged: a step produced a different outcome than the recorded one.
     Parted(String),
 }
 
@@ -67,7 +68,7 @@ enum Member {
     Gone,
 }
 
-/// Plays the stretches of one member.
+/// Replays the recording segments of one member.
 pub struct Player {
     files: VecDeque<PathBuf>,
     key: Option<PrivateKey>,
@@ -82,19 +83,19 @@ pub struct Player {
     status: NodeStatus,
 }
 
-/// What a step gives, or what it says when it panics.
+/// Runs `step` and returns its result, catching a panic.
 ///
 /// # Errors
-/// Those words, in one line.
+/// Returns the panic message, on one line, if `step` panics.
 pub fn caught<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-        text.unwrap_or("no words").split_whitespace().collect::<Vec<_>>().join(" ")
+        text.unwrap_or("no panic message").split_whitespace().collect::<Vec<_>>().join(" ")
     })
 }
 
 impl Beginning {
-    /// That of a stretch, if it can be read.
+    /// Reads the header of the segment file at `segment`. Returns `None` if it cannot be read or decrypted.
     pub fn of(stretch: &Path, key: Option<&PrivateKey>) -> Option<Beginning> {
         match record::take(&mut Reader::open(stretch, key).ok()?.block().ok()??)? {
             Record::Beginning(beginning, _) => Some(*beginning),
@@ -102,14 +103,14 @@ impl Beginning {
         }
     }
 
-    /// Opens the node as it was opened then.
+    /// Opens a node with the recorded configuration, file listing and time. Its first effects go to `out`.
     pub fn open(&self, out: &mut Outputs) -> Node {
         Node::open(self.config.clone(), Listing { files: self.files.clone() }, Instant::from_nanos(self.opened_ns), out)
     }
 }
 
 impl Player {
-    /// One for these stretches, the oldest first.
+    /// Creates a player for the segment `files`, given oldest first. `key` is needed if they are encrypted.
     pub fn new(files: impl IntoIterator<Item = PathBuf>, key: Option<PrivateKey>) -> Player {
         Player {
             files: files.into_iter().collect(),
@@ -126,15 +127,15 @@ impl Player {
         }
     }
 
-    /// The member's watchers after the last step.
+    /// Returns the member's active watchers after the last replayed step.
     pub fn watchers(&self) -> &Watchers {
         &self.watchers
     }
 
-    /// Makes the next step; nothing at the end.
+    /// Replays the next step. Returns `None` at the end of the recording.
     ///
     /// # Errors
-    /// Why it cannot go on.
+    /// Fails if a segment is unreadable, or if the step's outcome differs from the recorded one.
     pub fn step(&mut self) -> Result<Option<Step>, Stop> {
         while self.fill()? {
             match self.record()? {
@@ -196,9 +197,13 @@ impl Player {
         step.panic = match (caught(|| self.again(&mut step, then.as_ref())), then) {
             (Ok(Err(stop)), _) => return Err(stop),
             (Ok(Ok(())), Some(_)) => return Ok(step),
-            (Err(words), Some(_)) => return Err(self.parted(&format!("it went on, and now panics: {words}"))),
-            (Ok(Ok(())), None) if step.since.steps == 0 => return Err(self.parted("it panicked, and now goes on")),
-            (Ok(Ok(())), None) => Some("its log has the words".into()),
+            (Err(words), Some(_)) => {
+                return Err(self.parted(&format!("the replay panics, but the member did not: {words}")));
+            }
+            (Ok(Ok(())), None) if step.since.steps == 0 => {
+                return Err(self.parted("the member panicked, but the replay does not"));
+            }
+            (Ok(Ok(())), None) => Some("see the member's log for the message".into()),
             (Err(words), None) => Some(words),
         };
         self.member = Member::Gone;
@@ -230,7 +235,7 @@ impl Player {
         Err(self.parted(&difference(&step.was, &outcome::take(now.into()).unwrap_or_default())))
     }
 
-    /// Whether there is another record.
+    /// Reads blocks until one has a record. Returns `false` at the end of the recording.
     fn fill(&mut self) -> Result<bool, Stop> {
         while self.block.is_empty() {
             match self.reader.as_mut().map_or(Ok(None), Reader::block).map_err(|why| self.unreadable(&why))? {
@@ -258,11 +263,11 @@ impl Player {
     }
 
     fn disorder(&self) -> Stop {
-        self.unreadable("it has a record that this build does not expect; take the version that made it")
+        self.unreadable("unexpected record; replay it with the version of detcd that recorded it")
     }
 
     fn parted(&self, how: &str) -> Stop {
-        Stop::Parted(self.here(&format!("in step {} of that life, {how}", self.steps)))
+        Stop::Parted(self.here(&format!("at step {} of the incarnation, {how}", self.steps)))
     }
 }
 
@@ -270,7 +275,7 @@ fn difference(was: &Outcome, is: &Outcome) -> String {
     let same = was.done.iter().zip(&is.done).take_while(|(one, other)| one == other).count();
     let brief = |done: Option<&Done>| done.map_or("nothing more".into(), |done| format!("{done:?}"));
     match (was.done.get(same), is.done.get(same)) {
-        (None, None) => format!("it came to {:?}, and now to {:?}", was.status, is.status),
-        (then, now) => format!("it did {:.300}, and now does {:.300}", brief(then), brief(now)),
+        (None, None) => format!("the recorded status is {:?}, but the replay has {:?}", was.status, is.status),
+        (then, now) => format!("the recording has {:.300}, but the replay has {:.300}", brief(then), brief(now)),
     }
 }

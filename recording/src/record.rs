@@ -1,4 +1,4 @@
-//! The records of a stretch: a number for the kind, then what it has. None lies in two blocks.
+//! The records in a segment. Each is a type tag followed by its fields, and never spans two blocks.
 
 use bytes::Bytes;
 use detcd_core::{Input, Instant, NodeConfig};
@@ -8,23 +8,24 @@ use crate::codec::{Put, Take};
 use crate::inputs;
 use crate::watchers::Watchers;
 
-/// A digest of the sources of this build's core.
+/// A digest of the `detcd-core` sources in this build. It shows whether the same code replays a recording as made it.
 pub const SOURCE: &str = env!("DETCD_SOURCE");
 
-/// What a stretch begins with.
+/// The header of a segment: everything needed to open the node again as it was opened at the member's start.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Beginning {
-    /// What the node was opened with.
+    /// The configuration that the node was opened with.
     pub config: NodeConfig,
-    /// When its clock stood at 0, in nanoseconds since 1970. It tells one life from another.
+    /// The wall-clock time at which the node's monotonic clock was 0, in nanoseconds since the Unix epoch. It
+    /// identifies the incarnation.
     pub epoch_ns: u64,
-    /// When it was opened, on that clock.
+    /// When the node was opened, in nanoseconds on its monotonic clock.
     pub opened_ns: u64,
-    /// The names and sizes of its files then.
+    /// The names and sizes of the files in the data directory when the node was opened.
     pub files: Vec<(String, u64)>,
-    /// How many steps it has made; the opening is the first.
+    /// The number of steps that the node made before this segment. Opening the node counts as the first step.
     pub steps: u64,
-    /// The [`SOURCE`] of the build that recorded; empty if it did not say.
+    /// The [`SOURCE`] digest of the build that made the recording; empty for builds that did not record it.
     #[serde(default)]
     pub source: String,
 }
@@ -32,12 +33,12 @@ pub struct Beginning {
 #[derive(Debug)]
 pub(crate) enum Record {
     Beginning(Box<Beginning>, Watchers),
-    /// The next bytes of a checkpoint; none at its end.
+    /// The next chunk of a checkpoint. An empty chunk ends it.
     Checkpoint(Bytes),
     Input(Instant, Box<Input>),
-    /// In the place of an input: the last step of a life, while steps are left out.
+    /// Replaces the input of an incarnation's last step, if that step falls into a gap in the recording.
     End(Instant),
-    /// What came of the last input, or of the opening. A step that panicked has none.
+    /// The outcome of the preceding input, or of opening the node. A step that panicked has none.
     Outcome(Bytes),
 }
 

@@ -1,7 +1,8 @@
-//! Writing down. The node's thread only fills blocks; another one encrypts and writes them, and the checkpoints.
+//! Writes a recording. The node's thread only fills blocks in memory; a background thread encrypts and writes the
+//! blocks and the checkpoints.
 //!
-//! A member that serves never waits for its recording. If that falls behind, steps are left out until it has caught
-//! up, and a new stretch begins.
+//! A serving member never waits for its recording. If the writer falls behind, steps are dropped until it has caught
+//! up, and then a new segment begins.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,15 +26,16 @@ const WAITING_BYTES_MAX: usize = 128 << 20;
 /// How long the disk is waited for by a member that loads its data, or that has ended.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where and how to record.
+/// The configuration of a [`Recorder`].
 pub struct Settings {
-    /// The folder, which is made if need be.
+    /// The directory to record into. It is created if it does not exist.
     pub folder: PathBuf,
-    /// How much it holds. A stretch ends when its steps take a quarter of that.
+    /// The size limit of the directory, in bytes. A new segment begins when the steps in the current one reach a
+    /// quarter of it.
     pub bytes_max: u64,
-    /// What it is encrypted to.
+    /// The public key to encrypt the recording with; `None` writes it unencrypted.
     pub key: Option<PublicKey>,
-    /// Is told in one line if the recording has a gap, or ends before the member does.
+    /// Called with a one-line message if the recording gets a gap, or stops while the member keeps running.
     pub warn: fn(&str),
 }
 
@@ -49,7 +51,7 @@ enum Work {
     Tell(mpsc::Sender<()>),
 }
 
-/// Writes down one life of a member. What it has is written when it is dropped, also in a panic.
+/// Records one incarnation of a member. Buffered steps are flushed on drop, also while a panic unwinds.
 pub struct Recorder {
     beginning: Option<Beginning>,
     watchers: Watchers,
@@ -61,7 +63,7 @@ pub struct Recorder {
     stretch_bytes_max: u64,
     is_behind: bool,
     is_in_step: bool,
-    /// In this stretch.
+    /// Whether the member has been ready for clients in the current segment.
     has_served: bool,
     waiting_bytes: Arc<AtomicUsize>,
     work: mpsc::Sender<Work>,
@@ -69,10 +71,10 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Begins a stretch behind those that the folder has.
+    /// Starts the writer thread and a new segment after those already in the directory.
     ///
     /// # Errors
-    /// Nothing can be written there, or somebody else records there.
+    /// Fails if the directory is not writable, or if another recorder is using it.
     pub fn new(Settings { folder, bytes_max, key, warn }: Settings) -> io::Result<Recorder> {
         let mut folder = Folder::open(folder, key, bytes_max)?;
         let ((work, to_do), waiting_bytes) = (mpsc::channel(), Arc::new(AtomicUsize::new(0)));
@@ -112,14 +114,17 @@ impl Recorder {
         })
     }
 
-    /// The node is about to be opened, with a configuration that has `notes_entries`.
+    /// Records the member's start. Call it just before opening the node.
+    ///
+    /// # Panics
+    /// Panics unless the configuration has `notes_entries` set.
     pub fn opens(&mut self, beginning: Beginning) {
         assert!(beginning.config.notes_entries, "a checkpoint is of no use without the entries behind it");
         record::put_beginning(&mut self.block, &beginning, &self.watchers);
         self.beginning = Some(beginning);
     }
 
-    /// It is about to take an input.
+    /// Records an input. Call it just before the node's step, so that the input is in the recording if the step panics.
     pub fn takes(&mut self, now: Instant, input: &Input) {
         (self.now, self.is_in_step) = (now, true);
         self.watchers.takes(input);
@@ -128,7 +133,8 @@ impl Recorder {
         }
     }
 
-    /// What came of that, or of the opening.
+    /// Records the outputs of the step that just ran, or of opening the node. May start a new segment with a checkpoint
+    /// of `view`.
     pub fn gave(&mut self, out: &Outputs, status: &NodeStatus, view: &StoreView) {
         self.count_step();
         out.effects.iter().for_each(|effect| self.watchers.does(effect));
@@ -171,7 +177,7 @@ impl Recorder {
         }
     }
 
-    /// Waits until all is written, for some seconds at most.
+    /// Waits until everything recorded so far is written to the file, for at most five seconds.
     pub fn flush(&mut self) {
         self.send_block(Work::Block);
         let (tell, told) = mpsc::channel();
@@ -184,7 +190,7 @@ impl Recorder {
         self.is_in_step = false;
     }
 
-    /// How a life ends is written down, whatever else is left out: with this effect and status, or else in a panic.
+    /// Records how the incarnation ended, even inside a gap: with this effect and status, or with a panic if `None`.
     fn ends(&mut self, how: Option<(&Effect, &NodeStatus)>) {
         let mut bare = Vec::new();
         record::put_beginning(&mut bare, self.beginning.as_ref().expect("it was opened"), &Watchers::default());

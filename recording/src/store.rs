@@ -1,4 +1,5 @@
-//! A replay that begins at a checkpoint: the store with its leases, what is read of it, and what watchers get.
+//! Replays from a checkpoint, without Raft: applies the recorded entries to the store, and recomputes reads and watch
+//! events from it.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use detcd_core::{Effect, Input, KeyRange, Note, Outputs, StoreView};
 use crate::outcome::{Done, Outcome};
 use crate::watchers::Watchers;
 
-/// A member without its consensus.
+/// A member's state machine and pending reads, without its Raft state.
 pub(crate) struct Store {
     pub state: StateMachine,
     reads: BTreeMap<CallId, ReadRequest>,
@@ -25,7 +26,7 @@ impl Store {
         Store { state, reads: BTreeMap::new() }
     }
 
-    /// Does again what the member did, as far as that goes. The error says what is not as it was.
+    /// Repeats the parts of a recorded step that need only the store. The error describes how the replay diverged.
     pub fn step(&mut self, input: &Input, was: &Outcome, watchers: &mut Watchers) -> Result<Outputs, String> {
         match input {
             Input::CallBy { call, caller, request, .. } => {
@@ -68,7 +69,7 @@ impl Store {
                         told.clear();
                     }
                     if events.len() as u64 != *count {
-                        return Err(format!("stream {stream} got {count} events, and now gets {}", events.len()));
+                        return Err(format!("stream {stream} got {count} events, but {} in the replay", events.len()));
                     }
                     watchers.tells(*stream, head);
                     let batch = vec![WatchResponse { events, ..head.clone() }.into()];
@@ -80,7 +81,7 @@ impl Store {
         }
         match was.status.filter(|status| status.phase.takes_part() && !is_replaced) {
             Some(was) if was.state != self.state.digest() => Err(format!(
-                "after entry {} its state was {}, and now is {}",
+                "after entry {} the recorded state digest is {}, but the replay has {}",
                 was.applied,
                 was.state,
                 self.state.digest()
@@ -91,7 +92,7 @@ impl Store {
 
     fn apply(&mut self, &Entry { term, index, kind, ref data }: &Entry, out: &mut Outputs) -> Result<(), String> {
         let command = Command::decode(kind, data).ok().filter(Command::is_known);
-        let applied = self.state.apply(index, &command.ok_or(format!("this build does not know entry {index}"))?);
+        let applied = self.state.apply(index, &command.ok_or(format!("this build cannot decode entry {index}"))?);
         out.notes.push(Note::Applied { index, term, state: self.state.digest() });
         out.notes.extend(applied.leases.into_iter().filter_map(|change| match change {
             LeaseChange::Granted { id, .. } => Some(Note::LeaseGranted { lease: id, index }),

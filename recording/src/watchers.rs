@@ -1,4 +1,4 @@
-//! Which watchers a member has, as far as it shows at its door.
+//! Tracks a member's active watchers by observing the inputs and effects of its steps.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,19 +10,19 @@ use detcd_core::{Effect, Input, StreamOp};
 
 use crate::codec::{Put, Take};
 
-/// The watchers of all streams.
+/// The active watchers on all watch streams of a member.
 #[derive(Clone, Debug, Default)]
 pub struct Watchers(BTreeMap<StreamId, Stream>);
 
 #[derive(Clone, Debug, Default)]
 struct Stream {
-    /// They are answered in this order.
+    /// Create requests that have no response yet. The member responds in this order.
     asked: VecDeque<WatchCreateRequest>,
     created: BTreeMap<i64, WatchCreateRequest>,
 }
 
 impl Watchers {
-    /// What a watcher was asked for with.
+    /// Returns the request that created the watcher `watch_id` on `stream`, or `None` if it is not active.
     pub fn request(&self, stream: StreamId, watch_id: i64) -> Option<&WatchCreateRequest> {
         self.0.get(&stream)?.created.get(&watch_id)
     }

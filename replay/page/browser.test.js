@@ -1,4 +1,4 @@
-// A report in a real browser; `check` runs this.
+// Tests an HTML report in a real browser. The script `check` runs this file.
 
 import assert from "node:assert/strict";
 import { env } from "node:process";

@@ -1,4 +1,4 @@
-// Faults, members and clients over time, on a canvas.
+// Draws the timeline on a canvas, with lanes for the faults, each member and the clients.
 
 /** @import { Run, Span } from "./run.js" */
 import { leading } from "./run.js";
@@ -227,11 +227,11 @@ export class Lanes {
     );
     for (const { from, to, cut = [] } of faults) {
       const names = [0, 1].map((end) => cut.filter((it) => it[end] === lane).map((it) => members[it[1 - end]].name));
-      const [unreached, unheard] = names.map((all) => [...new Set(all)].sort().join(" "));
-      const oneWay = unreached ? `does not reach ${unreached}` : `does not hear ${unheard}`;
-      const label = unreached === unheard ? `cut off from ${unheard}` : oneWay;
+      const [unreached, blocked] = names.map((all) => [...new Set(all)].sort().join(" "));
+      const oneWay = unreached ? `cannot send to ${unreached}` : `cannot receive from ${blocked}`;
+      const label = unreached === blocked ? `partitioned from ${blocked}` : oneWay;
       const box = [this.x(Math.max(from, changes[0][0])), this.x(to), y + 39, 12];
-      if ((unreached || unheard) && box[0] <= box[1]) this.bar(box, "fault", label, `× ${unreached || unheard}`, "×");
+      if ((unreached || blocked) && box[0] <= box[1]) this.bar(box, "fault", label, `× ${unreached || blocked}`, "×");
     }
   }
 

@@ -1,4 +1,4 @@
-// Which run is shown, which of its events are listed, and which one is selected.
+// The report's entry point: tracks the displayed run, the event filter and the selected event.
 
 /** @import { Run } from "./run.js" */
 import { Lanes } from "./lanes.js";
@@ -62,7 +62,7 @@ function showRun(run) {
     press.preventDefault();
     keys[press.key]();
   };
-  member.replaceChildren(new Option("Everybody", ""), ...run.members.map((it, lane) => new Option(it.name, `${lane}`)));
+  member.replaceChildren(new Option("All members", ""), ...run.members.map((it, lane) => new Option(it.name, `${lane}`)));
   showVerdict(run);
   list();
   lanes.span = Infinity;
@@ -70,14 +70,14 @@ function showRun(run) {
 }
 
 const legend = {
-  way: "way to the violation",
+  way: "causal chain",
   message: "message (zoom in)",
-  cut: "× lost",
-  unsynced: "log not durable",
-  disk: "disk at work",
-  answered: "answered",
-  refused: "refused",
-  unknown: "no answer",
+  cut: "× message lost",
+  unsynced: "log not fsynced",
+  disk: "disk I/O",
+  answered: "succeeded",
+  refused: "failed",
+  unknown: "outcome unknown",
 };
 for (const [colour, means] of Object.entries(legend)) {
   byId("legend").appendChild(make("i", "")).style.background = `var(--${colour})`;

@@ -1,4 +1,4 @@
-// The parts of the page that are text. Whatever has `data-event` selects that event when it is clicked.
+// Renders the report's text panes. Clicking an element that has `data-event` selects that event.
 
 /** @import { Run } from "./run.js" */
 import { cellsAfter, leading, when, where } from "./run.js";
@@ -85,7 +85,7 @@ export function showMoment(run, event) {
   });
   byId("members").replaceChildren(make("tr", "", ...["", ...run.columns].map((it) => make("th", "", it))), ...rows);
   const on = run.faults.filter(({ from, to }) => from <= event && event < (to ?? Infinity));
-  byId("faults").textContent = `Faults: ${on.map((fault) => fault.label).join("; ") || "none"}`;
+  byId("faults").textContent = `Active faults: ${on.map((fault) => fault.label).join("; ") || "none"}`;
   showKeys(run, event);
 }
 

@@ -1,4 +1,4 @@
-// A run as `report.rs` writes it. Events are known by their places in it, members by their lanes.
+// The data format that `report.rs` embeds. Events are identified by their index, members by their lane number.
 
 /**
  * @typedef {{from: number, to: number | null, label: string, kind: string, cut?: [number, number][]}} Span

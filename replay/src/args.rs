@@ -1,4 +1,4 @@
-//! The command line of `detcd-replay`.
+//! Command-line arguments of `detcd-replay`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,183 +11,194 @@ use detcd_sim::machine::MachineId;
 
 use crate::subjects::Subject;
 
-/// Runs a failing seed again, and shows what happened.
+/// Replay, shrink and inspect a deterministic simulator run, or a recording of real detcd members
 #[derive(Debug, Parser)]
 #[command(name = "detcd-replay", version)]
 pub struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What `detcd-replay` can do.
+/// The subcommands of `detcd-replay`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs a failure or a recording again: the same digests and the same violation, or where the two runs part
+    /// Replay a failure file or a recording, and check that it reproduces or report where it diverges
+    ///
+    /// Exits with 0 if the replay has the same state digests and the same violation, and with 1 if it diverges. With
+    /// SCENARIO:SEED or --reseed there is nothing to compare against, so the exit status is the run's verdict, as for
+    /// `detcd-sim run`.
     Run(Which),
-    /// Prints what happened, one line an event
+    /// Print the events of a run, one per line
     Trace(TraceArgs),
-    /// Looks for the smallest run that breaks the same promise, and writes it as a failure file and a scenario
+    /// Search for the smallest run that violates the same invariant, and save it as a failure file and a scenario
     Shrink(ShrinkArgs),
-    /// Tells on one page what was promised, which step broke it, and what led there
+    /// Summarize a failure: the violated invariant, the step that violated it, and the events that led to it
     Explain(ViewArgs),
-    /// Finds the last fault, operation or message without which the run passes, and shows where the two runs part
+    /// Find the latest fault, operation or message whose removal makes the run pass, and show where the runs diverge
     Diff(DiffArgs),
-    /// Writes one page for a browser: the shrunk run, and the full one behind it
+    /// Write a self-contained HTML report of a run; for a failure it has both the shrunk and the full run
     Report(ReportArgs),
-    /// Goes forwards and backwards through a run in the terminal
+    /// Step forwards and backwards through a run in an interactive terminal view
     Tui(ViewArgs),
-    /// Prints how all members stand at a moment
+    /// Print each member's Raft state, the active faults and the keys at a given time
     State(StateArgs),
 }
 
-/// Which run is meant.
+/// Arguments that select the run to replay. Every subcommand but `shrink` takes them.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Which {
-    /// A failure file of `detcd-sim run`, SCENARIO:SEED, a folder of `detcd --record`, or a folder of such folders
+    /// The run: a failure file written by `detcd-sim run`, SCENARIO:SEED, a directory written by `detcd --record`, or a
+    /// directory that holds one such directory per member
     #[arg(value_name = "FILE")]
     pub what: PathBuf,
-    /// From this virtual time on, the run has other luck
+    /// Virtual time, in milliseconds, at which --reseed takes effect; the run is unchanged before it
     #[arg(long, value_name = "MS", value_parser = parse_ms, requires = "weather", allow_hyphen_values = true)]
+    #[arg(visible_alias = "reseed-at")]
     pub from: Option<u64>,
-    /// Which luck: any number. `run` also takes A..B, and counts how many of these futures fail
-    #[arg(long, value_name = "N", value_parser = parse_weathers, requires = "from", allow_hyphen_values = true)]
+    /// Seed for network, disk and crash randomness after --from. `run` also accepts a range A..B, runs each seed in it,
+    /// and counts how many fail
+    #[arg(long = "reseed", visible_alias = "weather", value_name = "N", value_parser = parse_reseed)]
+    #[arg(requires = "from", allow_hyphen_values = true)]
     pub weather: Option<SeedRange>,
-    /// The PEM file that opens an encrypted recording
+    /// PEM file with the X25519 private key that decrypts an encrypted recording
     #[arg(long, value_name = "FILE")]
     pub private_key: Option<PathBuf>,
 }
 
-fn parse_weathers(text: &str) -> Result<SeedRange, &'static str> {
+fn parse_reseed(text: &str) -> Result<SeedRange, &'static str> {
     let one = parse_seed(text).ok().and_then(|start| Some(SeedRange { start, end: start.checked_add(1)? }));
-    one.or(parse_seeds(text).ok()).ok_or("a weather is a number, and 0..100 are a hundred of them")
+    one.or(parse_seeds(text).ok()).ok_or("expected a seed such as 7, or a range of seeds such as 0..100")
 }
 
-/// What the views of a whole run take.
+/// Arguments of `explain` and `tui`, and part of those of `report`.
 #[derive(Args, Debug)]
 pub struct ViewArgs {
-    /// The run.
+    /// The run to show.
     #[command(flatten)]
     pub which: Which,
-    /// End here, and not at the violation; the last 300,000 events are shown
+    /// Show the run up to this time instead of up to the violation; at most the last 300,000 events are shown
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub to_ms: Option<u64>,
 }
 
-/// What a run may lack.
+/// What `detcd-replay diff` may remove from a failing run to make it pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Lack {
-    /// A fault, or a crash point
+    /// An injected fault or a crash point
     Fault,
-    /// What a client asks for
+    /// A client operation
     Operation,
     /// A message between members
     Message,
 }
 
-/// What `detcd-replay diff` takes.
+/// Arguments of `detcd-replay diff`.
 #[derive(Args, Debug)]
 pub struct DiffArgs {
-    /// The run.
+    /// The failing run.
     #[command(flatten)]
     pub which: Which,
-    /// Leave out only this; by default each in this order
+    /// Only try removing this kind of event; by default faults are tried first, then operations, then messages
     #[arg(long, value_name = "WHAT")]
     pub without: Option<Lack>,
 }
 
-/// What `detcd-replay report` takes.
+/// Arguments of `detcd-replay report`.
 #[derive(Args, Debug)]
 pub struct ReportArgs {
-    /// The run.
+    /// The run to show, and up to which time.
     #[command(flatten)]
     pub view: ViewArgs,
-    /// The page; only an earlier report is written over
+    /// HTML file to write; an existing file is overwritten only if it is an earlier report
     #[arg(long, value_name = "OUT")]
     pub html: PathBuf,
-    /// Shrink for so long at most, if no NAME.shrunk.json lies beside NAME.json
+    /// Time limit for shrinking the failure. If NAME.shrunk.json exists next to NAME.json, it is used instead
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     #[arg(conflicts_with_all = ["to_ms", "from"])]
     pub for_time: Duration,
-    /// Show the run only as it is
+    /// Do not shrink; report only the given run
     #[arg(long, conflicts_with = "for_time")]
     pub no_shrink: bool,
 }
 
-/// What `detcd-replay state` takes.
+/// Arguments of `detcd-replay state`.
 #[derive(Args, Debug)]
 pub struct StateArgs {
-    /// The run.
+    /// The run to inspect.
     #[command(flatten)]
     pub which: Which,
-    /// The moment: the end of this millisecond
+    /// Print the state at the end of this millisecond of the run
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub at_ms: u64,
 }
 
-/// What `detcd-replay shrink` takes.
+/// Arguments of `detcd-replay shrink`.
 #[derive(Args, Debug)]
 pub struct ShrinkArgs {
-    /// A failure file, also one that was shrunk before; or the recording of a member that panicked or halted
+    /// A failure file (it may have been shrunk already), or the recording of a member that panicked or halted
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// The PEM file that opens an encrypted recording, and then the result
+    /// PEM file with the private key of an encrypted recording; the shrunk recording is encrypted for the same key
     #[arg(long, value_name = "FILE")]
     pub private_key: Option<PathBuf>,
-    /// The new failure file; FILE with .shrunk.json by default. The scenario goes beside it, as .toml
+    /// Path of the shrunk failure file (default: FILE with the extension .shrunk.json); its scenario is written next to
+    /// it as .toml. For a recording, the output directory (default: FILE.shrunk)
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// Take the smallest run so far after this time, or at Ctrl-C
+    /// Stop after this time, or on Ctrl-C, and keep the smallest failing run found so far
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub for_time: Duration,
-    /// Make this many runs at once; as many as there are cores by default
+    /// Number of candidate runs to simulate in parallel (default: the number of CPUs)
     #[arg(long, value_name = "N", value_parser = parse_jobs)]
     pub jobs: Option<usize>,
-    /// Print one JSON object
+    /// Print the result as one JSON object
     #[arg(long)]
     pub json: bool,
 }
 
-/// What `detcd-replay trace` takes.
+/// Arguments of `detcd-replay trace`.
 #[derive(Args, Debug)]
 pub struct TraceArgs {
-    /// The run.
+    /// The run to trace.
     #[command(flatten)]
     pub which: Which,
-    /// Leave out what happened before this virtual time
+    /// Omit events before this virtual time, in milliseconds
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub from_ms: Option<u64>,
-    /// Leave out what happened after this virtual time
+    /// Omit events after this virtual time, in milliseconds
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub to_ms: Option<u64>,
-    /// Only what happened on this machine: m2, or only 2
+    /// Show only events on this machine, such as m2 (or just 2)
     #[arg(long, value_name = "M", allow_hyphen_values = true)]
     pub node: Option<MachineId>,
-    /// With --node, keep the lines of clients and watchers
+    /// With --node, also show the events of clients and watchers
     #[arg(long, requires = "node")]
     pub with_clients: bool,
-    /// Only events of these kinds
+    /// Show only events of these kinds (comma-separated)
     #[arg(long, value_delimiter = ',', value_parser = KINDS.map(|(name, _)| name))]
     pub kind: Vec<String>,
-    /// Only this operation, and its way through the cluster. This and the next three may be repeated, and add up
+    /// Show only the client operation with this number, and its path through the cluster. --op, --watcher, --key and
+    /// --lease can be repeated and combined; an event is shown if it matches any of them
     #[arg(long, value_name = "N")]
     pub op: Vec<u64>,
-    /// Only this watcher
+    /// Show only events of the watcher with this number
     #[arg(long, value_name = "N")]
     pub watcher: Vec<u64>,
-    /// Only what is asked, written or told of this key
+    /// Show only requests, writes and watch events that involve this key
     #[arg(long)]
     pub key: Vec<String>,
-    /// Only this lease: in decimal as traces have it, or as etcdctl and violations do, with 0x before it
+    /// Show only events that involve this lease. Give the ID in decimal, as traces print it, or prefix 0x to the
+    /// hexadecimal ID that etcdctl and violation messages print
     #[arg(long, value_name = "ID", value_parser = parse_lease, allow_hyphen_values = true)]
     pub lease: Vec<i64>,
-    /// Print one JSON object an event
+    /// Print each event as one JSON object per line
     #[arg(long)]
     pub json: bool,
 }
 
 impl TraceArgs {
-    /// What the events are to be about; nothing for all.
+    /// Returns the keys, operations, watchers and leases to filter events by. An empty list means no filter.
     pub fn subjects(&self) -> Vec<Subject> {
         let mut all: Vec<_> = self.key.iter().map(|key| Subject::Keys(key.clone().into(), Vec::new())).collect();
         all.extend(self.op.iter().copied().map(Subject::Op));
@@ -199,7 +210,7 @@ impl TraceArgs {
 
 fn parse_lease(text: &str) -> Result<i64, &'static str> {
     let hexadecimal = |digits| u64::from_str_radix(digits, 16).map(u64::cast_signed);
-    text.strip_prefix("0x")
-        .map_or_else(|| text.parse(), hexadecimal)
-        .map_err(|_| "a lease is like 255; put 0x before one that etcdctl prints")
+    text.strip_prefix("0x").map_or_else(|| text.parse(), hexadecimal).map_err(
+        |_| "expected a decimal lease ID such as 255, or 0x followed by the hexadecimal ID that etcdctl prints",
+    )
 }

@@ -1,4 +1,4 @@
-//! `detcd-replay diff`: a failing run beside the nearest one that passes.
+//! `detcd-replay diff`: compares a failing run with the closest run that passes.
 
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::plan::Plan;
@@ -8,14 +8,15 @@ use crate::args::{DiffArgs, Lack};
 use crate::origin::{Origin, Simulated};
 use crate::story::{Story, matters, section};
 
-/// So many are tried of each: faults, operations, messages.
+/// Maximum number of removals tried for each kind: faults, operations and messages.
 const TRIED_MAX: usize = 50;
 const SHOWN_MAX: usize = 16;
 
-/// The page for a run; nothing if none passes that lacks one thing.
+/// Searches for one fault, operation or message whose removal makes the run pass, and returns a text that shows where
+/// the two runs diverge. Returns `None` if no removal that was tried helps.
 ///
 /// # Errors
-/// That cannot be played, or does not fail.
+/// Fails if the run cannot be replayed, or has no violation.
 pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
     let origin = Origin::of(&args.which)?;
     let run = match &origin {
@@ -23,7 +24,7 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
         Origin::Flight(flight) => return Ok(flight.failing_life()?.diff(args.without, TRIED_MAX)),
     };
     let story = Story::of(&origin, None)?;
-    let passes = || UsageError(format!("{}: with this build, that run keeps every promise", story.title));
+    let passes = || UsageError(format!("{}: the run violates no invariant with this build", story.title));
     let end = story.ending.as_ref().ok_or_else(passes)?.at_ns;
     // Faults come first: without the operation that shows a bug, a run passes for a dull reason.
     let lacks = args.without.map_or(vec![Lack::Fault, Lack::Operation, Lack::Message], |lack| vec![lack]);
@@ -37,17 +38,21 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
         },
     )?;
     let common = failing.iter().zip(&passing).take_while(|(one, other)| one.digest == other.digest).count();
-    let mut page = format!("{}\nWithout {left_out} it passes.", story.said);
-    page.extend(failing[..common].last().map(|line| format!(" The first {} events are the same.", line.event)));
+    let mut page = format!("{}\nWithout {left_out}, the run passes.", story.said);
+    page.extend(failing[..common].last().map(|line| format!(" The first {} events are identical.", line.event)));
     page.push('\n');
     for (name, lines) in [("failing", &failing[common..]), ("passing", &passing[common..])] {
         let then = lines.iter().take(1).chain(lines.iter().skip(1).filter(|line| matters(line))).take(SHOWN_MAX);
-        page += &section(&format!("The {name} run: its next step, then clients, faults and leaders"), then, SHOWN_MAX);
+        page += &section(
+            &format!("The {name} run, from the first differing event (then only clients, faults and leader changes)"),
+            then,
+            SHOWN_MAX,
+        );
     }
     Ok(Some(page))
 }
 
-/// The runs that lack one thing, the latest first.
+/// Returns the variants of the run that each omit one event of the given kind, starting with the latest event.
 fn neighbours(run: &Simulated, story: &Story, end: u64, lack: Lack) -> Vec<(String, RunOptions)> {
     let (plan, mut all) = (Plan::draw(&run.source.scenario, run.seed, &run.options), Vec::new());
     let mut add = |name: String, change: &dyn Fn(&mut RunOptions)| {

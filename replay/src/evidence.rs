@@ -1,4 +1,4 @@
-//! What a violation is about: the promise, what was to be expected beside what happened, and the way there.
+//! Collects the evidence for a violation: the invariant, the expected and actual behaviour, and the causal chain.
 
 use std::collections::BTreeSet;
 
@@ -12,46 +12,46 @@ use crate::subjects::Subject;
 
 const ROWS_MAX: usize = 6;
 
-/// What each checker stands for.
+/// The invariant that each checker enforces.
 const PROMISES: [(&str, &str); 22] = [
-    ("alarms", "While an alarm is on, what it forbids is refused; otherwise it is not."),
-    ("compactions", "History is compacted only as far as a client asked, or the leader by its own flags."),
-    ("convergence", "When the faults are over, the members serve again and come to the same state."),
-    ("determinism", "One seed gives one run."),
-    ("durability", "What is committed is durable on a quorum, and a member that starts again has what it had synced."),
-    ("elections", "A term has one leader, elected by a quorum of votes that are durable and given once."),
-    ("hashes", "All members tell the same hash of the same history."),
-    ("kernel", "A run comes to its end."),
-    ("leases", "A lease lives for its TTL from each renewal that its owner was told of. Then it ends, with its keys."),
-    ("lives", "A member that starts again shows its clients no less than it did before."),
-    ("locks", "A lock has one owner at a time, in order, on a living lease. Observers are told of each change."),
-    ("log-matching", "Logs that have the same entry agree up to it, and each leader has all that was committed."),
-    ("members", "Members change one at a time, and all agree on who they are."),
-    ("no-halt", "A member starts on whatever a crash leaves. It halts if its disk fails, and only then."),
-    ("no-panic", "No input makes an assertion of a member fail."),
-    ("permissions", "Each caller gets what its roles allow at that moment: no more, and no less."),
-    ("progress", "While a quorum of members reach each other, writes are committed."),
-    ("replicas-agree", "After the same entry, all members have the same state."),
-    ("revisions", "A member's revision never goes back, and each revision has the same events everywhere."),
-    ("serializability", "Each operation has its effect once, at one moment between its call and its answer."),
-    ("watches", "A watcher gets each event of its keys, once and in order, or is told that it was compacted."),
-    ("witness", "Nothing is compacted before it exists."),
+    ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
+    ("compactions", "History is compacted only as far as a client or the leader's auto-compaction requested."),
+    ("convergence", "After all faults have healed, the members serve again and converge to the same state."),
+    ("determinism", "The same seed always produces the same run."),
+    ("durability", "Committed entries are durable on a quorum, and a restarted member keeps all that it fsynced."),
+    ("elections", "A term has at most one leader, elected by a quorum; each member casts one durable vote per term."),
+    ("hashes", "All members report the same hash for the same history."),
+    ("kernel", "The simulation terminates."),
+    ("leases", "A lease lasts for its TTL after each acknowledged renewal, then expires and its keys are deleted."),
+    ("lives", "Reads are monotonic across restarts: a restarted member never serves older state than before."),
+    ("locks", "A lock has one owner at a time, in queue order, with a live lease. Observers see every change."),
+    ("log-matching", "Logs that share an entry are identical up to it, and every leader has all committed entries."),
+    ("members", "Membership changes one member at a time, and all members agree on it."),
+    ("no-halt", "A member recovers from any crash. It halts if its disk fails, and only then."),
+    ("no-panic", "No input makes a member panic."),
+    ("permissions", "A request is authorized if and only if the caller's roles allow it at that moment."),
+    ("progress", "Writes are committed as long as a majority of the members is connected."),
+    ("replicas-agree", "All members have the same state after applying the same entry."),
+    ("revisions", "A member's revision never decreases, and each revision has the same events on all members."),
+    ("serializability", "Each operation takes effect once, atomically, between its request and its response."),
+    ("watches", "A watcher receives every event for its keys, once and in order, or is canceled as compacted."),
+    ("witness", "No revision is compacted before it exists."),
 ];
 
-/// A statement, with the place of the event that shows it.
+/// The index of an event, and a statement about it.
 pub(crate) type Row = (usize, String);
 
-/// All is empty for a run that passes.
+/// What the views show about a violation. All fields are empty for a run that passes.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
     pub promise: &'static str,
     /// The operations, watchers and leases that the violation names.
     pub named: BTreeSet<Subject>,
-    /// What they asked for, and what the store did to their keys.
+    /// The requests of those operations and watchers, and the revisions that changed their keys.
     pub expected: Vec<Row>,
-    /// What they were told.
+    /// The responses that they received.
     pub actual: Vec<Row>,
-    /// The places of the events that led there.
+    /// The indexes of the events that led to the violation.
     pub way: BTreeSet<usize>,
 }
 
@@ -59,7 +59,7 @@ impl Evidence {
     pub fn of(story: &Story) -> Evidence {
         let (Some(ending), last) = (&story.ending, story.lines.len() - 1) else { return Evidence::default() };
         let promise = PROMISES.iter().find(|(checker, _)| *checker == ending.checker);
-        let promise = promise.map_or("The simulator itself makes no mistake.", |(_, promise)| promise);
+        let promise = promise.map_or("The simulator itself runs without an internal error.", |(_, promise)| promise);
         let mut evidence = Evidence { promise, named: named_in(&ending.detail), ..Evidence::default() };
         evidence.gather(story);
         if evidence.actual.is_empty() {
@@ -78,7 +78,8 @@ impl Evidence {
         evidence
     }
 
-    /// The call of a service in which it showed; or else how the members that it names came to be what they are.
+    /// Fallback when no response is involved: shows the Lock or Election call in which the violation appeared, or else
+    /// the faults, restarts and elections of the members that its message names.
     fn gather_by_others(&mut self, story: &Story, detail: &str) {
         let conversation = story.lines.last().and_then(|line| line.facts.conversation);
         let is_named = |name: String| detail.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
@@ -104,16 +105,17 @@ impl Evidence {
             }
             match event {
                 HistoryEvent::Invoke { op, request, .. } if is_theirs => {
-                    self.expected.push((place, format!("operation {} asks: {}", op.0, describe::request(request))));
+                    self.expected.push((place, format!("operation {} requests: {}", op.0, describe::request(request))));
                 }
                 HistoryEvent::WatchOpen { .. } if is_theirs => {
                     self.expected.push((place, story.lines[place].text.clone()))
                 }
                 HistoryEvent::Return { op, outcome } if theirs.contains(&Subject::Op(op.0)) => {
-                    self.actual.push((place, format!("operation {} is told: {}", op.0, describe::outcome(outcome))));
+                    self.actual.push((place, format!("operation {} returns: {}", op.0, describe::outcome(outcome))));
                 }
                 HistoryEvent::WatchReceive { watcher, response } if theirs.contains(&Subject::Watcher(watcher.0)) => {
-                    self.actual.push((place, format!("watcher {} gets: {}", watcher.0, describe::watched(response))));
+                    self.actual
+                        .push((place, format!("watcher {} receives: {}", watcher.0, describe::watched(response))));
                 }
                 HistoryEvent::Revision { revision, events } => revisions.push((place, revision, events)),
                 _ => {}
@@ -125,7 +127,7 @@ impl Evidence {
             rows.drain(..rows.len().saturating_sub(ROWS_MAX));
         }
         for (place, revision, events) in &revisions[revisions.len().saturating_sub(ROWS_MAX)..] {
-            self.expected.push((*place, format!("revision {revision} is: {}", describe::events(events))));
+            self.expected.push((*place, format!("revision {revision}: {}", describe::events(events))));
         }
         self.expected.sort_by_key(|row| row.0);
     }
@@ -135,7 +137,7 @@ fn is_telling(line: &TraceLine) -> bool {
     line.facts.notes.iter().any(|note| !matches!(note, detcd_core::Note::Mark(_)))
 }
 
-/// The operations, watchers and leases in the words of a checker.
+/// Extracts the operations, watchers and leases that a checker's message names.
 fn named_in(detail: &str) -> BTreeSet<Subject> {
     let words: Vec<&str> = detail.split(|c: char| !c.is_ascii_alphanumeric()).collect();
     let subject = |pair: &[&str]| match pair[0] {

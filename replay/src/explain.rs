@@ -1,4 +1,4 @@
-//! `detcd-replay explain`: the story of a violation on one page.
+//! `detcd-replay explain`: a one-page text summary of a violation and the events that led to it.
 
 use std::collections::BTreeSet;
 
@@ -11,22 +11,22 @@ use crate::origin::Origin;
 use crate::story::{Story, is_turn, section};
 use crate::subjects::Subject;
 
-/// So many lines of clients are shown. Of more, only those that have to do with the violation.
+/// Maximum number of client events shown. If there are more, only those related to the violation are kept.
 const TOLD_MAX: usize = 30;
 
-/// The page for a run.
+/// Replays the run and returns the text of its summary.
 ///
 /// # Errors
-/// That cannot be played.
+/// Fails if the run cannot be loaded or replayed.
 pub fn explain(args: &ViewArgs) -> Result<String, UsageError> {
     let story = Story::of(&Origin::of(&args.which)?, args.to_ms)?;
     let (Evidence { promise, named, way, .. }, lines) = (Evidence::of(&story), &story.lines);
     let mut page = format!("{}: {}\n", story.title, story.said);
-    page.extend(story.ending.iter().map(|_| format!("The promise: {promise}\n")));
-    page += &section("Faults, restarts and leaders", lines.iter().filter(|line| is_turn(line)), 16);
-    page += &section("What clients asked and were told, and the revisions", told(&story, named), TOLD_MAX);
-    page += &section("The way to the violation", way.iter().map(|place| &lines[*place]), 16);
-    Ok(format!("{page}\nThe members then\n{}", story.moments.table(lines.len() - 1, false).join("\n")))
+    page.extend(story.ending.iter().map(|_| format!("Invariant: {promise}\n")));
+    page += &section("Faults, restarts and leader changes", lines.iter().filter(|line| is_turn(line)), 16);
+    page += &section("Client requests, responses and revisions", told(&story, named), TOLD_MAX);
+    page += &section("Causal chain of the violation", way.iter().map(|place| &lines[*place]), 16);
+    Ok(format!("{page}\nMember state after the last event\n{}", story.moments.table(lines.len() - 1, false).join("\n")))
 }
 
 fn told(story: &Story, mut named: BTreeSet<Subject>) -> Vec<&TraceLine> {

@@ -1,4 +1,5 @@
-//! `detcd-replay run --from MS --weather A..B`: how close a run was to failing at a moment, or to passing.
+//! `detcd-replay run --from MS --reseed A..B`: reruns a simulation with different randomness after a given time, and
+//! counts the failures. This shows whether the failure was already inevitable at that time.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +10,18 @@ use detcd_sim::run::{RunOptions, Turn};
 use crate::args::Which;
 use crate::origin::{Simulated, warn};
 
-/// Runs each future, on all cores, and tells the first failure for each checker; the exit status of the worst.
+/// Runs the simulation once for each `--reseed` seed, on all CPUs, and prints the number of failures and the first
+/// failure for each checker. Without `--reseed`, runs it once and prints the verdict. Returns the exit status of the
+/// most severe verdict.
 ///
 /// # Errors
-/// The run cannot be played, or ends before that moment.
+/// Fails if the run cannot be loaded, or ends before `--from`.
 pub fn run(which: &Which, tell: fn(&str)) -> Result<u8, UsageError> {
     let run = Simulated::of(which)?;
     warn(run.warning.clone());
     let Some(((from_ms, weathers), turn)) = which.from.zip(which.weather).zip(run.options.turn) else {
         let ending = run.ending(&run.options);
-        tell(&ending.as_ref().map_or("every promise was kept".into(), trial::said));
+        tell(&ending.as_ref().map_or("all invariants held".into(), trial::said));
         return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
     };
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
@@ -28,11 +31,11 @@ pub fn run(which: &Which, tell: fn(&str)) -> Result<u8, UsageError> {
         let threads: Vec<_> = (0..jobs).map(|job| scope.spawn(move || part(job).collect::<Vec<_>>())).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("a panic is a verdict")).collect()
     });
-    tell(&format!("{} of {} futures from {from_ms} ms fail", failed.len(), weathers.end - weathers.start));
+    tell(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), weathers.end - weathers.start));
     let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(weather, it)| (&it.checker, (weather, it))).collect();
-    firsts.values().for_each(|(weather, ending)| tell(&format!("  weather {weather}: {}", trial::said(ending))));
+    firsts.values().for_each(|(weather, ending)| tell(&format!("  --reseed {weather}: {}", trial::said(ending))));
     if let Some(weather) = (weathers.start..weathers.end).find(|weather| !failed.contains_key(weather)) {
-        tell(&format!("  weather {weather}: every promise was kept"));
+        tell(&format!("  --reseed {weather}: all invariants held"));
     }
     Ok(failed.values().map(|ending| ending.kind).max().unwrap_or_default().exit_status())
 }

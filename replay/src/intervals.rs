@@ -1,4 +1,4 @@
-//! Clients' operations and watchers as intervals.
+//! Turns client operations and watchers into time intervals, which the report and the terminal view draw as bars.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::evidence::Evidence;
 use crate::story::Story;
 use crate::subjects::Subject;
 
-/// From one event to another, by their places.
+/// The lifetime of an operation or watcher, as event indexes.
 pub(crate) struct Interval {
     pub from: usize,
     pub to: Option<usize>,
@@ -17,7 +17,7 @@ pub(crate) struct Interval {
     pub kind: &'static str,
 }
 
-/// Operations and watchers, from their first event to their last.
+/// Returns an interval for each operation and watcher, from its first event to its last.
 pub(crate) fn intervals(story: &Story, evidence: &Evidence) -> Vec<Interval> {
     let (mut all, mut open) = (Vec::new(), BTreeMap::new());
     let events = story.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));

@@ -1,7 +1,10 @@
-//! Looking at a run again, simulated or recorded: the same run, compared digest by digest; the smallest one that fails
-//! alike; and its events as text, as a page, and in a terminal.
+//! Replay and inspection of runs, whether simulated or recorded on real members. This is the library behind
+//! `detcd-replay`.
 //!
-//! What this crate does *not* know: how a world is simulated or judged, how campaigns are run, real networks.
+//! It reruns a failure and compares state digests, shrinks it to the smallest run that violates the same invariant, and
+//! shows its events as text, as an HTML report or in a terminal view.
+//!
+//! Simulation and checkers are in `detcd-sim`, and campaigns in `detcd-scenarios`. This crate does no network I/O.
 
 pub mod args;
 pub mod diff;

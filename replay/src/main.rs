@@ -1,4 +1,4 @@
-//! `detcd-replay`: runs a failing seed again, and shows what happened.
+//! The `detcd-replay` program: replays, shrinks and inspects simulator runs and recordings of real members.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -22,7 +22,8 @@ fn main() -> ExitCode {
         Err(told) => return told,
     };
     // In a run, a panic is a verdict, and there may be thousands. `run` shows where one came from.
-    let is_verdict = |file: &str| !file.starts_with("replay/");
+    // Where this crate's sources were at compile time depends on how it was built or installed.
+    let is_verdict = |file: &str| !file.starts_with(file!().trim_end_matches("main.rs"));
     if !matches!(&cli.command, Command::Run(Which { from: None, .. })) {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
         Command::Report(args) => report::report(&args).map(told),
         Command::Tui(args) => tui::tui(&args).map(|()| ExitCode::SUCCESS),
         Command::Diff(args) => diff::diff(&args).map(|page| {
-            tell(page.as_deref().unwrap_or("it fails without any one of the last that were tried").trim_end());
+            tell(page.as_deref().unwrap_or("no single removal that was tried makes the run pass").trim_end());
             ExitCode::from(u8::from(page.is_none()))
         }),
         Command::Trace(args) => trace::trace(&args, io::stdout().lock()).map(|said| {
@@ -58,7 +59,7 @@ fn main() -> ExitCode {
     done.unwrap_or_else(|error| usage::refuse::<Cli>(&error))
 }
 
-/// A line for whoever reads; the status says the same to whoever does not.
+/// Prints a line to stdout. A closed pipe is ignored, because the exit status carries the same result.
 fn tell(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
@@ -69,7 +70,7 @@ fn run(file: &Path) -> Result<ExitCode, UsageError> {
         Replayed::Same { reworded } => {
             tell(&format!("reproduced: {recorded}"));
             if let Some(detail) = reworded {
-                tell(&format!("  this build says: {detail}"));
+                tell(&format!("  this build reports it as: {detail}"));
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -85,7 +86,7 @@ fn run(file: &Path) -> Result<ExitCode, UsageError> {
 
 fn shrink_life(ShrinkArgs { file, private_key, out, for_time, jobs, json }: ShrinkArgs) -> Result<String, UsageError> {
     if jobs.is_some_and(|jobs| jobs > 1) {
-        return Err(UsageError("--jobs: a recording is shrunk on one core".into()));
+        return Err(UsageError("--jobs must be 1 for a recording, which is shrunk on a single thread".into()));
     }
     let out = out.unwrap_or_else(|| file.with_added_extension(SHRUNK));
     let mut life = Flight::of(&Which { what: file, private_key, ..Which::default() })?.failing_life()?;
@@ -97,7 +98,10 @@ fn shrink_life(ShrinkArgs { file, private_key, out, for_time, jobs, json }: Shri
         true => {
             serde_json::json!({"before": {"inputs": before}, "after": {"inputs": after}, "repro": repro}).to_string()
         }
-        false => format!("with {after} of {before} inputs it {}\n  again: {}", life.end, trial::replay_command(&repro)),
+        false => {
+            let (end, command) = (&life.end, trial::replay_command(&repro));
+            format!("shrunk from {before} to {after} inputs; the member {end}\n  replay: {command}")
+        }
     })
 }
 
@@ -108,12 +112,16 @@ fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
         tell(&serde_json::to_string(&shrunk).expect("it is JSON"));
         return Ok(ExitCode::SUCCESS);
     }
-    let end = if shrunk.finished { "nothing smaller was found" } else { "shrink the result to go on" };
+    let end = if shrunk.finished {
+        "no smaller failing run was found"
+    } else {
+        "stopped early; shrink the result to continue"
+    };
     tell(&format!("before: {}\nafter:  {}\n{} runs; {end}", shrunk.before, shrunk.after, shrunk.runs));
-    tell(&format!("{}\n  again: {}", trial::said(&ending), trial::replay_command(&shrunk.repro)));
+    tell(&format!("{}\n  replay: {}", trial::said(&ending), trial::replay_command(&shrunk.repro)));
     match &shrunk.scenario {
         Some(path) => tell(&format!("  as a test: detcd-sim run {} --seed {}", trial::quoted(path), shrunk.seed)),
-        None => tell("  it needs its crash point, which no scenario can say"),
+        None => tell("  no scenario was written: the failure needs a crash point, which a scenario cannot express"),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,5 @@
-//! How members, faults and keys stand at any moment of a run; and `detcd-replay state`, which prints one.
+//! Tracks the state of members, faults and keys at every event of a run. Also implements `detcd-replay state`, which
+//! prints that state for one point in time.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,25 +17,25 @@ use detcd_sim::scenario::FaultKind;
 use crate::args::StateArgs;
 use crate::origin::{MS, Origin, window};
 
-/// What is told of a member. `last` to `applied` are places in its log.
+/// The columns of the member table. `last`, `durable`, `commit` and `applied` are log indexes.
 pub(crate) const COLUMNS: [&str; 10] =
     ["role", "term", "last", "durable", "commit", "applied", "revision", "compacted", "digest", "voters"];
 
-/// A member with the revision of its store, how far that is compacted, and its voters; nothing if it is down.
+/// A member's status, its current and compacted revisions, and its list of voters; `None` if the member is down.
 pub(crate) type Standing = Option<(NodeStatus, [Revision; 2], Rc<str>)>;
 
-/// A fault from one event to another, by their places.
+/// The period during which a fault is active, as event indexes.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
     pub from: usize,
     pub to: Option<usize>,
     pub label: String,
     pub cut: Vec<(MachineId, MachineId)>,
-    /// That of its fault, which may come on again.
+    /// The number of the fault, which may become active more than once.
     number: Option<usize>,
 }
 
-/// What changed in a run, each with the place of its event.
+/// Every change to members, faults and keys in a run, each with the index of its event.
 #[derive(Debug, Default)]
 pub(crate) struct Moments {
     pub members: BTreeMap<MachineId, Vec<(usize, Standing)>>,
@@ -46,7 +47,7 @@ pub(crate) struct Moments {
     events: usize,
 }
 
-/// As [`COLUMNS`] names them.
+/// Formats a member's state as table cells, in the order of [`COLUMNS`].
 pub(crate) fn cells(standing: &Standing) -> Vec<String> {
     let Some((it, store, voters)) = standing else { return vec!["Down".into()] };
     let role = match it.phase {
@@ -65,7 +66,7 @@ pub(crate) fn cells(standing: &Standing) -> Vec<String> {
     .concat()
 }
 
-/// A key as an event leaves it: its name, and what it has unless it is gone.
+/// Formats a write as its key and its new value; the value is `None` for a delete.
 pub(crate) fn written(event: &Event) -> (String, Option<String>) {
     let kv = event.kv.clone().unwrap_or_default();
     let (value, more) = (kv.value[..kv.value.len().min(24)].escape_ascii(), if kv.value.len() > 24 { "…" } else { "" });
@@ -74,7 +75,7 @@ pub(crate) fn written(event: &Event) -> (String, Option<String>) {
     (kv.key.escape_ascii().to_string(), (event.r#type() == EventType::Put).then_some(has))
 }
 
-/// What becomes of keys with an event.
+/// Returns the puts and deletes that happen in an event.
 fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item = &Event> {
     let told = facts
         .history
@@ -84,7 +85,7 @@ fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item = &Event> {
 }
 
 impl Moments {
-    /// Of the events so far only what still holds is kept, as if the next one had brought it. That has the place 0.
+    /// Drops the history so far and keeps only the current state, attributed to the next event, which gets index 0.
     pub fn forget(&mut self) {
         for changes in self.members.values_mut() {
             *changes = Vec::from_iter(changes.pop().map(|(_, standing)| (0, standing)));
@@ -96,7 +97,7 @@ impl Moments {
         self.events = 0;
     }
 
-    /// The next event.
+    /// Adds the changes of the next event.
     pub fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) {
         let alive = line.machine.and_then(|machine| {
             let voters = self.voters.entry(machine).or_insert_with(|| "?".into());
@@ -124,7 +125,7 @@ impl Moments {
         }
         let cutting = |name: &str| span(format!("{name}, {}", describe::cut(&facts.cut)));
         let Some((number, kind, is_on)) = facts.fault else {
-            return self.faults.extend((!facts.cut.is_empty()).then(|| cutting("left behind")));
+            return self.faults.extend((!facts.cut.is_empty()).then(|| cutting("minority stays partitioned")));
         };
         let span = match (self.firsts.get(&number), machine) {
             (Some(_), _) if !is_on => {
@@ -146,7 +147,7 @@ impl Moments {
         self.faults.push(span);
     }
 
-    /// How a member stands before the event at a place.
+    /// Returns a member's state just before the event at `index`.
     pub fn before(&self, machine: MachineId, place: usize) -> Option<&Standing> {
         let changes = self.members.get(&machine)?;
         changes[..changes.partition_point(|(at, _)| *at < place)].last().map(|(_, standing)| standing)
@@ -158,7 +159,8 @@ impl Moments {
         last.into_values()
     }
 
-    /// The keys after an event, in their order, and the place of the event that wrote each.
+    /// Returns one row for each key that exists after an event, in key order, with the index of the event that wrote
+    /// it.
     pub fn keys_with_places(&self, place: usize) -> impl Iterator<Item = (usize, String)> {
         self.last_writes(place).filter_map(|(at, event)| {
             let (key, has) = written(event);
@@ -166,12 +168,13 @@ impl Moments {
         })
     }
 
-    /// The same without the places.
+    /// Returns one row for each key that exists after an event, in key order.
     pub fn keys(&self, place: usize) -> Vec<String> {
         self.keys_with_places(place).map(|(_, row)| row).collect()
     }
 
-    /// The members after an event, and the faults that are on. What that event changed may be told as `7→8`.
+    /// Formats the members' state after an event as a table, followed by the active faults. With `shows_changes`, a
+    /// value that the event changed is shown as `7→8`.
     pub fn table(&self, place: usize, tells_changes: bool) -> Vec<String> {
         let mut rows = vec![[&[""][..], &COLUMNS].concat().into_iter().map(String::from).collect::<Vec<_>>()];
         for machine in self.members.keys() {
@@ -191,10 +194,10 @@ impl Moments {
     }
 }
 
-/// Members, faults and keys at a moment.
+/// Replays the run up to `--at-ms`, and returns a text with the members' state, the active faults and the keys.
 ///
 /// # Errors
-/// The run cannot be played.
+/// Fails if the run cannot be loaded or replayed.
 pub fn state(args: &StateArgs) -> Result<String, UsageError> {
     let (mut origin, end) = (Origin::of(&args.which)?, window(None, Some(args.at_ms)).end);
     if let Origin::Simulated(run) = &mut origin {
@@ -206,7 +209,7 @@ pub fn state(args: &StateArgs) -> Result<String, UsageError> {
         moments.take(line);
     })?;
     let mut page = vec![format!("{} after event {}, at {last_ms} ms", origin.title(), moments.events)];
-    page.extend((missing > 0).then(|| format!("  {missing} steps before it are not recorded")));
+    page.extend((missing > 0).then(|| format!("  {missing} earlier steps are not recorded")));
     page.extend(moments.table(moments.events, false));
     page.extend(moments.keys(moments.events));
     Ok(page.join("\n"))

@@ -1,4 +1,4 @@
-//! Where the events of a run come from: the simulator, or recordings of real members.
+//! The source of a run's events: either the simulator or recordings of real members.
 
 use std::io::Write as _;
 use std::ops::Range;
@@ -15,38 +15,42 @@ use crate::args::Which;
 use crate::flight::Flight;
 use crate::replay::{Recorded, Replayed, other_build};
 
-/// Nanoseconds.
+/// Nanoseconds per millisecond.
 pub(crate) const MS: u64 = 1_000_000;
 
-/// A simulated run.
+/// Everything needed to repeat a simulated run.
 #[derive(Clone, Debug)]
 pub struct Simulated {
-    /// Its scenario.
+    /// The scenario, parsed and as TOML text.
     pub source: Source,
-    /// Its seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// What is different from a plain run.
+    /// Changes to the plain run of that seed, such as removed faults, a crash point or a reseed.
     pub options: RunOptions,
-    /// Why it is not the run that its file means, if so.
+    /// A warning, if this build does not reproduce the run that the failure file describes.
     pub warning: Option<String>,
 }
 
-/// A run that can be played.
+/// A run that can be replayed, and where its events come from.
 pub enum Origin {
-    /// By the simulator.
+    /// A run of the simulator.
     Simulated(Box<Simulated>),
-    /// From recordings.
+    /// Flight recordings of real members.
     Flight(Flight),
 }
 
 impl Simulated {
-    /// Of a failure file, or SCENARIO:SEED; in the first weather that is named.
+    /// Loads the run from a failure file or from `SCENARIO:SEED`. If `--reseed` is a range, its first seed is used.
     ///
     /// # Errors
-    /// One line that says what is wrong.
+    /// Fails if the file, scenario or seed is invalid, if `--from` is after the end of the run, or if a private key is
+    /// given.
     pub fn of(Which { what, from, weather, private_key }: &Which) -> Result<Simulated, UsageError> {
         if private_key.is_some() {
-            return Err(UsageError(format!("--private-key is for a recording, and {} is no folder", what.display())));
+            return Err(UsageError(format!(
+                "--private-key applies only to recordings, and {} is not a directory",
+                what.display()
+            )));
         }
         let turn = from.zip(*weather).map(|(ms, all)| Turn { at: ms.saturating_mul(MS), weather: all.start });
         let mut run = match what.to_str().filter(|_| !what.exists()).and_then(|it| it.rsplit_once(':')) {
@@ -57,7 +61,7 @@ impl Simulated {
             None => {
                 let recorded = Recorded::read(what)?;
                 let other = other_build(&recorded.failure).filter(|_| matches!(recorded.replay(), Replayed::Parted(_)));
-                let warning = other.map(|other| format!("this is not the run of {}: {other}", what.display()));
+                let warning = other.map(|other| format!("the replay diverges from {}: {other}", what.display()));
                 Simulated { options: recorded.options(), source: recorded.source, seed: recorded.failure.seed, warning }
             }
         };
@@ -65,34 +69,36 @@ impl Simulated {
             let so_far = RunOptions { until: turn.map(|turn| turn.at), ..run.options.clone() };
             let end_ms = trial::play(&run.source, run.seed, &so_far).sim_ms;
             if from_ms > end_ms {
-                return Err(UsageError(format!("--from {from_ms}: the run ends at {end_ms} ms")));
+                return Err(UsageError(format!("--from {from_ms} is after the end of the run, at {end_ms} ms")));
             }
         }
         run.options.turn = turn;
         Ok(run)
     }
 
-    /// How it ends with these options, if badly.
+    /// Simulates the run with `options` and returns its violation, or `None` if it passes.
     pub fn ending(&self, options: &RunOptions) -> Option<Ending> {
         trial::ending_of(&trial::play(&self.source, self.seed, options))
     }
 }
 
 impl Origin {
-    /// The run that a command line names. Its [`Origin::warning`] goes to stderr.
+    /// Loads the run that the command line selects, and prints its [`Origin::warning`], if any, to stderr.
     ///
     /// # Errors
-    /// One line that says what is wrong.
+    /// Fails if the run cannot be loaded, or if `--reseed` names more than one seed.
     pub fn of(which: &Which) -> Result<Origin, UsageError> {
         match which.weather {
             _ if which.what.is_dir() => Flight::of(which).map(Origin::Flight),
-            Some(all) if all.end - all.start > 1 => Err(UsageError("--weather: only `run` takes more than one".into())),
+            Some(all) if all.end - all.start > 1 => {
+                Err(UsageError("--reseed: only `run` accepts a range of seeds".into()))
+            }
             _ => Simulated::of(which).map(|run| Origin::Simulated(Box::new(run))),
         }
         .inspect(|origin| warn(origin.warning()))
     }
 
-    /// Why what is shown may not be what happened, if so.
+    /// Returns a warning if the replay may differ from the original run, for example because another build made it.
     pub fn warning(&self) -> Option<String> {
         match self {
             Origin::Simulated(run) => run.warning.clone(),
@@ -100,31 +106,32 @@ impl Origin {
         }
     }
 
-    /// What people call it.
+    /// Returns a title for display: the scenario and seed, or the recorded members and the start time.
     pub fn title(&self) -> String {
         match self {
             Origin::Simulated(run) => {
-                let turn = run.options.turn.map(|turn| format!(", weather {} from {} ms", turn.weather, turn.at / MS));
+                let turn =
+                    run.options.turn.map(|turn| format!(", reseeded with {} at {} ms", turn.weather, turn.at / MS));
                 format!("{} (seed {}{})", run.source.scenario.name, run.seed, turn.unwrap_or_default())
             }
             Origin::Flight(flight) => flight.title(),
         }
     }
 
-    /// An ending as people read it, also if there is none.
+    /// Formats the run's verdict for display: the violation, or a statement that there was none.
     pub fn said(&self, ending: Option<&Ending>) -> String {
         match (ending, self) {
             (Some(ending), _) => trial::said(ending),
-            (None, Origin::Simulated(_)) => "every promise was kept".into(),
+            (None, Origin::Simulated(_)) => "all invariants held".into(),
             (None, Origin::Flight(_)) => "no member panicked or halted".into(),
         }
     }
 
-    /// Gives `sink` each event before the end of a window of time, with a text if it is in the window; how the run
-    /// ends, if badly.
+    /// Replays the run, and passes every event before `window.end` (in nanoseconds) to `sink`. Only the events inside
+    /// `window` get a text description. Returns the run's violation, if any.
     ///
     /// # Errors
-    /// A recording cannot be played so far.
+    /// Fails if a recording is unreadable or diverges before the end of the window.
     pub fn play(&self, window: Range<u64>, sink: &mut dyn FnMut(&TraceLine)) -> Result<Option<Ending>, UsageError> {
         let run = match self {
             Origin::Simulated(run) => run,
@@ -140,14 +147,14 @@ impl Origin {
     }
 }
 
-/// Tells a warning, if there is one.
+/// Prints the warning, if there is one, to stderr.
 pub fn warn(warning: Option<String>) {
     if let Some(warning) = warning {
         let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
 }
 
-/// From the beginning of one millisecond to the end of another, in nanoseconds.
+/// Converts an inclusive range of milliseconds to a half-open range of nanoseconds.
 pub(crate) fn window(from_ms: Option<u64>, to_ms: Option<u64>) -> Range<u64> {
     from_ms.unwrap_or(0).saturating_mul(MS)..to_ms.map_or(u64::MAX, |ms| ms.saturating_add(1).saturating_mul(MS))
 }

@@ -1,4 +1,4 @@
-//! A failure as it is shown: the shrunk run first, and the full one behind it.
+//! Pairs a failing run with its shrunk or full counterpart, so that the report and the terminal view can show both.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +23,8 @@ impl Origin {
     }
 }
 
-/// One or both, with their names. If no shrunk run lies beside a full one, it is looked for for so long.
+/// Returns the labelled timelines to show, the shrunk run first. If a full run has no shrunk file next to it, shrinks
+/// it for at most `time`; with `None` it is not shrunk.
 pub(crate) fn stories(
     origin: &Origin,
     args: &ViewArgs,
@@ -40,7 +41,7 @@ pub(crate) fn stories(
     Ok(stories)
 }
 
-/// The shrunk run of a full one that fails, or the other way round.
+/// Returns the shrunk counterpart of a full failing run, or the full counterpart of a shrunk one.
 fn companion(run: &Simulated, checker: &str, path: &Path, time: Option<Duration>) -> Option<Simulated> {
     let is_shrunk = |it: &Simulated| it.source.scenario.only.is_some();
     let first_seed = |it: &Simulated| it.source.scenario.only.as_ref().map_or(it.seed, |only| only.seed);

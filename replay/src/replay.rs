@@ -1,4 +1,4 @@
-//! `detcd-replay run`: the same run again.
+//! `detcd-replay run`: reruns a failure file and checks that the run is reproduced.
 
 use std::fmt;
 use std::path::Path;
@@ -10,53 +10,56 @@ use detcd_scenarios::usage::UsageError;
 use detcd_sim::report::RunReport;
 use detcd_sim::run::RunOptions;
 
-/// A run that is to be made again.
+/// A failure file that was loaded for replay.
 #[derive(Clone, Debug)]
 pub struct Recorded {
-    /// The file's contents.
+    /// The contents of the file.
     pub failure: Failure,
-    /// The scenario that it carries.
+    /// The scenario embedded in the file.
     pub source: Source,
 }
 
-/// What making it again came to.
+/// The result of comparing a replay with its failure file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replayed {
-    /// The same digests and the same end. The build that found it may have said that in other words.
+    /// The replay has the same state digests and the same violation.
     Same {
-        /// Those of this build, if they are others.
+        /// This build's message for the violation, if it is worded differently from the one in the file.
         reworded: Option<String>,
     },
-    /// Something else; in one line, what and from where on.
+    /// The replay diverged. The string says where and how.
     Parted(String),
 }
 
 impl Recorded {
-    /// Reads a failure file.
+    /// Reads a failure file and parses the scenario in it.
     ///
     /// # Errors
-    /// The file cannot be used; one line says why.
+    /// Fails if the file is missing, corrupt or not a failure file, or if its scenario is invalid.
     pub fn read(path: &Path) -> Result<Recorded, UsageError> {
         if path.extension().is_some_and(|it| it == "stretch") {
-            return Err(UsageError(format!("{}: it is a part of a recording; name its folder", path.display())));
+            return Err(UsageError(format!(
+                "{}: this is one segment of a recording; pass its directory",
+                path.display()
+            )));
         }
         let failure = Failure::read(path).map_err(|error| UsageError(error.to_string()))?;
         let source = catalogue::parse(&format!("{} (its scenario)", path.display()), &failure.scenario_toml)?;
         Ok(Recorded { failure, source })
     }
 
-    /// What the run leaves out, and the digests that it should have.
+    /// Returns the simulator options that repeat this run: the removed faults and operations, and the expected digests.
     pub fn options(&self) -> RunOptions {
         self.failure.options()
     }
 
-    /// Runs it again and compares.
+    /// Simulates the run again, and compares its digests and its verdict with those in the file.
     pub fn replay(&self) -> Replayed {
         self.compare(&trial::play(&self.source, self.failure.seed, &self.options()))
     }
 
-    /// Whether a run with the recorded digests ended as the recorded one: the same checker objected at the same moment.
-    /// Its words may change from build to build, and in no other way.
+    /// Returns whether the same checker failed at the same time as in the file. The message must match, too, unless
+    /// another build wrote the file.
     fn is_same_end(&self, now: &Ending) -> bool {
         let (before, found_by) = (&self.failure.verdict, &self.failure.build);
         let is_reworded = found_by.source != Build::this().source;
@@ -64,20 +67,20 @@ impl Recorded {
             && (is_reworded || now.detail == before.detail)
     }
 
-    /// Where `report`, a run with [`Recorded::options`], is not the recorded run.
+    /// Compares `report`, from a run with [`Recorded::options`], with the failure file.
     fn compare(&self, report: &RunReport) -> Replayed {
         let failure = &self.failure;
         if let Some(parting) = report.parting {
             let before = parting.event.saturating_sub(failure.trail.stride);
             return Replayed::Parted(format!(
-                "the runs part between the events {before} and {}, at {} ms",
+                "the runs diverge between events {before} and {}, at {} ms",
                 parting.event, parting.at_ms
             ));
         }
         if report.events != failure.events || report.digest.to_string() != failure.digest {
             let common = failure.trail.stride * failure.trail.points.len() as u64;
             return Replayed::Parted(format!(
-                "the runs part after event {common}: {} events with digest {} on file, {} events with digest {} now",
+                "the runs diverge after event {common}: the file has {} events and digest {}, the replay {} and {}",
                 failure.events, failure.digest, report.events, report.digest
             ));
         }
@@ -87,10 +90,13 @@ impl Recorded {
             return Replayed::Same { reworded };
         }
         if failure.verdict.checker == DETERMINISM {
-            return Replayed::Parted(format!("this run equals the one on file; there, {}", failure.verdict.detail));
+            return Replayed::Parted(format!(
+                "this replay matches the file, which reports nondeterminism: {}",
+                failure.verdict.detail
+            ));
         }
-        let now = ending.as_ref().map_or("every promise was kept".to_string(), trial::said);
-        Replayed::Parted(format!("all digests are equal, and yet the verdict is another: {now}"))
+        let now = ending.as_ref().map_or("all invariants held".to_string(), trial::said);
+        Replayed::Parted(format!("all digests match, but the verdict differs: {now}"))
     }
 }
 
@@ -101,13 +107,14 @@ impl fmt::Display for Recorded {
     }
 }
 
-/// What is different between the build that found a failure and this one, if it can explain that runs part.
+/// Returns a message that names both builds if the failure was found by a build from different sources, which can
+/// explain why a replay diverges. Returns `None` if the sources are the same.
 pub fn other_build(failure: &Failure) -> Option<String> {
     let this = Build::this();
     (failure.build.source != this.source).then(|| {
         let (found, now) = (&failure.build, &this);
         format!(
-            "it was found by a build of other sources ({} {}, now {} {})",
+            "the failure was found by a different build ({} {}, this one is {} {})",
             found.version, found.source, now.version, now.source
         )
     })
@@ -186,7 +193,7 @@ mod tests {
     fn another_verdict_on_the_same_digests_is_told() {
         let (recorded, report) = recorded(some_ending());
         assert_eq!(trial::ending_of(&report), None);
-        assert!(parted(&recorded).contains("every promise was kept"));
+        assert!(parted(&recorded).contains("all invariants held"));
     }
 
     #[test]
@@ -194,7 +201,7 @@ mod tests {
         let (mut recorded, _) = recorded(some_ending());
         recorded.failure.seed = 8;
         let line = parted(&recorded);
-        assert!(line.starts_with("the runs part between the events ") && line.ends_with(" ms"), "{line}");
+        assert!(line.starts_with("the runs diverge between events ") && line.ends_with(" ms"), "{line}");
     }
 
     #[test]
@@ -202,6 +209,6 @@ mod tests {
         let (mut recorded, _) = recorded(some_ending());
         recorded.failure.trail.points.truncate(10);
         recorded.failure.events = 10 * recorded.failure.trail.stride;
-        assert!(parted(&recorded).starts_with("the runs part after event "));
+        assert!(parted(&recorded).starts_with("the runs diverge after event "));
     }
 }

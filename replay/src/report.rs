@@ -1,5 +1,5 @@
-//! `detcd-replay report`: one page for a browser, which needs nothing else. `replay/page/` has what it is made of, and
-//! `run.js` there the form of its data.
+//! `detcd-replay report`: writes a self-contained HTML report. Its HTML, CSS and JavaScript are in `replay/page/`,
+//! where `run.js` documents the format of the embedded data.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -19,7 +19,7 @@ use crate::story::{Story, matters};
 
 const PAGE: &str = include_str!("../page/page.html");
 const STYLE: &str = include_str!("../page/page.css");
-/// Each behind those that it imports.
+/// The page's JavaScript modules, each listed after the modules that it imports.
 const MODULES: [&str; 4] = [
     include_str!("../page/run.js"),
     include_str!("../page/lanes.js"),
@@ -28,10 +28,10 @@ const MODULES: [&str; 4] = [
 ];
 const BEGINNING: &str = "<!doctype html>\n<!-- detcd-replay report -->";
 
-/// Writes the page; a line for each run in it.
+/// Writes the HTML report, and returns a summary with one line for each run in it.
 ///
 /// # Errors
-/// The run cannot be played, or the page has no place.
+/// Fails if the run cannot be replayed, or if the output file cannot be created or exists and is not a report.
 pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
     let unwritten = |error: io::Error| UsageError(format!("--html {}: {error}", args.html.display()));
     let origin = Origin::of(&args.view.which)?;
@@ -50,7 +50,7 @@ pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
     page += &format!("<script type=\"module\">\n{}</script>\n", code.collect::<String>());
     write(&args.html, &page, matches!(origin, Origin::Flight(_))).map_err(unwritten)?;
     let told = stories.iter().map(|(name, story)| format!("{name}, {} events: {}\n", story.lines.len(), story.said));
-    Ok(format!("{}open {}", told.collect::<String>(), args.html.display()))
+    Ok(format!("{}wrote {}; open it in a browser", told.collect::<String>(), args.html.display()))
 }
 
 fn check_place(path: &Path) -> io::Result<()> {
@@ -60,7 +60,7 @@ fn check_place(path: &Path) -> io::Result<()> {
     let mut first = [0; BEGINNING.len()];
     match path.is_file() && File::open(path)?.read_exact(&mut first).is_ok() && first == BEGINNING.as_bytes() {
         true => Ok(()),
-        false => Err(io::Error::other("it exists, and is no report")),
+        false => Err(io::Error::other("the file exists and is not a report; refusing to overwrite it")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! A run with its events, for the views that look back and forth in it.
+//! A replayed run with its events held in memory, for the views that need random access to them.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +12,28 @@ use crate::origin::{MS, Origin, window};
 use crate::subjects::{Subject, Subjects};
 use crate::trace::text_of;
 
-/// Of a longer run, the beginning is left out.
+/// Maximum number of events kept. The beginning of a longer run is dropped.
 const EVENTS_MAX: usize = 300_000;
 
-/// A run, and how it ended.
+/// The events of a run, the cluster state at each of them, and the verdict.
 pub(crate) struct Story {
     pub title: String,
     pub warning: Option<String>,
-    /// The text of its scenario, if it has one.
+    /// The scenario as TOML; empty for a recording.
     pub scenario: String,
-    /// One at least.
+    /// The events in order; never empty.
     pub lines: Vec<TraceLine>,
-    /// What each of them is about.
+    /// The operations, watchers, keys and leases that each event involves.
     pub about: Vec<BTreeSet<Subject>>,
-    /// How all stands at each of them.
+    /// The state of members, faults and keys at each event.
     pub moments: Moments,
     pub ending: Option<Ending>,
-    /// The ending as people read it, also if there is none.
+    /// The verdict, formatted for display.
     pub said: String,
 }
 
 impl Story {
-    /// Up to a moment, or else to the violation.
+    /// Replays the run up to `to_ms`, or up to the violation, and collects its events.
     pub fn of(origin: &Origin, to_ms: Option<u64>) -> Result<Story, UsageError> {
         Story::of_last(EVENTS_MAX, origin, to_ms)
     }
@@ -69,17 +69,17 @@ impl Story {
             Some(ms) => format!("up to {ms} ms"),
             None => origin.said(ending.as_ref()),
         };
-        said.extend((left_out > 0).then(|| format!(" (the first {left_out} events are left out)")));
+        said.extend((left_out > 0).then(|| format!(" (the first {left_out} events are omitted)")));
         let scenario = if let Origin::Simulated(run) = origin { run.source.toml.clone() } else { String::new() };
         Ok(Story { title: origin.title(), warning: origin.warning(), scenario, lines, about, moments, ending, said })
     }
 
-    /// The place of the event that set off the one at a place.
+    /// Returns the index of the event that caused the event at `index`.
     pub fn cause(&self, place: usize) -> Option<usize> {
         self.lines[place].facts.cause?.checked_sub(self.lines[0].event).map(|place| place as usize)
     }
 
-    /// An event, and what led to it since a timer, a client or a fault began that; the latest first.
+    /// Returns an event and its chain of causes, latest first, back to the timer, client or fault that started it.
     pub fn causes(&self, place: usize) -> impl Iterator<Item = usize> {
         let cause = |place: &usize| {
             self.cause(*place).filter(|cause| {
@@ -91,12 +91,12 @@ impl Story {
     }
 }
 
-/// Whether it belongs to the outline of a run: a turn, or something that clients did, saw or could have seen.
+/// Returns whether the event is a key event: a change to the cluster, a client event or a new revision.
 pub(crate) fn matters(line: &TraceLine) -> bool {
     is_turn(line) || !line.facts.history.is_empty() || line.facts.conversation.is_some()
 }
 
-/// Whether it changes the cluster: a fault, a death, a new start or leader, a snapshot.
+/// Returns whether the event changes the cluster: a fault, crash, restart, new leader, snapshot or disk corruption.
 pub(crate) fn is_turn(line: &TraceLine) -> bool {
     let facts = &line.facts;
     let counts = |note: &Note| {
@@ -108,7 +108,7 @@ pub(crate) fn is_turn(line: &TraceLine) -> bool {
         || facts.notes.iter().any(counts)
 }
 
-/// The last so many events below a heading; nothing if there are none.
+/// Formats the last `most` events under a heading. Returns an empty string if there are no events.
 pub(crate) fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a TraceLine>, most: usize) -> String {
     const WIDTH_MAX: usize = 500;
     let lines: Vec<_> = lines.into_iter().collect();
@@ -138,7 +138,7 @@ mod tests {
         let to_ms = ended.map(|to| all.lines[to].at / MS - 1).max();
         let [whole, end] = [EVENTS_MAX, 20].map(|most| {
             let Story { lines, moments, said, .. } = Story::of_last(most, &origin, to_ms).expect("it runs");
-            assert_eq!(said.contains("events are left out"), most == 20, "{said}");
+            assert_eq!(said.contains("events are omitted"), most == 20, "{said}");
             (moments.keys(lines.len()), moments.table(lines.len(), false))
         });
         assert!(whole.0.len() > 3 && whole.1[1].ends_with("m1,m2,m3,m4"), "{whole:?}");

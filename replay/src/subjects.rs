@@ -1,4 +1,4 @@
-//! What events are about: operations, watchers, keys and leases.
+//! Determines which operations, watchers, keys and leases an event involves, so that traces can be filtered by them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,21 +8,21 @@ use detcd_core::proto::mvccpb::Event;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::report::TraceLine;
 
-/// Something that an event is about.
+/// An operation, watcher, key range or lease that an event involves.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// An operation.
+    /// A client operation, by its number.
     Op(u64),
-    /// A watcher.
+    /// A watcher, by its number.
     Watcher(u64),
-    /// A key and the end of a range, as requests have them.
+    /// A key range, as `key` and `range_end` of an etcd request.
     Keys(Vec<u8>, Vec<u8>),
-    /// A lease.
+    /// A lease, by its ID.
     Lease(i64),
 }
 
 impl Subject {
-    /// The operation or watcher that begins with this, and then what it asks about.
+    /// Returns the operation or watcher that `event` starts, followed by the keys and leases in its request.
     pub(crate) fn asked_in(event: &HistoryEvent) -> Vec<Subject> {
         match event {
             HistoryEvent::Invoke { op, request, .. } => [vec![Subject::Op(op.0)], of_request(request)].concat(),
@@ -33,7 +33,7 @@ impl Subject {
         }
     }
 
-    /// Whether they are the same, or have a key in common.
+    /// Returns whether two subjects are equal or, for key ranges, overlap.
     pub fn meets(&self, other: &Subject) -> bool {
         let (Subject::Keys(start, end), Subject::Keys(other_start, other_end)) = (self, other) else {
             return self == other;
@@ -43,14 +43,15 @@ impl Subject {
     }
 }
 
-/// Follows a run, since an answer is about what was asked.
+/// Finds the subjects of a run's events. It remembers open requests, because a response has the subjects of its
+/// request.
 #[derive(Debug, Default)]
 pub struct Subjects {
     asked: BTreeMap<Subject, Vec<Subject>>,
 }
 
 impl Subjects {
-    /// Those of the next event.
+    /// Returns the subjects of `line`. Call it for every event of the run, in order.
     pub fn of(&mut self, line: &TraceLine) -> BTreeSet<Subject> {
         use detcd_core::Note::{LeaseExpired, LeaseGone, LeaseGranted};
         let mut all: BTreeSet<Subject> = line.facts.history.iter().flat_map(|event| self.of_history(event)).collect();

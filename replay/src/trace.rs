@@ -1,4 +1,4 @@
-//! `detcd-replay trace`: every event of a run as a line of text.
+//! `detcd-replay trace`: prints the events of a run, one per line, as text or JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -17,7 +17,7 @@ use crate::args::TraceArgs;
 use crate::origin::{self, Origin};
 use crate::subjects::{Subject, Subjects};
 
-/// Which events are wanted.
+/// Filters events by time and machine.
 #[derive(Clone, Copy, Debug, Default)]
 struct Window {
     from_ms: Option<u64>,
@@ -33,10 +33,10 @@ impl Window {
     }
 }
 
-/// Runs what `args` names again and prints the wanted events to `to`; what the run came to.
+/// Replays the run that `args` selects, and writes the events that match its filters to `to`. Returns the verdict.
 ///
 /// # Errors
-/// The file, the scenario or the seed is wrong.
+/// Fails if the run cannot be loaded or replayed, or if a filter is invalid.
 pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     if let (Some(from), Some(to)) = (args.from_ms, args.to_ms)
         && from > to
@@ -75,7 +75,7 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     })
 }
 
-/// The events that led to the ends of these operations, since each began, as far as the run can be played.
+/// Returns the events on the causal path from the request to the response of each of these operations.
 fn ways(origin: &Origin, ops: &[u64]) -> BTreeSet<u64> {
     let (mut causes, mut begun, mut ways) = (vec![None], BTreeMap::new(), BTreeSet::new());
     let _told_if_in_the_window = origin.play(u64::MAX..u64::MAX, &mut |line| {
@@ -130,7 +130,7 @@ fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {
     all.to_string()
 }
 
-/// An event as people read it.
+/// Formats an event as a line of text: time, machine and description.
 pub(crate) fn text_of(line: &TraceLine) -> String {
     let machine = line.machine.map_or("--".to_string(), |machine| machine.to_string());
     let (ms, us) = (line.at / 1_000_000, line.at / 1_000 % 1_000);

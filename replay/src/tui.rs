@@ -1,4 +1,4 @@
-//! `detcd-replay tui`: forwards and backwards through a run in a terminal.
+//! `detcd-replay tui`: an interactive terminal view that steps forwards and backwards through a run.
 
 use std::io::{self, Write as _};
 
@@ -15,7 +15,7 @@ use crate::story::{Story, matters};
 use crate::trace::text_of;
 
 const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  v view  r run  q";
-const FILTERS: [&str; 3] = ["outline", "all events", "the way"];
+const FILTERS: [&str; 3] = ["key events", "all events", "causal chain"];
 const VIEWS: [&str; 4] = ["events", "operations", "keys", "expected and actual"];
 const EVIDENCE: usize = 3;
 const DETAIL_ROWS: usize = 4;
@@ -24,7 +24,7 @@ struct Screen {
     story: Story,
     evidence: Evidence,
     intervals: Vec<Interval>,
-    /// That of the selected event.
+    /// The index of the selected event.
     place: usize,
     filter: usize,
     /// The lanes show the whole run, halved so often.
@@ -37,7 +37,7 @@ struct Screen {
     remark: Option<String>,
 }
 
-/// The terminal's other screen, as long as this lives.
+/// Leaves the terminal's alternate screen and restores the cursor when dropped.
 struct Taken(Term);
 
 impl Drop for Taken {
@@ -46,10 +46,10 @@ impl Drop for Taken {
     }
 }
 
-/// Shows a run until the user has seen enough.
+/// Runs the interactive terminal view until the user quits.
 ///
 /// # Errors
-/// It cannot be played, or there is no terminal.
+/// Fails if the run cannot be replayed, or if stdout is not a terminal.
 pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
     let (origin, term) = (Origin::of(&args.which)?, Term::stdout());
     if !term.is_term() {
@@ -73,7 +73,7 @@ pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
             }
         }
     };
-    show(&mut Taken(term)).map_err(|error| UsageError(format!("the terminal: {error}")))
+    show(&mut Taken(term)).map_err(|error| UsageError(format!("terminal I/O failed: {error}")))
 }
 
 fn wrapped(text: &str, width: usize) -> Vec<String> {
@@ -115,11 +115,11 @@ impl Screen {
         let has = |at: &usize| self.story.lines[*at].text.to_lowercase().contains(&self.sought);
         let around = || self.onwards(!is_forwards).filter(has).last().or(Some(self.place).filter(has));
         let found = self.onwards(is_forwards).find(has).or_else(around);
-        self.remark = found.is_none().then(|| format!("no event has \"{}\"", self.sought));
+        self.remark = found.is_none().then(|| format!("no event matches \"{}\"", self.sought));
         found
     }
 
-    /// Whether the user stays.
+    /// Handles a key press. Returns `false` if the user quits.
     fn press(&mut self, key: Key) -> bool {
         let (now, stride, last) = (self.story.lines[self.place].at, self.window().1 / 50, self.story.lines.len() - 1);
         let mut to = None;
@@ -151,7 +151,7 @@ impl Screen {
             (_, Key::Char('f')) => self.filter = (self.filter + 1) % FILTERS.len(),
             (_, Key::Char('v')) => self.view = (self.view + 1) % VIEWS.len(),
             (_, Key::Char('e')) => self.view = if self.view == EVIDENCE { 0 } else { EVIDENCE },
-            (_, Key::Char('r')) => self.remark = Some("no shrunk or full run lies beside this one".into()),
+            (_, Key::Char('r')) => self.remark = Some("no shrunk or full run was found next to this file".into()),
             (_, Key::Char('+')) => self.zoom = (self.zoom + 1).min(24),
             (_, Key::Char('-')) => self.zoom = self.zoom.saturating_sub(1),
             _ => {}
@@ -195,8 +195,11 @@ impl Screen {
         let row = |Interval { from, to, label, kind }: &Interval| {
             let (first, last) = (piece(*from), to.map_or(pieces - 1, piece));
             let (left, bar) = (first + 4, "━".repeat(last - first + 1));
-            let label =
-                if matches!(*kind, "refused" | "unknown") { format!("{label} ({kind})") } else { label.clone() };
+            let label = match *kind {
+                "refused" => format!("{label} (failed)"),
+                "unknown" => format!("{label} (outcome unknown)"),
+                _ => label.clone(),
+            };
             let row = match label.len() {
                 length if length <= left => format!("{label:>left$} {bar}"),
                 length if last + length + 2 <= pieces => format!("{:left$} {bar} {label}", ""),
@@ -212,7 +215,8 @@ impl Screen {
         let mut keys: Vec<_> = self.story.moments.keys_with_places(self.place).collect();
         keys.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
         if keys.len() > height {
-            keys[height - 1].1 = format!("  and {} more, which `state` prints", keys.len() - height + 1);
+            keys[height - 1].1 =
+                format!("  and {} more; `detcd-replay state` prints all keys", keys.len() - height + 1);
         }
         keys.into_iter()
             .map(|(at, row)| if at == self.place { style(row).reverse().to_string() } else { row })
@@ -260,7 +264,7 @@ impl Screen {
         }
         rows.extend(table);
         let name = if self.view == 0 { FILTERS[self.filter] } else { VIEWS[self.view] };
-        rows.push(rule(format!("{name}; lanes from {} to {} ms", from / MS, (from + span) / MS)));
+        rows.push(rule(format!("{name}; timeline from {} to {} ms", from / MS, (from + span) / MS)));
         let end = height.saturating_sub(DETAIL_ROWS + 2).max(rows.len() + 1);
         rows.extend(match VIEWS[self.view] {
             "events" => self.list(end - rows.len()),
@@ -307,7 +311,7 @@ mod tests {
         );
         assert!(!after("v").contains("of revision") && after("G").contains("of revision") && after("vv---") == end);
         assert!(after("/IS LEADER\n").contains("Candidate→Leader"));
-        assert!(after("/quux\n").contains("no event has") && !after("t5\n").contains("  Leader"));
+        assert!(after("/quux\n").contains("no event matches") && !after("t5\n").contains("  Leader"));
         assert!(after("e").contains("Expected: Each operation") && !screen.press(Key::Char('q')));
     }
 }

@@ -1,4 +1,5 @@
-//! How the keys of a recorded cluster change: revision by revision, or all at once where those are not recorded.
+//! Derives the key changes of a recorded cluster: revision by revision where possible, and as one diff of the store
+//! across gaps in the recording.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use detcd_sim::machine::MachineId;
 
 #[derive(Default)]
 pub(super) struct Keys {
-    /// The store as far as events have told of it.
+    /// The store as of the last revision that was emitted as an event.
     told: StoreView,
     /// The revision of each member when it was last ready for clients.
     shown: BTreeMap<MachineId, Revision>,
@@ -23,13 +24,13 @@ pub(super) struct Keys {
 /// What is known of a member's store since it last got one whole.
 pub(super) struct Followed {
     view: StoreView,
-    /// It has been the one that was told of, so they have one history.
+    /// This member's store has been the emitted one before, so the two have the same history.
     was_told: bool,
     is_ready: bool,
 }
 
 impl Keys {
-    /// Tells what is new in a member's store after a step.
+    /// Adds to `facts` the revisions that a step added to the member's store and that have not been emitted yet.
     pub fn follow(&mut self, machine: MachineId, before: Option<Followed>, step: &Step, facts: &mut Facts) -> Followed {
         let (view, told) = (&step.view, self.told.revision());
         let is_ready = step.status.readiness == Readiness::Ready || step.since.steps > 0;

@@ -1,5 +1,5 @@
-//! `shrink` and `diff` for a recorded life that ends in a panic or a halt. The other members and the disk cannot be
-//! asked again, so inputs are only left out, and the rest stay as they were.
+//! `shrink` and `diff` for a recorded incarnation that ends in a panic or halt. The peers and the disk cannot be
+//! simulated again, so inputs can only be removed; the remaining ones are replayed unchanged.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::args::Lack;
 
 type Taken = (Instant, Input);
 
-/// One life of a member.
+/// The recorded inputs of one incarnation of a member, from its start to its panic or halt.
 pub struct Life {
     pub(super) beginning: Beginning,
     pub(super) inputs: Vec<Taken>,
-    /// What the member said last.
+    /// How it ended: `panicked: MESSAGE` or `halted: REASON`.
     pub end: String,
     pub(super) names: Members,
     pub(super) key: Option<PublicKey>,
@@ -35,12 +35,12 @@ fn lack_of(input: &Input) -> Option<Lack> {
 }
 
 impl Life {
-    /// How many inputs it has.
+    /// Returns the number of inputs.
     pub fn inputs(&self) -> usize {
         self.inputs.len()
     }
 
-    /// How it ends without some of them, if badly.
+    /// Replays the inputs except those in `gone`, and returns the panic or halt message, if any.
     fn end_without(&self, gone: std::ops::Range<usize>, mut recorder: Option<&mut Recorder>) -> Option<String> {
         let mut inputs = self.inputs[..gone.start].iter().chain(&self.inputs[gone.end..]);
         let halt = caught(|| {
@@ -60,15 +60,17 @@ impl Life {
         halt.unwrap_or_else(|words| Some(format!("panicked: {words}")))
     }
 
-    /// Leaves out halves, quarters and so on, while it ends with the same words, and records the rest anew.
+    /// Removes chunks of inputs (halves, quarters and so on) as long as the member still fails with the same message,
+    /// for at most `time`. Writes the remaining inputs as a new recording to `directory`.
     ///
     /// # Errors
-    /// The folder is there already, or cannot be written.
+    /// Fails if the directory already exists or cannot be created.
     pub fn shrink(&mut self, time: Duration, folder: &Path) -> Result<(), UsageError> {
-        let wrong =
-            |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}; --out names another", folder.display()));
+        let wrong = |what: &dyn std::fmt::Display| {
+            UsageError(format!("{}: {what}; use --out to choose another path", folder.display()))
+        };
         if folder.symlink_metadata().is_ok() {
-            return Err(wrong(&"it exists"));
+            return Err(wrong(&"already exists"));
         }
         let (key, warn) = (self.key.clone(), |what: &str| eprintln!("{what}"));
         let settings = Settings { folder: folder.into(), bytes_max: u64::MAX, key, warn };
@@ -91,7 +93,7 @@ impl Life {
         Ok(())
     }
 
-    /// The last input before the fatal one without which the member goes on.
+    /// Finds the last input before the fatal one whose removal lets the member survive, and describes both inputs.
     pub(crate) fn diff(&self, lack: Option<Lack>, tried_max: usize) -> Option<String> {
         let last = self.inputs.len().checked_sub(1)?;
         let may_go = |at: &usize| lack_of(&self.inputs[*at].1).is_some_and(|its| lack.is_none_or(|lack| lack == its));
@@ -99,6 +101,6 @@ impl Life {
             (0..last).rev().filter(may_go).take(tried_max).find(|at| self.end_without(*at..at + 1, None).is_none())?;
         let [needed, fatal] =
             [at, last].map(|at| format!("step {}: {}", at + 2, describe::input(&self.inputs[at].1, &self.names)));
-        Some(format!("The member {}\n  in {fatal}\nIt goes on without\n  {needed}", self.end))
+        Some(format!("The member {}\n  in {fatal}\nIt does not fail without\n  {needed}", self.end))
     }
 }

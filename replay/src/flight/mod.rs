@@ -1,4 +1,5 @@
-//! Recordings of real members. Those of several are put in one order by their calendars.
+//! Replays flight recordings of real members (`detcd --record`). The steps of several members are merged by wall-clock
+//! time.
 
 mod keys;
 mod life;
@@ -21,18 +22,19 @@ pub use self::life::Life;
 use self::telling::{Lane, Telling};
 use crate::args::Which;
 
-/// What the folder of a shrunk recording ends with.
+/// The extension of the directory that holds a shrunk recording.
 pub const SHRUNK: &str = "shrunk";
-/// A member is down when its recording has ended so long before another one. They never end at the same moment.
+/// A member is shown as down once its recording has ended this long before another member's step. Recordings never end
+/// at exactly the same time.
 const SILENCE_NS: u64 = 500_000_000;
 
-/// The recordings of some members.
+/// The flight recordings of one or more members of a cluster.
 pub struct Flight {
     recordings: Vec<Recording>,
     /// They are `m1`, `m2` and so on, in the order of their names.
     members: Vec<Member>,
     key: Option<PrivateKey>,
-    /// Of the first step, since 1970.
+    /// The wall-clock time of the first step, in nanoseconds since the Unix epoch.
     began_ns: u64,
     warnings: Vec<String>,
 }
@@ -41,7 +43,7 @@ struct Recording {
     folder: PathBuf,
     files: Vec<PathBuf>,
     member: Member,
-    /// When each of its lives began.
+    /// The start time of each incarnation of the member in this recording.
     lives: BTreeSet<u64>,
 }
 
@@ -54,7 +56,7 @@ fn calendar_ns(step: &Step) -> u64 {
     step.since.epoch_ns.saturating_add(step.now.as_nanos())
 }
 
-/// If the member panicked or halted in this step: the checker that would object, and what the member said.
+/// If the member panicked or halted in this step, returns the name of the matching checker and the member's message.
 fn failure(step: &Step) -> Option<(&'static str, String)> {
     let halt = |done: &Done| if let Done::Over(why) = done { why.clone() } else { None };
     let halted = || step.was.done.iter().find_map(halt).map(|why| ("no-halt", format!("halted: {why}")));
@@ -62,14 +64,15 @@ fn failure(step: &Step) -> Option<(&'static str, String)> {
 }
 
 impl Flight {
-    /// The recording in a folder, or those in its folders.
+    /// Opens the recording in the directory `which.what`, or one recording in each of its subdirectories.
     ///
     /// # Errors
-    /// There is none, or one cannot be opened.
+    /// Fails if there is no recording, if one cannot be read or decrypted, if two contain the same incarnation of a
+    /// member, or if `--from` is given.
     pub fn of(which: &Which) -> Result<Flight, UsageError> {
         let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", which.what.display()));
         if which.from.is_some() {
-            return Err(wrong(&"a recording has one future; --from and --weather are for simulated runs"));
+            return Err(wrong(&"a recording cannot be reseeded; --from and --reseed apply only to simulated runs"));
         }
         let key = which.private_key.as_deref().map(PrivateKey::read).transpose().map_err(UsageError)?;
         let mut folders = vec![which.what.clone()];
@@ -83,10 +86,10 @@ impl Flight {
         let mut is_of_this_build = true;
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
             let listed = stretches(&folder)
-                .inspect_err(|error| flight.warnings.push(format!("{} is left out: {error}", folder.display())));
+                .inspect_err(|error| flight.warnings.push(format!("skipping {}: {error}", folder.display())));
             let (numbers, files): (Vec<_>, Vec<_>) = listed.unwrap_or_default().into_iter().unzip();
             for [one, next] in numbers.array_windows().filter(|[one, next]| one + 1 < *next) {
-                flight.warnings.push(format!("{} lacks the stretches between {one} and {next}", folder.display()));
+                flight.warnings.push(format!("{} lacks the segments between {one} and {next}", folder.display()));
             }
             let beginnings: Vec<_> = files.iter().filter_map(|file| Beginning::of(file, flight.key.as_ref())).collect();
             let (first, began_ns) = match (Player::new(files.clone(), flight.key.clone()).step(), beginnings.first()) {
@@ -107,16 +110,18 @@ impl Flight {
             if let Some(twin) = flight.recordings.iter().find(|it| it.member.id == id && !it.lives.is_disjoint(&lives))
             {
                 let (one, other) = (twin.folder.display(), folder.display());
-                return Err(UsageError(format!("{one} and {other} have the same life of a member; move one away")));
+                return Err(UsageError(format!(
+                    "{one} and {other} record the same incarnation of a member; move one away"
+                )));
             }
             is_of_this_build &= beginnings.iter().all(|it| it.source == SOURCE);
             flight.recordings.push(Recording { folder, files, member, lives });
         }
-        let other = "a build of other sources has recorded it; what reads and watchers get is made by this one";
+        let other = "recorded by a different build; read results and watch events are recomputed by this one";
         flight.warnings.extend((!is_of_this_build).then(|| other.into()));
         flight.members.sort_by(|one, other| one.name.cmp(&other.name));
         if flight.recordings.is_empty() {
-            flight.warnings.insert(0, "no step of a member is recorded there".into());
+            flight.warnings.insert(0, "no recorded steps found in this directory".into());
             return Err(wrong(&flight.warnings.join("; ")));
         }
         Ok(flight)
@@ -128,14 +133,14 @@ impl Flight {
         format!("the recording of {names} from Unix time {}.{:03}", ms / 1_000, ms % 1_000)
     }
 
-    /// Why what is shown may not be what happened, if so.
+    /// Returns a warning if segments are missing or unreadable, or if a different build made the recording.
     pub fn warning(&self) -> Option<String> {
         (!self.warnings.is_empty()).then(|| self.warnings.join("; "))
     }
 
     pub(crate) fn check_machine(&self, machine: MachineId) -> Result<(), UsageError> {
         let is_there = self.recordings.iter().any(|recording| self.machine(recording) == machine);
-        is_there.then_some(()).ok_or_else(|| UsageError(format!("--node {machine}: this is {}", self.title())))
+        is_there.then_some(()).ok_or_else(|| UsageError(format!("--node {machine} is not in {}", self.title())))
     }
 
     fn names(&self) -> Members {
@@ -150,10 +155,11 @@ impl Flight {
         Player::new(recording.files.clone(), self.key.clone())
     }
 
-    /// Plays each recording and tells what came of it; whether all steps came to what they did then.
+    /// Replays each recording, and passes a summary of each to `print`. Returns whether every step produced its
+    /// recorded outcome.
     ///
     /// # Errors
-    /// A file cannot be used. The recordings of other members are played all the same.
+    /// Fails if a segment is unreadable. The recordings of the other members are still replayed.
     pub fn run(&self, tell: &mut dyn FnMut(&str)) -> Result<bool, UsageError> {
         let mut are_same = Ok(true);
         'all: for recording in &self.recordings {
@@ -182,16 +188,17 @@ impl Flight {
             };
             let starts = if starts == 1 { "1 start".into() } else { format!("{starts} starts") };
             let mut said = format!("reproduced: {}: {} steps from {starts}", recording.folder.display(), steps[0]);
-            said.extend((steps[1] > 0).then(|| format!(", {} from a checkpoint, without consensus", steps[1])));
+            said.extend((steps[1] > 0).then(|| format!(", {} from a checkpoint, without Raft", steps[1])));
             said.extend(state.map(|it| format!("; after entry {} digest {}", it.applied, it.state)));
-            said += &format!("; it ends at Unix time {until_s}");
+            said += &format!("; ends at Unix time {until_s}");
             are_same = are_same.map(|so_far| so_far && parting.is_none());
             tell(&parting.map_or(said + &remarks, |how| format!("not reproduced: {how}")));
         }
         are_same
     }
 
-    /// As [`crate::origin::Origin::play`]; the ending is the first panic or halt, or the last in a window that ends.
+    /// Implements [`crate::origin::Origin::play`] for recordings. The violation is the first panic or halt; if the
+    /// window is bounded, it is the last one before the window's end.
     pub(crate) fn play(
         &self,
         window: &Range<u64>,
@@ -235,16 +242,22 @@ impl Flight {
                 ending = Some(Ending { kind: Verdict::Crash, checker: checker.into(), detail, at_ns: at });
             }
             *next = following.map_err(|stop| {
-                let before = (at / 1_000_000).checked_sub(1).map(|ms| format!("--to-ms {ms} shows what came before; "));
-                UsageError(format!("{}; {}without that file it goes on", refused(stop).0, before.unwrap_or_default()))
+                let before = (at / 1_000_000)
+                    .checked_sub(1)
+                    .map(|ms| format!("use --to-ms {ms} to see the earlier events, or "));
+                UsageError(format!(
+                    "{}; {}move that file away to replay the rest",
+                    refused(stop).0,
+                    before.unwrap_or_default()
+                ))
             })?;
         }
     }
 
-    /// The first life that is recorded from its start to a panic or a halt.
+    /// Returns the earliest incarnation that is recorded without a gap from its start to a panic or halt.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if there is no such incarnation, or if a recording cannot be replayed.
     pub fn failing_life(&self) -> Result<Life, UsageError> {
         let mut lives = Vec::new();
         for recording in &self.recordings {
@@ -263,6 +276,8 @@ impl Flight {
             }
         }
         let first = lives.into_iter().min_by_key(|(at, _)| *at).map(|(_, life)| life);
-        first.ok_or_else(|| UsageError(format!("{} has no life from a start to a panic or a halt", self.title())))
+        first.ok_or_else(|| {
+            UsageError(format!("{} does not cover a member from its start to a panic or halt", self.title()))
+        })
     }
 }

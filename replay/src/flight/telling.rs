@@ -1,5 +1,5 @@
-//! The steps of recorded members as events like the simulator's. Calls and watchers are seen where the member has them,
-//! not where its clients do.
+//! Converts the steps of recorded members into the simulator's trace events. Calls and watchers appear at the time when
+//! the member handled them, not when the client did.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use detcd_sim::report::TraceLine;
 
 use super::keys::{Followed, Keys};
 
-/// So many frames are waited for: their receiver may have no recording.
+/// Limit on the sent frames that are remembered until they arrive. The receiver may have no recording.
 const SENT_MAX: usize = 100_000;
 
-/// What all members have in common.
+/// Builds trace events from recorded steps, and holds the state that all members share.
 pub(super) struct Telling {
     members: Members,
     events: u64,
@@ -30,7 +30,7 @@ pub(super) struct Telling {
     sent: BTreeMap<(NodeId, u64), u64>,
 }
 
-/// What one member has open.
+/// One member's pending disk operations, calls and watchers.
 pub(super) struct Lane {
     pub machine: MachineId,
     role: Role,
@@ -47,13 +47,13 @@ impl Lane {
         Lane { machine, role, store, disk, calls, watchers }
     }
 
-    /// The life is over with this event.
+    /// Ends the member's incarnation at this event; its open calls and watchers end with it.
     pub fn dies(&mut self, line: &mut TraceLine) {
         let Lane { calls, watchers, machine, .. } = std::mem::replace(self, Lane::new(self.machine));
         line.facts.history.extend(calls.into_values().map(|op| HistoryEvent::Return { op, outcome: Outcome::Unknown }));
         line.facts.history.extend(watchers.into_values().map(|watcher| HistoryEvent::WatchEnd { watcher }));
         line.facts.died.push(machine);
-        line.text += &format!("; no more is recorded of this life of {machine}");
+        line.text += &format!("; the recording of this incarnation of {machine} ends");
     }
 
     fn end_watchers(&mut self, stream: StreamId) -> impl Iterator<Item = HistoryEvent> {
@@ -115,7 +115,7 @@ impl Telling {
             if let Done::Read(call, _) = done
                 && let Some(op) = lane.calls.remove(call)
             {
-                text += &format!("; operation {} is answered; with what, only a replay from the start tells", op.0);
+                text += &format!("; operation {} ends; its response needs a replay from the member's start", op.0);
                 facts.history.push(HistoryEvent::Return { op, outcome: Outcome::Unknown });
             }
         }
@@ -126,7 +126,7 @@ impl Telling {
         TraceLine { event: self.events, at, machine, node, text, facts, digest: status.state }
     }
 
-    /// The kind of its event.
+    /// Records the input in `facts`, and returns the kind of its event.
     fn input(&mut self, lane: &mut Lane, input: &Input, facts: &mut Facts) -> &'static str {
         match input {
             Input::Peer { from, frame } => {
@@ -194,7 +194,7 @@ impl Telling {
     fn words(&self, step: &Step, facts: &Facts) -> String {
         let mut words = vec![match &step.what {
             Happening::Start => format!("starts on {} files", step.since.files.len()),
-            Happening::End => "its life ends".into(),
+            Happening::End => "its incarnation ends".into(),
             Happening::Input(input) => describe::input(input, &self.members),
         }];
         words.extend(facts.notes.iter().map(|note| describe::note(note, &self.members)));
@@ -207,7 +207,7 @@ impl Telling {
         words.extend(step.was.done.iter().filter(|_| step.since.steps > 0).filter_map(|done| match done {
             Done::Sent(to, _) => Some(format!("sends to {}", self.members.name(*to))),
             Done::Disk(op, _) => Some(format!("disk {op} begins")),
-            Done::Installed => Some("takes over a snapshot".into()),
+            Done::Installed => Some("installs a snapshot".into()),
             Done::Over(why) => Some(why.as_ref().map_or("has stopped".into(), |why| format!("halts: {why}"))),
             _ => None,
         }));

@@ -1,4 +1,5 @@
-//! A run as the shrinker changes it: a scenario with everything written out, and a seed for its luck.
+//! The representation that the shrinker edits: a scenario with all its random choices written out, plus a seed for the
+//! remaining randomness (network, disk and timing).
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use toml::{Table, Value};
 
 use crate::origin::MS;
 
-/// A run to try.
+/// A candidate run.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Case {
     /// No swarm, and without `[only]`.
@@ -24,7 +25,7 @@ pub(super) struct Case {
 }
 
 impl Case {
-    /// The same run as that one.
+    /// Builds the case that reproduces the run of `scenario` with this seed and these options.
     pub fn drawn(scenario: &Scenario, seed: u64, options: &RunOptions) -> Case {
         let plan = Plan::draw(scenario, seed, options);
         let mut scenario = Scenario { expect: Expect::default(), ..scenario.settled(seed) };
@@ -43,7 +44,7 @@ impl Case {
         Case { scenario, only, seed, crash: options.crash.clone() }
     }
 
-    /// The same run, which names nothing that it does not plan.
+    /// Returns an equivalent case whose `[only]` lists name only operations and faults that are still planned.
     pub fn tidied(&self) -> Case {
         Case::drawn(&self.whole(), self.seed, &self.options())
     }
@@ -66,12 +67,12 @@ impl Case {
         Plan::draw(&self.whole(), self.seed, &self.options())
     }
 
-    /// Its scenario as it is read from a file; nothing if a file may not say that.
+    /// Serializes the scenario and parses it again. Returns `None` if it is not a valid scenario file.
     pub fn source(&self) -> Option<Source> {
         catalogue::parse("", &toml::to_string(&self.whole()).ok()?).ok()
     }
 
-    /// Its scenario for people, without what goes without saying.
+    /// Returns the scenario as TOML, omitting the fields that have their default values.
     pub fn text(&self) -> String {
         let whole = self.whole();
         let mut table = table_of(&whole);
@@ -84,17 +85,17 @@ impl Case {
         table.to_string()
     }
 
-    /// The names of its sections and fields, each section before what it has.
+    /// Returns the paths of the scenario's sections and fields, each section before its fields.
     pub fn settings(&self) -> Vec<Vec<String>> {
         paths(&table_of(&self.scenario))
     }
 
-    /// The run in which one of these is left out, if it can be.
+    /// Returns the case without the section or field at `path`, or `None` if that is required.
     pub fn without(&self, path: &[String]) -> Option<Case> {
         Some(Case { scenario: without(&table_of(&self.scenario), path).try_into().ok()?, ..self.clone() })
     }
 
-    /// What it has, up to where a run of it ended.
+    /// Counts the faults, operations, clients, members and knobs of the case, up to the end of the reported run.
     pub fn size(&self, report: &RunReport) -> Size {
         let (plan, end) = (self.plan(), ended_at(report));
         let ops = || plan.ops.iter().filter(|op| op.at <= end);
@@ -111,7 +112,7 @@ impl Case {
     }
 }
 
-/// Nothing of a run happened later. Of one in which the simulator broke off, that is not known.
+/// Returns an upper bound on the time of the run's last event; `u64::MAX` if the simulator aborted.
 pub(super) fn ended_at(report: &RunReport) -> u64 {
     if report.events == 0 { u64::MAX } else { (report.sim_ms + 1) * MS }
 }

@@ -1,4 +1,4 @@
-//! `detcd-replay shrink`: the smallest run that breaks the same promise.
+//! `detcd-replay shrink`: searches for the smallest run that violates the same invariant as a given failure.
 
 mod case;
 mod passes;
@@ -22,23 +22,28 @@ use crate::args::ShrinkArgs;
 use crate::origin::{MS, Simulated};
 use crate::replay::{Recorded, other_build};
 
-/// Shrinks a failure, and writes the result: what came of it, and how that run ends.
+/// Shrinks a failure, and writes the result as a failure file and, unless it needs a crash point, as a scenario.
+/// Returns the sizes before and after, and the violation of the shrunk run.
 ///
 /// # Errors
-/// The file cannot be used or does not fail with this build, or there is no place for the result.
+/// Fails if the input is not a valid failure file or does not fail with this build, or if an output file exists or
+/// cannot be created.
 pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     if let Some((scenario, seed)) =
         args.file.to_str().filter(|_| !args.file.exists()).and_then(|it| it.rsplit_once(':'))
     {
         return Err(UsageError(format!(
-            "shrink takes a failure file: `detcd-sim run {scenario} --seed {seed}` writes it"
+            "shrink needs a failure file; create one with `detcd-sim run {} --seed {seed}`",
+            trial::quoted(scenario)
         )));
     }
     let recorded = Recorded::read(&args.file)?;
     let repro = args.out.clone().unwrap_or_else(|| args.file.with_extension("shrunk.json"));
     let scenario = repro.with_extension("toml");
     if scenario == repro {
-        return Err(UsageError("--out names the failure file, such as small.json; the scenario goes beside it".into()));
+        return Err(UsageError(
+            "--out must not end in .toml, which is for the scenario; use a name like small.json".into(),
+        ));
     }
     // Before any time is spent.
     for path in [&repro, &scenario] {
@@ -56,7 +61,10 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     if trial::ending_of(&search.report).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
         search.bar.finish_and_clear();
         let why = other_build(&recorded.failure).map_or(String::new(), |other| format!(": {other}"));
-        return Err(UsageError(format!("{}: this run does not violate {checker} here{why}", args.file.display())));
+        return Err(UsageError(format!(
+            "{}: this run does not violate {checker} with this build{why}",
+            args.file.display()
+        )));
     }
     let before = search.best.size(&search.report);
     search.shrink();
@@ -73,7 +81,7 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     Ok((Shrunk { before, after, runs, finished, repro, scenario, seed: best.seed }, ending))
 }
 
-/// The smallest run that is found in so much time, of one that fails.
+/// Shrinks a failing run for at most `time`, and returns the smallest failing run found.
 pub(crate) fn smaller(run: &Simulated, time: Duration) -> Option<Simulated> {
     let mut search = begin(run, time, None);
     search.shrink();
@@ -95,7 +103,7 @@ fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jo
     Search { best: Case::drawn(&source.scenario, *seed, options), report, runs: 0, luck: 0, jobs, began, time, bar }
 }
 
-/// What the numbers of `[only]` stand for, as a comment.
+/// Returns a TOML comment that describes the operations and faults which `[only]` lists by number.
 fn preface(case: &Case, ending: &Ending) -> String {
     let plan = case.plan();
     let ops = plan.ops.iter().map(|op| (op.at, format!("operation {}, client {}: {:?}", op.id, op.client, op.kind)));
@@ -109,8 +117,8 @@ fn preface(case: &Case, ending: &Ending) -> String {
     format!("# With seed {}: {}\n#\n{steps}", case.seed, trial::said(ending).replace(char::is_control, " "))
 }
 
-/// Nothing is written over.
+/// Writes a new file; fails if it exists.
 fn write_new(path: &Path, text: &str) -> Result<(), UsageError> {
     let written = File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| UsageError(format!("{}: {error}; --out names another place", path.display())))
+    written.map_err(|error| UsageError(format!("{}: {error}; use --out to choose another path", path.display())))
 }

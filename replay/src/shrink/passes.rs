@@ -1,4 +1,4 @@
-//! The ways in which a run gets smaller. Each candidate has less of something and no more of anything, so it ends.
+//! The shrinking passes. Every candidate is smaller in one respect and no larger in any other, so shrinking terminates.
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
@@ -9,8 +9,8 @@ use super::case::ended_at;
 use super::search::Search;
 use crate::origin::MS;
 
-/// Into how many parts a list is cut at most, and with how many other seeds a candidate is tried. What is cheap comes
-/// first, since every run is quicker after it.
+/// Effort levels: the maximum number of chunks that a list is split into, and the number of extra seeds that each
+/// candidate is tried with. Cheap levels come first, because what they remove speeds up every later run.
 const EFFORTS: [(usize, u64); 7] = [(4, 0), (16, 0), (4, 3), (64, 1), (8, 15), (usize::MAX, 3), (32, 40)];
 
 /// What may be left out of a scenario. Bounds of time are not among it: they are the oracle's.
@@ -20,7 +20,7 @@ const SECTIONS: [&str; 6] = ["clock", "disk", "knobs", "members", "network", "us
 type List = fn(&mut Only) -> &mut BTreeSet<u64>;
 
 impl Search {
-    /// Goes on until nothing smaller is found with the greatest effort, or the time is up.
+    /// Repeats all passes until the highest effort level finds nothing smaller, or the time is up.
     pub fn shrink(&mut self) {
         let mut effort = 0;
         while let Some(&(parts, luck)) = EFFORTS.get(effort).filter(|_| !self.is_over()) {

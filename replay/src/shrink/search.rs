@@ -1,5 +1,5 @@
-//! Runs candidates on all cores, and keeps the first that fails in the same way. Which one that is does not depend on
-//! how many run at once.
+//! Runs shrink candidates in parallel, and keeps the first one that fails the same checker. The result does not depend
+//! on the number of threads.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, Receiver};
@@ -13,14 +13,14 @@ use indicatif::ProgressBar;
 
 use super::case::Case;
 
-/// The smallest failing run so far, and what is left to look for a smaller one.
+/// The state of a shrink: the smallest failing run so far, and the remaining budget.
 pub(super) struct Search {
     pub best: Case,
     pub report: RunReport,
-    /// How many runs were looked at.
+    /// The number of candidate runs evaluated so far.
     pub runs: u64,
-    /// With how many other seeds a candidate is tried. What is left out moves everything behind it in time, and a race
-    /// that was lost by that may be won again with other luck.
+    /// The number of extra seeds that each candidate is tried with. Removing an event shifts the timing of everything
+    /// after it, which can hide a race; another seed may trigger the race again.
     pub luck: u64,
     pub jobs: usize,
     pub began: Instant,
@@ -33,7 +33,7 @@ impl Search {
         self.began.elapsed() >= self.time || interrupt::has_come()
     }
 
-    /// Takes the first of these that fails as the best one does; its place among them.
+    /// Makes the first candidate that fails the same checker the new best case, and returns its index.
     pub fn take_first(&mut self, candidates: impl IntoIterator<Item = Case>) -> Option<usize> {
         let (best, luck, salt) = (self.best.clone(), self.luck, self.runs);
         let others = candidates.into_iter().enumerate().filter(|(_, case)| *case != best);

@@ -1,4 +1,4 @@
-//! `detcd-replay` as a user meets it.
+//! Tests the `detcd-replay` program's `run`, `trace` and `shrink` subcommands, its help and its error messages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -61,8 +61,8 @@ fn a_file_of_an_earlier_build_is_run_again() {
     let text = String::from_utf8(output.stdout).expect("text");
     assert!(text.contains("reproduced: stuck (seed 85), 571 events"), "{text}");
     match output.status.code() {
-        Some(0) => assert!(text.contains("this build says: 100 ms after all faults: m1 differs"), "{text}"),
-        Some(1) => assert!(text.contains("found by a build of other sources (0.1.0 15a66c32df0a13d8, "), "{text}"),
+        Some(0) => assert!(text.contains("this build reports it as: 100 ms after all faults: m1 differs"), "{text}"),
+        Some(1) => assert!(text.contains("found by a different build (0.1.0 15a66c32df0a13d8, "), "{text}"),
         other => panic!("{other:?}: {text}"),
     }
 }
@@ -187,8 +187,8 @@ fn shrinking_without_time_gives_the_same_run_and_writes_over_nothing() {
     let file = failure_in(folder.path());
     let Shrunk { finished, repro, .. } = shrunk(&[path(&file), "--for=1ms"]);
     assert!(!finished);
-    assert!(refused(&["shrink", path(&file)]).contains("--out names another place"));
-    assert!(refused(&["shrink", path(&file), "--out", path(&file)]).contains("--out names another place"));
+    assert!(refused(&["shrink", path(&file)]).contains("use --out to choose another path"));
+    assert!(refused(&["shrink", path(&file), "--out", path(&file)]).contains("use --out to choose another path"));
     assert!([path(&file), &repro].iter().all(|file| detcd_replay(&["run", file]).status.success()));
 }
 
@@ -200,4 +200,32 @@ fn a_run_that_does_not_fail_so_is_not_shrunk() {
     let file = failure.write(folder.path()).expect("there is room");
     assert!(refused(&["shrink", path(&file)]).contains("does not violate watches"));
     assert_eq!(fs::read_dir(folder.path()).expect("it is there").count(), 1);
+}
+
+#[test]
+fn the_printed_replay_command_works_outside_a_checkout() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (bin, work) = (directory.path().join("bin"), directory.path().join("with space"));
+    [&bin, &work].into_iter().try_for_each(fs::create_dir).expect("they are created");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_detcd-replay"), bin.join("detcd-replay")).expect("it is linked");
+    // Only `detcd-replay` is on the PATH, so a command that needs cargo or the repository fails.
+    let shell = |command: &str| {
+        let output = Command::new("/bin/sh").args(["-c", command]).env("PATH", &bin).current_dir(&work).output();
+        let output = output.expect("the shell runs");
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let summary = shell(&format!("detcd-replay shrink --for=1ms {}", trial::quoted(path(&failure_in(&work)))));
+    let command = summary.lines().find_map(|line| line.strip_prefix("  replay: ")).expect("it prints a command");
+    assert!(shell(command).starts_with("reproduced: "));
+    assert!(shell("detcd-replay state calm:1 --at-ms 100").starts_with("calm (seed 1) "), "the catalogue is built in");
+}
+
+#[test]
+fn a_wrong_reseed_is_refused_under_both_of_its_names() {
+    for flag in ["--reseed", "--weather"] {
+        assert!(refused(&["run", "calm:7", "--from", "5", flag, "x"]).contains("expected a seed"));
+        assert!(refused(&["run", "calm:7", flag, "1"]).contains("--from"));
+        assert!(refused(&["trace", "calm:7", "--from", "5", flag, "0..2"]).contains("only `run` accepts a range"));
+    }
 }

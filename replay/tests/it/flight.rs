@@ -1,4 +1,5 @@
-//! Recordings under all tools. The member is alone, and its disk says yes to everything.
+//! Tests every subcommand on flight recordings. The recorded member is a single-node cluster whose disk operations all
+//! succeed.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -104,17 +105,17 @@ fn a_member_that_panics_leaves_all_that_the_tools_need() {
     expect(here, "trace r --to-ms 100", 0, "up to 100 ms, no member panicked");
     expect(here, "state r --at-ms 4650", 0, r#"k1 = "v1" of revision 3"#);
     expect(here, "report r --html r.html", 0, "Recording");
-    assert!(expect(here, "diff r", 0, "It goes on without").ends_with("stream 1 opens\n"));
-    expect(here, "shrink r", 0, "again: detcd-replay run r.shrunk");
+    assert!(expect(here, "diff r", 0, "It does not fail without").ends_with("stream 1 opens\n"));
+    expect(here, "shrink r", 0, "replay: detcd-replay run r.shrunk");
     assert!(expect(here, "trace r.shrunk", 0, "PANIC").lines().count() < 30);
-    expect(here, "shrink r", 64, "it exists");
+    expect(here, "shrink r", 64, "already exists");
     expect(here, "explain .", 0, "the recording of m1 (alone) from");
-    expect(here, "shrink r --out twin", 0, "again");
-    expect(here, "explain .", 64, "the same life of a member");
-    expect(here, "run r/0000000001.stretch", 64, "name its folder");
+    expect(here, "shrink r --out twin", 0, "replay: ");
+    expect(here, "explain .", 64, "the same incarnation of a member");
+    expect(here, "run r/0000000001.stretch", 64, "pass its directory");
     record_as(Beginning { epoch_ns: 20_000_000_000, ..beginning(1) }, &here.join("r"), u64::MAX, inputs(1), |_| ());
     expect(here, "explain r --to-ms 99999", 0, "up to 99999 ms; before that, no-panic violated");
-    expect(here, "run r --from 1 --weather 1", 64, "one future");
+    expect(here, "run r --from 1 --weather 1", 64, "cannot be reseeded");
 }
 
 #[test]
@@ -126,12 +127,12 @@ fn a_full_recording_loses_its_beginning_and_goes_on_from_a_checkpoint() {
     let files = stretches(&here.join("full")).expect("it is there");
     assert!(files.iter().map(|(_, path)| path.metadata().expect("it is there").len()).sum::<u64>() <= 160_000);
     let whole = expect(here, "run whole", 0, "from 1 start;");
-    expect(here, "run full", 0, &format!("without consensus;{}", whole.split_once(';').expect("a digest").1));
+    expect(here, "run full", 0, &format!("without Raft;{}", whole.split_once(';').expect("a digest").1));
     expect(here, "trace full --key k1", 0, r#"revisions [600]: put "k1"="v598""#);
     expect(here, "trace full --key k1", 0, r#"version=200 value="v598""#);
     record(&here.join("small"), 20_000, inputs(600), |_| ());
     expect(here, "trace small", 0, "makes revision");
-    expect(here, "shrink full", 64, "no life from a start");
+    expect(here, "shrink full", 64, "does not cover a member from its start");
 }
 
 #[test]
@@ -145,7 +146,7 @@ fn a_step_that_comes_to_something_else_is_named_with_and_without_consensus() {
             }
         }
     };
-    for (bytes_max, how) in [(u64::MAX, "it did Applied"), (160_000, "its state was")] {
+    for (bytes_max, how) in [(u64::MAX, "the recording has Applied"), (160_000, "the recorded state digest is")] {
         let folder = tempfile::tempdir().expect("a folder");
         record(folder.path(), bytes_max, inputs(600), meddle);
         expect(folder.path(), "run .", 1, how);
@@ -155,7 +156,7 @@ fn a_step_that_comes_to_something_else_is_named_with_and_without_consensus() {
 #[test]
 fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
     let folder = tempfile::tempdir().expect("a folder");
-    expect(folder.path(), "run .", 64, "no step of a member");
+    expect(folder.path(), "run .", 64, "no recorded steps");
     record(folder.path(), u64::MAX, inputs(5), |_| ());
     let (_, path) = stretches(folder.path()).expect("it is there").remove(0);
     let whole = fs::read(&path).expect("it is there");
@@ -164,18 +165,18 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
         (whole[..whole.len() - 3].to_vec(), 0, "reproduced"),
         ([&whole[..], &[0; 4_096]].concat(), 0, "reproduced"),
         ([&whole[..whole.len() / 512 * 512], &[0; 4_096]].concat(), 0, "reproduced"),
-        ([&whole[..], &[0; 4_096], &[1]].concat(), 64, "damaged at offset"),
-        (flipped(0), 64, "not a recording"),
-        (flipped(16), 64, "of version 2"),
-        (flipped(33), 64, "damaged at offset 30"),
-        (flipped(whole.len() - 1), 64, "damaged at offset"),
+        ([&whole[..], &[0; 4_096], &[1]].concat(), 64, "corrupt block at offset"),
+        (flipped(0), 64, "not a detcd recording"),
+        (flipped(16), 64, "format version 2"),
+        (flipped(33), 64, "corrupt block at offset 30"),
+        (flipped(whole.len() - 1), 64, "corrupt block at offset"),
     ] {
         fs::write(&path, bytes).expect("written");
         expect(folder.path(), "run .", status, part);
     }
-    let refusal = expect(folder.path(), "explain .", 64, "shows what came before");
+    let refusal = expect(folder.path(), "explain .", 64, "to see the earlier events");
     let ms = refusal.split(' ').skip_while(|word| *word != "--to-ms").nth(1).expect("a time");
-    expect(folder.path(), &format!("explain . --to-ms {ms}"), 0, "The members then");
+    expect(folder.path(), &format!("explain . --to-ms {ms}"), 0, "Member state after the last event");
     expect(folder.path(), &format!("trace . --op 1 --to-ms {ms}"), 0, "no member panicked");
 }
 
@@ -214,10 +215,10 @@ fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
     expect(here, "run .", 0, "steps are not recorded");
     expect(here, "explain .", 0, "GAP: ");
     expect(here, "trace . --key gone --kind call", 0, "GAP: ");
-    expect(here, "state . --at-ms 99999", 0, "steps before it are not recorded");
+    expect(here, "state . --at-ms 99999", 0, "earlier steps are not recorded");
     expect(here, "report . --html page.html", 0, "Recording");
     assert!(fs::read_to_string(here.join("page.html")).expect("it is there").contains("gap in the recording of m1"));
-    expect(here, "explain .", 0, "lacks the stretches between 1 and 3");
+    expect(here, "explain .", 0, "lacks the segments between 1 and 3");
     assert_eq!(keys(), whole);
     fs::remove_file(&files[0].1).expect("it is there");
     assert_eq!(keys(), whole);
@@ -317,7 +318,7 @@ fn a_member_whose_first_step_differs_is_named_and_the_others_are_played() {
     let meddle = |out: &mut Outputs| out.effects.push(Effect::Stopped);
     record_as(beginning(1), &folder.path().join("1"), u64::MAX, inputs(1), meddle);
     record_as(beginning(2), &folder.path().join("2"), u64::MAX, inputs(1), |_| ());
-    assert!(expect(folder.path(), "run .", 1, "in step 1 of that life").contains("reproduced: ./2: "));
+    assert!(expect(folder.path(), "run .", 1, "at step 1 of the incarnation").contains("reproduced: ./2: "));
 }
 
 #[test]
@@ -335,7 +336,10 @@ fn what_another_build_has_recorded_is_shown_with_a_warning() {
         let folder = tempfile::tempdir().expect("a folder");
         record_as(Beginning { source: source.into(), ..beginning(1) }, folder.path(), u64::MAX, inputs(1), |_| ());
         for words in ["run .", "trace .", "explain ."] {
-            assert_eq!(expect(folder.path(), words, 0, "").contains("warning: a build of other sources"), is_other);
+            assert_eq!(
+                expect(folder.path(), words, 0, "").contains("warning: recorded by a different build"),
+                is_other
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The views of a run, on the planted failure: a checker is lied to about the twentieth put.
+//! Tests the views of a run (`trace`, `explain`, `diff`, `state`, `report`) and reseeding. They use the `must-fail`
+//! scenario, which feeds a checker a wrong response to the twentieth put.
 
 use std::process::Command;
 
@@ -41,11 +42,12 @@ fn the_story_has_the_leader_the_last_step_and_the_members() {
         "serializability violated",
         "is Leader in term",
         trace.lines().last().expect("one"),
-        "The promise: Each operation",
+        "Invariant: Each operation",
     ] {
         assert!(page.contains(part), "{part} in {page}");
     }
-    let members: Vec<&str> = page.split_once("The members then").expect("a table").1.split_whitespace().collect();
+    let members: Vec<&str> =
+        page.split_once("Member state after the last event").expect("a table").1.split_whitespace().collect();
     assert!(members.windows(2).any(|cells| matches!(cells, ["m3", "Follower" | "Leader"])), "{page}");
     assert!(page.lines().count() < 90);
 }
@@ -61,9 +63,9 @@ fn the_nearest_run_that_passes_lacks_one_thing() {
 }
 
 #[test]
-fn futures_are_counted_and_each_can_be_looked_at() {
+fn reseeded_runs_are_counted_and_each_can_be_inspected() {
     assert!(
-        said(&["run", RUN, "--from", "500", "--weather", "0..4"], 1).starts_with("4 of 4 futures from 500 ms fail")
+        said(&["run", RUN, "--from", "500", "--weather", "0..4"], 1).starts_with("4 of 4 runs reseeded at 500 ms fail")
     );
     let is_same = |ms| events(&["--to-ms", ms]) == events(&["--to-ms", ms, "--from", "1500", "--weather", "7"]);
     assert!(is_same("1499") && !is_same("1700"));
@@ -72,6 +74,19 @@ fn futures_are_counted_and_each_can_be_looked_at() {
     said(&["run", RUN, "--from", "99999999", "--weather", "1"], 64);
     said(&["explain", RUN, "--from", "99999999", "--weather", "1"], 64);
     said(&["trace", RUN, "--from", "5", "--weather", "0..2"], 64);
+}
+
+#[test]
+fn reseed_and_reseed_at_are_the_same_flags_as_weather_and_from() {
+    let trace = |[at, seed]: [&str; 2]| events(&["--to-ms", "1700", at, "1500", seed, "7"]);
+    let reseeded = trace(["--from", "--weather"]);
+    assert!(reseeded == trace(["--from", "--reseed"]) && reseeded == trace(["--reseed-at", "--reseed"]));
+    assert!(reseeded != events(&["--to-ms", "1700"]));
+    let help = said(&["run", "--help"], 0);
+    assert!(
+        ["--reseed <N>", "--weather", "--from <MS>", "--reseed-at"].iter().all(|flag| help.contains(flag)),
+        "{help}"
+    );
 }
 
 #[test]
@@ -84,7 +99,7 @@ fn a_report_replaces_a_report_and_nothing_else() {
     let data = page.split_once("title=\"Full run\">").and_then(|it| it.1.split_once('<')).expect("its data").0;
     let data: Value = serde_json::from_str(data).expect("JSON");
     assert_eq!(data["text"].as_array().map(Vec::len), Some(events(&[]).len()));
-    assert!(data["actual"][0][1].as_str().is_some_and(|told| told.contains("is told: Put")), "{}", data["actual"]);
+    assert!(data["actual"][0][1].as_str().is_some_and(|told| told.contains("returns: Put")), "{}", data["actual"]);
     std::fs::write(&path, "mine").expect("written");
     report(64);
     assert_eq!(std::fs::read(&path).expect("it is there"), b"mine");
@@ -115,7 +130,7 @@ fn a_view_of_another_run_than_the_files_says_so() {
         let output =
             report.args(["report", &file, "--no-shrink", "--html"]).arg(&page).output().expect("it can be run");
         for text in [output.stderr, std::fs::read(&page).expect("it is there")] {
-            assert_eq!(String::from_utf8_lossy(&text).contains("this is not the run of"), is_another);
+            assert_eq!(String::from_utf8_lossy(&text).contains("the replay diverges from"), is_another);
         }
     }
 }
