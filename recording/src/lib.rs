@@ -10,8 +10,8 @@
 //! This crate does not depend on the network or the simulator. Displaying the steps is the job of `detcd-replay`.
 
 mod codec;
+mod directory;
 mod file;
-mod folder;
 mod inputs;
 mod keys;
 mod outcome;

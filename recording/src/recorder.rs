@@ -13,7 +13,7 @@ use std::time::Duration;
 use detcd_core::types::Term;
 use detcd_core::{Effect, Input, Instant, NodeStatus, Note, Outputs, Phase, Readiness, StoreView};
 
-use crate::folder::Folder;
+use crate::directory::Folder;
 use crate::keys::PublicKey;
 use crate::outcome;
 use crate::record::{self, Beginning};

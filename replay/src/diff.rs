@@ -6,7 +6,7 @@ use detcd_sim::run::RunOptions;
 
 use crate::args::{DiffArgs, Lack};
 use crate::origin::{Origin, Simulated};
-use crate::story::{Story, matters, section};
+use crate::timeline::{Story, matters, section};
 
 /// Maximum number of removals tried for each kind: faults, operations and messages.
 const TRIED_MAX: usize = 50;

@@ -7,8 +7,8 @@ use detcd_sim::describe;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::report::TraceLine;
 
-use crate::story::{Story, is_turn};
 use crate::subjects::Subject;
+use crate::timeline::{Story, is_turn};
 
 const ROWS_MAX: usize = 6;
 

@@ -8,8 +8,8 @@ use detcd_sim::report::TraceLine;
 use crate::args::ViewArgs;
 use crate::evidence::Evidence;
 use crate::origin::Origin;
-use crate::story::{Story, is_turn, section};
 use crate::subjects::Subject;
+use crate::timeline::{Story, is_turn, section};
 
 /// Maximum number of client events shown. If there are more, only those related to the violation are kept.
 const TOLD_MAX: usize = 30;

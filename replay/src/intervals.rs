@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use detcd_sim::history::{HistoryEvent, Outcome};
 
 use crate::evidence::Evidence;
-use crate::story::Story;
 use crate::subjects::Subject;
+use crate::timeline::Story;
 
 /// The lifetime of an operation or watcher, as event indexes.
 pub(crate) struct Interval {

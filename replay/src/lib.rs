@@ -11,15 +11,19 @@ pub mod diff;
 mod evidence;
 pub mod explain;
 pub mod flight;
-pub mod futures;
 mod intervals;
 pub mod moments;
 pub mod origin;
 mod pair;
 pub mod replay;
 pub mod report;
+pub mod reseed;
 pub mod shrink;
-mod story;
 pub mod subjects;
+mod timeline;
 pub mod trace;
 pub mod tui;
+
+/// The former name of [`reseed`].
+#[doc(hidden)]
+pub use reseed as futures;

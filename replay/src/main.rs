@@ -8,7 +8,7 @@ use detcd_replay::args::{Cli, Command, ShrinkArgs, Which};
 use detcd_replay::flight::{Flight, SHRUNK};
 use detcd_replay::origin::warn;
 use detcd_replay::replay::{Recorded, Replayed, other_build};
-use detcd_replay::{diff, explain, futures, moments, report, trace, tui};
+use detcd_replay::{diff, explain, moments, report, reseed, trace, tui};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::{interrupt, trial};
 
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
             .and_then(|it| it.run(&mut tell))
             .map(|are_same| u8::from(!are_same).into()),
         Command::Run(Which { what, from: None, private_key: None, .. }) if what.exists() => run(&what),
-        Command::Run(which) => futures::run(&which, tell).map(ExitCode::from),
+        Command::Run(which) => reseed::run(&which, tell).map(ExitCode::from),
         Command::Shrink(args) if args.file.is_dir() || args.private_key.is_some() => shrink_life(args).map(told),
         Command::Shrink(args) => shrink(&args),
         Command::Explain(args) => explain::explain(&args).map(told),

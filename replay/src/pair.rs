@@ -9,7 +9,7 @@ use detcd_scenarios::usage::UsageError;
 use crate::args::{ViewArgs, Which};
 use crate::origin::{Origin, Simulated};
 use crate::shrink::smaller;
-use crate::story::Story;
+use crate::timeline::Story;
 
 const SHRUNK: &str = "Shrunk run";
 

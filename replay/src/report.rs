@@ -15,7 +15,7 @@ use crate::intervals::{Interval, intervals};
 use crate::moments::{COLUMNS, Span, cells, written};
 use crate::origin::Origin;
 use crate::pair;
-use crate::story::{Story, matters};
+use crate::timeline::{Story, matters};
 
 const PAGE: &str = include_str!("../page/page.html");
 const STYLE: &str = include_str!("../page/page.css");

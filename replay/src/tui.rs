@@ -11,7 +11,7 @@ use crate::intervals::{Interval, intervals};
 use crate::moments::cells;
 use crate::origin::{MS, Origin};
 use crate::pair;
-use crate::story::{Story, matters};
+use crate::timeline::{Story, matters};
 use crate::trace::text_of;
 
 const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  v view  r run  q";

@@ -1,9 +1,9 @@
 //! Replays flight recordings of real members (`detcd --record`). The steps of several members are merged by wall-clock
 //! time.
 
+mod events;
+mod incarnation;
 mod keys;
-mod life;
-mod telling;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,8 +18,8 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::members::Members;
 use detcd_sim::report::TraceLine;
 
-pub use self::life::Life;
-use self::telling::{Lane, Telling};
+use self::events::{Lane, Telling};
+pub use self::incarnation::Life;
 use crate::args::Which;
 
 /// The extension of the directory that holds a shrunk recording.

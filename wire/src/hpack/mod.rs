@@ -1,12 +1,12 @@
 //! Fields of requests, as HPACK compresses them (RFC 7541), and the few fields that this server says itself.
 
+mod encoder;
 mod huffman;
-mod say;
 mod table;
 
 use bytes::Bytes;
 
-pub use self::say::Speaker;
+pub use self::encoder::Speaker;
 use self::table::Table;
 
 /// How large the table may become that a client fills: the standard's first value, which this server never changes.
