@@ -22,7 +22,7 @@ use crate::record;
 const CHUNK_BYTES: usize = 256 << 10;
 const SERVED: &str = "served";
 
-pub(crate) struct Folder {
+pub(crate) struct Directory {
     path: PathBuf,
     key: Option<PublicKey>,
     bytes_max: u64,
@@ -35,19 +35,19 @@ pub(crate) struct Folder {
     writer: Writer,
 }
 
-impl Folder {
+impl Directory {
     /// Locks the directory, creating it if needed, and starts a new segment after the existing ones.
-    pub fn open(path: PathBuf, key: Option<PublicKey>, bytes_max: u64) -> io::Result<Folder> {
+    pub fn open(path: PathBuf, key: Option<PublicKey>, bytes_max: u64) -> io::Result<Directory> {
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let lock = File::open(&path)?;
         lock.try_lock().map_err(|_| io::Error::other("it is in use; each member needs its own recording directory"))?;
-        let there = file::stretches(&path)?;
+        let there = file::segments(&path)?;
         let number = there.last().map_or(1, |(number, _)| number.saturating_add(1));
         let sized = |(number, path): (u64, PathBuf)| fs::metadata(path).map(|it| (number, it.len()));
         let older = there.into_iter().map(sized).collect::<io::Result<_>>()?;
         let writer = Writer::create(&path.join(file::name(number)), key.as_ref())?;
         let served = fs::read_to_string(path.join(SERVED)).ok().and_then(|text| text.parse().ok());
-        Ok(Folder { path, key, bytes_max, lock, older, served, number, writer })
+        Ok(Directory { path, key, bytes_max, lock, older, served, number, writer })
     }
 
     /// Releases the lock, so that another recorder can use the directory. Nothing may be written afterwards.
@@ -65,7 +65,7 @@ impl Folder {
 
     /// Picks the segment to evict: failed starts other than the first, then the oldest, and finally the last one that
     /// served.
-    fn next_to_go(&self) -> Option<u64> {
+    fn next_to_evict(&self) -> Option<u64> {
         let rank = |number: &u64| match self.served.and_then(|served| number.checked_sub(served)) {
             Some(2..) => 0,
             None | Some(1) => 1,
@@ -74,7 +74,7 @@ impl Folder {
         self.older.keys().copied().min_by_key(rank)
     }
 
-    pub fn next_stretch(&mut self) -> io::Result<()> {
+    pub fn next_segment(&mut self) -> io::Result<()> {
         self.older.insert(self.number, self.writer.bytes);
         self.number += 1;
         self.writer = Writer::create(&self.path.join(file::name(self.number)), self.key.as_ref())?;
@@ -87,18 +87,18 @@ impl Folder {
 
     /// Returns whether `records` fit into the current segment. A segment may use half of the size limit, so the last
     /// segment that fitted survives any number of starts that do not fit.
-    pub fn has_room(&self, records: &[u8]) -> bool {
+    pub fn has_capacity(&self, records: &[u8]) -> bool {
         self.bytes_with(records) <= self.bytes_max / 2
     }
 
     pub fn block(&mut self, records: &[u8]) -> io::Result<()> {
-        if !self.has_room(records) {
+        if !self.has_capacity(records) {
             fs::remove_file(self.path.join(file::name(self.number)))?;
             return Err(io::Error::other("the member's data leaves no room for steps; raise --record-max-bytes"));
         }
         let room = self.bytes_max - self.bytes_with(records);
         while self.older.values().sum::<u64>() > room {
-            let number = self.next_to_go().expect("some have bytes");
+            let number = self.next_to_evict().expect("some have bytes");
             self.older.remove(&number);
             match fs::remove_file(self.path.join(file::name(number))) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -129,13 +129,13 @@ mod tests {
     #[test]
     fn failed_starts_leave_what_led_to_them() {
         let path = tempfile::tempdir().expect("a folder");
-        let after = |lives: &[bool], bytes: usize| {
-            for serves in lives {
-                let mut folder = Folder::open(path.path().into(), None, 4_500).expect("it is free");
+        let after = |starts: &[bool], bytes: usize| {
+            for serves in starts {
+                let mut folder = Directory::open(path.path().into(), None, 4_500).expect("it is free");
                 serves.then(|| folder.serves()).transpose().expect("there is room");
                 folder.block(&vec![1; bytes]).expect("there is room");
             }
-            file::stretches(path.path()).expect("it is there").into_iter().map(|it| it.0).collect::<Vec<_>>()
+            file::segments(path.path()).expect("it is there").into_iter().map(|it| it.0).collect::<Vec<_>>()
         };
         assert_eq!(after(&[true; 5], 1_000), [2, 3, 4, 5]);
         assert_eq!(after(&[false; 10], 1_000), [4, 5, 6, 15]);

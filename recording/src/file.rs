@@ -33,9 +33,9 @@ pub(crate) fn name(number: u64) -> String {
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub fn stretches(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+pub fn segments(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut all = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let number = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok());
         all.extend(number.filter(|number| path.ends_with(name(*number))).map(|number| (number, path)));
@@ -54,11 +54,11 @@ impl Writer {
     pub fn create(path: &Path, key: Option<&PublicKey>) -> io::Result<Writer> {
         let sealing =
             key.map(|key| key.sealer().ok_or_else(|| io::Error::other("the public key is not safe to encrypt with")));
-        let (told, sealer) = sealing.transpose()?.unzip();
+        let (encapsulated_key, sealer) = sealing.transpose()?.unzip();
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(FIRST_LINE.as_bytes())?;
         let mut writer = Writer { file, sealer: None, bytes: FIRST_LINE.len() as u64 };
-        writer.block(&told.unwrap_or_default())?;
+        writer.block(&encapsulated_key.unwrap_or_default())?;
         Ok(Writer { sealer, ..writer })
     }
 
@@ -93,9 +93,9 @@ impl Reader {
             });
         }
         let mut reader = Reader { path: path.into(), file, offset: line.len() as u64, opener: None };
-        if let Some(told) = reader.block()?.filter(|told| !told.is_empty()) {
+        if let Some(encapsulated_key) = reader.block()?.filter(|encapsulated_key| !encapsulated_key.is_empty()) {
             let key = key.ok_or("the recording is encrypted; pass its key with --private-key")?;
-            reader.opener = Some(key.opener(&told).ok_or("the first block is corrupt")?);
+            reader.opener = Some(key.opener(&encapsulated_key).ok_or("the first block is corrupt")?);
         }
         Ok(reader)
     }
@@ -104,7 +104,7 @@ impl Reader {
     pub fn block(&mut self) -> Result<Option<Bytes>, String> {
         let start = self.offset;
         let Some(head) = self.exactly(HEAD_BYTES)? else { return Ok(None) };
-        let word = |place: usize| u32::from_le_bytes(head.as_chunks().0[place]);
+        let word = |index: usize| u32::from_le_bytes(head.as_chunks().0[index]);
         if word(1) != crc32c(&head[..4]) {
             return self.torn(start, &head);
         }

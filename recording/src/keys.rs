@@ -37,8 +37,8 @@ impl PublicKey {
 
     /// Creates an HPKE context, and returns it with the encapsulated key that the reader needs.
     pub(crate) fn sealer(&self) -> Option<(Vec<u8>, Sealer)> {
-        let (told, sealer) = hpke::setup_sender(&OpModeS::Base, &self.0, INFO).ok()?;
-        Some((<X25519 as Kem>::EncappedKey::to_bytes(&told).to_vec(), sealer))
+        let (encapsulated_key, sealer) = hpke::setup_sender(&OpModeS::Base, &self.0, INFO).ok()?;
+        Some((<X25519 as Kem>::EncappedKey::to_bytes(&encapsulated_key).to_vec(), sealer))
     }
 }
 
@@ -56,8 +56,8 @@ impl PrivateKey {
         PublicKey(X25519::sk_to_pk(&self.0))
     }
 
-    pub(crate) fn opener(&self, told: &[u8]) -> Option<Opener> {
-        hpke::setup_receiver(&OpModeR::Base, &self.0, &Deserializable::from_bytes(told).ok()?, INFO).ok()
+    pub(crate) fn opener(&self, encapsulated_key: &[u8]) -> Option<Opener> {
+        hpke::setup_receiver(&OpModeR::Base, &self.0, &Deserializable::from_bytes(encapsulated_key).ok()?, INFO).ok()
     }
 }
 

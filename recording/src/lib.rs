@@ -21,7 +21,10 @@ mod recorder;
 mod store;
 mod watchers;
 
-pub use file::stretches;
+pub use file::segments;
+/// The former name of [`segments`].
+#[doc(hidden)]
+pub use file::segments as stretches;
 pub use keys::{PrivateKey, PublicKey};
 pub use outcome::{Done, Outcome, fingerprint};
 pub use player::{Happening, Player, Step, Stop, caught};

@@ -55,22 +55,23 @@ pub fn fingerprint(bytes: &[u8]) -> u64 {
     Digest::of(bytes).0 as u64
 }
 
-fn place<T: PartialEq>(all: &[T], one: &T) -> u64 {
+fn position<T: PartialEq>(all: &[T], one: &T) -> u64 {
     all.iter().position(|other| other == one).unwrap_or(0) as u64
 }
 
 /// Encodes a step's outcome. The status is included only if it differs from `last_status`, which is then updated.
-pub(crate) fn put(to: &mut Vec<u8>, out: &Outputs, status: &NodeStatus, told: &mut Option<NodeStatus>) {
-    if told.as_ref() != Some(status) {
-        let NodeStatus { phase, role, term, leader, commit, applied, last, durable, state, .. } = told.insert(*status);
-        to.numbers([0, place(&PHASES, phase), place(&ROLES, role), term.0, leader.0]);
+pub(crate) fn put(to: &mut Vec<u8>, out: &Outputs, status: &NodeStatus, last_status: &mut Option<NodeStatus>) {
+    if last_status.as_ref() != Some(status) {
+        let NodeStatus { phase, role, term, leader, commit, applied, last, durable, state, .. } =
+            last_status.insert(*status);
+        to.numbers([0, position(&PHASES, phase), position(&ROLES, role), term.0, leader.0]);
         to.numbers([commit.0, applied.0, last.0, durable.0]);
         to.blob(&state.0.to_le_bytes());
     }
     for note in &out.notes {
         match note {
             Note::Applying(Entry { term, index, kind, data }) => {
-                to.numbers([1, term.0, index.0, place(&KINDS, kind)]);
+                to.numbers([1, term.0, index.0, position(&KINDS, kind)]);
                 to.blob(data);
             }
             Note::Installed { .. } => to.numbers([2]),

@@ -79,7 +79,7 @@ pub struct Player {
     missing: u64,
     member: Member,
     watchers: Watchers,
-    told: Option<NodeStatus>,
+    last_status: Option<NodeStatus>,
     status: NodeStatus,
 }
 
@@ -96,8 +96,8 @@ pub fn caught<T>(step: impl FnOnce() -> T) -> Result<T, String> {
 
 impl Beginning {
     /// Reads the header of the segment file at `segment`. Returns `None` if it cannot be read or decrypted.
-    pub fn of(stretch: &Path, key: Option<&PrivateKey>) -> Option<Beginning> {
-        match record::take(&mut Reader::open(stretch, key).ok()?.block().ok()??)? {
+    pub fn of(segment: &Path, key: Option<&PrivateKey>) -> Option<Beginning> {
+        match record::take(&mut Reader::open(segment, key).ok()?.block().ok()??)? {
             Record::Beginning(beginning, _) => Some(*beginning),
             _ => None,
         }
@@ -122,7 +122,7 @@ impl Player {
             missing: 0,
             member: Member::Gone,
             watchers: Watchers::default(),
-            told: None,
+            last_status: None,
             status: NodeStatus::of_phase(Phase::Halted),
         }
     }
@@ -156,17 +156,20 @@ impl Player {
     }
 
     fn begin(&mut self, beginning: Beginning, watchers: Watchers) {
-        let is_same_life = self.since.as_ref().is_some_and(|since| since.epoch_ns == beginning.epoch_ns);
-        let goes_on = is_same_life && beginning.steps == self.steps;
+        let is_same_incarnation = self.since.as_ref().is_some_and(|since| since.epoch_ns == beginning.epoch_ns);
+        let is_contiguous = is_same_incarnation && beginning.steps == self.steps;
         if self.since.is_some() {
-            self.missing =
-                self.missing.saturating_add(beginning.steps.saturating_sub(if is_same_life { self.steps } else { 0 }));
+            self.missing = self.missing.saturating_add(beginning.steps.saturating_sub(if is_same_incarnation {
+                self.steps
+            } else {
+                0
+            }));
         }
-        if !(goes_on && matches!(self.member, Member::Whole(_))) {
+        if !(is_contiguous && matches!(self.member, Member::Whole(_))) {
             self.member = Member::Loading(Box::default());
         }
-        (self.steps, self.watchers, self.told) = (beginning.steps, watchers, None);
-        if !goes_on {
+        (self.steps, self.watchers, self.last_status) = (beginning.steps, watchers, None);
+        if !is_contiguous {
             self.since = Some(Arc::new(beginning));
         }
     }
@@ -198,10 +201,10 @@ impl Player {
             (Ok(Err(stop)), _) => return Err(stop),
             (Ok(Ok(())), Some(_)) => return Ok(step),
             (Err(words), Some(_)) => {
-                return Err(self.parted(&format!("the replay panics, but the member did not: {words}")));
+                return Err(self.diverged(&format!("the replay panics, but the member did not: {words}")));
             }
             (Ok(Ok(())), None) if step.since.steps == 0 => {
-                return Err(self.parted("the member panicked, but the replay does not"));
+                return Err(self.diverged("the member panicked, but the replay does not"));
             }
             (Ok(Ok(())), None) => Some("see the member's log for the message".into()),
             (Err(words), None) => Some(words),
@@ -220,7 +223,7 @@ impl Player {
             (Happening::Input(input), Member::Whole(node)) => node.step(step.now, (**input).clone(), &mut step.out),
             (Happening::Input(input), Member::Store(store)) => {
                 let out = store.step(input, &step.was, &mut self.watchers);
-                (step.view, step.out) = (store.state.view(), out.map_err(|what| self.parted(&what))?);
+                (step.view, step.out) = (store.state.view(), out.map_err(|what| self.diverged(&what))?);
             }
             _ => return Err(self.disorder()),
         }
@@ -228,11 +231,11 @@ impl Player {
         (step.status, step.view) = (node.status(), node.view());
         step.out.effects.iter().for_each(|effect| self.watchers.does(effect));
         let mut now = Vec::with_capacity(then.len());
-        outcome::put(&mut now, &step.out, &step.status, &mut self.told);
+        outcome::put(&mut now, &step.out, &step.status, &mut self.last_status);
         if now == *then {
             return Ok(());
         }
-        Err(self.parted(&difference(&step.was, &outcome::take(now.into()).unwrap_or_default())))
+        Err(self.diverged(&difference(&step.was, &outcome::take(now.into()).unwrap_or_default())))
     }
 
     /// Reads blocks until one has a record. Returns `false` at the end of the recording.
@@ -266,7 +269,7 @@ impl Player {
         self.unreadable("unexpected record; replay it with the version of detcd that recorded it")
     }
 
-    fn parted(&self, how: &str) -> Stop {
+    fn diverged(&self, how: &str) -> Stop {
         Stop::Parted(self.here(&format!("at step {} of the incarnation, {how}", self.steps)))
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use detcd_core::types::Term;
 use detcd_core::{Effect, Input, Instant, NodeStatus, Note, Outputs, Phase, Readiness, StoreView};
 
-use crate::directory::Folder;
+use crate::directory::Directory;
 use crate::keys::PublicKey;
 use crate::outcome;
 use crate::record::{self, Beginning};
@@ -24,7 +24,7 @@ const BLOCK_BYTES: usize = 128 << 10;
 const BLOCK_TIME: Duration = Duration::from_millis(50);
 const WAITING_BYTES_MAX: usize = 128 << 20;
 /// How long the disk is waited for by a member that loads its data, or that has ended.
-const PATIENCE: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The configuration of a [`Recorder`].
 pub struct Settings {
@@ -40,27 +40,27 @@ pub struct Settings {
 }
 
 enum Work {
-    NextStretch,
+    NextSegment,
     Serves,
     Release,
     Block(Vec<u8>),
-    /// The one with which a stretch ends. A step may be of any size: without room, the second one stands for it.
+    /// The one with which a segment ends. A step may be of any size: if it does not fit, the second replaces it.
     LastBlock(Vec<u8>, Option<Vec<u8>>),
     Checkpoint(StoreView, Term),
     /// It is dropped when all that came before is written.
-    Tell(mpsc::Sender<()>),
+    Flush(mpsc::Sender<()>),
 }
 
 /// Records one incarnation of a member. Buffered steps are flushed on drop, also while a panic unwinds.
 pub struct Recorder {
     beginning: Option<Beginning>,
     watchers: Watchers,
-    told: Option<NodeStatus>,
+    last_status: Option<NodeStatus>,
     now: Instant,
     block: Vec<u8>,
     block_due: Instant,
-    stretch_bytes: u64,
-    stretch_bytes_max: u64,
+    segment_bytes: u64,
+    segment_bytes_max: u64,
     is_behind: bool,
     is_in_step: bool,
     /// Whether the member has been ready for clients in the current segment.
@@ -76,35 +76,35 @@ impl Recorder {
     /// # Errors
     /// Fails if the directory is not writable, or if another recorder is using it.
     pub fn new(Settings { folder, bytes_max, key, warn }: Settings) -> io::Result<Recorder> {
-        let mut folder = Folder::open(folder, key, bytes_max)?;
+        let mut folder = Directory::open(folder, key, bytes_max)?;
         let ((work, to_do), waiting_bytes) = (mpsc::channel(), Arc::new(AtomicUsize::new(0)));
         let waiting = Arc::clone(&waiting_bytes);
         std::thread::Builder::new().name("recorder".into()).spawn(move || {
             let is_done = |block: &[u8]| _ = waiting.fetch_sub(block.len(), Ordering::Relaxed);
             let done = to_do.iter().try_for_each(|work| match work {
-                Work::NextStretch => folder.next_stretch(),
+                Work::NextSegment => folder.next_segment(),
                 Work::Serves => folder.serves(),
                 Work::Release => folder.release(),
-                Work::LastBlock(it, instead) if !folder.has_room(&it) => {
+                Work::LastBlock(it, instead) if !folder.has_capacity(&it) => {
                     warn("a step is too large for --record-max-bytes: the recording has a gap there");
                     is_done(&it);
-                    instead.filter(|it| folder.has_room(it)).map_or(Ok(()), |it| folder.block(&it))
+                    instead.filter(|it| folder.has_capacity(it)).map_or(Ok(()), |it| folder.block(&it))
                 }
                 Work::Block(it) | Work::LastBlock(it, _) => folder.block(&it).map(|()| is_done(&it)),
                 Work::Checkpoint(view, term) => folder.checkpoint(view, term),
-                Work::Tell(_who_waits) => Ok(()),
+                Work::Flush(_who_waits) => Ok(()),
             });
             done.unwrap_or_else(|error| warn(&format!("the recording ends here, and the member goes on: {error}")));
         })?;
         Ok(Recorder {
             beginning: None,
             watchers: Watchers::default(),
-            told: None,
+            last_status: None,
             now: Instant::default(),
             block: Vec::new(),
             block_due: Instant::default(),
-            stretch_bytes: 0,
-            stretch_bytes_max: bytes_max / 4,
+            segment_bytes: 0,
+            segment_bytes_max: bytes_max / 4,
             is_behind: false,
             is_in_step: false,
             has_served: false,
@@ -139,30 +139,31 @@ impl Recorder {
         self.count_step();
         out.effects.iter().for_each(|effect| self.watchers.does(effect));
         let has_state = status.phase.takes_part() && view.applied().0 > 0;
-        let was_loading = self.told.is_some_and(|told| matches!(told.phase, Phase::Loading { .. }));
+        let was_loading =
+            self.last_status.is_some_and(|last_status| matches!(last_status.phase, Phase::Loading { .. }));
         let end = out.effects.iter().find(|effect| matches!(effect, Effect::Halt(_) | Effect::Stopped));
         let is_starting = was_loading || (!has_state && end.is_none());
-        if is_starting && !self.is_behind && self.is_stretch_full() {
+        if is_starting && !self.is_behind && self.is_segment_full() {
             (self.block, self.is_behind) = (Vec::new(), true);
             (self.warn)("this start takes over a quarter of --record-max-bytes: it is left out of the recording");
         }
         if let Some(end) = end {
-            record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.told));
+            record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.last_status));
             return self.ends(Some((end, status)));
         }
         if self.is_behind {
             if has_state && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
-                self.next_stretch(view, status.term);
+                self.next_segment(view, status.term);
             }
             return;
         }
         if status.readiness == Readiness::Ready && !std::mem::replace(&mut self.has_served, true) {
             self.send(Work::Serves);
         }
-        record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.told));
+        record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.last_status));
         let is_replaced = out.notes.iter().any(|note| matches!(note, Note::Installed { .. }));
-        if has_state && (is_replaced || self.is_stretch_full()) {
-            self.next_stretch(view, status.term);
+        if has_state && (is_replaced || self.is_segment_full()) {
+            self.next_segment(view, status.term);
         } else if self.block.len() >= BLOCK_BYTES || self.now >= self.block_due {
             self.send_block(Work::Block);
         } else {
@@ -180,9 +181,9 @@ impl Recorder {
     /// Waits until everything recorded so far is written to the file, for at most five seconds.
     pub fn flush(&mut self) {
         self.send_block(Work::Block);
-        let (tell, told) = mpsc::channel();
-        self.send(Work::Tell(tell));
-        let _ = told.recv_timeout(PATIENCE);
+        let (flushed, wait) = mpsc::channel();
+        self.send(Work::Flush(flushed));
+        let _ = wait.recv_timeout(FLUSH_TIMEOUT);
     }
 
     fn count_step(&mut self) {
@@ -206,29 +207,29 @@ impl Recorder {
         self.send_block(|block| Work::LastBlock(block, Some(bare)));
     }
 
-    fn is_stretch_full(&self) -> bool {
-        self.stretch_bytes + self.block.len() as u64 > self.stretch_bytes_max
+    fn is_segment_full(&self) -> bool {
+        self.segment_bytes + self.block.len() as u64 > self.segment_bytes_max
     }
 
     fn lags(&self) -> bool {
         self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX
     }
 
-    fn next_stretch(&mut self, view: &StoreView, term: Term) {
+    fn next_segment(&mut self, view: &StoreView, term: Term) {
         self.send_block(|block| Work::LastBlock(block, None));
-        (self.is_behind, self.has_served, self.told) = (false, false, None);
-        self.send(Work::NextStretch);
+        (self.is_behind, self.has_served, self.last_status) = (false, false, None);
+        self.send(Work::NextSegment);
         record::put_beginning(&mut self.block, self.beginning.as_ref().expect("it was opened"), &self.watchers);
         self.send_block(Work::Block);
         self.send(Work::Checkpoint(view.clone(), term));
-        self.stretch_bytes = 0;
+        self.segment_bytes = 0;
     }
 
     fn send_block(&mut self, work: impl FnOnce(Vec<u8>) -> Work) {
         let bytes = self.block.len();
         if bytes > 0 {
             let block = std::mem::replace(&mut self.block, Vec::with_capacity(2 * bytes.min(BLOCK_BYTES)));
-            (self.block_due, self.stretch_bytes) = (self.now + BLOCK_TIME, self.stretch_bytes + bytes as u64);
+            (self.block_due, self.segment_bytes) = (self.now + BLOCK_TIME, self.segment_bytes + bytes as u64);
             self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.send(work(block));
         }

@@ -35,11 +35,11 @@ impl Store {
             Input::Cancel { call } => drop(self.reads.remove(call)),
             _ => {}
         }
-        // A snapshot comes as the checkpoint of the next stretch.
+        // A snapshot comes as the checkpoint of the next segment.
         let is_replaced = was.done.contains(&Done::Installed);
         let (mut out, mut views) = (Outputs::default(), vec![self.state.view()]);
         // The revision of each event in the fragments so far; those of a response follow each other.
-        let mut told: Vec<Revision> = Vec::new();
+        let mut sent: Vec<Revision> = Vec::new();
         for done in &was.done {
             match done {
                 Done::Applied(_) | Done::Pushed(_, _, 1.., _) if is_replaced => {}
@@ -58,20 +58,20 @@ impl Store {
                     out.effects.extend(self.reads.remove(call).zip(view).map(read));
                 }
                 Done::Pushed(stream, head, count, revisions) => {
-                    let asked = watchers.request(*stream, head.watch_id).filter(|_| *count > 0);
-                    let mut events = asked.map(|asked| events(asked, *revisions, &views)).unwrap_or_default();
-                    told.retain(|revision| *revision == revisions[0]);
-                    events.drain(..told.len().min(events.len()));
+                    let request = watchers.request(*stream, head.watch_id).filter(|_| *count > 0);
+                    let mut events = request.map(|request| events(request, *revisions, &views)).unwrap_or_default();
+                    sent.retain(|revision| *revision == revisions[0]);
+                    events.drain(..sent.len().min(events.len()));
                     if head.fragment {
                         events.truncate(usize::try_from(*count).unwrap_or(usize::MAX));
-                        told.extend(events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision));
+                        sent.extend(events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision));
                     } else {
-                        told.clear();
+                        sent.clear();
                     }
                     if events.len() as u64 != *count {
                         return Err(format!("stream {stream} got {count} events, but {} in the replay", events.len()));
                     }
-                    watchers.tells(*stream, head);
+                    watchers.observe_response(*stream, head);
                     let batch = vec![WatchResponse { events, ..head.clone() }.into()];
                     out.effects.push(Effect::Push { stream: *stream, batch });
                 }
@@ -124,16 +124,16 @@ fn read_of(caller: &Caller, request: &Request) -> Option<ReadRequest> {
 }
 
 /// What a watcher gets of some revisions. A later state of the same step may have compacted them.
-fn events(asked: &WatchCreateRequest, [first, last]: [Revision; 2], views: &[StoreView]) -> Vec<Event> {
+fn events(request: &WatchCreateRequest, [first, last]: [Revision; 2], views: &[StoreView]) -> Vec<Event> {
     let Some(view) = views.iter().find(|view| view.revision() >= last) else { return Vec::new() };
-    let start = if asked.key.is_empty() { Bytes::from_static(&[0]) } else { asked.key.clone() };
-    let range = KeyRange::new(&start, &asked.range_end);
+    let start = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
+    let range = KeyRange::new(&start, &request.range_end);
     // Filters have the numbers of the types of events that they leave out.
     let wanted =
-        |event: &Event| !asked.filters.contains(&event.r#type) && event.kv.iter().any(|kv| range.contains(&kv.key));
-    let told = |event: Event| {
-        let kv = event.kv.as_ref().filter(|_| asked.prev_kv);
+        |event: &Event| !request.filters.contains(&event.r#type) && event.kv.iter().any(|kv| range.contains(&kv.key));
+    let with_prev_kv = |event: Event| {
+        let kv = event.kv.as_ref().filter(|_| request.prev_kv);
         Event { prev_kv: kv.and_then(|kv| view.value_before(&kv.key, kv.mod_revision)), ..event }
     };
-    view.events_between(first, last).filter(wanted).map(told).collect()
+    view.events_between(first, last).filter(wanted).map(with_prev_kv).collect()
 }

@@ -17,7 +17,7 @@ pub struct Watchers(BTreeMap<StreamId, Stream>);
 #[derive(Clone, Debug, Default)]
 struct Stream {
     /// Create requests that have no response yet. The member responds in this order.
-    asked: VecDeque<WatchCreateRequest>,
+    pending: VecDeque<WatchCreateRequest>,
     created: BTreeMap<i64, WatchCreateRequest>,
 }
 
@@ -35,7 +35,7 @@ impl Watchers {
                 if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
                     && let Some(stream) = self.0.get_mut(stream)
                 {
-                    stream.asked.push_back(create.clone());
+                    stream.pending.push_back(create.clone());
                 }
             }
             StreamOp::Close => self.ends(*stream),
@@ -45,7 +45,9 @@ impl Watchers {
 
     pub(crate) fn does(&mut self, effect: &Effect) {
         match effect {
-            Effect::Push { stream, batch } => batch.iter().for_each(|message| self.tells(*stream, message.head())),
+            Effect::Push { stream, batch } => {
+                batch.iter().for_each(|message| self.observe_response(*stream, message.head()))
+            }
             Effect::EndStream { stream, .. } => self.ends(*stream),
             _ => {}
         }
@@ -55,19 +57,19 @@ impl Watchers {
         self.0.remove(&stream);
     }
 
-    pub(crate) fn tells(&mut self, stream: StreamId, head: &WatchResponse) {
+    pub(crate) fn observe_response(&mut self, stream: StreamId, head: &WatchResponse) {
         let Some(stream) = (head.created || head.canceled).then(|| self.0.get_mut(&stream)).flatten() else { return };
         if !head.created {
             stream.created.remove(&head.watch_id);
-        } else if let Some(request) = stream.asked.pop_front().filter(|_| !head.canceled) {
+        } else if let Some(request) = stream.pending.pop_front().filter(|_| !head.canceled) {
             stream.created.insert(head.watch_id, request);
         }
     }
 
     pub(crate) fn put(&self, to: &mut Vec<u8>) {
-        for (id, Stream { asked, created }) in &self.0 {
-            to.numbers([id.0, asked.len() as u64, created.len() as u64]);
-            asked.iter().for_each(|request| to.message(request));
+        for (id, Stream { pending, created }) in &self.0 {
+            to.numbers([id.0, pending.len() as u64, created.len() as u64]);
+            pending.iter().for_each(|request| to.message(request));
             for (watch_id, request) in created {
                 to.numbers([watch_id.cast_unsigned()]);
                 to.message(request);
@@ -78,10 +80,10 @@ impl Watchers {
     pub(crate) fn take(mut from: Bytes) -> Option<Watchers> {
         let mut all = BTreeMap::new();
         while !from.is_empty() {
-            let (id, asked, created) = (StreamId(from.number()?), from.number()?, from.number()?);
-            let asked = (0..asked).map(|_| from.message()).collect::<Option<_>>()?;
+            let (id, pending, created) = (StreamId(from.number()?), from.number()?, from.number()?);
+            let pending = (0..pending).map(|_| from.message()).collect::<Option<_>>()?;
             let created = (0..created).map(|_| Some((from.number()?.cast_signed(), from.message()?)));
-            all.insert(id, Stream { asked, created: created.collect::<Option<_>>()? });
+            all.insert(id, Stream { pending, created: created.collect::<Option<_>>()? });
         }
         Some(Watchers(all))
     }

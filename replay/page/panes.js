@@ -36,7 +36,7 @@ export function showVerdict(run) {
   byId("about").hidden = !run.scenario;
   byId("scenario").textContent = run.scenario;
   byId("sides").hidden = byId("violation").hidden = !ending;
-  byId("expected").replaceChildren(make("p", "", run.promise), ...run.expected.map((row) => link(run, ...row)));
+  byId("expected").replaceChildren(make("p", "", run.invariant), ...run.expected.map((row) => link(run, ...row)));
   byId("actual").replaceChildren(make("p", "", ending?.detail ?? ""), ...run.actual.map((row) => link(run, ...row)));
 }
 

@@ -10,7 +10,7 @@
  * @property {string} scenario
  * @property {{checker: string, kind: string, detail: string, at_ns: number} | null} ending
  * @property {number} first  The number of its first event.
- * @property {string} promise
+ * @property {string} invariant
  * @property {[number, string][]} expected
  * @property {[number, string][]} actual
  * @property {number[]} way

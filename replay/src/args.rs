@@ -28,7 +28,7 @@ pub enum Command {
     /// Exits with 0 if the replay has the same state digests and the same violation, and with 1 if it diverges. With
     /// SCENARIO:SEED or --reseed there is nothing to compare against, so the exit status is the run's verdict, as for
     /// `detcd-sim run`.
-    Run(Which),
+    Run(RunSelector),
     /// Print the events of a run, one per line
     Trace(TraceArgs),
     /// Search for the smallest run that violates the same invariant, and save it as a failure file and a scenario
@@ -47,7 +47,7 @@ pub enum Command {
 
 /// Arguments that select the run to replay. Every subcommand but `shrink` takes them.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Which {
+pub struct RunSelector {
     /// The run: a failure file written by `detcd-sim run`, SCENARIO:SEED, a directory written by `detcd --record`, or a
     /// directory that holds one such directory per member
     #[arg(value_name = "FILE")]
@@ -66,6 +66,10 @@ pub struct Which {
     pub private_key: Option<PathBuf>,
 }
 
+/// The former name of [`RunSelector`].
+#[doc(hidden)]
+pub type Which = RunSelector;
+
 fn parse_reseed(text: &str) -> Result<SeedRange, &'static str> {
     let one = parse_seed(text).ok().and_then(|start| Some(SeedRange { start, end: start.checked_add(1)? }));
     one.or(parse_seeds(text).ok()).ok_or("expected a seed such as 7, or a range of seeds such as 0..100")
@@ -76,7 +80,7 @@ fn parse_reseed(text: &str) -> Result<SeedRange, &'static str> {
 pub struct ViewArgs {
     /// The run to show.
     #[command(flatten)]
-    pub which: Which,
+    pub which: RunSelector,
     /// Show the run up to this time instead of up to the violation; at most the last 300,000 events are shown
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub to_ms: Option<u64>,
@@ -84,7 +88,7 @@ pub struct ViewArgs {
 
 /// What `detcd-replay diff` may remove from a failing run to make it pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Lack {
+pub enum Removal {
     /// An injected fault or a crash point
     Fault,
     /// A client operation
@@ -98,10 +102,10 @@ pub enum Lack {
 pub struct DiffArgs {
     /// The failing run.
     #[command(flatten)]
-    pub which: Which,
+    pub which: RunSelector,
     /// Only try removing this kind of event; by default faults are tried first, then operations, then messages
     #[arg(long, value_name = "WHAT")]
-    pub without: Option<Lack>,
+    pub without: Option<Removal>,
 }
 
 /// Arguments of `detcd-replay report`.
@@ -127,7 +131,7 @@ pub struct ReportArgs {
 pub struct StateArgs {
     /// The run to inspect.
     #[command(flatten)]
-    pub which: Which,
+    pub which: RunSelector,
     /// Print the state at the end of this millisecond of the run
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub at_ms: u64,
@@ -162,7 +166,7 @@ pub struct ShrinkArgs {
 pub struct TraceArgs {
     /// The run to trace.
     #[command(flatten)]
-    pub which: Which,
+    pub which: RunSelector,
     /// Omit events before this virtual time, in milliseconds
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub from_ms: Option<u64>,

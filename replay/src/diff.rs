@@ -4,9 +4,9 @@ use detcd_scenarios::usage::UsageError;
 use detcd_sim::plan::Plan;
 use detcd_sim::run::RunOptions;
 
-use crate::args::{DiffArgs, Lack};
+use crate::args::{DiffArgs, Removal};
 use crate::origin::{Origin, Simulated};
-use crate::timeline::{Story, matters, section};
+use crate::timeline::{Timeline, is_key_event, section};
 
 /// Maximum number of removals tried for each kind: faults, operations and messages.
 const TRIED_MAX: usize = 50;
@@ -21,16 +21,17 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
     let origin = Origin::of(&args.which)?;
     let run = match &origin {
         Origin::Simulated(run) => run,
-        Origin::Flight(flight) => return Ok(flight.failing_life()?.diff(args.without, TRIED_MAX)),
+        Origin::Flight(flight) => return Ok(flight.failing_incarnation()?.diff(args.without, TRIED_MAX)),
     };
-    let story = Story::of(&origin, None)?;
-    let passes = || UsageError(format!("{}: the run violates no invariant with this build", story.title));
-    let end = story.ending.as_ref().ok_or_else(passes)?.at_ns;
+    let timeline = Timeline::of(&origin, None)?;
+    let passes = || UsageError(format!("{}: the run violates no invariant with this build", timeline.title));
+    let end = timeline.ending.as_ref().ok_or_else(passes)?.at_ns;
     // Faults come first: without the operation that shows a bug, a run passes for a dull reason.
-    let lacks = args.without.map_or(vec![Lack::Fault, Lack::Operation, Lack::Message], |lack| vec![lack]);
-    let mut all = lacks.into_iter().flat_map(|lack| neighbours(run, &story, end, lack));
+    let removals =
+        args.without.map_or(vec![Removal::Fault, Removal::Operation, Removal::Message], |removal| vec![removal]);
+    let mut all = removals.into_iter().flat_map(|removal| neighbours(run, &timeline, end, removal));
     let Some((left_out, options)) = all.find(|(_, options)| run.ending(options).is_none()) else { return Ok(None) };
-    let (failing, mut passing) = (&story.lines, Vec::new());
+    let (failing, mut passing) = (&timeline.lines, Vec::new());
     Origin::Simulated(Box::new(Simulated { options, ..(**run).clone() })).play(
         failing[0].at..u64::MAX,
         &mut |line| {
@@ -38,11 +39,11 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
         },
     )?;
     let common = failing.iter().zip(&passing).take_while(|(one, other)| one.digest == other.digest).count();
-    let mut page = format!("{}\nWithout {left_out}, the run passes.", story.said);
+    let mut page = format!("{}\nWithout {left_out}, the run passes.", timeline.said);
     page.extend(failing[..common].last().map(|line| format!(" The first {} events are identical.", line.event)));
     page.push('\n');
     for (name, lines) in [("failing", &failing[common..]), ("passing", &passing[common..])] {
-        let then = lines.iter().take(1).chain(lines.iter().skip(1).filter(|line| matters(line))).take(SHOWN_MAX);
+        let then = lines.iter().take(1).chain(lines.iter().skip(1).filter(|line| is_key_event(line))).take(SHOWN_MAX);
         page += &section(
             &format!("The {name} run, from the first differing event (then only clients, faults and leader changes)"),
             then,
@@ -53,15 +54,15 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
 }
 
 /// Returns the variants of the run that each omit one event of the given kind, starting with the latest event.
-fn neighbours(run: &Simulated, story: &Story, end: u64, lack: Lack) -> Vec<(String, RunOptions)> {
+fn neighbours(run: &Simulated, timeline: &Timeline, end: u64, removal: Removal) -> Vec<(String, RunOptions)> {
     let (plan, mut all) = (Plan::draw(&run.source.scenario, run.seed, &run.options), Vec::new());
     let mut add = |name: String, change: &dyn Fn(&mut RunOptions)| {
         if all.len() < TRIED_MAX {
             change(&mut all.push_mut((name, run.options.clone())).1);
         }
     };
-    match lack {
-        Lack::Fault => {
+    match removal {
+        Removal::Fault => {
             run.options.crash.iter().for_each(|_| add("the crash point".into(), &|less| less.crash = None));
             for it in plan.faults.iter().rev().filter(|fault| fault.start <= end) {
                 add(format!("the fault {} (number {})", it.kind.name(), it.id), &|less| {
@@ -69,14 +70,14 @@ fn neighbours(run: &Simulated, story: &Story, end: u64, lack: Lack) -> Vec<(Stri
                 });
             }
         }
-        Lack::Operation => {
+        Removal::Operation => {
             for op in plan.ops.iter().rev().filter(|op| op.at <= end) {
                 add(format!("operation {} ({:?})", op.id, op.kind), &|less| less.removed_ops.extend([op.id]));
             }
         }
-        Lack::Message => {
+        Removal::Message => {
             for (line, (from, to)) in
-                story.lines.iter().rev().filter_map(|it| Some((it, it.facts.from.zip(it.machine)?)))
+                timeline.lines.iter().rev().filter_map(|it| Some((it, it.facts.from.zip(it.machine)?)))
             {
                 add(format!("a message from {from} to {to}"), &|less| less.lost_message = Some(line.event));
             }

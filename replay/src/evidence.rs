@@ -8,12 +8,12 @@ use detcd_sim::history::HistoryEvent;
 use detcd_sim::report::TraceLine;
 
 use crate::subjects::Subject;
-use crate::timeline::{Story, is_turn};
+use crate::timeline::{Timeline, changes_cluster};
 
 const ROWS_MAX: usize = 6;
 
 /// The invariant that each checker enforces.
-const PROMISES: [(&str, &str); 22] = [
+const INVARIANTS: [(&str, &str); 22] = [
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
     ("compactions", "History is compacted only as far as a client or the leader's auto-compaction requested."),
     ("convergence", "After all faults have healed, the members serve again and converge to the same state."),
@@ -44,7 +44,7 @@ pub(crate) type Row = (usize, String);
 /// What the views show about a violation. All fields are empty for a run that passes.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
-    pub promise: &'static str,
+    pub invariant: &'static str,
     /// The operations, watchers and leases that the violation names.
     pub named: BTreeSet<Subject>,
     /// The requests of those operations and watchers, and the revisions that changed their keys.
@@ -52,52 +52,58 @@ pub(crate) struct Evidence {
     /// The responses that they received.
     pub actual: Vec<Row>,
     /// The indexes of the events that led to the violation.
-    pub way: BTreeSet<usize>,
+    pub causal_chain: BTreeSet<usize>,
 }
 
 impl Evidence {
-    pub fn of(story: &Story) -> Evidence {
-        let (Some(ending), last) = (&story.ending, story.lines.len() - 1) else { return Evidence::default() };
-        let promise = PROMISES.iter().find(|(checker, _)| *checker == ending.checker);
-        let promise = promise.map_or("The simulator itself runs without an internal error.", |(_, promise)| promise);
-        let mut evidence = Evidence { promise, named: named_in(&ending.detail), ..Evidence::default() };
-        evidence.gather(story);
+    pub fn of(timeline: &Timeline) -> Evidence {
+        let (Some(ending), last) = (&timeline.ending, timeline.lines.len() - 1) else { return Evidence::default() };
+        let invariant = INVARIANTS.iter().find(|(checker, _)| *checker == ending.checker);
+        let invariant =
+            invariant.map_or("The simulator itself runs without an internal error.", |(_, invariant)| invariant);
+        let mut evidence = Evidence { invariant, named: named_in(&ending.detail), ..Evidence::default() };
+        evidence.gather(timeline);
         if evidence.actual.is_empty() {
-            evidence.gather_by_others(story, &ending.detail);
+            evidence.gather_by_others(timeline, &ending.detail);
         }
         // What did not happen has no last step.
         let ends = evidence.actual.last().map(|row| row.0).into_iter();
         let ends = ends.chain((ending.kind != Verdict::Liveness).then_some(last));
         let rows = evidence.expected.iter().chain(&evidence.actual).map(|row| row.0);
-        evidence.way = ends.flat_map(|end| story.causes(end)).chain(rows).collect();
+        evidence.causal_chain = ends.flat_map(|end| timeline.causes(end)).chain(rows).collect();
         // Of a disk's steps that only lead to its next one, there are dozens at each start.
-        evidence.way.retain(|at| *at == last || story.lines[*at].facts.kind != "disk" || is_telling(&story.lines[*at]));
+        evidence
+            .causal_chain
+            .retain(|at| *at == last || timeline.lines[*at].facts.kind != "disk" || has_notes(&timeline.lines[*at]));
         let is_asked = |cause: usize| evidence.expected.iter().any(|row| row.0 == cause);
-        let arrives = |place: &usize| matches!(story.lines[*place].facts.kind, "call" | "stream");
-        evidence.way.extend((0..=last).filter(arrives).filter(|place| story.cause(*place).is_some_and(is_asked)));
+        let arrives = |index: &usize| matches!(timeline.lines[*index].facts.kind, "call" | "stream");
+        evidence
+            .causal_chain
+            .extend((0..=last).filter(arrives).filter(|index| timeline.cause(*index).is_some_and(is_asked)));
         evidence
     }
 
     /// Fallback when no response is involved: shows the Lock or Election call in which the violation appeared, or else
     /// the faults, restarts and elections of the members that its message names.
-    fn gather_by_others(&mut self, story: &Story, detail: &str) {
-        let conversation = story.lines.last().and_then(|line| line.facts.conversation);
+    fn gather_by_others(&mut self, timeline: &Timeline, detail: &str) {
+        let conversation = timeline.lines.last().and_then(|line| line.facts.conversation);
         let is_named = |name: String| detail.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
-        let row = |(place, line): (usize, &TraceLine)| match (conversation, line.machine) {
-            (Some(_), _) => (line.facts.conversation == conversation).then(|| (place, line.text.clone())),
+        let row = |(index, line): (usize, &TraceLine)| match (conversation, line.machine) {
+            (Some(_), _) => (line.facts.conversation == conversation).then(|| (index, line.text.clone())),
             (None, at) => at
-                .filter(|at| is_turn(line) && is_named(at.to_string()))
-                .map(|at| (place, format!("{at} {}", line.text))),
+                .filter(|at| changes_cluster(line) && is_named(at.to_string()))
+                .map(|at| (index, format!("{at} {}", line.text))),
         };
-        self.actual = story.lines.iter().enumerate().rev().filter_map(row).take(ROWS_MAX).collect();
+        self.actual = timeline.lines.iter().enumerate().rev().filter_map(row).take(ROWS_MAX).collect();
         self.actual.reverse();
     }
 
-    fn gather(&mut self, story: &Story) {
+    fn gather(&mut self, timeline: &Timeline) {
         let (mut theirs, mut keys, mut revisions) = (self.named.clone(), Vec::new(), Vec::new());
-        let history = story.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
-        for (place, event) in history {
-            let about = Subject::asked_in(event);
+        let history =
+            timeline.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
+        for (index, event) in history {
+            let about = Subject::requested_in(event);
             let is_theirs = about.iter().any(|one| self.named.contains(one));
             if is_theirs {
                 theirs.extend(about.first().cloned());
@@ -105,19 +111,19 @@ impl Evidence {
             }
             match event {
                 HistoryEvent::Invoke { op, request, .. } if is_theirs => {
-                    self.expected.push((place, format!("operation {} requests: {}", op.0, describe::request(request))));
+                    self.expected.push((index, format!("operation {} requests: {}", op.0, describe::request(request))));
                 }
                 HistoryEvent::WatchOpen { .. } if is_theirs => {
-                    self.expected.push((place, story.lines[place].text.clone()))
+                    self.expected.push((index, timeline.lines[index].text.clone()))
                 }
                 HistoryEvent::Return { op, outcome } if theirs.contains(&Subject::Op(op.0)) => {
-                    self.actual.push((place, format!("operation {} returns: {}", op.0, describe::outcome(outcome))));
+                    self.actual.push((index, format!("operation {} returns: {}", op.0, describe::outcome(outcome))));
                 }
                 HistoryEvent::WatchReceive { watcher, response } if theirs.contains(&Subject::Watcher(watcher.0)) => {
                     self.actual
-                        .push((place, format!("watcher {} receives: {}", watcher.0, describe::watched(response))));
+                        .push((index, format!("watcher {} receives: {}", watcher.0, describe::watched(response))));
                 }
-                HistoryEvent::Revision { revision, events } => revisions.push((place, revision, events)),
+                HistoryEvent::Revision { revision, events } => revisions.push((index, revision, events)),
                 _ => {}
             }
         }
@@ -126,14 +132,14 @@ impl Evidence {
         for rows in [&mut self.expected, &mut self.actual] {
             rows.drain(..rows.len().saturating_sub(ROWS_MAX));
         }
-        for (place, revision, events) in &revisions[revisions.len().saturating_sub(ROWS_MAX)..] {
-            self.expected.push((*place, format!("revision {revision}: {}", describe::events(events))));
+        for (index, revision, events) in &revisions[revisions.len().saturating_sub(ROWS_MAX)..] {
+            self.expected.push((*index, format!("revision {revision}: {}", describe::events(events))));
         }
         self.expected.sort_by_key(|row| row.0);
     }
 }
 
-fn is_telling(line: &TraceLine) -> bool {
+fn has_notes(line: &TraceLine) -> bool {
     line.facts.notes.iter().any(|note| !matches!(note, detcd_core::Note::Mark(_)))
 }
 
@@ -163,7 +169,7 @@ mod tests {
     fn each_checker_has_its_promise() {
         let config = detcd_sim::check::CheckConfig { token_ttl: Some(1), ..detcd_sim::check::CheckConfig::new(1) };
         for checker in detcd_sim::check::all(&config) {
-            assert!(PROMISES.iter().any(|(name, _)| *name == checker.name()), "{}", checker.name());
+            assert!(INVARIANTS.iter().any(|(name, _)| *name == checker.name()), "{}", checker.name());
         }
     }
 }

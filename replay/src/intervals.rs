@@ -6,7 +6,7 @@ use detcd_sim::history::{HistoryEvent, Outcome};
 
 use crate::evidence::Evidence;
 use crate::subjects::Subject;
-use crate::timeline::Story;
+use crate::timeline::Timeline;
 
 /// The lifetime of an operation or watcher, as event indexes.
 pub(crate) struct Interval {
@@ -18,9 +18,9 @@ pub(crate) struct Interval {
 }
 
 /// Returns an interval for each operation and watcher, from its first event to its last.
-pub(crate) fn intervals(story: &Story, evidence: &Evidence) -> Vec<Interval> {
+pub(crate) fn intervals(timeline: &Timeline, evidence: &Evidence) -> Vec<Interval> {
     let (mut all, mut open) = (Vec::new(), BTreeMap::new());
-    let events = story.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
+    let events = timeline.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
     for (at, event) in events {
         let (who, kind, label) = match event {
             HistoryEvent::Invoke { op, request, .. } => {
@@ -39,8 +39,8 @@ pub(crate) fn intervals(story: &Story, evidence: &Evidence) -> Vec<Interval> {
         if !label.is_empty() {
             open.insert(who, all.len());
             all.push(Interval { from: at, to: None, label, kind });
-        } else if let Some(place) = open.remove(&who) {
-            (all[place].to, all[place].kind) = (Some(at), kind);
+        } else if let Some(index) = open.remove(&who) {
+            (all[index].to, all[index].kind) = (Some(at), kind);
         }
     }
     all

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
-use detcd_replay::args::{Cli, Command, ShrinkArgs, Which};
+use detcd_replay::args::{Cli, Command, RunSelector, ShrinkArgs};
 use detcd_replay::flight::{Flight, SHRUNK};
 use detcd_replay::origin::warn;
 use detcd_replay::replay::{Recorded, Replayed, other_build};
@@ -19,36 +19,38 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let cli: Cli = match usage::parse() {
         Ok(cli) => cli,
-        Err(told) => return told,
+        Err(status) => return status,
     };
     // In a run, a panic is a verdict, and there may be thousands. `run` shows where one came from.
     // Where this crate's sources were at compile time depends on how it was built or installed.
     let is_verdict = |file: &str| !file.starts_with(file!().trim_end_matches("main.rs"));
-    if !matches!(&cli.command, Command::Run(Which { from: None, .. })) {
+    if !matches!(&cli.command, Command::Run(RunSelector { from: None, .. })) {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            panic.location().filter(|place| !is_verdict(place.file())).into_iter().for_each(|_| usual(panic));
+            panic.location().filter(|location| !is_verdict(location.file())).into_iter().for_each(|_| usual(panic));
         }));
     }
-    let told = |page: String| {
-        tell(page.trim_end());
+    let print_page = |page: String| {
+        print(page.trim_end());
         ExitCode::SUCCESS
     };
     let done = match cli.command {
-        Command::Run(which) if which.what.is_dir() => Flight::of(&which)
+        Command::Run(selector) if selector.what.is_dir() => Flight::of(&selector)
             .inspect(|it| warn(it.warning()))
-            .and_then(|it| it.run(&mut tell))
+            .and_then(|it| it.run(&mut print))
             .map(|are_same| u8::from(!are_same).into()),
-        Command::Run(Which { what, from: None, private_key: None, .. }) if what.exists() => run(&what),
-        Command::Run(which) => reseed::run(&which, tell).map(ExitCode::from),
-        Command::Shrink(args) if args.file.is_dir() || args.private_key.is_some() => shrink_life(args).map(told),
+        Command::Run(RunSelector { what, from: None, private_key: None, .. }) if what.exists() => run(&what),
+        Command::Run(selector) => reseed::run(&selector, print).map(ExitCode::from),
+        Command::Shrink(args) if args.file.is_dir() || args.private_key.is_some() => {
+            shrink_recording(args).map(print_page)
+        }
         Command::Shrink(args) => shrink(&args),
-        Command::Explain(args) => explain::explain(&args).map(told),
-        Command::State(args) => moments::state(&args).map(told),
-        Command::Report(args) => report::report(&args).map(told),
+        Command::Explain(args) => explain::explain(&args).map(print_page),
+        Command::State(args) => moments::state(&args).map(print_page),
+        Command::Report(args) => report::report(&args).map(print_page),
         Command::Tui(args) => tui::tui(&args).map(|()| ExitCode::SUCCESS),
         Command::Diff(args) => diff::diff(&args).map(|page| {
-            tell(page.as_deref().unwrap_or("no single removal that was tried makes the run pass").trim_end());
+            print(page.as_deref().unwrap_or("no single removal that was tried makes the run pass").trim_end());
             ExitCode::from(u8::from(page.is_none()))
         }),
         Command::Trace(args) => trace::trace(&args, io::stdout().lock()).map(|said| {
@@ -60,7 +62,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints a line to stdout. A closed pipe is ignored, because the exit status carries the same result.
-fn tell(line: &str) {
+fn print(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
@@ -68,38 +70,41 @@ fn run(file: &Path) -> Result<ExitCode, UsageError> {
     let recorded = Recorded::read(file)?;
     match recorded.replay() {
         Replayed::Same { reworded } => {
-            tell(&format!("reproduced: {recorded}"));
+            print(&format!("reproduced: {recorded}"));
             if let Some(detail) = reworded {
-                tell(&format!("  this build reports it as: {detail}"));
+                print(&format!("  this build reports it as: {detail}"));
             }
             Ok(ExitCode::SUCCESS)
         }
         Replayed::Parted(how) => {
-            tell(&format!("not reproduced: {recorded}\n  {how}"));
+            print(&format!("not reproduced: {recorded}\n  {how}"));
             if let Some(other) = other_build(&recorded.failure) {
-                tell(&format!("  {other}"));
+                print(&format!("  {other}"));
             }
             Ok(ExitCode::FAILURE)
         }
     }
 }
 
-fn shrink_life(ShrinkArgs { file, private_key, out, for_time, jobs, json }: ShrinkArgs) -> Result<String, UsageError> {
+fn shrink_recording(
+    ShrinkArgs { file, private_key, out, for_time, jobs, json }: ShrinkArgs,
+) -> Result<String, UsageError> {
     if jobs.is_some_and(|jobs| jobs > 1) {
         return Err(UsageError("--jobs must be 1 for a recording, which is shrunk on a single thread".into()));
     }
     let out = out.unwrap_or_else(|| file.with_added_extension(SHRUNK));
-    let mut life = Flight::of(&Which { what: file, private_key, ..Which::default() })?.failing_life()?;
-    let before = life.inputs();
+    let mut incarnation =
+        Flight::of(&RunSelector { what: file, private_key, ..RunSelector::default() })?.failing_incarnation()?;
+    let before = incarnation.inputs();
     interrupt::catch();
-    life.shrink(for_time, &out)?;
-    let (after, repro) = (life.inputs(), out.to_string_lossy());
+    incarnation.shrink(for_time, &out)?;
+    let (after, repro) = (incarnation.inputs(), out.to_string_lossy());
     Ok(match json {
         true => {
             serde_json::json!({"before": {"inputs": before}, "after": {"inputs": after}, "repro": repro}).to_string()
         }
         false => {
-            let (end, command) = (&life.end, trial::replay_command(&repro));
+            let (end, command) = (&incarnation.end, trial::replay_command(&repro));
             format!("shrunk from {before} to {after} inputs; the member {end}\n  replay: {command}")
         }
     })
@@ -109,7 +114,7 @@ fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
     interrupt::catch();
     let (shrunk, ending) = detcd_replay::shrink::shrink(args)?;
     if args.json {
-        tell(&serde_json::to_string(&shrunk).expect("it is JSON"));
+        print(&serde_json::to_string(&shrunk).expect("it is JSON"));
         return Ok(ExitCode::SUCCESS);
     }
     let end = if shrunk.finished {
@@ -117,11 +122,11 @@ fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
     } else {
         "stopped early; shrink the result to continue"
     };
-    tell(&format!("before: {}\nafter:  {}\n{} runs; {end}", shrunk.before, shrunk.after, shrunk.runs));
-    tell(&format!("{}\n  replay: {}", trial::said(&ending), trial::replay_command(&shrunk.repro)));
+    print(&format!("before: {}\nafter:  {}\n{} runs; {end}", shrunk.before, shrunk.after, shrunk.runs));
+    print(&format!("{}\n  replay: {}", trial::said(&ending), trial::replay_command(&shrunk.repro)));
     match &shrunk.scenario {
-        Some(path) => tell(&format!("  as a test: detcd-sim run {} --seed {}", trial::quoted(path), shrunk.seed)),
-        None => tell("  no scenario was written: the failure needs a crash point, which a scenario cannot express"),
+        Some(path) => print(&format!("  as a test: detcd-sim run {} --seed {}", trial::quoted(path), shrunk.seed)),
+        None => print("  no scenario was written: the failure needs a crash point, which a scenario cannot express"),
     }
     Ok(ExitCode::SUCCESS)
 }

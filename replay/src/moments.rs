@@ -22,7 +22,7 @@ pub(crate) const COLUMNS: [&str; 10] =
     ["role", "term", "last", "durable", "commit", "applied", "revision", "compacted", "digest", "voters"];
 
 /// A member's status, its current and compacted revisions, and its list of voters; `None` if the member is down.
-pub(crate) type Standing = Option<(NodeStatus, [Revision; 2], Rc<str>)>;
+pub(crate) type MemberState = Option<(NodeStatus, [Revision; 2], Rc<str>)>;
 
 /// The period during which a fault is active, as event indexes.
 #[derive(Clone, Debug)]
@@ -37,8 +37,8 @@ pub(crate) struct Span {
 
 /// Every change to members, faults and keys in a run, each with the index of its event.
 #[derive(Debug, Default)]
-pub(crate) struct Moments {
-    pub members: BTreeMap<MachineId, Vec<(usize, Standing)>>,
+pub(crate) struct StateHistory {
+    pub members: BTreeMap<MachineId, Vec<(usize, MemberState)>>,
     pub faults: Vec<Span>,
     pub writes: Vec<(usize, Event)>,
     /// The first span of each fault.
@@ -48,8 +48,8 @@ pub(crate) struct Moments {
 }
 
 /// Formats a member's state as table cells, in the order of [`COLUMNS`].
-pub(crate) fn cells(standing: &Standing) -> Vec<String> {
-    let Some((it, store, voters)) = standing else { return vec!["Down".into()] };
+pub(crate) fn cells(state: &MemberState) -> Vec<String> {
+    let Some((it, store, voters)) = state else { return vec!["Down".into()] };
     let role = match it.phase {
         Phase::Loading { .. } => return vec!["Loading".into()],
         Phase::Halted => return vec!["Halted".into()],
@@ -77,18 +77,18 @@ pub(crate) fn written(event: &Event) -> (String, Option<String>) {
 
 /// Returns the puts and deletes that happen in an event.
 fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item = &Event> {
-    let told = facts
+    let revised = facts
         .history
         .iter()
         .flat_map(|it| if let HistoryEvent::Revision { events, .. } = it { &events[..] } else { &[] });
-    facts.untold.iter().chain(told)
+    facts.untold.iter().chain(revised)
 }
 
-impl Moments {
+impl StateHistory {
     /// Drops the history so far and keeps only the current state, attributed to the next event, which gets index 0.
     pub fn forget(&mut self) {
         for changes in self.members.values_mut() {
-            *changes = Vec::from_iter(changes.pop().map(|(_, standing)| (0, standing)));
+            *changes = Vec::from_iter(changes.pop().map(|(_, state)| (0, state)));
         }
         self.faults.retain(|span| span.to.is_none());
         self.faults.iter_mut().for_each(|span| span.from = 0);
@@ -106,10 +106,10 @@ impl Moments {
             }
             Some((machine, Some((facts.status?, facts.store, Rc::clone(voters)))))
         });
-        for (machine, standing) in alive.into_iter().chain(facts.died.iter().map(|machine| (*machine, None))) {
+        for (machine, state) in alive.into_iter().chain(facts.died.iter().map(|machine| (*machine, None))) {
             let changes = self.members.entry(machine).or_default();
-            if changes.last().is_none_or(|(_, before)| *before != standing) {
-                changes.push((self.events, standing));
+            if changes.last().is_none_or(|(_, before)| *before != state) {
+                changes.push((self.events, state));
             }
         }
         self.writes.extend(writes(line).map(|event| (self.events, event.clone())));
@@ -148,39 +148,39 @@ impl Moments {
     }
 
     /// Returns a member's state just before the event at `index`.
-    pub fn before(&self, machine: MachineId, place: usize) -> Option<&Standing> {
+    pub fn before(&self, machine: MachineId, index: usize) -> Option<&MemberState> {
         let changes = self.members.get(&machine)?;
-        changes[..changes.partition_point(|(at, _)| *at < place)].last().map(|(_, standing)| standing)
+        changes[..changes.partition_point(|(at, _)| *at < index)].last().map(|(_, state)| state)
     }
 
-    fn last_writes(&self, place: usize) -> impl Iterator<Item = &(usize, Event)> {
-        let so_far = self.writes.iter().take_while(|(at, _)| *at <= place);
+    fn last_writes(&self, index: usize) -> impl Iterator<Item = &(usize, Event)> {
+        let so_far = self.writes.iter().take_while(|(at, _)| *at <= index);
         let last: BTreeMap<_, _> = so_far.map(|write| (write.1.kv.as_ref().map(|kv| &kv.key), write)).collect();
         last.into_values()
     }
 
     /// Returns one row for each key that exists after an event, in key order, with the index of the event that wrote
     /// it.
-    pub fn keys_with_places(&self, place: usize) -> impl Iterator<Item = (usize, String)> {
-        self.last_writes(place).filter_map(|(at, event)| {
+    pub fn keys_with_indexes(&self, index: usize) -> impl Iterator<Item = (usize, String)> {
+        self.last_writes(index).filter_map(|(at, event)| {
             let (key, has) = written(event);
             Some((*at, format!("  {key} = {}", has?)))
         })
     }
 
     /// Returns one row for each key that exists after an event, in key order.
-    pub fn keys(&self, place: usize) -> Vec<String> {
-        self.keys_with_places(place).map(|(_, row)| row).collect()
+    pub fn keys(&self, index: usize) -> Vec<String> {
+        self.keys_with_indexes(index).map(|(_, row)| row).collect()
     }
 
     /// Formats the members' state after an event as a table, followed by the active faults. With `shows_changes`, a
     /// value that the event changed is shown as `7→8`.
-    pub fn table(&self, place: usize, tells_changes: bool) -> Vec<String> {
+    pub fn table(&self, index: usize, shows_changes: bool) -> Vec<String> {
         let mut rows = vec![[&[""][..], &COLUMNS].concat().into_iter().map(String::from).collect::<Vec<_>>()];
         for machine in self.members.keys() {
-            let [was, is] = [place, place + 1].map(|place| self.before(*machine, place).map(cells).unwrap_or_default());
+            let [was, is] = [index, index + 1].map(|index| self.before(*machine, index).map(cells).unwrap_or_default());
             let cell = |(column, is): (usize, String)| match was.get(column) {
-                Some(was) if tells_changes && *was != is => format!("{was}→{is}"),
+                Some(was) if shows_changes && *was != is => format!("{was}→{is}"),
                 _ => is,
             };
             rows.push([machine.to_string()].into_iter().chain(is.into_iter().enumerate().map(cell)).collect());
@@ -188,7 +188,7 @@ impl Moments {
         let width = |column: usize| rows.iter().flat_map(|row| row.get(column)).map(|it| it.chars().count()).max();
         let padded = |(column, cell): (usize, &String)| format!("  {cell:<0$}", width(column).unwrap_or(0));
         let rows = rows.iter().map(|row| row.iter().enumerate().map(padded).collect::<String>().trim_end().to_string());
-        let on = self.faults.iter().filter(|span| span.from <= place && span.to.is_none_or(|to| to > place));
+        let on = self.faults.iter().filter(|span| span.from <= index && span.to.is_none_or(|to| to > index));
         let on = on.map(|span| span.label.as_str()).collect::<Vec<_>>().join("; ");
         rows.chain([format!("  faults: {}", if on.is_empty() { "none" } else { &on })]).collect()
     }
@@ -203,7 +203,7 @@ pub fn state(args: &StateArgs) -> Result<String, UsageError> {
     if let Origin::Simulated(run) = &mut origin {
         run.options.until = Some(end);
     }
-    let (mut moments, mut last_ms, mut missing) = (Moments::default(), 0, 0_u64);
+    let (mut moments, mut last_ms, mut missing) = (StateHistory::default(), 0, 0_u64);
     origin.play(end..end, &mut |line| {
         (last_ms, missing) = (line.at / MS, missing.saturating_add(line.facts.missing));
         moments.take(line);

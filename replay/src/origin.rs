@@ -11,7 +11,7 @@ use detcd_scenarios::usage::UsageError;
 use detcd_sim::report::TraceLine;
 use detcd_sim::run::{RunOptions, Turn};
 
-use crate::args::Which;
+use crate::args::RunSelector;
 use crate::flight::Flight;
 use crate::replay::{Recorded, Replayed, other_build};
 
@@ -45,7 +45,7 @@ impl Simulated {
     /// # Errors
     /// Fails if the file, scenario or seed is invalid, if `--from` is after the end of the run, or if a private key is
     /// given.
-    pub fn of(Which { what, from, weather, private_key }: &Which) -> Result<Simulated, UsageError> {
+    pub fn of(RunSelector { what, from, weather, private_key }: &RunSelector) -> Result<Simulated, UsageError> {
         if private_key.is_some() {
             return Err(UsageError(format!(
                 "--private-key applies only to recordings, and {} is not a directory",
@@ -87,13 +87,13 @@ impl Origin {
     ///
     /// # Errors
     /// Fails if the run cannot be loaded, or if `--reseed` names more than one seed.
-    pub fn of(which: &Which) -> Result<Origin, UsageError> {
-        match which.weather {
-            _ if which.what.is_dir() => Flight::of(which).map(Origin::Flight),
+    pub fn of(selector: &RunSelector) -> Result<Origin, UsageError> {
+        match selector.weather {
+            _ if selector.what.is_dir() => Flight::of(selector).map(Origin::Flight),
             Some(all) if all.end - all.start > 1 => {
                 Err(UsageError("--reseed: only `run` accepts a range of seeds".into()))
             }
-            _ => Simulated::of(which).map(|run| Origin::Simulated(Box::new(run))),
+            _ => Simulated::of(selector).map(|run| Origin::Simulated(Box::new(run))),
         }
         .inspect(|origin| warn(origin.warning()))
     }
@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn a_scenario_and_a_seed_are_enough() {
-        let of = |what: &str| Origin::of(&Which { what: what.into(), ..Which::default() }).map(|it| it.title());
+        let of =
+            |what: &str| Origin::of(&RunSelector { what: what.into(), ..RunSelector::default() }).map(|it| it.title());
         assert_eq!(of("calm:12").as_deref(), Ok("calm (seed 12)"));
         assert!(of("calm:x").expect_err("x is no seed").0.contains("a seed is a number"));
         assert!(of("no-such:1").expect_err("there is none").0.starts_with("no scenario 'no-such'"));

@@ -15,7 +15,7 @@ use crate::intervals::{Interval, intervals};
 use crate::moments::{COLUMNS, Span, cells, written};
 use crate::origin::Origin;
 use crate::pair;
-use crate::timeline::{Story, matters};
+use crate::timeline::{Timeline, is_key_event};
 
 const PAGE: &str = include_str!("../page/page.html");
 const STYLE: &str = include_str!("../page/page.css");
@@ -35,25 +35,27 @@ const BEGINNING: &str = "<!doctype html>\n<!-- detcd-replay report -->";
 pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
     let unwritten = |error: io::Error| UsageError(format!("--html {}: {error}", args.html.display()));
     let origin = Origin::of(&args.view.which)?;
-    check_place(&args.html).map_err(unwritten)?;
-    let stories = match args.no_shrink {
-        true => vec![(origin.name(), Story::of(&origin, args.view.to_ms)?)],
-        false => pair::stories(&origin, &args.view, Some(args.for_time))?,
+    check_output_path(&args.html).map_err(unwritten)?;
+    let timelines = match args.no_shrink {
+        true => vec![(origin.name(), Timeline::of(&origin, args.view.to_ms)?)],
+        false => pair::timelines(&origin, &args.view, Some(args.for_time))?,
     };
     let mut page = PAGE.replace("<style></style>", &format!("<style>\n{STYLE}</style>"));
-    for (name, story) in &stories {
+    for (name, timeline) in &timelines {
         // No key or value may end the element.
-        let data = data(story).replace('<', "\\u003c");
+        let data = data(timeline).replace('<', "\\u003c");
         page += &format!("<script type=\"application/json\" title=\"{name}\">{data}</script>\n");
     }
     let code = MODULES.iter().flat_map(|module| module.split_inclusive('\n')).filter(|it| !it.starts_with("import "));
     page += &format!("<script type=\"module\">\n{}</script>\n", code.collect::<String>());
     write(&args.html, &page, matches!(origin, Origin::Flight(_))).map_err(unwritten)?;
-    let told = stories.iter().map(|(name, story)| format!("{name}, {} events: {}\n", story.lines.len(), story.said));
-    Ok(format!("{}wrote {}; open it in a browser", told.collect::<String>(), args.html.display()))
+    let summaries = timelines
+        .iter()
+        .map(|(name, timeline)| format!("{name}, {} events: {}\n", timeline.lines.len(), timeline.said));
+    Ok(format!("{}wrote {}; open it in a browser", summaries.collect::<String>(), args.html.display()))
 }
 
-fn check_place(path: &Path) -> io::Result<()> {
+fn check_output_path(path: &Path) -> io::Result<()> {
     if !path.exists() {
         return File::create_new(path).and_then(|_| std::fs::remove_file(path));
     }
@@ -74,13 +76,13 @@ fn write(path: &Path, page: &str, is_private: bool) -> io::Result<()> {
     file.write_all(page.as_bytes())
 }
 
-fn data(story: &Story) -> String {
-    let (evidence, moments, lines) = (Evidence::of(story), &story.moments, &story.lines);
+fn data(timeline: &Timeline) -> String {
+    let (evidence, moments, lines) = (Evidence::of(timeline), &timeline.moments, &timeline.lines);
     let machines: Vec<_> = moments.members.keys().collect();
     let lane = |machine| machines.binary_search(&machine).ok();
     let column = |cell: &dyn Fn(usize) -> Value| (0..lines.len()).map(cell).collect::<Value>();
     let member = |(name, changes): (_, &Vec<_>)| {
-        let changes: Value = changes.iter().map(|(at, standing)| json!([at, cells(standing).join(" ")])).collect();
+        let changes: Value = changes.iter().map(|(at, state)| json!([at, cells(state).join(" ")])).collect();
         json!({"name": format!("{name}"), "changes": changes})
     };
     let faults = moments.faults.iter().map(|Span { from, to, label, cut, .. }| {
@@ -89,21 +91,21 @@ fn data(story: &Story) -> String {
     });
     let lost =
         lines.iter().enumerate().flat_map(|(at, it)| it.facts.lost.iter().filter_map(lane).map(move |to| [at, to]));
-    let operations = intervals(story, &evidence)
+    let operations = intervals(timeline, &evidence)
         .into_iter()
         .map(|Interval { from, to, label, kind }| json!({"from": from, "to": to, "label": label, "kind": kind}));
-    let Evidence { promise, expected, actual, way, .. } = &evidence;
+    let Evidence { invariant, expected, actual, causal_chain, .. } = &evidence;
     let all = json!({
-        "title": story.title, "said": story.said, "ending": story.ending, "first": lines[0].event,
-        "promise": promise, "expected": expected, "actual": actual, "way": way, "scenario": story.scenario,
+        "title": timeline.title, "said": timeline.said, "ending": timeline.ending, "first": lines[0].event,
+        "invariant": invariant, "expected": expected, "actual": actual, "way": causal_chain, "scenario": timeline.scenario,
         "at": column(&|at| (lines[at].at / 1_000).into()),
         "lane": column(&|at| lines[at].machine.as_ref().and_then(lane).into()),
         "kind": column(&|at| lines[at].facts.kind.into()),
-        "cause": column(&|at| story.cause(at).into()),
+        "cause": column(&|at| timeline.cause(at).into()),
         "text": column(&|at| lines[at].text.as_str().into()),
-        "outline": (0..lines.len()).filter(|at| matters(&lines[*at]) || way.contains(at)).collect::<Value>(),
+        "outline": (0..lines.len()).filter(|at| is_key_event(&lines[*at]) || causal_chain.contains(at)).collect::<Value>(),
         "columns": COLUMNS, "members": moments.members.iter().map(member).collect::<Value>(),
-        "faults": faults.collect::<Value>(), "operations": operations.collect::<Value>(), "warning": story.warning,
+        "faults": faults.collect::<Value>(), "operations": operations.collect::<Value>(), "warning": timeline.warning,
         "lost": lost.collect::<Value>(),
         "writes": moments.writes.iter().map(|(at, event)| json!([at, written(event)])).collect::<Value>(),
     });

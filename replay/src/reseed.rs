@@ -7,7 +7,7 @@ use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::run::{RunOptions, Turn};
 
-use crate::args::Which;
+use crate::args::RunSelector;
 use crate::origin::{Simulated, warn};
 
 /// Runs the simulation once for each `--reseed` seed, on all CPUs, and prints the number of failures and the first
@@ -16,26 +16,26 @@ use crate::origin::{Simulated, warn};
 ///
 /// # Errors
 /// Fails if the run cannot be loaded, or ends before `--from`.
-pub fn run(which: &Which, tell: fn(&str)) -> Result<u8, UsageError> {
-    let run = Simulated::of(which)?;
+pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
+    let run = Simulated::of(selector)?;
     warn(run.warning.clone());
-    let Some(((from_ms, weathers), turn)) = which.from.zip(which.weather).zip(run.options.turn) else {
+    let Some(((from_ms, seeds), turn)) = selector.from.zip(selector.weather).zip(run.options.turn) else {
         let ending = run.ending(&run.options);
-        tell(&ending.as_ref().map_or("all invariants held".into(), trial::said));
+        print(&ending.as_ref().map_or("all invariants held".into(), trial::said));
         return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
     };
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let ending = |weather| run.ending(&RunOptions { turn: Some(Turn { weather, ..turn }), ..run.options.clone() });
-    let part = |job| (weathers.start..weathers.end).skip(job).step_by(jobs).filter_map(|it| Some((it, ending(it)?)));
+    let part = |job| (seeds.start..seeds.end).skip(job).step_by(jobs).filter_map(|it| Some((it, ending(it)?)));
     let failed: BTreeMap<_, _> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..jobs).map(|job| scope.spawn(move || part(job).collect::<Vec<_>>())).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("a panic is a verdict")).collect()
     });
-    tell(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), weathers.end - weathers.start));
+    print(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), seeds.end - seeds.start));
     let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(weather, it)| (&it.checker, (weather, it))).collect();
-    firsts.values().for_each(|(weather, ending)| tell(&format!("  --reseed {weather}: {}", trial::said(ending))));
-    if let Some(weather) = (weathers.start..weathers.end).find(|weather| !failed.contains_key(weather)) {
-        tell(&format!("  --reseed {weather}: all invariants held"));
+    firsts.values().for_each(|(weather, ending)| print(&format!("  --reseed {weather}: {}", trial::said(ending))));
+    if let Some(weather) = (seeds.start..seeds.end).find(|weather| !failed.contains_key(weather)) {
+        print(&format!("  --reseed {weather}: all invariants held"));
     }
     Ok(failed.values().map(|ending| ending.kind).max().unwrap_or_default().exit_status())
 }

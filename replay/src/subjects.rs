@@ -23,7 +23,7 @@ pub enum Subject {
 
 impl Subject {
     /// Returns the operation or watcher that `event` starts, followed by the keys and leases in its request.
-    pub(crate) fn asked_in(event: &HistoryEvent) -> Vec<Subject> {
+    pub(crate) fn requested_in(event: &HistoryEvent) -> Vec<Subject> {
         match event {
             HistoryEvent::Invoke { op, request, .. } => [vec![Subject::Op(op.0)], of_request(request)].concat(),
             HistoryEvent::WatchOpen { watcher, request, .. } => {
@@ -67,7 +67,7 @@ impl Subjects {
     fn of_history(&mut self, event: &HistoryEvent) -> Vec<Subject> {
         match event {
             HistoryEvent::Invoke { .. } | HistoryEvent::WatchOpen { .. } => {
-                let about = Subject::asked_in(event);
+                let about = Subject::requested_in(event);
                 self.asked.insert(about[0].clone(), about.clone());
                 about
             }

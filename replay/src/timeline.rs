@@ -7,7 +7,7 @@ use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::report::TraceLine;
 
-use crate::moments::Moments;
+use crate::moments::StateHistory;
 use crate::origin::{MS, Origin, window};
 use crate::subjects::{Subject, Subjects};
 use crate::trace::text_of;
@@ -16,7 +16,7 @@ use crate::trace::text_of;
 const EVENTS_MAX: usize = 300_000;
 
 /// The events of a run, the cluster state at each of them, and the verdict.
-pub(crate) struct Story {
+pub(crate) struct Timeline {
     pub title: String,
     pub warning: Option<String>,
     /// The scenario as TOML; empty for a recording.
@@ -26,19 +26,19 @@ pub(crate) struct Story {
     /// The operations, watchers, keys and leases that each event involves.
     pub about: Vec<BTreeSet<Subject>>,
     /// The state of members, faults and keys at each event.
-    pub moments: Moments,
+    pub moments: StateHistory,
     pub ending: Option<Ending>,
     /// The verdict, formatted for display.
     pub said: String,
 }
 
-impl Story {
+impl Timeline {
     /// Replays the run up to `to_ms`, or up to the violation, and collects its events.
-    pub fn of(origin: &Origin, to_ms: Option<u64>) -> Result<Story, UsageError> {
-        Story::of_last(EVENTS_MAX, origin, to_ms)
+    pub fn of(origin: &Origin, to_ms: Option<u64>) -> Result<Timeline, UsageError> {
+        Timeline::of_last(EVENTS_MAX, origin, to_ms)
     }
 
-    fn of_last(events_max: usize, origin: &Origin, to_ms: Option<u64>) -> Result<Story, UsageError> {
+    fn of_last(events_max: usize, origin: &Origin, to_ms: Option<u64>) -> Result<Timeline, UsageError> {
         // A first look finds what is worth words. A recording goes on behind a failure.
         let (mut times, mut end) = (Vec::new(), window(None, to_ms).end);
         let failure = origin.play(end..end, &mut |line| times.push(line.at))?;
@@ -50,7 +50,7 @@ impl Story {
         let first = times.partition_point(|at| *at < end).saturating_sub(events_max);
         let start = *times.get(first).ok_or_else(|| UsageError(format!("{} has no events", origin.title())))?;
         let (mut lines, mut about, mut subjects) = (Vec::new(), Vec::new(), Subjects::default());
-        let (mut moments, mut left_out) = (Moments::default(), 0);
+        let (mut moments, mut left_out) = (StateHistory::default(), 0);
         origin.play(start..end, &mut |line| {
             let (its, is_left_out) = (subjects.of(line), line.at < start);
             if lines.is_empty() && (!is_left_out || left_out % events_max == 0) {
@@ -71,33 +71,33 @@ impl Story {
         };
         said.extend((left_out > 0).then(|| format!(" (the first {left_out} events are omitted)")));
         let scenario = if let Origin::Simulated(run) = origin { run.source.toml.clone() } else { String::new() };
-        Ok(Story { title: origin.title(), warning: origin.warning(), scenario, lines, about, moments, ending, said })
+        Ok(Timeline { title: origin.title(), warning: origin.warning(), scenario, lines, about, moments, ending, said })
     }
 
     /// Returns the index of the event that caused the event at `index`.
-    pub fn cause(&self, place: usize) -> Option<usize> {
-        self.lines[place].facts.cause?.checked_sub(self.lines[0].event).map(|place| place as usize)
+    pub fn cause(&self, index: usize) -> Option<usize> {
+        self.lines[index].facts.cause?.checked_sub(self.lines[0].event).map(|index| index as usize)
     }
 
     /// Returns an event and its chain of causes, latest first, back to the timer, client or fault that started it.
-    pub fn causes(&self, place: usize) -> impl Iterator<Item = usize> {
-        let cause = |place: &usize| {
-            self.cause(*place).filter(|cause| {
-                let (line, cause) = (&self.lines[*place], &self.lines[*cause]);
+    pub fn causes(&self, index: usize) -> impl Iterator<Item = usize> {
+        let cause = |index: &usize| {
+            self.cause(*index).filter(|cause| {
+                let (line, cause) = (&self.lines[*index], &self.lines[*cause]);
                 line.facts.kind != "timer" || line.at - cause.at < MS
             })
         };
-        std::iter::successors(Some(place), cause).take(40)
+        std::iter::successors(Some(index), cause).take(40)
     }
 }
 
 /// Returns whether the event is a key event: a change to the cluster, a client event or a new revision.
-pub(crate) fn matters(line: &TraceLine) -> bool {
-    is_turn(line) || !line.facts.history.is_empty() || line.facts.conversation.is_some()
+pub(crate) fn is_key_event(line: &TraceLine) -> bool {
+    changes_cluster(line) || !line.facts.history.is_empty() || line.facts.conversation.is_some()
 }
 
 /// Returns whether the event changes the cluster: a fault, crash, restart, new leader, snapshot or disk corruption.
-pub(crate) fn is_turn(line: &TraceLine) -> bool {
+pub(crate) fn changes_cluster(line: &TraceLine) -> bool {
     let facts = &line.facts;
     let counts = |note: &Note| {
         matches!(note, Note::Role { role: Role::Leader, .. } | Note::Installing { .. } | Note::Damaged(_))
@@ -127,17 +127,17 @@ pub(crate) fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a Tra
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Which;
+    use crate::args::RunSelector;
 
     #[test]
     fn a_run_whose_beginning_is_left_out_has_all_its_keys_members_and_faults() {
-        let origin =
-            Origin::of(&Which { what: "leader-partition:1".into(), ..Which::default() }).expect("there is one");
-        let all = Story::of(&origin, None).expect("it runs");
+        let origin = Origin::of(&RunSelector { what: "leader-partition:1".into(), ..RunSelector::default() })
+            .expect("there is one");
+        let all = Timeline::of(&origin, None).expect("it runs");
         let ended = all.moments.faults.iter().filter(|span| !span.cut.is_empty()).filter_map(|span| span.to);
         let to_ms = ended.map(|to| all.lines[to].at / MS - 1).max();
         let [whole, end] = [EVENTS_MAX, 20].map(|most| {
-            let Story { lines, moments, said, .. } = Story::of_last(most, &origin, to_ms).expect("it runs");
+            let Timeline { lines, moments, said, .. } = Timeline::of_last(most, &origin, to_ms).expect("it runs");
             assert_eq!(said.contains("events are omitted"), most == 20, "{said}");
             (moments.keys(lines.len()), moments.table(lines.len(), false))
         });

@@ -52,14 +52,15 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
         Window { from_ms: args.from_ms, to_ms: args.to_ms, machine: args.node, with_clients: args.with_clients };
     let mut to = io::BufWriter::new(to);
     let (wanted, mut subjects) = (args.subjects(), Subjects::default());
-    let ways = if args.op.is_empty() { BTreeSet::new() } else { ways(&origin, &args.op) };
+    let causal_paths = if args.op.is_empty() { BTreeSet::new() } else { causal_paths(&origin, &args.op) };
     let ending = origin.play(origin::window(args.from_ms, args.to_ms), &mut |line| {
         let about = subjects.of(line);
         let is_about = wanted.is_empty() || wanted.iter().any(|one| about.iter().any(|other| one.meets(other)));
         let is_of_kind = args.kind.is_empty() || args.kind.iter().any(|kind| kind == line.facts.kind);
         // A gap may hide anything.
         let is_gap = line.facts.missing > 0;
-        let is_wanted = window.shows(line) && (is_gap || is_of_kind && (is_about || ways.contains(&line.event)));
+        let is_wanted =
+            window.shows(line) && (is_gap || is_of_kind && (is_about || causal_paths.contains(&line.event)));
         if is_wanted && writeln!(to, "{}", if args.json { json_of(line, &about) } else { text_of(line) }).is_err() {
             // Nobody reads any more, as after `head`.
             std::process::exit(0);
@@ -76,24 +77,24 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
 }
 
 /// Returns the events on the causal path from the request to the response of each of these operations.
-fn ways(origin: &Origin, ops: &[u64]) -> BTreeSet<u64> {
-    let (mut causes, mut begun, mut ways) = (vec![None], BTreeMap::new(), BTreeSet::new());
-    let _told_if_in_the_window = origin.play(u64::MAX..u64::MAX, &mut |line| {
+fn causal_paths(origin: &Origin, ops: &[u64]) -> BTreeSet<u64> {
+    let (mut causes, mut begun, mut causal_paths) = (vec![None], BTreeMap::new(), BTreeSet::new());
+    let _reported_by_the_main_replay = origin.play(u64::MAX..u64::MAX, &mut |line| {
         causes.push(line.facts.cause);
         for event in &line.facts.history {
             match event {
                 HistoryEvent::Invoke { op, .. } if ops.contains(&op.0) => drop(begun.insert(*op, line.event)),
                 HistoryEvent::Return { op, .. } if let Some(first) = begun.get(op) => {
-                    let way = std::iter::successors(line.facts.cause, |event| causes[*event as usize]);
-                    ways.extend(way.take_while(|event| event > first));
+                    let path = std::iter::successors(line.facts.cause, |event| causes[*event as usize]);
+                    causal_paths.extend(path.take_while(|event| event > first));
                 }
                 _ => {}
             }
         }
         // Its arrival, from where it may have travelled with another one.
-        ways.extend(begun.values().filter(|first| line.facts.cause == Some(**first)).map(|_| line.event));
+        causal_paths.extend(begun.values().filter(|first| line.facts.cause == Some(**first)).map(|_| line.event));
     });
-    ways
+    causal_paths
 }
 
 fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {

@@ -11,7 +11,7 @@ use crate::intervals::{Interval, intervals};
 use crate::moments::cells;
 use crate::origin::{MS, Origin};
 use crate::pair;
-use crate::timeline::{Story, matters};
+use crate::timeline::{Timeline, is_key_event};
 use crate::trace::text_of;
 
 const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  v view  r run  q";
@@ -21,11 +21,11 @@ const EVIDENCE: usize = 3;
 const DETAIL_ROWS: usize = 4;
 
 struct Screen {
-    story: Story,
+    timeline: Timeline,
     evidence: Evidence,
     intervals: Vec<Interval>,
     /// The index of the selected event.
-    place: usize,
+    selected: usize,
     filter: usize,
     /// The lanes show the whole run, halved so often.
     zoom: u32,
@@ -38,9 +38,9 @@ struct Screen {
 }
 
 /// Leaves the terminal's alternate screen and restores the cursor when dropped.
-struct Taken(Term);
+struct AlternateScreen(Term);
 
-impl Drop for Taken {
+impl Drop for AlternateScreen {
     fn drop(&mut self) {
         let _ = write!(self.0, "\x1b[?25h\x1b[?1049l");
     }
@@ -55,11 +55,15 @@ pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
     if !term.is_term() {
         return Err(UsageError("tui needs a terminal; `trace` and `explain` print text".into()));
     }
-    let screen = |(name, story): (_, Story)| {
-        Screen::new(Story { title: str::to_string(name), said: format!("{} [{}]", story.said, story.title), ..story })
+    let screen = |(name, timeline): (_, Timeline)| {
+        Screen::new(Timeline {
+            title: str::to_string(name),
+            said: format!("{} [{}]", timeline.said, timeline.title),
+            ..timeline
+        })
     };
-    let mut screens: Vec<_> = pair::stories(&origin, args, None)?.into_iter().map(screen).collect();
-    let mut show = |Taken(term): &mut Taken| -> io::Result<()> {
+    let mut screens: Vec<_> = pair::timelines(&origin, args, None)?.into_iter().map(screen).collect();
+    let mut show = |AlternateScreen(term): &mut AlternateScreen| -> io::Result<()> {
         write!(term, "\x1b[?1049h\x1b[?25l")?;
         loop {
             let (height, width) = term.size();
@@ -73,7 +77,7 @@ pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
             }
         }
     };
-    show(&mut Taken(term)).map_err(|error| UsageError(format!("terminal I/O failed: {error}")))
+    show(&mut AlternateScreen(term)).map_err(|error| UsageError(format!("terminal I/O failed: {error}")))
 }
 
 fn wrapped(text: &str, width: usize) -> Vec<String> {
@@ -81,39 +85,41 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 impl Screen {
-    fn new(story: Story) -> Screen {
-        let (evidence, place) = (Evidence::of(&story), story.lines.len() - 1);
-        let (intervals, remark) = (intervals(&story, &evidence), story.warning.clone());
+    fn new(timeline: Timeline) -> Screen {
+        let (evidence, selected) = (Evidence::of(&timeline), timeline.lines.len() - 1);
+        let (intervals, remark) = (intervals(&timeline, &evidence), timeline.warning.clone());
         let (filter, zoom, view, typing, sought) = Default::default();
-        Screen { story, evidence, intervals, place, filter, zoom, view, typing, sought, remark }
+        Screen { timeline, evidence, intervals, selected, filter, zoom, view, typing, sought, remark }
     }
 
     /// The events that the filter lets through, from the selected one on in one direction.
     fn listed(&self, is_forwards: bool) -> impl Iterator<Item = usize> {
-        let is_listed =
-            |at: &usize| self.evidence.way.contains(at) || [matters(&self.story.lines[*at]), true, false][self.filter];
+        let is_listed = |at: &usize| {
+            self.evidence.causal_chain.contains(at)
+                || [is_key_event(&self.timeline.lines[*at]), true, false][self.filter]
+        };
         self.onwards(is_forwards).filter(is_listed)
     }
 
     fn onwards(&self, is_forwards: bool) -> impl Iterator<Item = usize> {
         let next = move |at: &usize| if is_forwards { Some(at + 1) } else { at.checked_sub(1) };
-        std::iter::successors(next(&self.place), next).take_while(|at| *at < self.story.lines.len())
+        std::iter::successors(next(&self.selected), next).take_while(|at| *at < self.timeline.lines.len())
     }
 
     fn events_until(&self, at: u64) -> usize {
-        self.story.lines.partition_point(|line| line.at <= at)
+        self.timeline.lines.partition_point(|line| line.at <= at)
     }
 
     /// The time that the lanes begin with, and how much they show.
     fn window(&self) -> (u64, u64) {
-        let [first, now, last] = [0, self.place, self.story.lines.len() - 1].map(|at| self.story.lines[at].at);
+        let [first, now, last] = [0, self.selected, self.timeline.lines.len() - 1].map(|at| self.timeline.lines[at].at);
         let span = (last - first) >> self.zoom;
         (now.saturating_sub(span / 2).clamp(first, last - span), span + 1)
     }
 
     fn find(&mut self, is_forwards: bool) -> Option<usize> {
-        let has = |at: &usize| self.story.lines[*at].text.to_lowercase().contains(&self.sought);
-        let around = || self.onwards(!is_forwards).filter(has).last().or(Some(self.place).filter(has));
+        let has = |at: &usize| self.timeline.lines[*at].text.to_lowercase().contains(&self.sought);
+        let around = || self.onwards(!is_forwards).filter(has).last().or(Some(self.selected).filter(has));
         let found = self.onwards(is_forwards).find(has).or_else(around);
         self.remark = found.is_none().then(|| format!("no event matches \"{}\"", self.sought));
         found
@@ -121,7 +127,8 @@ impl Screen {
 
     /// Handles a key press. Returns `false` if the user quits.
     fn press(&mut self, key: Key) -> bool {
-        let (now, stride, last) = (self.story.lines[self.place].at, self.window().1 / 50, self.story.lines.len() - 1);
+        let (now, stride, last) =
+            (self.timeline.lines[self.selected].at, self.window().1 / 50, self.timeline.lines.len() - 1);
         let mut to = None;
         self.remark = None;
         match (self.typing.take(), key) {
@@ -146,7 +153,7 @@ impl Screen {
             }
             (_, Key::Home | Key::Char('g')) => to = Some(0),
             (_, Key::End | Key::Char('G')) => to = Some(last),
-            (_, Key::Char('c')) => to = self.story.cause(self.place),
+            (_, Key::Char('c')) => to = self.timeline.cause(self.selected),
             (_, Key::Char(next @ ('n' | 'N'))) => to = self.find(next == 'n'),
             (_, Key::Char('f')) => self.filter = (self.filter + 1) % FILTERS.len(),
             (_, Key::Char('v')) => self.view = (self.view + 1) % VIEWS.len(),
@@ -156,19 +163,23 @@ impl Screen {
             (_, Key::Char('-')) => self.zoom = self.zoom.saturating_sub(1),
             _ => {}
         }
-        self.place = to.unwrap_or(self.place);
+        self.selected = to.unwrap_or(self.selected);
         true
     }
 
     /// A letter for each member and piece of time: the first of its role, in red if a link of it is cut.
     fn lanes(&self, width: usize) -> Vec<String> {
         let ((from, span), pieces) = (self.window(), width.saturating_sub(5).max(1) as u64);
-        let selected = (self.story.lines[self.place].at - from) * pieces / span;
+        let selected = (self.timeline.lines[self.selected].at - from) * pieces / span;
         let letter = |machine, piece: u64| {
             let events = self.events_until(from + span * (piece + 1) / pieces);
-            let mut on =
-                self.story.moments.faults.iter().filter(|it| it.from < events && it.to.is_none_or(|to| to >= events));
-            let letter = match self.story.moments.before(machine, events).map(cells).unwrap_or_default().first() {
+            let mut on = self
+                .timeline
+                .moments
+                .faults
+                .iter()
+                .filter(|it| it.from < events && it.to.is_none_or(|to| to >= events));
+            let letter = match self.timeline.moments.before(machine, events).map(cells).unwrap_or_default().first() {
                 Some(role) if role == "Leader" => style('L').green(),
                 Some(role) if role == "Follower" => style('-').blue(),
                 Some(role) if role != "Down" => style(char::from(role.as_bytes()[0].to_ascii_lowercase())).yellow(),
@@ -179,17 +190,17 @@ impl Screen {
             if piece == selected { letter.reverse() } else { letter }.to_string()
         };
         let lane = |it| format!("{:>4} {}", format!("{it}"), (0..pieces).map(|at| letter(it, at)).collect::<String>());
-        self.story.moments.members.keys().copied().map(lane).collect()
+        self.timeline.moments.members.keys().copied().map(lane).collect()
     }
 
     /// Those that are open at the selected event, or else ended last before it, on the time of the lanes.
     fn operations(&self, height: usize, width: usize) -> Vec<String> {
         let ((from, span), pieces) = (self.window(), width.saturating_sub(5).max(1));
         let piece = |at: usize| {
-            ((self.story.lines[at].at.saturating_sub(from) * pieces as u64 / span) as usize).min(pieces - 1)
+            ((self.timeline.lines[at].at.saturating_sub(from) * pieces as u64 / span) as usize).min(pieces - 1)
         };
-        let mut shown: Vec<_> = self.intervals.iter().take_while(|it| it.from <= self.place).collect();
-        shown.sort_by_key(|it| (it.kind == "way", it.to.unwrap_or(usize::MAX).min(self.place), it.from));
+        let mut shown: Vec<_> = self.intervals.iter().take_while(|it| it.from <= self.selected).collect();
+        shown.sort_by_key(|it| (it.kind == "way", it.to.unwrap_or(usize::MAX).min(self.selected), it.from));
         shown.drain(..shown.len().saturating_sub(height));
         shown.sort_by_key(|it| it.from);
         let row = |Interval { from, to, label, kind }: &Interval| {
@@ -212,20 +223,20 @@ impl Screen {
 
     /// What was written last comes first.
     fn keys(&self, height: usize) -> Vec<String> {
-        let mut keys: Vec<_> = self.story.moments.keys_with_places(self.place).collect();
+        let mut keys: Vec<_> = self.timeline.moments.keys_with_indexes(self.selected).collect();
         keys.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
         if keys.len() > height {
             keys[height - 1].1 =
                 format!("  and {} more; `detcd-replay state` prints all keys", keys.len() - height + 1);
         }
         keys.into_iter()
-            .map(|(at, row)| if at == self.place { style(row).reverse().to_string() } else { row })
+            .map(|(at, row)| if at == self.selected { style(row).reverse().to_string() } else { row })
             .collect()
     }
 
     fn sides(&self, width: usize) -> Vec<String> {
-        let Evidence { promise, expected, actual, .. } = &self.evidence;
-        let sides = [(format!("Expected: {promise}"), expected), (format!("Actual: {}", self.story.said), actual)];
+        let Evidence { invariant, expected, actual, .. } = &self.evidence;
+        let sides = [(format!("Expected: {invariant}"), expected), (format!("Actual: {}", self.timeline.said), actual)];
         let side = |(head, rows): (String, &Vec<(usize, String)>)| {
             [wrapped(&head, width), rows.iter().map(|row| format!("  {}", row.1)).collect()].concat()
         };
@@ -236,14 +247,14 @@ impl Screen {
         let after: Vec<usize> = self.listed(true).take(height).collect();
         let before: Vec<usize> = self.listed(false).take(height - 1 - after.len().min(height / 2)).collect();
         let row = |at: usize| {
-            let mark = if at == self.place {
+            let mark = if at == self.selected {
                 '>'
-            } else if self.evidence.way.contains(&at) {
+            } else if self.evidence.causal_chain.contains(&at) {
                 '*'
             } else {
                 ' '
             };
-            let row = style(format!("{mark}{}", text_of(&self.story.lines[at])));
+            let row = style(format!("{mark}{}", text_of(&self.timeline.lines[at])));
             match mark {
                 '>' => row.reverse(),
                 '*' => row.red(),
@@ -251,14 +262,14 @@ impl Screen {
             }
             .to_string()
         };
-        before.into_iter().rev().chain([self.place]).chain(after).map(row).collect()
+        before.into_iter().rev().chain([self.selected]).chain(after).map(row).collect()
     }
 
     fn rows(&self, height: usize, width: usize) -> Vec<String> {
-        let ((from, span), line) = (self.window(), &self.story.lines[self.place]);
+        let ((from, span), line) = (self.window(), &self.timeline.lines[self.selected]);
         let rule = |text: String| style(format!("{:─<width$}", format!("── {text} "))).dim().to_string();
-        let mut rows = vec![style(format!("{}: {}", self.story.title, self.story.said)).bold().to_string()];
-        let table = self.story.moments.table(self.place, true);
+        let mut rows = vec![style(format!("{}: {}", self.timeline.title, self.timeline.said)).bold().to_string()];
+        let table = self.timeline.moments.table(self.selected, true);
         if height >= 2 * table.len() + DETAIL_ROWS + 6 {
             rows.extend(self.lanes(width));
         }
@@ -288,12 +299,13 @@ impl Screen {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Which;
+    use crate::args::RunSelector;
 
     #[test]
     fn keys_lead_back_and_forth_and_each_screen_fits_its_terminal() {
-        let origin = Origin::of(&Which { what: "must-fail:1".into(), ..Which::default() }).expect("there is one");
-        let mut screen = Screen::new(Story::of(&origin, None).expect("it runs"));
+        let origin =
+            Origin::of(&RunSelector { what: "must-fail:1".into(), ..RunSelector::default() }).expect("there is one");
+        let mut screen = Screen::new(Timeline::of(&origin, None).expect("it runs"));
         let mut after = |keys: &str| {
             for key in keys.chars() {
                 assert!(screen.press(if key == '\n' { Key::Enter } else { Key::Char(key) }));

@@ -20,7 +20,7 @@ use super::keys::{Followed, Keys};
 const SENT_MAX: usize = 100_000;
 
 /// Builds trace events from recorded steps, and holds the state that all members share.
-pub(super) struct Telling {
+pub(super) struct EventBuilder {
     members: Members,
     events: u64,
     /// The last number of an operation or a watcher.
@@ -31,7 +31,7 @@ pub(super) struct Telling {
 }
 
 /// One member's pending disk operations, calls and watchers.
-pub(super) struct Lane {
+pub(super) struct MemberTrack {
     pub machine: MachineId,
     role: Role,
     /// Its store after its last step, if the next one goes on from there.
@@ -41,15 +41,15 @@ pub(super) struct Lane {
     watchers: BTreeMap<(StreamId, i64), WatcherId>,
 }
 
-impl Lane {
-    pub fn new(machine: MachineId) -> Lane {
+impl MemberTrack {
+    pub fn new(machine: MachineId) -> MemberTrack {
         let (role, store, disk, calls, watchers) = Default::default();
-        Lane { machine, role, store, disk, calls, watchers }
+        MemberTrack { machine, role, store, disk, calls, watchers }
     }
 
     /// Ends the member's incarnation at this event; its open calls and watchers end with it.
     pub fn dies(&mut self, line: &mut TraceLine) {
-        let Lane { calls, watchers, machine, .. } = std::mem::replace(self, Lane::new(self.machine));
+        let MemberTrack { calls, watchers, machine, .. } = std::mem::replace(self, MemberTrack::new(self.machine));
         line.facts.history.extend(calls.into_values().map(|op| HistoryEvent::Return { op, outcome: Outcome::Unknown }));
         line.facts.history.extend(watchers.into_values().map(|watcher| HistoryEvent::WatchEnd { watcher }));
         line.facts.died.push(machine);
@@ -67,12 +67,19 @@ impl Lane {
     }
 }
 
-impl Telling {
-    pub fn new(members: Members) -> Telling {
-        Telling { members, events: 0, number: 0, keys: Keys::default(), sent: BTreeMap::new() }
+impl EventBuilder {
+    pub fn new(members: Members) -> EventBuilder {
+        EventBuilder { members, events: 0, number: 0, keys: Keys::default(), sent: BTreeMap::new() }
     }
 
-    pub fn line(&mut self, lane: &mut Lane, step: &Step, watchers: &Watchers, at: u64, has_words: bool) -> TraceLine {
+    pub fn line(
+        &mut self,
+        lane: &mut MemberTrack,
+        step: &Step,
+        watchers: &Watchers,
+        at: u64,
+        has_text: bool,
+    ) -> TraceLine {
         self.events += 1;
         let (status, store) = (step.status, [step.view.revision(), step.view.compacted()]);
         let mut facts = Facts { status: Some(status), store, missing: step.missing, ..Facts::default() };
@@ -110,7 +117,7 @@ impl Telling {
                 facts.history.extend(lane.end_watchers(*stream));
             }
         }
-        let mut text = if has_words { self.words(step, &facts) } else { String::new() };
+        let mut text = if has_text { self.words(step, &facts) } else { String::new() };
         for done in &step.was.done {
             if let Done::Read(call, _) = done
                 && let Some(op) = lane.calls.remove(call)
@@ -127,7 +134,7 @@ impl Telling {
     }
 
     /// Records the input in `facts`, and returns the kind of its event.
-    fn input(&mut self, lane: &mut Lane, input: &Input, facts: &mut Facts) -> &'static str {
+    fn input(&mut self, lane: &mut MemberTrack, input: &Input, facts: &mut Facts) -> &'static str {
         match input {
             Input::Peer { from, frame } => {
                 (facts.from, facts.frame) = (self.members.machine_of(*from), Some(frame.clone()));
@@ -161,7 +168,13 @@ impl Telling {
         }
     }
 
-    fn effect(&mut self, lane: &mut Lane, effect: &Effect, watchers: &Watchers, history: &mut Vec<HistoryEvent>) {
+    fn effect(
+        &mut self,
+        lane: &mut MemberTrack,
+        effect: &Effect,
+        watchers: &Watchers,
+        history: &mut Vec<HistoryEvent>,
+    ) {
         match effect {
             Effect::Reply { call, result } => history.extend(lane.answer(*call, result.clone())),
             Effect::Read { call, request, view, header } => {

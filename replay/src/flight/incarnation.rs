@@ -11,30 +11,30 @@ use detcd_scenarios::usage::UsageError;
 use detcd_sim::describe;
 use detcd_sim::members::Members;
 
-use crate::args::Lack;
+use crate::args::Removal;
 
-type Taken = (Instant, Input);
+type TimedInput = (Instant, Input);
 
 /// The recorded inputs of one incarnation of a member, from its start to its panic or halt.
-pub struct Life {
+pub struct Incarnation {
     pub(super) beginning: Beginning,
-    pub(super) inputs: Vec<Taken>,
+    pub(super) inputs: Vec<TimedInput>,
     /// How it ended: `panicked: MESSAGE` or `halted: REASON`.
     pub end: String,
     pub(super) names: Members,
     pub(super) key: Option<PublicKey>,
 }
 
-fn lack_of(input: &Input) -> Option<Lack> {
+fn removal_of(input: &Input) -> Option<Removal> {
     match input {
-        Input::DiskDone { result: Err(_), .. } | Input::Link { up: false, .. } => Some(Lack::Fault),
-        Input::Call { .. } | Input::CallBy { .. } | Input::Stream { .. } => Some(Lack::Operation),
-        Input::Peer { .. } => Some(Lack::Message),
+        Input::DiskDone { result: Err(_), .. } | Input::Link { up: false, .. } => Some(Removal::Fault),
+        Input::Call { .. } | Input::CallBy { .. } | Input::Stream { .. } => Some(Removal::Operation),
+        Input::Peer { .. } => Some(Removal::Message),
         _ => None,
     }
 }
 
-impl Life {
+impl Incarnation {
     /// Returns the number of inputs.
     pub fn inputs(&self) -> usize {
         self.inputs.len()
@@ -65,15 +65,15 @@ impl Life {
     ///
     /// # Errors
     /// Fails if the directory already exists or cannot be created.
-    pub fn shrink(&mut self, time: Duration, folder: &Path) -> Result<(), UsageError> {
+    pub fn shrink(&mut self, time: Duration, directory: &Path) -> Result<(), UsageError> {
         let wrong = |what: &dyn std::fmt::Display| {
-            UsageError(format!("{}: {what}; use --out to choose another path", folder.display()))
+            UsageError(format!("{}: {what}; use --out to choose another path", directory.display()))
         };
-        if folder.symlink_metadata().is_ok() {
+        if directory.symlink_metadata().is_ok() {
             return Err(wrong(&"already exists"));
         }
         let (key, warn) = (self.key.clone(), |what: &str| eprintln!("{what}"));
-        let settings = Settings { folder: folder.into(), bytes_max: u64::MAX, key, warn };
+        let settings = Settings { folder: directory.into(), bytes_max: u64::MAX, key, warn };
         let mut recorder = Recorder::new(settings).map_err(|error| wrong(&error))?;
         let (began, mut length) = (std::time::Instant::now(), self.inputs.len());
         while length > 0 {
@@ -94,9 +94,11 @@ impl Life {
     }
 
     /// Finds the last input before the fatal one whose removal lets the member survive, and describes both inputs.
-    pub(crate) fn diff(&self, lack: Option<Lack>, tried_max: usize) -> Option<String> {
+    pub(crate) fn diff(&self, removal: Option<Removal>, tried_max: usize) -> Option<String> {
         let last = self.inputs.len().checked_sub(1)?;
-        let may_go = |at: &usize| lack_of(&self.inputs[*at].1).is_some_and(|its| lack.is_none_or(|lack| lack == its));
+        let may_go = |at: &usize| {
+            removal_of(&self.inputs[*at].1).is_some_and(|its| removal.is_none_or(|removal| removal == its))
+        };
         let at =
             (0..last).rev().filter(may_go).take(tried_max).find(|at| self.end_without(*at..at + 1, None).is_none())?;
         let [needed, fatal] =

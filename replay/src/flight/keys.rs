@@ -16,7 +16,7 @@ use detcd_sim::machine::MachineId;
 #[derive(Default)]
 pub(super) struct Keys {
     /// The store as of the last revision that was emitted as an event.
-    told: StoreView,
+    emitted: StoreView,
     /// The revision of each member when it was last ready for clients.
     shown: BTreeMap<MachineId, Revision>,
 }
@@ -25,43 +25,43 @@ pub(super) struct Keys {
 pub(super) struct Followed {
     view: StoreView,
     /// This member's store has been the emitted one before, so the two have the same history.
-    was_told: bool,
+    was_emitted: bool,
     is_ready: bool,
 }
 
 impl Keys {
     /// Adds to `facts` the revisions that a step added to the member's store and that have not been emitted yet.
     pub fn follow(&mut self, machine: MachineId, before: Option<Followed>, step: &Step, facts: &mut Facts) -> Followed {
-        let (view, told) = (&step.view, self.told.revision());
+        let (view, emitted) = (&step.view, self.emitted.revision());
         let is_ready = step.status.readiness == Readiness::Ready || step.since.steps > 0;
         let shown = is_ready.then(|| self.shown.insert(machine, view.revision())).flatten();
         // A cluster that has gone back to older data, or begun anew, has its revisions a second time.
-        let is_another = view.founding() != 0 && ![0, view.founding()].contains(&self.told.founding());
+        let is_another = view.founding() != 0 && ![0, view.founding()].contains(&self.emitted.founding());
         let is_founded = is_another && before.as_ref().is_none_or(|it| it.view.founding() != view.founding());
         let is_back = is_ready && before.as_ref().is_none_or(|it| !it.is_ready);
-        let is_reset = is_founded || (is_back && (shown > Some(view.revision()) || view.revision() == told));
-        let (was_told, is_told) =
-            (before.as_ref().is_some_and(|it| it.was_told), is_reset || (!is_another && view.revision() > told));
-        if is_told {
+        let is_reset = is_founded || (is_back && (shown > Some(view.revision()) || view.revision() == emitted));
+        let (was_emitted, is_emitted) =
+            (before.as_ref().is_some_and(|it| it.was_emitted), is_reset || (!is_another && view.revision() > emitted));
+        if is_emitted {
             // A step may compact what it has written.
             let had = before.map_or(view.revision(), |it| it.view.revision()).max(view.compacted());
-            if is_reset || !was_told || had > told {
+            if is_reset || !was_emitted || had > emitted {
                 self.jump(view, facts);
             }
-            for revision in had.max(told) + 1..=view.revision() {
+            for revision in had.max(emitted) + 1..=view.revision() {
                 let events = view.events_between(revision, revision).collect();
                 facts.history.push(HistoryEvent::Revision { revision, events });
             }
-            self.told = view.clone();
+            self.emitted = view.clone();
         }
-        Followed { view: view.clone(), was_told: was_told || is_told, is_ready }
+        Followed { view: view.clone(), was_emitted: was_emitted || is_emitted, is_ready }
     }
 
     fn jump(&self, view: &StoreView, facts: &mut Facts) {
         let event = |kind: EventType, kv| Event { r#type: kind.into(), kv: Some(kv), prev_kv: None };
-        let gone = all(&self.told).filter(|kv| view.get(&kv.key).is_none()).map(|kv| event(EventType::Delete, kv));
+        let gone = all(&self.emitted).filter(|kv| view.get(&kv.key).is_none()).map(|kv| event(EventType::Delete, kv));
         let new =
-            all(view).filter(|kv| self.told.get(&kv.key).as_ref() != Some(kv)).map(|kv| event(EventType::Put, kv));
+            all(view).filter(|kv| self.emitted.get(&kv.key).as_ref() != Some(kv)).map(|kv| event(EventType::Put, kv));
         facts.untold = gone.chain(new).collect();
     }
 }

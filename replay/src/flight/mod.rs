@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use detcd_core::Member;
-use detcd_recording::{Beginning, Done, Happening, Player, PrivateKey, SOURCE, Step, Stop, stretches};
+use detcd_recording::{Beginning, Done, Happening, Player, PrivateKey, SOURCE, Step, Stop, segments};
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::row::Verdict;
 use detcd_scenarios::usage::UsageError;
@@ -18,9 +18,9 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::members::Members;
 use detcd_sim::report::TraceLine;
 
-use self::events::{Lane, Telling};
-pub use self::incarnation::Life;
-use crate::args::Which;
+use self::events::{EventBuilder, MemberTrack};
+pub use self::incarnation::Incarnation;
+use crate::args::RunSelector;
 
 /// The extension of the directory that holds a shrunk recording.
 pub const SHRUNK: &str = "shrunk";
@@ -40,11 +40,11 @@ pub struct Flight {
 }
 
 struct Recording {
-    folder: PathBuf,
+    directory: PathBuf,
     files: Vec<PathBuf>,
     member: Member,
     /// The start time of each incarnation of the member in this recording.
-    lives: BTreeSet<u64>,
+    incarnations: BTreeSet<u64>,
 }
 
 fn refused(stop: Stop) -> UsageError {
@@ -64,32 +64,33 @@ fn failure(step: &Step) -> Option<(&'static str, String)> {
 }
 
 impl Flight {
-    /// Opens the recording in the directory `which.what`, or one recording in each of its subdirectories.
+    /// Opens the recording in the directory `selector.what`, or one recording in each of its subdirectories.
     ///
     /// # Errors
     /// Fails if there is no recording, if one cannot be read or decrypted, if two contain the same incarnation of a
     /// member, or if `--from` is given.
-    pub fn of(which: &Which) -> Result<Flight, UsageError> {
-        let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", which.what.display()));
-        if which.from.is_some() {
+    pub fn of(selector: &RunSelector) -> Result<Flight, UsageError> {
+        let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", selector.what.display()));
+        if selector.from.is_some() {
             return Err(wrong(&"a recording cannot be reseeded; --from and --reseed apply only to simulated runs"));
         }
-        let key = which.private_key.as_deref().map(PrivateKey::read).transpose().map_err(UsageError)?;
-        let mut folders = vec![which.what.clone()];
-        if stretches(&which.what).map_err(|error| wrong(&error))?.is_empty() {
-            folders.extend(which.what.read_dir().map_err(|error| wrong(&error))?.flatten().map(|entry| entry.path()));
-            folders.retain(|folder| folder.extension().is_none_or(|it| it != SHRUNK));
-            folders.sort();
+        let key = selector.private_key.as_deref().map(PrivateKey::read).transpose().map_err(UsageError)?;
+        let mut directories = vec![selector.what.clone()];
+        if segments(&selector.what).map_err(|error| wrong(&error))?.is_empty() {
+            directories
+                .extend(selector.what.read_dir().map_err(|error| wrong(&error))?.flatten().map(|entry| entry.path()));
+            directories.retain(|directory| directory.extension().is_none_or(|it| it != SHRUNK));
+            directories.sort();
         }
         let mut flight =
             Flight { recordings: Vec::new(), members: Vec::new(), key, began_ns: u64::MAX, warnings: Vec::new() };
         let mut is_of_this_build = true;
-        for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
-            let listed = stretches(&folder)
-                .inspect_err(|error| flight.warnings.push(format!("skipping {}: {error}", folder.display())));
+        for directory in directories.into_iter().filter(|directory| directory.is_dir()) {
+            let listed = segments(&directory)
+                .inspect_err(|error| flight.warnings.push(format!("skipping {}: {error}", directory.display())));
             let (numbers, files): (Vec<_>, Vec<_>) = listed.unwrap_or_default().into_iter().unzip();
             for [one, next] in numbers.array_windows().filter(|[one, next]| one + 1 < *next) {
-                flight.warnings.push(format!("{} lacks the segments between {one} and {next}", folder.display()));
+                flight.warnings.push(format!("{} lacks the segments between {one} and {next}", directory.display()));
             }
             let beginnings: Vec<_> = files.iter().filter_map(|file| Beginning::of(file, flight.key.as_ref())).collect();
             let (first, began_ns) = match (Player::new(files.clone(), flight.key.clone()).step(), beginnings.first()) {
@@ -106,16 +107,17 @@ impl Flight {
                 flight.members.extend(flight.members.iter().all(|other| other.id != one.id).then(|| one.clone()));
             }
             flight.began_ns = flight.began_ns.min(began_ns);
-            let lives = beginnings.iter().map(|it| it.epoch_ns).collect();
-            if let Some(twin) = flight.recordings.iter().find(|it| it.member.id == id && !it.lives.is_disjoint(&lives))
+            let incarnations = beginnings.iter().map(|it| it.epoch_ns).collect();
+            if let Some(twin) =
+                flight.recordings.iter().find(|it| it.member.id == id && !it.incarnations.is_disjoint(&incarnations))
             {
-                let (one, other) = (twin.folder.display(), folder.display());
+                let (one, other) = (twin.directory.display(), directory.display());
                 return Err(UsageError(format!(
                     "{one} and {other} record the same incarnation of a member; move one away"
                 )));
             }
             is_of_this_build &= beginnings.iter().all(|it| it.source == SOURCE);
-            flight.recordings.push(Recording { folder, files, member, lives });
+            flight.recordings.push(Recording { directory, files, member, incarnations });
         }
         let other = "recorded by a different build; read results and watch events are recomputed by this one";
         flight.warnings.extend((!is_of_this_build).then(|| other.into()));
@@ -160,7 +162,7 @@ impl Flight {
     ///
     /// # Errors
     /// Fails if a segment is unreadable. The recordings of the other members are still replayed.
-    pub fn run(&self, tell: &mut dyn FnMut(&str)) -> Result<bool, UsageError> {
+    pub fn run(&self, print: &mut dyn FnMut(&str)) -> Result<bool, UsageError> {
         let mut are_same = Ok(true);
         'all: for recording in &self.recordings {
             let (mut player, mut steps, mut starts) = (self.player(recording), [0; 2], 0);
@@ -187,12 +189,12 @@ impl Flight {
                 }
             };
             let starts = if starts == 1 { "1 start".into() } else { format!("{starts} starts") };
-            let mut said = format!("reproduced: {}: {} steps from {starts}", recording.folder.display(), steps[0]);
+            let mut said = format!("reproduced: {}: {} steps from {starts}", recording.directory.display(), steps[0]);
             said.extend((steps[1] > 0).then(|| format!(", {} from a checkpoint, without Raft", steps[1])));
             said.extend(state.map(|it| format!("; after entry {} digest {}", it.applied, it.state)));
             said += &format!("; ends at Unix time {until_s}");
             are_same = are_same.map(|so_far| so_far && parting.is_none());
-            tell(&parting.map_or(said + &remarks, |how| format!("not reproduced: {how}")));
+            print(&parting.map_or(said + &remarks, |how| format!("not reproduced: {how}")));
         }
         are_same
     }
@@ -204,13 +206,13 @@ impl Flight {
         window: &Range<u64>,
         sink: &mut dyn FnMut(&TraceLine),
     ) -> Result<Option<Ending>, UsageError> {
-        let (mut telling, mut lanes, mut ending, mut at) = (Telling::new(self.names()), Vec::new(), None, 0);
+        let (mut builder, mut lanes, mut ending, mut at) = (EventBuilder::new(self.names()), Vec::new(), None, 0);
         for recording in &self.recordings {
             let mut player = self.player(recording);
-            lanes.push((player.step().map_err(refused)?, player, Lane::new(self.machine(recording))));
+            lanes.push((player.step().map_err(refused)?, player, MemberTrack::new(self.machine(recording))));
         }
         // The lanes whose recordings have ended while they lived, and when.
-        let mut silent: Vec<(u64, Lane)> = Vec::new();
+        let mut silent: Vec<(u64, MemberTrack)> = Vec::new();
         loop {
             let earliest = lanes.iter_mut().filter(|it| it.0.is_some()).min_by_key(|it| it.0.as_ref().map(calendar_ns));
             let Some((next, player, lane)) = earliest else { return Ok(ending) };
@@ -220,7 +222,7 @@ impl Flight {
             if at >= window.end {
                 return Ok(ending);
             }
-            let mut line = telling.line(lane, &step, player.watchers(), at, window.contains(&at));
+            let mut line = builder.line(lane, &step, player.watchers(), at, window.contains(&at));
             let (following, failure) = (player.step(), failure(&step));
             let is_over = failure.is_some() || step.was.done.contains(&Done::Over(None));
             let is_new =
@@ -228,11 +230,12 @@ impl Flight {
             if is_over || matches!(&following, Ok(Some(next)) if is_new(next)) {
                 lane.dies(&mut line);
             } else if matches!(following, Ok(None)) {
-                silent.push((at, std::mem::replace(lane, Lane::new(lane.machine))));
+                silent.push((at, std::mem::replace(lane, MemberTrack::new(lane.machine))));
             }
-            // Its next life may be in another folder.
-            let is_down =
-                |(since, it): &mut (u64, Lane)| at - *since > SILENCE_NS || (at > *since && it.machine == lane.machine);
+            // Its next incarnation may be in another directory.
+            let is_down = |(since, it): &mut (u64, MemberTrack)| {
+                at - *since > SILENCE_NS || (at > *since && it.machine == lane.machine)
+            };
             for (_, mut down) in silent.extract_if(.., is_down) {
                 down.dies(&mut line);
             }
@@ -258,8 +261,8 @@ impl Flight {
     ///
     /// # Errors
     /// Fails if there is no such incarnation, or if a recording cannot be replayed.
-    pub fn failing_life(&self) -> Result<Life, UsageError> {
-        let mut lives = Vec::new();
+    pub fn failing_incarnation(&self) -> Result<Incarnation, UsageError> {
+        let mut incarnations = Vec::new();
         for recording in &self.recordings {
             let (mut player, mut inputs) = (self.player(recording), Vec::new());
             while let Some(step) = player.step().map_err(refused)? {
@@ -270,12 +273,15 @@ impl Flight {
                 }
                 if let Some((_, end)) = failure {
                     let key = self.key.as_ref().map(PrivateKey::public);
-                    lives.push((at, Life { beginning: (*step.since).clone(), inputs, end, names: self.names(), key }));
+                    incarnations.push((
+                        at,
+                        Incarnation { beginning: (*step.since).clone(), inputs, end, names: self.names(), key },
+                    ));
                     break;
                 }
             }
         }
-        let first = lives.into_iter().min_by_key(|(at, _)| *at).map(|(_, life)| life);
+        let first = incarnations.into_iter().min_by_key(|(at, _)| *at).map(|(_, incarnation)| incarnation);
         first.ok_or_else(|| {
             UsageError(format!("{} does not cover a member from its start to a panic or halt", self.title()))
         })

@@ -100,7 +100,16 @@ fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jo
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed}  {msg}").expect("the template is right"));
     bar.enable_steady_tick(Duration::from_millis(200));
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    Search { best: Case::drawn(&source.scenario, *seed, options), report, runs: 0, luck: 0, jobs, began, time, bar }
+    Search {
+        best: Case::drawn(&source.scenario, *seed, options),
+        report,
+        runs: 0,
+        extra_seeds: 0,
+        jobs,
+        began,
+        time,
+        bar,
+    }
 }
 
 /// Returns a TOML comment that describes the operations and faults which `[only]` lists by number.

@@ -23,9 +23,9 @@ impl Search {
     /// Repeats all passes until the highest effort level finds nothing smaller, or the time is up.
     pub fn shrink(&mut self) {
         let mut effort = 0;
-        while let Some(&(parts, luck)) = EFFORTS.get(effort).filter(|_| !self.is_over()) {
+        while let Some(&(parts, extra_seeds)) = EFFORTS.get(effort).filter(|_| !self.is_over()) {
             let before = self.best.clone();
-            self.luck = luck;
+            self.extra_seeds = extra_seeds;
             self.cut_tail();
             self.fewer_members();
             self.thin(self.best.plan().faults.iter().map(|fault| fault.id).collect(), |only| &mut only.faults, parts);
@@ -83,8 +83,8 @@ impl Search {
         loop {
             let best = self.best.clone();
             let less = |ids: &Vec<u64>| best.with(|case| ids.iter().for_each(|id| _ = list(&mut case.only).remove(id)));
-            let Some(place) = self.take_first(groups.iter().map(less)) else { return };
-            groups = &groups[place + 1..];
+            let Some(index) = self.take_first(groups.iter().map(less)) else { return };
+            groups = &groups[index + 1..];
         }
     }
 
@@ -110,8 +110,8 @@ impl Search {
         loop {
             let best = self.best.clone();
             let plainer = paths.iter().map(|path| best.without(path).unwrap_or_else(|| best.clone()));
-            let Some(place) = self.take_first(plainer) else { break };
-            paths.drain(..=place);
+            let Some(index) = self.take_first(plainer) else { break };
+            paths.drain(..=index);
         }
         let (best, clients) = (self.best.clone(), self.best.size(&self.report).clients);
         self.take_first((1..clients.min(5)).map(|clients| {

@@ -21,7 +21,7 @@ pub(super) struct Search {
     pub runs: u64,
     /// The number of extra seeds that each candidate is tried with. Removing an event shifts the timing of everything
     /// after it, which can hide a race; another seed may trigger the race again.
-    pub luck: u64,
+    pub extra_seeds: u64,
     pub jobs: usize,
     pub began: Instant,
     pub time: Duration,
@@ -35,22 +35,22 @@ impl Search {
 
     /// Makes the first candidate that fails the same checker the new best case, and returns its index.
     pub fn take_first(&mut self, candidates: impl IntoIterator<Item = Case>) -> Option<usize> {
-        let (best, luck, salt) = (self.best.clone(), self.luck, self.runs);
+        let (best, extra_seeds, salt) = (self.best.clone(), self.extra_seeds, self.runs);
         let others = candidates.into_iter().enumerate().filter(|(_, case)| *case != best);
-        let mut tries = others.flat_map(|(place, case)| {
-            let seeds = (0..luck).map(move |n| nth(nth(salt, place as u64), n) % 1_000_000);
-            [case.seed].into_iter().chain(seeds).map(move |seed| (place, Case { seed, ..case.clone() }))
+        let mut tries = others.flat_map(|(index, case)| {
+            let seeds = (0..extra_seeds).map(move |n| nth(nth(salt, index as u64), n) % 1_000_000);
+            [case.seed].into_iter().chain(seeds).map(move |seed| (index, Case { seed, ..case.clone() }))
         });
         let mut running = VecDeque::new();
         while !self.is_over() {
-            running.extend(tries.by_ref().take(self.jobs - running.len()).map(|(place, case)| (place, start(case))));
-            let (place, run) = running.pop_front()?;
+            running.extend(tries.by_ref().take(self.jobs - running.len()).map(|(index, case)| (index, start(case))));
+            let (index, run) = running.pop_front()?;
             self.runs += 1;
             if let Some((case, report)) = self.wait(&run).filter(|(_, report)| fail_alike(report, &self.report)) {
                 (self.best, self.report) = (case.tidied(), report);
                 self.bar.set_message(self.best.size(&self.report).to_string());
                 running.iter().for_each(|(_, run)| drop(self.wait(run)));
-                return Some(place);
+                return Some(index);
             }
         }
         None

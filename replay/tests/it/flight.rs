@@ -10,7 +10,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_core::types::{CallId, ClusterId, NodeId, StreamId};
 use detcd_core::{DiskAction, DiskReply, Effect, Input, Instant, Member, NodeConfig, Outputs, StreamOp};
-use detcd_recording::{Beginning, Recorder, SOURCE, Settings, caught, stretches};
+use detcd_recording::{Beginning, Recorder, SOURCE, Settings, caught, segments};
 
 fn on_stream(op: StreamOp) -> Input {
     Input::Stream { stream: StreamId(1), op }
@@ -124,7 +124,7 @@ fn a_full_recording_loses_its_beginning_and_goes_on_from_a_checkpoint() {
     let here = folder.path();
     record(&here.join("whole"), u64::MAX, inputs(600), |_| ());
     record(&here.join("full"), 160_000, inputs(600), |_| ());
-    let files = stretches(&here.join("full")).expect("it is there");
+    let files = segments(&here.join("full")).expect("it is there");
     assert!(files.iter().map(|(_, path)| path.metadata().expect("it is there").len()).sum::<u64>() <= 160_000);
     let whole = expect(here, "run whole", 0, "from 1 start;");
     expect(here, "run full", 0, &format!("without Raft;{}", whole.split_once(';').expect("a digest").1));
@@ -158,7 +158,7 @@ fn a_torn_end_is_read_and_what_is_damaged_foreign_or_future_is_not() {
     let folder = tempfile::tempdir().expect("a folder");
     expect(folder.path(), "run .", 64, "no recorded steps");
     record(folder.path(), u64::MAX, inputs(5), |_| ());
-    let (_, path) = stretches(folder.path()).expect("it is there").remove(0);
+    let (_, path) = segments(folder.path()).expect("it is there").remove(0);
     let whole = fs::read(&path).expect("it is there");
     let flipped = |at: usize| [&whole[..at], &[whole[at] ^ 3], &whole[at + 1..]].concat();
     for (bytes, status, part) in [
@@ -204,7 +204,7 @@ fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
     let calls = (0..).zip(requests).map(|(number, request)| call(number, request));
     record(here, 1_000_000, inputs(0).into_iter().chain(calls).collect(), |_| ());
     let keys = || last_keys(here);
-    let (whole, files) = (keys(), stretches(here).expect("it is there"));
+    let (whole, files) = (keys(), segments(here).expect("it is there"));
     assert!(
         files.len() == 3 && whole.contains("old = ") && whole.contains("new = ") && !whole.contains("gone = "),
         "{files:?} {whole}"
@@ -278,7 +278,7 @@ fn fragments_have_the_same_events_with_and_without_consensus() {
             .collect::<Vec<_>>()
     };
     let whole = told();
-    fs::remove_file(&stretches(folder.path()).expect("it is there")[0].1).expect("it is there");
+    fs::remove_file(&segments(folder.path()).expect("it is there")[0].1).expect("it is there");
     assert_eq!((told(), whole.len()), (whole, 2));
 }
 
@@ -347,7 +347,7 @@ fn what_another_build_has_recorded_is_shown_with_a_warning() {
 /// A real member wrote it, in the first version of the format. Once the core behaves otherwise, the replay parts.
 #[test]
 fn a_recording_of_an_earlier_build_is_read() {
-    let files = stretches(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded-by-an-earlier-build"));
+    let files = segments(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded-by-an-earlier-build"));
     let mut player = detcd_recording::Player::new(files.expect("it is there").into_iter().map(|it| it.1), None);
     let steps: Result<Vec<_>, _> = std::iter::from_fn(|| player.step().transpose()).collect();
     match steps {
