@@ -1,4 +1,4 @@
-//! A part of the store that is always known as it stands.
+//! Mirrors all keys under a prefix with a range read followed by a watch.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,14 @@ use etcd_client::{Client, Error, EventType, GetOptions, KeyValue, WatchOptions};
 
 use crate::retry_while;
 
-/// All pairs below a prefix.
+/// The key-value pairs under a prefix.
 pub type Pairs = BTreeMap<String, String>;
 
-/// Tells all pairs below `prefix`, and tells them again after each change.
+/// Calls `on_change` with all pairs under `prefix`: once at the start, and again after every change. Resumes the watch
+/// after a lost connection, and reads everything again after a compaction.
 ///
 /// # Errors
-/// A member refuses. Otherwise this goes on for ever.
+/// Returns only if a member rejects a request with an error that is not retryable.
 pub async fn follow(client: &mut Client, prefix: &str, mut tell: impl FnMut(&Pairs)) -> Result<(), Error> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let pair = |kv: &KeyValue| (text(kv.key()), text(kv.value()));

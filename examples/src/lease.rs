@@ -1,4 +1,4 @@
-//! A lease: what hangs on it goes when its owner is not heard of any more.
+//! A lease with a keepalive loop. Keys attached to it are deleted when its owner stops renewing it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -8,10 +8,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{a_few_times, retry_while};
 
-/// A lease, and until when it lives for certain.
+/// A lease, with a conservative local estimate of when it expires.
 #[derive(Clone)]
 pub struct Lease {
-    /// Its number, for what is to end with it.
+    /// The lease ID, to attach keys and locks to.
     pub id: i64,
     client: Client,
     ttl: Duration,
@@ -19,10 +19,10 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// A new one of `ttl_s` seconds.
+    /// Grants a new lease with a TTL of `ttl_s` seconds.
     ///
     /// # Errors
-    /// No member grants it.
+    /// Fails if the request is rejected, or still fails after several retries.
     pub async fn grant(client: &Client, ttl_s: u32) -> Result<Lease, Error> {
         retry_while(a_few_times(), async || {
             // Its time runs from before the answer, so we count from the question: better too short than too long.
@@ -34,12 +34,12 @@ impl Lease {
         .await
     }
 
-    /// Whether it lives for certain, by this machine's clock alone.
+    /// Returns whether the lease is certainly still valid, judging by the local clock alone.
     pub fn lives(&self) -> bool {
         Instant::now() < *self.until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Renews it again and again. Returns when it has ended, or may have.
+    /// Keeps renewing the lease. Returns when it has expired, or may have.
     pub async fn keep(self) {
         while self.lives() {
             let asked = Instant::now();
@@ -55,7 +55,7 @@ impl Lease {
         }
     }
 
-    /// Ends it, and with it all that hangs on it. Without an answer that happens a little later by itself.
+    /// Revokes the lease, which deletes its keys. If no member responds, gives up and lets the lease expire.
     pub async fn revoke(self) {
         let revoked = retry_while(|| self.lives(), async || self.client.lease_client().revoke(self.id).await);
         let _ = timeout(self.ttl, revoked).await;

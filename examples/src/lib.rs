@@ -1,4 +1,5 @@
-//! What the examples share: the way to the members, and patience with them.
+//! Code that the example programs share: connecting to a cluster, retrying requests, keeping a lease alive, and
+//! watching a prefix.
 
 use std::fmt;
 use std::io::Write;
@@ -15,13 +16,13 @@ mod lease;
 pub use follow::{Pairs, follow};
 pub use lease::Lease;
 
-/// Between a call that failed and the next try.
+/// The delay before a failed request is retried.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The flag that all examples have.
+/// The `--endpoints` flag that every example has.
 #[derive(clap::Args)]
 pub struct Cluster {
-    /// Members of the cluster, with commas between them; also taken from ETCDCTL_ENDPOINTS.
+    /// Comma-separated client endpoints of the cluster; defaults to ETCDCTL_ENDPOINTS if that is set.
     #[arg(long, global = true, default_value_t = endpoints())]
     endpoints: String,
 }
@@ -31,10 +32,10 @@ fn endpoints() -> String {
 }
 
 impl Cluster {
-    /// A client that spreads its calls over the members. It connects when it is used.
+    /// Creates a client that balances its requests across the endpoints. It connects on first use.
     ///
     /// # Errors
-    /// An endpoint that is no address.
+    /// Fails if an endpoint is not a valid address.
     pub async fn client(&self) -> Result<Client, Trouble> {
         let options = ConnectOptions::new()
             .with_connect_timeout(Duration::from_secs(1))
@@ -47,12 +48,13 @@ impl Cluster {
     }
 }
 
-/// Calls until a member answers, as long as `patient` allows another try, which often goes to another member.
+/// Runs `call`, and retries it after transient errors for as long as `may_retry` returns `true`. A retry often reaches
+/// another member.
 ///
-/// Only for what may happen twice: a write whose answer was lost may have been done.
+/// Use it only for idempotent requests: a write whose response was lost may have been applied.
 ///
 /// # Errors
-/// What a member refuses, and the last failure when the patience is over.
+/// Returns the first error that is not transient, or the last one when `may_retry` returns `false`.
 pub async fn retry_while<T>(
     mut patient: impl FnMut() -> bool,
     mut call: impl AsyncFnMut() -> Result<T, Error>,
@@ -62,7 +64,7 @@ pub async fn retry_while<T>(
         match call().await {
             Err(Error::GRpcStatus(status)) if is_passing(&status) && patient() => {
                 if !std::mem::replace(&mut is_told, true) {
-                    eprintln!("{}: asking again", status.message());
+                    eprintln!("{}; retrying", status.message());
                 }
                 sleep(PAUSE).await;
             }
@@ -71,13 +73,13 @@ pub async fn retry_while<T>(
     }
 }
 
-/// The patience of somebody who sits in front of it.
+/// Returns a retry policy for [`retry_while`] that allows ten retries, which suits interactive commands.
 pub fn a_few_times() -> impl FnMut() -> bool {
     let mut tries = 0..10;
     move || tries.next().is_some()
 }
 
-/// Whether there was no answer, or one that will soon be another. What comes from the connection has a source.
+/// Returns whether the error is transient: `Unavailable`, or a transport error (only those have a `source`).
 fn is_passing(status: &tonic::Status) -> bool {
     status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
 }
@@ -85,7 +87,7 @@ fn is_passing(status: &tonic::Status) -> bool {
 /// Waits for Ctrl-C or SIGTERM.
 ///
 /// # Errors
-/// The system gives no signals.
+/// Fails if the signals cannot be registered.
 pub async fn stopped() -> std::io::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
@@ -95,14 +97,14 @@ pub async fn stopped() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Prints a line. Ends the program if nobody reads any more, as behind `| head`.
+/// Prints a line to stdout. Exits the program if stdout is closed, as after `| head`.
 pub fn say(line: impl fmt::Display) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
         std::process::exit(0);
     }
 }
 
-/// An error for people. `main` prints it with `Debug`, which is one plain line here.
+/// An error message for the user. Its `Debug` output, which `main` prints, is the plain message.
 pub struct Trouble(pub String);
 
 impl fmt::Debug for Trouble {
@@ -114,7 +116,7 @@ impl fmt::Debug for Trouble {
 impl From<Error> for Trouble {
     fn from(error: Error) -> Trouble {
         Trouble(match error {
-            Error::GRpcStatus(status) if is_passing(&status) => format!("no member answers: {}", status.message()),
+            Error::GRpcStatus(status) if is_passing(&status) => format!("cluster unavailable: {}", status.message()),
             Error::GRpcStatus(status) => status.message().to_owned(),
             other => other.to_string(),
         })

@@ -1,5 +1,5 @@
-//! A server that knows no method and answers each call with an empty message: what a call costs before anybody has
-//! thought about it.
+//! A minimal server that responds to every call with an empty message. Use it to measure the cost of the transport
+//! alone.
 //!
 //! `cargo run --release -p detcd-wire --example nothing -- 127.0.0.1:2379`
 

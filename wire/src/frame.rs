@@ -1,13 +1,13 @@
-//! The frames of HTTP/2 (RFC 9113, sections 4 and 6) as bytes.
+//! Encodes and decodes HTTP/2 frames (RFC 9113, sections 4 and 6).
 
-/// What every client says first.
+/// The connection preface that every HTTP/2 client sends first.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The head of a frame.
+/// The size of a frame header.
 pub const HEAD_BYTES: usize = 9;
-/// The longest frame: the standard's first value, which this server neither changes nor exceeds.
+/// The maximum frame payload size. It is the protocol's default, which this server neither changes nor exceeds.
 pub const PAYLOAD_BYTES_MAX: usize = 16_384;
 
-/// The kinds of frames.
+/// Frame types.
 pub mod kind {
     #![allow(missing_docs, reason = "the standard's names")]
     pub const DATA: u8 = 0;
@@ -22,7 +22,7 @@ pub mod kind {
     pub const CONTINUATION: u8 = 9;
 }
 
-/// The flags of frames.
+/// Frame flags.
 pub mod flag {
     #![allow(missing_docs, reason = "the standard's names")]
     pub const ACK: u8 = 1;
@@ -32,7 +32,7 @@ pub mod flag {
     pub const PRIORITY: u8 = 0x20;
 }
 
-/// The numbers of settings.
+/// Identifiers of SETTINGS parameters.
 pub mod setting {
     #![allow(missing_docs, reason = "the standard's names")]
     pub const HEADER_TABLE_SIZE: u16 = 1;
@@ -43,7 +43,7 @@ pub mod setting {
     pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 }
 
-/// Why a stream or a connection ends (RFC 9113, section 7).
+/// The error code of a RST_STREAM or GOAWAY frame (RFC 9113, section 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 #[allow(missing_docs, reason = "the standard's names")]
@@ -60,28 +60,28 @@ pub enum Reason {
     EnhanceYourCalm = 11,
 }
 
-/// The head of a frame.
+/// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// How long the rest is.
+    /// The payload length in bytes.
     pub length: usize,
-    /// Its [`kind`].
+    /// The frame type; one of [`kind`].
     pub kind: u8,
-    /// Its [`flag`]s.
+    /// The bitwise OR of the frame's [`flag`]s.
     pub flags: u8,
-    /// Its stream; 0 is the connection.
+    /// The stream ID; 0 refers to the connection.
     pub stream: u32,
 }
 
 impl Head {
-    /// Reads a head.
+    /// Decodes a frame header.
     pub fn read(bytes: &[u8; HEAD_BYTES]) -> Head {
         let [l1, l2, l3, kind, flags, s1, s2, s3, s4] = *bytes;
         let length = usize::from(l1) << 16 | usize::from(l2) << 8 | usize::from(l3);
         Head { length, kind, flags, stream: u32::from_be_bytes([s1 & 0x7f, s2, s3, s4]) }
     }
 
-    /// Writes it.
+    /// Appends the encoded frame header to `out`.
     pub fn write(self, out: &mut Vec<u8>) {
         let length = u32::try_from(self.length).expect("frames are short").to_be_bytes();
         let stream = self.stream.to_be_bytes();
@@ -89,19 +89,19 @@ impl Head {
         out.extend_from_slice(&stream);
     }
 
-    /// Whether it has a flag.
+    /// Returns whether `flag` is set.
     pub fn has(self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 }
 
-/// Writes a whole frame.
+/// Appends a complete frame, header and payload, to `out`.
 pub fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     Head { length: payload.len(), kind, flags, stream }.write(out);
     out.extend_from_slice(payload);
 }
 
-/// The four bytes at the front as a number.
+/// Reads a big-endian `u32` from the front of `bytes`. Returns `None` if there are fewer than four bytes.
 pub fn number(bytes: &[u8]) -> Option<u32> {
     bytes.first_chunk().map(|bytes| u32::from_be_bytes(*bytes))
 }

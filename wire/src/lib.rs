@@ -1,13 +1,14 @@
-//! An HTTP/2 server made for gRPC.
+//! An HTTP/2 server built for gRPC.
 //!
-//! [`connection`] is a state machine: bytes in, requests out; answers in, bytes out. It does no I/O and knows no clock.
-//! [`Server`] gives it a stream of bytes, and runs the calls of a connection on one task, so that all that a wake-up
-//! has to say goes out in one system call. Who answers implements [`Service`], and knows nothing of either.
+//! [`connection`] is the protocol state machine: it turns received bytes into requests, and responses into bytes to
+//! send. It does no I/O and reads no clock. [`Server`] connects it to a socket, and runs all calls of a connection on
+//! one task, so that everything produced by one wake-up is written in one system call. The application implements
+//! [`Service`], which depends on neither.
 //!
-//! Requests that are no calls, and connections of HTTP/1, end in the same place ([`Service::plain`]). [`limits`] has
-//! what one client may cost.
+//! Non-gRPC requests, over HTTP/2 or HTTP/1, go to [`Service::plain`]. [`limits`] bounds the resources that one client
+//! can use.
 //!
-//! What this crate does *not* know: etcd, and what messages mean.
+//! This crate knows nothing about etcd, and does not interpret messages.
 
 pub mod connection;
 pub mod frame;

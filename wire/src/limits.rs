@@ -1,41 +1,43 @@
-//! What one client may cost. Each limit is above what clients bring; who goes beyond it loses a call, or the
-//! connection, and nobody else notices.
+//! Per-client resource limits. Each is above what real clients need. A client that exceeds one loses the call or its
+//! connection, and other clients are not affected.
 
 use std::time::Duration;
 
-/// How many requests, open streams among them, a connection may have at once. More are refused one by one.
+/// The maximum number of concurrent streams on a connection. Further streams are refused individually.
 pub const STREAMS_MAX: usize = 16_384;
-/// How many bytes a client may send for one request, and for all of a connection, before some were taken: large
-/// enough that a request of the usual size never waits for an update.
+/// The receive window of each stream. It is large enough that a request of ordinary size never waits for a
+/// WINDOW_UPDATE.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// See [`STREAM_WINDOW_BYTES`].
+/// The receive window of a connection, shared by all its streams.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// How large the fields of a request may be, compressed as well as read. A token or cookie takes a few thousand bytes.
+/// The maximum size of a request's headers, both compressed and decoded. A token or cookie takes a few kilobytes.
 pub const FIELDS_BYTES_MAX: usize = 64 << 10;
-/// In how many frames they may come.
+/// The maximum number of HEADERS and CONTINUATION frames that one header block may span.
 pub const FIELDS_FRAMES_MAX: u32 = 64;
-/// How long a client may take for its first words, for the fields of a request, and for the rest of a frame.
+/// How long a client may stall: before sending the connection preface, in the middle of a header block or frame, or (on
+/// HTTP/1, or when memory is short) without reading its responses.
 pub const WORDS_TIME_MAX: Duration = Duration::from_secs(30);
-/// How much is written for a client before it has taken something: it is not read from, and its calls wait.
+/// The size of a connection's write buffer. When it is full, the server stops reading from the client and pauses its
+/// calls.
 pub const UNSENT_BYTES_MAX: usize = 256 << 10;
 
-/// Calls that a client gives up, and those that it makes the server end: clients whose calls run out of time together
-/// cancel many at once, and their connection, with all its watches, has to live on. Without a limit they are an attack
-/// (CVE-2023-44487, CVE-2025-8671).
+/// The rate limit on stream resets, whether the client sends them or provokes them. Unlimited resets are a denial of
+/// service (CVE-2023-44487, CVE-2025-8671). The limit is generous because a client whose calls time out together
+/// cancels many at once, and its connection, with all its watches, must survive that.
 pub const RESETS: Allowance = Allowance::new(16_384, 10_000);
-/// Frames that ask for nothing: settings, priorities, unknown ones, and empty pieces of requests.
+/// The rate limit on frames that make no progress: SETTINGS, PRIORITY, frames of unknown types, and empty DATA frames.
 pub const IDLE_FRAMES: Allowance = Allowance::new(2_000, 200);
 
-/// What an operator may decide. The defaults are etcd's.
+/// The connection settings that an operator can configure. The defaults are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manners {
-    /// How many requests a connection may have at once: no more than [`STREAMS_MAX`].
+    /// The maximum number of concurrent streams on a connection; at most [`STREAMS_MAX`].
     pub streams_max: usize,
-    /// How long a client with open calls waits between two pings.
+    /// The minimum interval between keepalive pings from a client that has open calls.
     pub ping_pause_min: Duration,
-    /// After so much silence a client is asked for a sign of life.
+    /// How long a client may be idle before the server sends it a keepalive ping; `None` disables pings.
     pub silence_max: Option<Duration>,
-    /// So long it has to give it.
+    /// How long to wait for the reply to a keepalive ping before closing the connection.
     pub sign_time_max: Duration,
 }
 
@@ -50,7 +52,7 @@ impl Default for Manners {
     }
 }
 
-/// So many are free at once, and so many more each second.
+/// A token bucket with a burst size and a refill rate per second.
 #[derive(Clone, Debug)]
 pub struct Allowance {
     most: u64,
@@ -65,7 +67,7 @@ impl Allowance {
         Allowance { most, per_second, spent: 0, at: Duration::ZERO }
     }
 
-    /// Takes one; whether there was one.
+    /// Takes one token at time `now`. Returns `false` if the limit is exceeded.
     #[must_use]
     pub fn take(&mut self, now: Duration) -> bool {
         let since = u64::try_from(now.saturating_sub(self.at).as_millis()).unwrap_or(u64::MAX);

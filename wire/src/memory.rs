@@ -1,17 +1,17 @@
-//! One budget of memory for all connections: for requests that are not whole, messages that nobody has taken, and
-//! answers that clients do not read. What HTTP/2's windows allow together is many times what a machine has.
+//! A memory budget shared by all connections. It covers partly received requests, messages that the service has not
+//! read, and responses that clients have not read. HTTP/2 flow control alone would allow many times the machine's
+//! memory.
 //!
-//! While there is enough, each connection has what it needs. When the budget is used up, each has its equal share, and
-//! who holds more has to wait, loses a request, or its connection: so a client that hoards does not harm one that does
-//! not.
+//! While the total is within the budget, no connection is limited. Beyond it, each is entitled to an equal share, and
+//! one that holds more is paused, loses a request, or is closed. So a client that hoards memory cannot harm the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// All connections write what they hold to one place, so they do it rarely.
+/// Smaller changes are not reported, to limit contention on the shared counter.
 const WORTH_TELLING_BYTES: usize = 4 << 10;
 
-/// What all connections share.
+/// The memory budget that all connections share, and their current usage.
 #[derive(Debug)]
 pub struct Memory {
     bytes_max: usize,
@@ -19,7 +19,7 @@ pub struct Memory {
     connections: AtomicUsize,
 }
 
-/// What one connection holds.
+/// One connection's usage of the budget. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct Holding {
     memory: Arc<Memory>,
@@ -27,25 +27,25 @@ pub(crate) struct Holding {
 }
 
 impl Memory {
-    /// A budget of so many bytes.
+    /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Arc<Memory> {
         Arc::new(Memory { bytes_max, bytes: 0.into(), connections: 0.into() })
     }
 
-    /// What is held now.
+    /// Returns the bytes that all connections currently hold, accurate to 4 KiB per connection.
     pub fn held_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 }
 
 impl Holding {
-    /// That of a new connection.
+    /// Registers a new connection with the budget.
     pub(crate) fn new(memory: &Arc<Memory>) -> Holding {
         memory.connections.fetch_add(1, Ordering::Relaxed);
         Holding { memory: Arc::clone(memory), bytes: 0 }
     }
 
-    /// The connection holds so many bytes now. Others are told when that has changed by more than a little.
+    /// Sets the connection's usage. The shared total is updated only if the change is large enough.
     pub(crate) fn set(&mut self, bytes: usize) {
         if bytes.abs_diff(self.bytes) >= WORTH_TELLING_BYTES {
             self.tell(bytes);
@@ -57,7 +57,7 @@ impl Holding {
         self.bytes = bytes;
     }
 
-    /// Whether the connection holds more than it may.
+    /// Returns whether the budget is exhausted and this connection holds more than its equal share.
     pub(crate) fn is_too_much(&self) -> bool {
         let memory = &self.memory;
         memory.held_bytes() > memory.bytes_max

@@ -1,4 +1,5 @@
-//! The messages of one call, on their way from the connection's task to whoever answers.
+//! The channel that carries the request messages of a streaming call from the connection's task to the service, with
+//! backpressure on the client.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -11,12 +12,12 @@ use futures_util::Stream;
 
 use crate::grpc::Status;
 
-/// While more than this waits to be taken, the client is not given room for more.
+/// While more than this is queued, the client gets no WINDOW_UPDATE for the stream.
 const WAITING_BYTES_MAX: usize = 256 << 10;
 /// What a message costs beside its bytes.
 const MESSAGE_BYTES: usize = 64;
 
-/// The messages of a call, in their order.
+/// The stream of request messages of a call, still encoded, in the order in which they were received.
 pub struct Messages(Source);
 
 enum Source {
@@ -25,16 +26,16 @@ enum Source {
 }
 
 impl Messages {
-    /// Messages that come in another way than by gRPC.
+    /// Wraps a stream of messages that did not arrive over gRPC, such as those from the JSON gateway.
     pub fn new(messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Messages {
         Messages(Source::Other(Box::pin(messages)))
     }
 }
 
-/// Takes them from a connection.
+/// The receiving end of the channel, read by the service.
 struct Taker(Arc<Shared>);
 
-/// Where the connection puts them.
+/// The sending end of the channel, written by the connection.
 #[derive(Debug)]
 pub(crate) struct Inlet {
     shared: Arc<Shared>,
@@ -71,14 +72,14 @@ impl Shared {
     }
 }
 
-/// Both ends, for a connection that counts in `held` what waits.
+/// Creates a channel that counts its queued bytes in `held`.
 pub(crate) fn channel(held: Arc<AtomicUsize>) -> (Inlet, Messages) {
     let shared = Arc::new(Shared { state: Mutex::default(), held });
     (Inlet { shared: Arc::clone(&shared), withheld: 0 }, Messages(Source::Connection(Taker(shared))))
 }
 
 impl Inlet {
-    /// Hands over a message.
+    /// Queues a message for the service.
     pub(crate) fn put(&self, message: Bytes) {
         let mut state = self.shared.lock();
         if state.is_abandoned {
@@ -92,7 +93,7 @@ impl Inlet {
         reader.into_iter().for_each(Waker::wake);
     }
 
-    /// There will be no more.
+    /// Ends the stream after the queued messages, cleanly or with an error.
     pub(crate) fn end(&self, how: Result<(), Status>) {
         let mut state = self.shared.lock();
         state.end.get_or_insert(how);
@@ -101,8 +102,8 @@ impl Inlet {
         reader.into_iter().for_each(Waker::wake);
     }
 
-    /// So many bytes have come. Returns for how many the client may be given room now; `writer` is woken when there is
-    /// more.
+    /// Accounts for `bytes` more received bytes, and returns how many bytes of flow-control window can be given back to
+    /// the client now. If the queue is too long, returns 0 and wakes `writer` when it has drained.
     pub(crate) fn room(&mut self, bytes: usize, writer: &Waker) -> usize {
         self.withheld += bytes;
         let mut state = self.shared.lock();

@@ -1,4 +1,5 @@
-//! What waits to be written: the server's own words in one piece of memory, and long bodies where they are.
+//! A write buffer for vectored I/O. Frame headers and short payloads are copied into one contiguous buffer; long bodies
+//! are referenced without copying.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -14,7 +15,7 @@ const PIECES_MAX: usize = 64;
 /// When so many words are out, and there is always more to write, those behind them move up.
 const WRITTEN_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes in their order.
+/// An ordered queue of bytes that wait to be written to a socket.
 #[derive(Debug, Default)]
 pub struct Outgoing {
     words: Vec<u8>,
@@ -26,22 +27,22 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// How much waits.
+    /// Returns the number of unwritten bytes.
     pub fn len(&self) -> usize {
         self.words.len() - self.written + self.body_bytes
     }
 
-    /// Whether nothing waits.
+    /// Returns whether everything has been written.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Where the server's next words go.
+    /// Returns the contiguous buffer. Bytes appended to it are written after everything queued so far.
     pub fn words(&mut self) -> &mut Vec<u8> {
         &mut self.words
     }
 
-    /// Adds a part of a body.
+    /// Queues `bytes`. Short ones are copied; long ones are kept by reference.
     pub fn body(&mut self, bytes: Bytes) {
         if bytes.len() < WORTH_A_PIECE_BYTES {
             self.words.extend_from_slice(&bytes);
@@ -51,10 +52,11 @@ impl Outgoing {
         }
     }
 
-    /// Writes what waits with `write`, until that would have to wait. Tells how much is out.
+    /// Passes the queued bytes to `write` until all are written or it returns `WouldBlock`. Returns the number of bytes
+    /// written.
     ///
     /// # Errors
-    /// Those of `write`, and if it takes nothing.
+    /// Returns any other error of `write`, or `WriteZero` if it accepts no bytes.
     pub fn write(&mut self, mut write: impl FnMut(&[IoSlice<'_>]) -> io::Result<usize>) -> io::Result<usize> {
         let waiting = self.len();
         while !self.is_empty() {
@@ -70,7 +72,7 @@ impl Outgoing {
         Ok(waiting - self.len())
     }
 
-    /// The first pieces, as many as there is place for; how many there are.
+    /// Fills `into` with slices of the first unwritten bytes, and returns how many slices it filled.
     pub fn pieces<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
         let (mut at, mut count) = (self.written, 0);
         let ends = self.bodies.iter().map(|(place, body)| (*place, &body[..]));
@@ -89,7 +91,7 @@ impl Outgoing {
         count
     }
 
-    /// So many bytes are out.
+    /// Removes `bytes` bytes from the front of the queue, after they were written.
     pub fn advance(&mut self, mut bytes: usize) {
         loop {
             let place = self.bodies.front().map_or(self.words.len(), |(place, _)| *place);

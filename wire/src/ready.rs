@@ -1,5 +1,5 @@
-//! Which calls of a connection have something to do. All of them run on the connection's task, so that what several
-//! have to say goes out together, and the task is woken once for all that become ready meanwhile.
+//! The queue of a connection's calls that are ready to be polled. All calls run on the connection's task, so their
+//! output is written together, and the task is woken only once for all calls that become ready in the meantime.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,14 +7,14 @@ use std::task::{Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// The calls that have something to do, in the order in which they had.
+/// The calls that are ready to be polled, in the order in which they were woken.
 #[derive(Debug, Default)]
 pub(crate) struct Ready {
     places: Mutex<Vec<Arc<Place>>>,
     task: AtomicWaker,
 }
 
-/// Wakes a call. Places are used again: then whoever still holds on to the last call's wakes the next one for nothing.
+/// The waker of one call. Wakers are reused, so a stale clone may wake a later call spuriously.
 #[derive(Debug)]
 pub(crate) struct Place {
     number: AtomicU32,
@@ -23,34 +23,34 @@ pub(crate) struct Place {
 }
 
 impl Ready {
-    /// The task that is woken.
+    /// Registers the connection's task, which is woken when a call becomes ready.
     pub(crate) fn register(&self, task: &Waker) {
         self.task.register(task);
     }
 
-    /// Adds those that are ready to `into`.
+    /// Moves the ready calls to `into`.
     pub(crate) fn take(&self, into: &mut Vec<Arc<Place>>) {
         into.append(&mut self.places.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
 impl Place {
-    /// A place for the call with this number.
+    /// Creates a waker for the call on stream `number`.
     pub(crate) fn new(ready: &Arc<Ready>, number: u32) -> Arc<Place> {
         Arc::new(Place { number: number.into(), is_ready: false.into(), ready: Arc::clone(ready) })
     }
 
-    /// Gives the place to another call.
+    /// Reassigns the waker to the call on stream `number`.
     pub(crate) fn reuse(&self, number: u32) {
         self.number.store(number, Ordering::Relaxed);
     }
 
-    /// The call that has this place.
+    /// Returns the stream ID of the call that owns this waker.
     pub(crate) fn number(&self) -> u32 {
         self.number.load(Ordering::Relaxed)
     }
 
-    /// The call whose turn it is. What wakes it from now on counts for its next turn.
+    /// Clears the ready flag before the call is polled, so that a later wake-up queues it again. Returns its stream ID.
     pub(crate) fn turn(&self) -> u32 {
         self.is_ready.store(false, Ordering::SeqCst);
         self.number()

@@ -1,27 +1,27 @@
-//! The head of a request (RFC 9113, section 8.3).
+//! Parses and validates HTTP/2 request headers (RFC 9113, section 8.3).
 
 use bytes::Bytes;
 
 use crate::hpack::Field;
 
-/// What a request says before its body.
+/// The headers of an HTTP/2 request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// `:method`.
+    /// The `:method` pseudo-header.
     pub method: Bytes,
-    /// `:path`.
+    /// The `:path` pseudo-header.
     pub path: Bytes,
-    /// `:authority`, as it was sent: clients put there a URL, a list of addresses or the path of a socket.
+    /// The `:authority` pseudo-header, unvalidated: real clients send a URL, a list of addresses or a socket path here.
     pub authority: Bytes,
-    /// The other fields, in their order.
+    /// The regular header fields, in the order received.
     pub fields: Vec<Field>,
 }
 
-/// Fields that have no meaning here, and may hide a second request from somebody on the way.
+/// Connection-specific HTTP/1 headers. HTTP/2 forbids them, because they allow request smuggling.
 const OF_HTTP_1: [&[u8]; 5] = [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"];
 
 impl Request {
-    /// Makes a request of its fields; `None` if they are none.
+    /// Builds a request from decoded header fields. Returns `None` if they are malformed.
     pub fn new(fields: Vec<Field>) -> Option<Request> {
         let (mut method, mut path, mut authority, mut scheme) = (None, None, None, None);
         let mut others = Vec::with_capacity(fields.len());
@@ -52,19 +52,19 @@ impl Request {
         scheme.map(|_| request)
     }
 
-    /// What it costs to keep it.
+    /// Estimates the memory that the headers occupy, in bytes.
     pub fn held_bytes(&self) -> usize {
         let texts = self.fields.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
         size_of::<Request>() + self.fields.capacity() * size_of::<Field>() + texts + self.path.len()
     }
 
-    /// The first value of a field.
+    /// Returns the value of the first header field with this lowercase name.
     pub fn field(&self, name: &str) -> Option<&[u8]> {
         self.fields.iter().find(|(other, _)| other == name.as_bytes()).map(|(_, value)| &value[..])
     }
 }
 
-/// Whether a field may stand in a request, or behind one.
+/// Returns whether a regular field is valid in the headers or trailers of an HTTP/2 request.
 pub fn is_allowed(name: &[u8], value: &[u8]) -> bool {
     let is_name = |byte: &u8| byte.is_ascii_graphic() && !byte.is_ascii_uppercase() && *byte != b':';
     let is_value = |byte: &u8| !matches!(byte, 0 | b'\r' | b'\n');

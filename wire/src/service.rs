@@ -1,4 +1,4 @@
-//! What the server needs to know of those who answer.
+//! The interface between the server and the application that handles its requests.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -15,36 +15,36 @@ use crate::grpc::{Code, Status};
 use crate::messages::Messages;
 use crate::request::Request;
 
-/// The body of a request or an answer that is no call.
+/// The body of a non-gRPC HTTP request or response.
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
-/// Who is at the other end of a connection.
+/// The client at the other end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// Where it is; `None` behind a unix socket.
+    /// The client's address; `None` on a Unix socket.
     pub address: Option<SocketAddr>,
-    /// The certificate that it has shown, in DER.
+    /// The TLS certificate that the client presented, DER-encoded.
     pub certificate: Option<Bytes>,
 }
 
-/// What a client asks for, beside the messages.
+/// An incoming gRPC call, without its messages.
 #[derive(Debug)]
 pub struct Call {
-    /// What [`Service::find`] gave for the path.
+    /// The method that [`Service::find`] returned for the path.
     pub method: Method,
-    /// The request's head. Its path is that of the method, its fields are the metadata.
+    /// The request headers. The path names the method, and the other fields are the call's metadata.
     pub request: Request,
-    /// Who asks.
+    /// The client that made the call.
     pub peer: Arc<Peer>,
-    /// How long the client waits. When that is over, the call is ended.
+    /// The client's `grpc-timeout`. When it expires, the server ends the call with `DeadlineExceeded`.
     pub timeout: Option<Duration>,
 }
 
-/// A message that answers.
+/// A response message that can be encoded. Every prost message implements it.
 pub trait Reply: Send {
-    /// How long it is.
+    /// Returns the encoded length in bytes.
     fn length(&self) -> usize;
-    /// Appends it, so many bytes.
+    /// Appends the encoded message to `out`: exactly [`Reply::length`] bytes.
     fn write(&self, out: &mut Vec<u8>);
 }
 
@@ -59,31 +59,32 @@ impl<M: Message> Reply for M {
     }
 }
 
-/// One message, or why there is none.
+/// A response message, or the status with which the call fails.
 pub type Answer = Result<Box<dyn Reply>, Status>;
 
-/// Messages that answer.
+/// The stream of response messages of a server-streaming call.
 pub type Many = Pin<Box<dyn Stream<Item = Answer> + Send>>;
 
-/// Messages that answer, if there will be any. The client learns at once that there will.
+/// A future that resolves to the response stream, or to the status that rejects the call. The response headers are sent
+/// as soon as it resolves, before the first message.
 pub type Beginning = Pin<Box<dyn Future<Output = Result<Many, Status>> + Send>>;
 
-/// The answer to a call. It is dropped when the client does not want it any more.
+/// The pending response to a call. It is dropped if the client cancels the call.
 pub enum Answers {
-    /// One message.
+    /// A single response message.
     One(Pin<Box<dyn Future<Output = Answer> + Send>>),
-    /// Any number of messages. The next one is asked for when the client has room for it.
+    /// A stream of response messages. The next one is polled only when flow control allows sending it.
     Many(Beginning),
 }
 
 impl Answers {
-    /// An answer of one message.
+    /// Creates a unary response from a future that yields the message.
     pub fn one<M: Reply + 'static>(answer: impl Future<Output = Result<M, Status>> + Send + 'static) -> Answers {
         // An `async` block would have room for the future twice.
         Answers::One(Box::pin(answer.map_ok(|message| Box::new(message) as Box<dyn Reply>)))
     }
 
-    /// An answer of many messages, if it can begin at all.
+    /// Creates a streaming response from a future that yields the stream, or fails with a status.
     pub fn many<M, S>(answers: impl Future<Output = Result<S, Status>> + Send + 'static) -> Answers
     where
         M: Reply + 'static,
@@ -93,83 +94,85 @@ impl Answers {
         Answers::Many(Box::pin(async move { Ok(Box::pin(answers.await?.map_ok(boxed)) as Many) }))
     }
 
-    /// No answer.
+    /// Creates a response that fails the call with `status` immediately.
     pub fn refused(status: Status) -> Answers {
         Answers::One(Box::pin(std::future::ready(Err(status))))
     }
 }
 
-/// How a call has ended.
+/// A summary of a finished call, for metrics and logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The method, if there is one.
+    /// The called method; `None` if the path is unknown.
     pub method: Option<Method>,
-    /// Its path.
+    /// The request path.
     pub path: Bytes,
-    /// What the client was told, or would have been: [`Code::Cancelled`] if it went away.
+    /// The call's status code; [`Code::Cancelled`] if the client canceled or disconnected.
     pub code: Code,
-    /// The bytes of its messages, with what stands before each.
+    /// The total size of the request messages, including their gRPC length prefixes.
     pub received_bytes: u64,
-    /// The same of the answer's.
+    /// The total size of the response messages, including their gRPC length prefixes.
     pub sent_bytes: u64,
-    /// Who asked.
+    /// The client that made the call.
     pub peer: Arc<Peer>,
-    /// How long it took.
+    /// The duration of the call.
     pub took: Duration,
 }
 
-/// How many messages a client sends for one call.
+/// How many request messages a method takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asks {
-    /// One.
+    /// Exactly one: a unary or server-streaming method.
     Once,
-    /// Any number.
+    /// Any number: a client-streaming or bidirectional method.
     Often,
 }
 
-/// A method, as its service knows it.
+/// A gRPC method, as resolved by [`Service::find`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Method {
-    /// Names it to the service.
+    /// The service's own identifier for the method.
     pub number: usize,
-    /// What clients send.
+    /// Whether the client sends one message or a stream.
     pub asks: Asks,
 }
 
-/// Who answers. All of it is called on the tasks of connections, and must not block them.
+/// The application that handles a server's requests. Its methods are called on the connections' tasks and must not
+/// block.
 pub trait Service: Send + Sync + 'static {
-    /// The method with this path.
+    /// Resolves a request path such as `/package.Service/Method` to a method.
     ///
     /// # Errors
-    /// There is none; [`Status::unknown_method`] says so.
+    /// Fails if there is no such method; [`Status::unknown_method`] builds the usual status for that.
     fn find(&self, path: &[u8]) -> Result<Method, Status>;
 
-    /// Answers a call with one message.
+    /// Handles a call that has a single request message, once that message has arrived.
     fn one(&self, call: Call, message: Bytes) -> Answers;
 
-    /// Answers a call with many messages.
+    /// Handles a call that has a stream of request messages, as soon as its headers have arrived.
     fn many(&self, call: Call, messages: Messages) -> Answers;
 
-    /// Answers a request that is no call, of any version of HTTP. An `Arc<Peer>` among its extensions says who asks.
+    /// Handles a non-gRPC request, over HTTP/1 or HTTP/2. The request's extensions hold the client as an `Arc<Peer>`.
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static;
 
-    /// Whether there are calls at all. While there are none, connections for them are closed, as if nobody listened: so
-    /// their clients go elsewhere at once.
+    /// Returns whether the service accepts gRPC calls yet. While it does not, new HTTP/2 connections are closed at
+    /// once, so that clients fail over to another endpoint.
     fn takes_calls(&self) -> bool {
         true
     }
 
-    /// Whether requests are refused that begin now. Clients repeat them elsewhere, since nothing was done.
+    /// Returns whether new streams are rejected with REFUSED_STREAM, which tells clients that it is safe to retry
+    /// elsewhere.
     fn is_refusing(&self) -> bool {
         false
     }
 
-    /// Learns that a call has begun.
+    /// Called when a call to a known method starts.
     fn begun(&self, method: Method) {
         let _ = method;
     }
 
-    /// Learns how a call has ended.
+    /// Called with a summary when a call has ended.
     fn ended(&self, report: Report) {
         drop(report);
     }

@@ -1,4 +1,4 @@
-//! The server on streams of bytes, with clients that are played: some as they should be, some not.
+//! Tests the server over byte streams, with scripted clients that are well-behaved or misbehave.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -396,7 +396,7 @@ async fn who_does_not_say_what_it_has_begun_has_to_go() {
         if words.is_empty() {
             client.say(&[0, 0, 100, 77]).await;
         }
-        assert_eq!(client.goodbye().await, "the rest did not come in time");
+        assert_eq!(client.goodbye().await, "timed out waiting for the rest of a frame");
     }
     good.is_served().await;
 }
@@ -483,7 +483,7 @@ async fn a_client_that_takes_nothing_has_to_go_when_others_need_the_memory() {
     }
     let begun = tokio::time::Instant::now();
     let end = (&mut hoarder.task).await.expect("no panic").expect_err("it had to go");
-    assert!(end.to_string().contains("others need the memory"), "{end}");
+    assert!(end.to_string().contains("while memory is short"), "{end}");
     assert!((30..40).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
     modest.is_served().await;
 }

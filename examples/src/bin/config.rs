@@ -1,4 +1,4 @@
-//! A configuration centre: each value has a history, whoever listens learns of changes, and there is a way back.
+//! A configuration store with change history, change notifications and rollback.
 //!
 //! ```text
 //! cargo run -p detcd-examples --bin config listen shop/          # in one terminal
@@ -7,19 +7,19 @@
 //! cargo run -p detcd-examples --bin config rollback shop/rate 2  # the value that it had at revision 2
 //! ```
 //!
-//! Nobody overwrites what he has not seen: with `--seen 5`, a value changes only if revision 5 is still its newest.
+//! Updates use compare-and-swap: with `--seen 5`, a key is changed only if it was last modified at revision 5.
 
 use clap::{Parser, Subcommand};
 use detcd_examples::{Cluster, Pairs, Trouble, a_few_times, follow, retry_while, say};
 use etcd_client::{Client, Compare, CompareOp, Error, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
 use tonic::Code;
 
-/// Values with a history.
+/// Store configuration values, watch them, list their history and roll them back.
 #[derive(Parser)]
 struct Options {
     #[command(flatten)]
     cluster: Cluster,
-    /// Changes a value only if this is still its newest revision; 0 if there is none yet.
+    /// Change the key only if it was last modified at this revision; 0 requires that it does not exist.
     #[arg(long, global = true, value_name = "REVISION")]
     seen: Option<i64>,
     #[command(subcommand)]
@@ -28,13 +28,13 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Gives a key a new value.
+    /// Set a key to a new value.
     Set { key: String, value: String },
-    /// Lists the values of a key, the newest first.
+    /// List the past values of a key, newest first.
     History { key: String },
-    /// Gives a key the value that it had at a revision.
+    /// Restore the value that a key had at a revision.
     Rollback { key: String, revision: i64 },
-    /// Tells the values below a prefix, and then each change.
+    /// Print the keys under a prefix, then watch them and print every change.
     Listen { prefix: String },
 }
 
@@ -58,14 +58,14 @@ async fn main() -> Result<(), Trouble> {
     }
 }
 
-/// What a key had at a revision; 0 is the newest.
+/// Reads a key at a revision; revision 0 means the latest.
 async fn value_at(client: &mut Client, key: &str, revision: i64) -> Result<Option<KeyValue>, Error> {
     let at = GetOptions::new().with_revision(revision);
     let found = retry_while(a_few_times(), async || client.get(key, Some(at.clone())).await).await?;
     Ok(found.kvs().first().cloned())
 }
 
-/// Compares and puts in one step, so that a change that somebody makes at the same time is not lost.
+/// Writes the value with a compare-and-swap transaction, so that a concurrent update is not overwritten.
 async fn replace(client: &mut Client, key: &str, value: &[u8], seen: Option<i64>) -> Result<(), Trouble> {
     let seen = match seen {
         Some(revision) => revision,
@@ -94,7 +94,7 @@ async fn replace(client: &mut Client, key: &str, value: &[u8], seen: Option<i64>
     Ok(())
 }
 
-/// Goes from each value to the one before it, up to the first, or to where history was compacted.
+/// Prints the key's values from newest to oldest, back to its creation or to the compacted revision.
 async fn history(client: &mut Client, key: &str) -> Result<(), Trouble> {
     let mut revision = 0;
     loop {
@@ -102,7 +102,7 @@ async fn history(client: &mut Client, key: &str) -> Result<(), Trouble> {
             Ok(Some(kv)) => kv,
             Ok(None) => return Err(Trouble(format!("{key} has no value"))),
             Err(Error::GRpcStatus(status)) if status.code() == Code::OutOfRange && revision > 0 => {
-                say("what was before is compacted");
+                say("older revisions are compacted");
                 return Ok(());
             }
             Err(error) => return Err(error.into()),

@@ -1,11 +1,13 @@
-//! A leader and its followers: one of them works, the others know who that is and what it says, and one takes over.
+//! Leader election: one process leads and publishes its progress, the others observe it, and one takes over if it
+//! fails.
 //!
 //! ```text
 //! cargo run -p detcd-examples --bin leader ann      # leads
 //! cargo run -p detcd-examples --bin leader bob      # in another terminal: follows, until ann is stopped or killed
 //! ```
 //!
-//! Ctrl-C makes the leader resign, and the next one leads at once. After `kill -9` that takes until its lease ends.
+//! Ctrl-C makes the leader resign, and the next candidate takes over at once. After `kill -9`, it has to wait until the
+//! leader's lease expires.
 
 use std::time::Duration;
 
@@ -16,14 +18,14 @@ use tokio::time::sleep;
 
 const ELECTION: &str = "leader";
 
-/// Leads, or follows whoever does.
+/// Campaign in a leader election, and print what the current leader proclaims.
 #[derive(Parser)]
 struct Options {
     #[command(flatten)]
     cluster: Cluster,
-    /// Who it is.
+    /// Name of this candidate.
     name: String,
-    /// How many seconds the others wait for a leader that died.
+    /// Lease TTL in seconds: how long the others wait before they replace a leader that died.
     #[arg(long, default_value_t = 5)]
     ttl: u32,
 }
@@ -58,16 +60,16 @@ async fn stand_again_and_again(client: &Client, options: &Options, latest: &mut 
             }
             Err(error) => Err(error.into()),
         };
-        let why = ended.err().unwrap_or_else(|| Trouble("the lease is over, or may be".into()));
+        let why = ended.err().unwrap_or_else(|| Trouble("the lease has expired, or may have".into()));
         eprintln!("{} does not lead: {why:?}", options.name);
     }
 }
 
-/// Waits until it leads, and leads as long as the lease lives for certain.
+/// Campaigns until elected, then leads for as long as the lease is certainly valid.
 async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), Trouble> {
     let words = format!("{name} leads");
     let won = retry_while(|| lease.lives(), async || client.campaign(ELECTION, words.as_str(), lease.id).await).await?;
-    let Some(leader) = won.leader() else { return Err(Trouble("the member did not say what it leads".into())) };
+    let Some(leader) = won.leader() else { return Err(Trouble("the campaign response has no leader key".into())) };
     let as_leader = ProclaimOptions::new().with_leader(leader.clone());
     for step in 1.. {
         // Here the leader does what only one may do. It looks at the clock before each step: after a pause of this
@@ -84,7 +86,7 @@ async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), Troub
     Ok(())
 }
 
-/// Prints who leads and what it proclaims. The leader listens to itself, too.
+/// Prints every value that the current leader proclaims. The leader runs this, too.
 async fn follow_the_leader(mut client: Client) {
     loop {
         // It begins with what was said last, so it can be begun anew at any time.

@@ -1,12 +1,13 @@
-//! A lock whose holder proves with each write that it still has it.
+//! A distributed lock with fencing: every write checks, in the same transaction, that the writer still holds the lock.
 //!
 //! ```text
 //! cargo run -p detcd-examples --bin lock ann      # counts up while it has the lock
 //! cargo run -p detcd-examples --bin lock bob      # in another terminal: waits for ann, then goes on counting
 //! ```
 //!
-//! A lock alone excludes nobody. Suspend ann with Ctrl-Z until bob counts, then wake her with `fg`: she still believes
-//! that the lock is hers. But her next write is refused, because it is only made if the lock's key is still the same.
+//! A lock alone does not guarantee mutual exclusion. Suspend ann with Ctrl-Z until bob counts, then resume her with
+//! `fg`: she still believes that she holds the lock. Her next write fails, because its transaction requires that her
+//! lock key still exists.
 
 use std::time::Duration;
 
@@ -18,17 +19,17 @@ use tokio::time::sleep;
 const LOCK: &str = "counting";
 const COUNTER: &str = "counter";
 
-/// Counts up in the store while it has a lock.
+/// Acquire a distributed lock, and increment a counter while holding it.
 #[derive(Parser)]
 struct Options {
     #[command(flatten)]
     cluster: Cluster,
-    /// Who it is.
+    /// Name of this process, used in its output.
     name: String,
-    /// How often it counts before it gives the lock back.
+    /// Number of increments before the lock is released.
     #[arg(long, default_value_t = 20)]
     writes: i64,
-    /// How many seconds others wait for the lock if the holder dies.
+    /// Lease TTL in seconds: how long others wait for the lock if its holder dies.
     #[arg(long, default_value_t = 5)]
     ttl: u32,
 }
@@ -55,7 +56,9 @@ async fn count(client: &mut Client, lease: &Lease, options: &Options) -> Result<
     let with_lease = LockOptions::new().with_lease(lease.id);
     let lock = retry_while(|| lease.lives(), async || client.lock(LOCK, Some(with_lease.clone())).await).await?;
     let found = retry_while(a_few_times(), async || client.get(lock.key(), None).await).await?;
-    let Some(held) = found.kvs().first() else { return Err(Trouble(format!("{name} lost the lock at once"))) };
+    let Some(held) = found.kvs().first() else {
+        return Err(Trouble(format!("{name} lost the lock right after acquiring it")));
+    };
     let is_held = Compare::create_revision(lock.key(), CompareOp::Equal, held.create_revision());
     say(format!("{name} has the lock"));
 

@@ -1,12 +1,12 @@
-//! Services that register with a lease, and clients that find the healthy ones and spread their calls over them.
+//! Service discovery: servers register under a lease, and clients watch the registry and call them round-robin.
 //!
 //! ```text
 //! cargo run -p detcd-examples --bin services serve      # in two or three terminals
 //! cargo run -p detcd-examples --bin services call       # in another one
 //! ```
 //!
-//! Stop a service, and nobody calls it any more. Kill one with `kill -9`, and its lease ends a few seconds later; until
-//! then its calls go to the next one. Services and clients go on with each other while the cluster is away.
+//! A server that is stopped deregisters at once. After `kill -9`, its lease expires a few seconds later, and until then
+//! clients skip to the next server. Servers and clients keep working while the cluster is unavailable.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Below this, each service has a key with its address.
+/// The prefix under which each server has a key with its address.
 const SERVICES: &str = "services/hello/";
 
-/// Services that register, and clients that find them.
+/// Service discovery: register a server under a lease, or call the registered servers.
 #[derive(Parser)]
 struct Options {
     #[command(flatten)]
@@ -32,16 +32,16 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Role {
-    /// Answers calls, and is registered as long as it lives.
+    /// Run a server that greets its clients, and keep it registered while it runs.
     Serve {
-        /// Where to listen; with port 0, at any free port.
+        /// Address to listen on; port 0 picks a free port.
         #[arg(long, default_value = "127.0.0.1:0")]
         listen: String,
-        /// How many seconds it stays registered when it dies.
+        /// Lease TTL in seconds: how long the server stays registered after it dies.
         #[arg(long, default_value_t = 5)]
         ttl: u32,
     },
-    /// Calls the registered services in turn.
+    /// Call the registered servers round-robin, twice a second.
     Call,
 }
 
@@ -76,7 +76,7 @@ async fn answer(socket: &TcpListener, address: &str) {
             // A caller that has gone is no trouble of ours.
             Ok((mut caller, _)) => drop(caller.write_all(format!("hello from {address}").as_bytes()).await),
             Err(error) => {
-                eprintln!("cannot take a call: {error}");
+                eprintln!("failed to accept a connection: {error}");
                 sleep(Duration::from_millis(100)).await;
             }
         }
@@ -86,13 +86,14 @@ async fn answer(socket: &TcpListener, address: &str) {
 async fn stay_registered(client: &Client, key: &str, address: &str, ttl: u32) {
     loop {
         match register(client, key, address, ttl).await {
-            Ok(()) => eprintln!("the lease was lost: registering anew"),
-            Err(error) => eprintln!("{:?}: registering anew", Trouble::from(error)),
+            Ok(()) => eprintln!("the lease was lost; registering again"),
+            Err(error) => eprintln!("{:?}; registering again", Trouble::from(error)),
         }
     }
 }
 
-/// Registers, and returns when that has ended: after a pause of this process, or of the cluster.
+/// Registers the server and keeps its lease alive. Returns when the lease is lost, because this process or the cluster
+/// stalled.
 async fn register(client: &Client, key: &str, address: &str, ttl: u32) -> Result<(), Error> {
     let lease = Lease::grant(client, ttl).await?;
     let with_lease = PutOptions::new().with_lease(lease.id);
@@ -116,7 +117,7 @@ async fn call(mut client: Client) -> Result<(), Trouble> {
     }
 }
 
-/// Calls twice a second whoever is next.
+/// Calls the next server twice a second.
 async fn call_in_turn(healthy: &watch::Receiver<Vec<String>>) {
     for turn in 0.. {
         let services = healthy.borrow().clone();
@@ -124,7 +125,7 @@ async fn call_in_turn(healthy: &watch::Receiver<Vec<String>>) {
             match timeout(Duration::from_secs(1), greeting(address)).await {
                 Ok(Ok(greeting)) => say(greeting),
                 _ => {
-                    eprintln!("{address} does not answer: calling the next one");
+                    eprintln!("{address} does not respond; calling the next server");
                     continue;
                 }
             }

@@ -1,3 +1,3 @@
-//! The one thing that raft-rs takes from the crate `fxhash`, from the crate that replaced it.
+//! Replaces the unmaintained `fxhash` crate: re-exports the one item that raft-rs uses, from its successor.
 
 pub use rustc_hash::FxHasher;

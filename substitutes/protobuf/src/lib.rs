@@ -1,28 +1,29 @@
-//! What raft-rs asks of the crate `protobuf`: to measure, write and read its messages, which are prost's.
+//! Replaces the `protobuf` crate for raft-rs: provides the methods that it calls to size, encode and decode messages,
+//! on top of prost.
 
-/// Why a message cannot be read.
+/// The error of decoding a malformed message.
 pub use prost::DecodeError as ProtobufError;
 
-/// Any message of prost's, by the names that raft-rs knows.
+/// Gives every prost message the method names that raft-rs expects from the `protobuf` crate.
 pub trait Message: prost::Message + Sized {
-    /// How many bytes the message takes.
+    /// Returns the encoded size of the message in bytes.
     #[inline]
     fn compute_size(&self) -> u32 {
         self.encoded_len() as u32
     }
 
-    /// The message's bytes.
+    /// Encodes the message.
     ///
     /// # Errors
-    /// None.
+    /// Never fails; the `Result` is part of the interface that raft-rs expects.
     fn write_to_bytes(&self) -> Result<Vec<u8>, ProtobufError> {
         Ok(self.encode_to_vec())
     }
 
-    /// Reads `bytes` into the message: what they do not say stays as it is.
+    /// Decodes `bytes` and merges them into the message. Fields that they do not contain are left unchanged.
     ///
     /// # Errors
-    /// They are no such message.
+    /// Fails if `bytes` is not a valid encoding of this message type.
     fn merge_from_bytes(&mut self, bytes: &[u8]) -> Result<(), ProtobufError> {
         self.merge(bytes)
     }

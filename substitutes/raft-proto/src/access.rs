@@ -1,4 +1,4 @@
-//! The functions by which raft-rs gets at fields: it works with two libraries, one of which has no plain fields.
+//! The field accessors that raft-rs calls. It supports two protobuf libraries, and one of them has no public fields.
 
 use std::mem::take;
 
@@ -15,7 +15,8 @@ static NO_MEMBERS: ConfState = ConfState {
 static NOWHERE: SnapshotMetadata = SnapshotMetadata { conf_state: None, index: 0, term: 0 };
 static NO_SNAPSHOT: Snapshot = Snapshot { data: Vec::new(), metadata: None };
 
-/// `get_FIELD` and `set_FIELD` and so on, each as raft-rs expects it of such a field.
+/// Generates `get_FIELD`, `set_FIELD` and similar accessors, with the signatures that raft-rs expects for each field
+/// type.
 macro_rules! access {
     ($message:ty { $($way:ident $name:ident $field:ident: $type:ty),* $(,)? }) => {
         #[expect(missing_docs, reason = "the name says it")]
@@ -106,49 +107,49 @@ access! { SnapshotMetadata {
 } }
 
 impl Message {
-    /// The snapshot; an empty one if there is none.
+    /// Returns the message's snapshot, or an empty one if it has none.
     #[inline]
     pub fn get_snapshot(&self) -> &Snapshot {
         self.snapshot.as_ref().unwrap_or(&NO_SNAPSHOT)
     }
 
-    /// The snapshot, which is gone then.
+    /// Removes the snapshot from the message and returns it.
     pub fn take_snapshot(&mut self) -> Snapshot {
         self.snapshot.take().unwrap_or_default()
     }
 }
 
 impl Snapshot {
-    /// Whether it is none.
+    /// Returns whether this is the empty placeholder rather than a real snapshot.
     pub fn is_empty(&self) -> bool {
         self.get_metadata().index == 0
     }
 
-    /// Where it was taken.
+    /// Returns the snapshot's metadata: its index, term and membership.
     #[inline]
     pub fn get_metadata(&self) -> &SnapshotMetadata {
         self.metadata.as_ref().unwrap_or(&NOWHERE)
     }
 
-    /// Where it was taken, to be changed.
+    /// Returns the snapshot's metadata for modification.
     pub fn mut_metadata(&mut self) -> &mut SnapshotMetadata {
         self.metadata.get_or_insert_default()
     }
 
-    /// Where it was taken, which is forgotten then.
+    /// Removes the metadata from the snapshot and returns it.
     pub fn take_metadata(&mut self) -> SnapshotMetadata {
         self.metadata.take().unwrap_or_default()
     }
 }
 
 impl SnapshotMetadata {
-    /// The members at that place.
+    /// Returns the membership as of the snapshot.
     #[inline]
     pub fn get_conf_state(&self) -> &ConfState {
         self.conf_state.as_ref().unwrap_or(&NO_MEMBERS)
     }
 
-    /// The members at that place, which are forgotten then.
+    /// Removes the membership from the metadata and returns it.
     pub fn take_conf_state(&mut self) -> ConfState {
         self.conf_state.take().unwrap_or_default()
     }

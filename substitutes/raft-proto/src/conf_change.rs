@@ -1,18 +1,18 @@
-//! What raft-rs wants to know of a change of members.
+//! Methods on membership changes that raft-rs expects from `raft-proto`.
 
 use std::borrow::Cow;
 
 use crate::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
-/// A change of one member or of several.
+/// A membership change in either format: [`ConfChange`] or [`ConfChangeV2`].
 pub trait ConfChangeI {
-    /// The change as one of any number of members.
+    /// Converts the change to the V2 format.
     fn into_v2(self) -> ConfChangeV2;
 
-    /// As [`ConfChangeI::into_v2`].
+    /// Returns the change in the V2 format, converting it only if necessary.
     fn as_v2(&self) -> Cow<'_, ConfChangeV2>;
 
-    /// The change, if it was made as one of a single member.
+    /// Returns the change if it is in the single-member V1 format.
     fn as_v1(&self) -> Option<&ConfChange>;
 }
 
@@ -46,7 +46,8 @@ impl ConfChangeI for ConfChangeV2 {
 }
 
 impl ConfChangeV2 {
-    /// Whether this change begins a joint configuration; if so, whether raft-rs also ends it.
+    /// Returns `Some(auto_leave)` if this change enters joint consensus, where `auto_leave` says whether raft-rs leaves
+    /// it automatically. Returns `None` for a simple change.
     pub fn enter_joint(&self) -> Option<bool> {
         match self.get_transition() {
             ConfChangeTransition::Auto if self.changes.len() <= 1 => None,
@@ -55,18 +56,18 @@ impl ConfChangeV2 {
         }
     }
 
-    /// Whether this change ends a joint configuration.
+    /// Returns whether this change leaves joint consensus.
     pub fn leave_joint(&self) -> bool {
         self.get_transition() == ConfChangeTransition::Auto && self.changes.is_empty()
     }
 }
 
-/// One of the changes of a [`ConfChangeV2`].
+/// Creates one element of a [`ConfChangeV2`].
 pub fn new_conf_change_single(node_id: u64, change_type: ConfChangeType) -> ConfChangeSingle {
     ConfChangeSingle { change_type: change_type.into(), node_id }
 }
 
-/// Whether both say the same of every member: raft-rs lists members in the order of a hash map.
+/// Compares two configurations, ignoring the order of members, because raft-rs lists them in hash map order.
 pub fn conf_state_eq(one: &ConfState, other: &ConfState) -> bool {
     let same = |one: &[u64], other: &[u64]| {
         one == other || one.iter().all(|id| other.contains(id)) && other.iter().all(|id| one.contains(id))

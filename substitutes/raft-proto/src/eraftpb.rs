@@ -1,12 +1,12 @@
-//! What members say to each other, and what raft-rs keeps.
+//! The protobuf types of raft-rs: messages between members, log entries, snapshots, hard state and membership changes.
 
 use prost::{Enumeration, Message as Encoded};
 
-/// What the data of an entry is.
+/// The type of an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum EntryType {
-    /// Something for the state machine.
+    /// A command for the state machine.
     EntryNormal = 0,
     /// A [`ConfChange`].
     EntryConfChange = 1,
@@ -14,7 +14,7 @@ pub enum EntryType {
     EntryConfChangeV2 = 2,
 }
 
-/// An entry of the log.
+/// A Raft log entry.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct Entry {
     /// An [`EntryType`].
@@ -23,47 +23,47 @@ pub struct Entry {
     /// The term in which a leader appended it.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Its place in the log.
+    /// The entry's index in the log.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// What it carries.
+    /// The payload.
     #[prost(bytes = "vec", tag = "4")]
     pub data: Vec<u8>,
-    /// Whatever its proposer added.
+    /// Opaque context from the proposer.
     #[prost(bytes = "vec", tag = "6")]
     pub context: Vec<u8>,
-    /// raft-rs does not use it any more.
+    /// Deprecated; raft-rs no longer uses it.
     #[prost(bool, tag = "5")]
     pub sync_log: bool,
 }
 
-/// The members, by what they may do.
+/// A cluster configuration: the IDs of the voters and learners.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct ConfState {
-    /// Those that vote.
+    /// The voting members.
     #[prost(uint64, repeated, tag = "1")]
     pub voters: Vec<u64>,
-    /// Those that only follow.
+    /// The learners, which replicate the log but do not vote.
     #[prost(uint64, repeated, tag = "2")]
     pub learners: Vec<u64>,
-    /// In a joint configuration, the voters of the one that is being left.
+    /// During joint consensus, the voters of the old configuration.
     #[prost(uint64, repeated, tag = "3")]
     pub voters_outgoing: Vec<u64>,
-    /// Voters of the configuration that is being left, which will be learners then.
+    /// Voters of the old configuration that become learners when joint consensus ends.
     #[prost(uint64, repeated, tag = "4")]
     pub learners_next: Vec<u64>,
-    /// Whether raft-rs leaves the joint configuration by itself.
+    /// Whether raft-rs leaves joint consensus automatically.
     #[prost(bool, tag = "5")]
     pub auto_leave: bool,
 }
 
-/// Where in the log a snapshot was taken.
+/// The log position and the membership of a snapshot.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct SnapshotMetadata {
-    /// The members at that place.
+    /// The membership as of `index`.
     #[prost(message, optional, tag = "1")]
     pub conf_state: Option<ConfState>,
-    /// The last entry that it contains.
+    /// The index of the last entry that the snapshot covers.
     #[prost(uint64, tag = "2")]
     pub index: u64,
     /// The term of that entry.
@@ -71,18 +71,18 @@ pub struct SnapshotMetadata {
     pub term: u64,
 }
 
-/// The state that entries led to, in their place.
+/// A snapshot of the state machine, which replaces the log up to its index.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct Snapshot {
-    /// The state, as the state machine writes it.
+    /// The serialized state.
     #[prost(bytes = "vec", tag = "1")]
     pub data: Vec<u8>,
-    /// Where it was taken.
+    /// The snapshot's log position and membership.
     #[prost(message, optional, tag = "2")]
     pub metadata: Option<SnapshotMetadata>,
 }
 
-/// What a [`Message`] is for.
+/// The type of a [`Message`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 #[expect(missing_docs, reason = "raft-rs explains its messages")]
@@ -108,7 +108,7 @@ pub enum MessageType {
     MsgRequestPreVoteResponse = 18,
 }
 
-/// What one member says to another.
+/// A Raft message from one member to another.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct Message {
     /// A [`MessageType`].
@@ -120,86 +120,87 @@ pub struct Message {
     /// The sender.
     #[prost(uint64, tag = "3")]
     pub from: u64,
-    /// The sender's term; in a request for a vote, the one that it wants to lead.
+    /// The sender's term; in a vote request, the term that it campaigns for.
     #[prost(uint64, tag = "4")]
     pub term: u64,
     /// The term of the entry at `index`.
     #[prost(uint64, tag = "5")]
     pub log_term: u64,
-    /// The entry before `entries`; in an answer, the last that is in the log, or the one that was refused.
+    /// The index of the entry before `entries`. In a response, the follower's last matching index, or the rejected
+    /// index.
     #[prost(uint64, tag = "6")]
     pub index: u64,
     /// Entries to append, or to propose.
     #[prost(message, repeated, tag = "7")]
     pub entries: Vec<Entry>,
-    /// The last entry that the sender knows to be committed.
+    /// The sender's commit index.
     #[prost(uint64, tag = "8")]
     pub commit: u64,
-    /// The term of that entry.
+    /// The term of the entry at `commit`.
     #[prost(uint64, tag = "15")]
     pub commit_term: u64,
     /// A snapshot, for a follower that lacks entries which the leader no longer has.
     #[prost(message, optional, tag = "9")]
     pub snapshot: Option<Snapshot>,
-    /// The index from which on a follower asks for a snapshot; 0 if it does not.
+    /// The index from which a follower requests a snapshot; 0 if it requests none.
     #[prost(uint64, tag = "13")]
     pub request_snapshot: u64,
-    /// Whether this answer is a no.
+    /// Whether this response rejects the request.
     #[prost(bool, tag = "10")]
     pub reject: bool,
-    /// How far a refusing follower's log may agree with the leader's.
+    /// In a rejection, the highest index at which the follower's log may match the leader's.
     #[prost(uint64, tag = "11")]
     pub reject_hint: u64,
-    /// What a read, a heartbeat or a campaign is known by.
+    /// Opaque context that identifies a ReadIndex request, a heartbeat or a campaign.
     #[prost(bytes = "vec", tag = "12")]
     pub context: Vec<u8>,
-    /// `priority`, where older members look for it.
+    /// A copy of `priority` in the field that older versions read.
     #[prost(uint64, tag = "14")]
     pub deprecated_priority: u64,
-    /// How much the sender wants to lead.
+    /// The sender's election priority.
     #[prost(int64, tag = "16")]
     pub priority: i64,
 }
 
-/// What a member must not forget, besides its log.
+/// The Raft state that a member must persist in addition to its log.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct HardState {
-    /// The latest term that it knows.
+    /// The current term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// For whom it voted in that term; 0 for nobody.
+    /// The member that it voted for in the current term; 0 for none.
     #[prost(uint64, tag = "2")]
     pub vote: u64,
-    /// The last entry that it knows to be committed.
+    /// The commit index.
     #[prost(uint64, tag = "3")]
     pub commit: u64,
 }
 
-/// What becomes of one member.
+/// The type of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeType {
-    /// It is a voter then.
+    /// Adds a voter, or promotes a learner.
     AddNode = 0,
-    /// It is no member any more.
+    /// Removes a member.
     RemoveNode = 1,
-    /// It is a learner then.
+    /// Adds a learner, or demotes a voter.
     AddLearnerNode = 2,
 }
 
-/// A change of one member.
+/// A membership change of a single member (the V1 format).
 #[derive(Clone, PartialEq, Encoded)]
 pub struct ConfChange {
     /// A [`ConfChangeType`].
     #[prost(enumeration = "ConfChangeType", tag = "2")]
     pub change_type: i32,
-    /// The member.
+    /// The ID of the affected member.
     #[prost(uint64, tag = "3")]
     pub node_id: u64,
-    /// Whatever its proposer added.
+    /// Opaque context from the proposer.
     #[prost(bytes = "vec", tag = "4")]
     pub context: Vec<u8>,
-    /// The proposer's number for it.
+    /// An ID that the proposer chose for the change.
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
@@ -210,33 +211,33 @@ pub struct ConfChangeSingle {
     /// A [`ConfChangeType`].
     #[prost(enumeration = "ConfChangeType", tag = "1")]
     pub change_type: i32,
-    /// The member.
+    /// The ID of the affected member.
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
 }
 
-/// Whether a change goes by way of a joint configuration, in which the old voters and the new ones must agree.
+/// Whether a change uses joint consensus, which needs a majority of both the old and the new voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeTransition {
-    /// Only if several members change.
+    /// Uses joint consensus only if several members change.
     Auto = 0,
-    /// Always; raft-rs leaves it by itself.
+    /// Always uses joint consensus, and raft-rs leaves it automatically.
     Implicit = 1,
-    /// Always; an empty change leaves it.
+    /// Always uses joint consensus, and the application leaves it by proposing an empty change.
     Explicit = 2,
 }
 
-/// A change of any number of members.
+/// A membership change of any number of members (the V2 format).
 #[derive(Clone, PartialEq, Encoded)]
 pub struct ConfChangeV2 {
     /// A [`ConfChangeTransition`].
     #[prost(enumeration = "ConfChangeTransition", tag = "1")]
     pub transition: i32,
-    /// What changes; nothing in the change that leaves a joint configuration.
+    /// The individual changes; empty in the change that leaves joint consensus.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<ConfChangeSingle>,
-    /// Whatever its proposer added.
+    /// Opaque context from the proposer.
     #[prost(bytes = "vec", tag = "3")]
     pub context: Vec<u8>,
 }

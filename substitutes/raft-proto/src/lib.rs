@@ -1,7 +1,6 @@
-//! The messages of raft-rs 0.7, with as much of the published crate's interface as raft-rs uses.
+//! Replaces the `raft-proto` crate of raft-rs 0.7, with as much of its interface as raft-rs uses.
 //!
-//! The numbers and types of fields are those of that crate, so that members understand each other whichever of the two
-//! they were built with.
+//! Field numbers and types are identical to the original's, so members built with either crate are wire-compatible.
 
 mod access;
 mod conf_change;

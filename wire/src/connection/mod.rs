@@ -1,8 +1,8 @@
-//! One connection as a state machine: bytes and commands go in, events and bytes come out. It does no I/O and has no
-//! clock, so a test plays a client byte for byte.
+//! The state machine of one HTTP/2 connection: it turns received bytes into events, and responses into bytes to send.
+//! It does no I/O and reads no clock, so tests can script a client byte by byte.
 //!
-//! It speaks HTTP/2 as RFC 9113 has it, apart from what no server of gRPC needs: it pushes nothing, and takes streams
-//! to be equally urgent.
+//! It implements RFC 9113 except for what a gRPC server does not need: there is no server push, and stream priorities
+//! are ignored.
 
 mod receiving;
 mod sending;
@@ -35,12 +35,12 @@ const REMEMBERED: usize = 256;
 /// What a ping says that asks whether a client has heard that the connection is to end.
 const HEARD: [u8; 8] = *b"draining";
 
-/// Why a connection has to end at once.
+/// A connection error: the connection must be closed with a GOAWAY frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What the client is told.
+    /// The error code of the GOAWAY frame.
     pub reason: Reason,
-    /// The same in words, which it is told, too.
+    /// A description of the error, sent as the debug data of the GOAWAY frame.
     pub why: &'static str,
 }
 
@@ -56,13 +56,13 @@ fn protocol_error(why: &'static str) -> Failure {
     Failure { reason: Reason::ProtocolError, why }
 }
 
-/// How far the end of a connection has come.
+/// The progress of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Draining {
     No,
-    /// The client has been told, and may have begun calls before it heard of it.
+    /// The first GOAWAY was sent. The client may have opened more streams before receiving it.
     Told,
-    /// It has heard of it. What it begins now is not looked at.
+    /// The client has acknowledged the PING after the GOAWAY. Later streams are ignored.
     Heard,
 }
 
@@ -85,7 +85,7 @@ struct Stream {
     is_queued: bool,
 }
 
-/// A connection.
+/// The protocol state of one server-side HTTP/2 connection.
 #[derive(Debug)]
 pub struct Connection {
     manners: Manners,
@@ -153,7 +153,7 @@ impl Default for Connection {
 }
 
 impl Connection {
-    /// A connection on which nothing was said. What the server says first waits in [`Connection::unsent`].
+    /// Creates a connection with the server's initial SETTINGS frame already queued in [`Connection::unsent`].
     pub fn new(manners: Manners) -> Connection {
         let mut connection = Connection {
             manners,
@@ -198,39 +198,40 @@ impl Connection {
         frame::write(self.out.words(), kind::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
     }
 
-    /// What waits to be written. Whoever writes it says so there.
+    /// Returns the write buffer. The caller writes it to the socket, and removes what was written.
     pub fn unsent(&mut self) -> &mut Outgoing {
         &mut self.out
     }
 
-    /// How much is kept for the client: what it has begun to say, and what it has not taken.
+    /// Returns the bytes buffered for this client: a partly received frame, plus unsent output.
     pub fn held_bytes(&self) -> usize {
         self.partial.len() + self.untaken_bytes()
     }
 
-    /// How much the client has not taken.
+    /// Returns the bytes of output not yet written to the socket, including data blocked by flow control.
     pub fn untaken_bytes(&self) -> usize {
         self.waiting_bytes + self.out.len()
     }
 
-    /// How much of bodies was told in all.
+    /// Returns the total number of response body bytes that were put into the write buffer.
     pub fn told_bytes(&self) -> u64 {
         self.told_bytes
     }
 
-    /// What the client has to say before the server can do anything more for it, if there is anything: its first words,
-    /// or the rest of a frame or of a request's fields. Another one has another number.
+    /// Returns `Some` while the client is in the middle of the preface, a header block or a non-DATA frame. The number
+    /// changes from one such item to the next, so the caller can time out a client that stalls on the same one.
     pub fn owed_words(&self) -> Option<u64> {
         let is_amid = !matches!(self.expected, Expected::Head | Expected::Body { .. }) || !self.partial.is_empty();
         is_amid.then_some(self.said)
     }
 
-    /// Asks for a sign of life.
+    /// Queues a keepalive PING.
     pub fn ping(&mut self) {
         frame::write(self.out.words(), kind::PING, 0, 0, b"alive?  ");
     }
 
-    /// Tells the client to begin nothing new here. What it has begun is finished.
+    /// Starts a graceful shutdown: sends GOAWAY so that the client opens no more streams. Open streams run to
+    /// completion.
     pub fn drain(&mut self) {
         if self.draining == Draining::No {
             self.draining = Draining::Told;
@@ -239,17 +240,17 @@ impl Connection {
         }
     }
 
-    /// Whether the client was told so.
+    /// Returns whether a graceful shutdown has started.
     pub fn is_draining(&self) -> bool {
         self.draining != Draining::No
     }
 
-    /// Whether all is finished that was begun before the client had heard that the connection is to end.
+    /// Returns whether a graceful shutdown is complete: the client has seen the GOAWAY, and all streams have finished.
     pub fn is_drained(&self) -> bool {
         self.draining == Draining::Heard && self.streams.is_empty()
     }
 
-    /// The client's ping has come back, or its words.
+    /// Handles a PING acknowledgement. If it is that of the shutdown PING, sends the final GOAWAY.
     fn heard(&mut self, said: &[u8]) {
         if self.draining == Draining::Told && said == HEARD {
             self.draining = Draining::Heard;
@@ -257,7 +258,7 @@ impl Connection {
         }
     }
 
-    /// Tells the client why the connection ends now.
+    /// Queues a GOAWAY frame that reports `failure` to the client.
     pub fn fail(&mut self, failure: Failure) {
         self.say_goodbye(self.last, failure.reason, failure.why);
     }
@@ -267,7 +268,7 @@ impl Connection {
         frame::write(self.out.words(), kind::GOAWAY, 0, 0, &words);
     }
 
-    /// Ends a stream before its time, if it is open. The client is told why.
+    /// Closes the stream, if it is open, and queues a RST_STREAM frame with `reason`.
     pub fn reset(&mut self, stream: u32, reason: Reason) {
         if self.remove(stream).is_some() {
             self.forget(stream, true);
@@ -303,7 +304,8 @@ impl Connection {
         }
     }
 
-    /// So many bytes of a request were taken, so that the client may send as many more.
+    /// Reports that `bytes` bytes of the request on stream `number` were consumed. Queues a WINDOW_UPDATE once half of
+    /// the stream's window can be returned.
     pub fn taken(&mut self, number: u32, bytes: usize) {
         let Some(stream) = self.streams.get_mut(&number).filter(|stream| !stream.is_heard) else { return };
         stream.taken += u32::try_from(bytes).expect("no more than a window");

@@ -1,4 +1,4 @@
-//! What a client says.
+//! The receiving half of a connection: parses and validates frames, and turns them into events.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -40,30 +40,30 @@ pub(super) struct Fields {
     frames: u32,
 }
 
-/// What a client wants.
+/// Something that the client did, as reported by [`Connection::receive`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// It makes a request.
+    /// The client opened a stream with a request.
     Begun {
-        /// Names the stream of request and answer.
+        /// The stream ID.
         stream: u32,
-        /// The request's head.
+        /// The request headers.
         request: Request,
-        /// Whether that is all.
+        /// Whether the request ends here, without a body.
         is_last: bool,
     },
-    /// It sends more of a request. Who has taken it says so with [`Connection::taken`].
+    /// The client sent part of a request body. Call [`Connection::taken`] once it is consumed, to return the window.
     Body {
-        /// The request's stream.
+        /// The stream ID.
         stream: u32,
-        /// The bytes, as they came.
+        /// The received bytes.
         bytes: &'a [u8],
-        /// Whether that is all.
+        /// Whether this is the end of the request.
         is_last: bool,
     },
-    /// It does not want the answer any more, or cannot have it.
+    /// The stream was reset, by the client or because of a stream error. No response can be sent.
     Canceled {
-        /// The request's stream.
+        /// The stream ID.
         stream: u32,
     },
 }
@@ -85,16 +85,17 @@ fn too_much(why: &'static str) -> Failure {
 fn head_of(frame: &[u8]) -> Result<Head, Failure> {
     let head = Head::read(frame.first_chunk().expect("as long as a head"));
     match head.length > PAYLOAD_BYTES_MAX {
-        true => Err(size_error("the frame is too long")),
+        true => Err(size_error("frame exceeds the maximum frame size")),
         false => Ok(head),
     }
 }
 
 impl Connection {
-    /// Takes from the front of `input` what makes the next event. Without one, all of `input` was taken.
+    /// Consumes bytes from the front of `input` until they produce an event. Returns `None` when `input` is exhausted.
     ///
     /// # Errors
-    /// Why the connection has to end. [`Connection::fail`] tells the client.
+    /// Returns a connection error if the client violates the protocol or a limit. Pass it to [`Connection::fail`], and
+    /// close the connection.
     pub fn receive<'a>(&mut self, now: Duration, input: &mut &'a [u8]) -> Happened<'a> {
         loop {
             if let Expected::Body { .. } = self.expected {
@@ -137,11 +138,11 @@ impl Connection {
     fn next(&mut self, now: Duration, whole: &[u8]) -> Happened<'static> {
         match std::mem::replace(&mut self.expected, Expected::Head) {
             Expected::Preface if whole == PREFACE => self.expected = Expected::Greeting,
-            Expected::Preface => return Err(protocol_error("this is not HTTP/2")),
+            Expected::Preface => return Err(protocol_error("invalid HTTP/2 connection preface")),
             Expected::Greeting => {
                 let head = head_of(whole)?;
                 if head.kind != kind::SETTINGS || head.has(flag::ACK) {
-                    return Err(protocol_error("settings have to come first"));
+                    return Err(protocol_error("the first frame must be SETTINGS"));
                 }
                 self.expected = Expected::Payload(head);
             }
@@ -158,7 +159,7 @@ impl Connection {
             Expected::Fields(fields) => {
                 let head = head_of(whole)?;
                 if head.kind != kind::CONTINUATION || head.stream != fields.stream {
-                    return Err(protocol_error("the rest of the fields has to come first"));
+                    return Err(protocol_error("expected a CONTINUATION frame"));
                 }
                 self.expected = Expected::MoreFields(fields, head);
             }
@@ -182,7 +183,7 @@ impl Connection {
     /// Ends a stream for a fault of its client.
     fn refuse(&mut self, now: Duration, stream: u32, reason: Reason) -> Happened<'static> {
         if !self.resets.take(now) {
-            return Err(too_much("too many streams ended for their faults"));
+            return Err(too_much("too many stream errors"));
         }
         let was_open = self.streams.contains_key(&stream);
         self.reset(stream, reason);
@@ -190,17 +191,18 @@ impl Connection {
     }
 
     fn idle_frame(&mut self, now: Duration) -> Result<(), Failure> {
-        self.idle_frames.take(now).then_some(()).ok_or(too_much("too many frames that ask for nothing"))
+        self.idle_frames.take(now).then_some(()).ok_or(too_much("too many control or empty frames"))
     }
 
     fn begin_body(&mut self, now: Duration, head: Head, padding: Option<u8>) -> Happened<'static> {
         let number = head.stream;
         let (filling, before) = padding.map_or((0, 0), |padding| (usize::from(padding), 1));
-        let left = head.length.checked_sub(filling + before).ok_or(protocol_error("more padding than frame"))?;
+        let left =
+            head.length.checked_sub(filling + before).ok_or(protocol_error("padding exceeds the frame length"))?;
         let length = i64::try_from(head.length).expect("frames are short");
         self.receivable -= length;
         if self.receivable < 0 {
-            return Err(window_error("more than the connection's window"));
+            return Err(window_error("connection flow-control window exceeded"));
         }
         // What one stream holds up does not hold up the others.
         self.taken += u32::try_from(length).expect("frames are short");
@@ -213,7 +215,7 @@ impl Connection {
         self.expected = Expected::Body { stream: number, left, padding: filling, is_last };
         let Some(stream) = self.streams.get_mut(&number) else {
             return match self.is_late(number) {
-                None => Err(protocol_error("a body without a request")),
+                None => Err(protocol_error("DATA on an idle stream")),
                 Some(true) => Ok(None),
                 Some(false) => self.refuse(now, number, Reason::StreamClosed),
             };
@@ -271,7 +273,7 @@ impl Connection {
         let on_connection = matches!(head.kind, kind::SETTINGS | kind::PING | kind::GOAWAY);
         let on_stream = matches!(head.kind, kind::HEADERS | kind::PRIORITY | kind::RST_STREAM | kind::CONTINUATION);
         if on_connection && head.stream != 0 || on_stream && head.stream == 0 {
-            return Err(protocol_error("a frame for the wrong stream"));
+            return Err(protocol_error("invalid stream ID for this frame type"));
         }
         match head.kind {
             kind::HEADERS => return self.headers(now, head, payload),
@@ -286,10 +288,10 @@ impl Connection {
             }
             kind::RST_STREAM => return self.canceled(now, head.stream, payload),
             kind::SETTINGS => self.settings(now, head, payload)?,
-            kind::PUSH_PROMISE => return Err(protocol_error("clients promise nothing")),
+            kind::PUSH_PROMISE => return Err(protocol_error("clients must not send PUSH_PROMISE")),
             kind::PING => {
                 if payload.len() != 8 {
-                    return Err(size_error("a ping has eight bytes"));
+                    return Err(size_error("PING must have 8 bytes"));
                 }
                 if head.has(flag::ACK) {
                     self.heard(payload);
@@ -302,12 +304,12 @@ impl Connection {
             }
             kind::GOAWAY => {
                 if payload.len() < 8 {
-                    return Err(size_error("a goodbye has eight bytes"));
+                    return Err(size_error("GOAWAY must have at least 8 bytes"));
                 }
                 self.idle_frame(now)?;
             }
             kind::WINDOW_UPDATE => return self.window(now, head.stream, payload),
-            kind::CONTINUATION => return Err(protocol_error("there is nothing to continue")),
+            kind::CONTINUATION => return Err(protocol_error("unexpected CONTINUATION frame")),
             _ => self.idle_frame(now)?,
         }
         Ok(None)
@@ -319,10 +321,10 @@ impl Connection {
 
     fn canceled(&mut self, now: Duration, stream: u32, payload: &[u8]) -> Happened<'static> {
         if payload.len() != 4 {
-            return Err(size_error("a reset has four bytes"));
+            return Err(size_error("RST_STREAM must have 4 bytes"));
         }
         if stream > self.last {
-            return Err(protocol_error("a reset without a request"));
+            return Err(protocol_error("RST_STREAM on an idle stream"));
         }
         if self.remove(stream).is_none() {
             return Ok(None);
@@ -338,7 +340,7 @@ impl Connection {
         self.idle_frame(now)?;
         let (settings, rest) = payload.as_chunks::<6>();
         if !rest.is_empty() || head.has(flag::ACK) && !payload.is_empty() {
-            return Err(size_error("settings have six bytes each"));
+            return Err(size_error("invalid SETTINGS length"));
         }
         if head.has(flag::ACK) {
             return Ok(());
@@ -347,10 +349,10 @@ impl Connection {
             let value = u32::from_be_bytes(*value);
             match u16::from_be_bytes([*n1, *n2]) {
                 setting::HEADER_TABLE_SIZE => self.speaker.table(value.try_into().unwrap_or(usize::MAX)),
-                setting::ENABLE_PUSH if value > 1 => return Err(protocol_error("to push is 0 or 1")),
+                setting::ENABLE_PUSH if value > 1 => return Err(protocol_error("ENABLE_PUSH must be 0 or 1")),
                 setting::INITIAL_WINDOW_SIZE => self.first_window(value.into())?,
                 setting::MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
-                    return Err(protocol_error("no size for frames"));
+                    return Err(protocol_error("MAX_FRAME_SIZE is out of range"));
                 }
                 _ => {}
             }
@@ -362,13 +364,13 @@ impl Connection {
     /// Streams may send so much at first; those that are open get the difference.
     fn first_window(&mut self, bytes: i64) -> Result<(), Failure> {
         if bytes > WINDOW_BYTES_MAX {
-            return Err(window_error("no window is so large"));
+            return Err(window_error("flow-control window overflow"));
         }
         let more = bytes - std::mem::replace(&mut self.first_sendable, bytes);
         for (number, stream) in &mut self.streams {
             stream.sendable += more;
             if stream.sendable > WINDOW_BYTES_MAX {
-                return Err(window_error("no window is so large"));
+                return Err(window_error("flow-control window overflow"));
             }
             stream.queue(*number, &mut self.queue);
         }
@@ -377,17 +379,17 @@ impl Connection {
 
     fn window(&mut self, now: Duration, number: u32, payload: &[u8]) -> Happened<'static> {
         let more = frame::number(payload).filter(|_| payload.len() == 4);
-        let more = i64::from(more.ok_or(size_error("an update has four bytes"))? & 0x7fff_ffff);
+        let more = i64::from(more.ok_or(size_error("WINDOW_UPDATE must have 4 bytes"))? & 0x7fff_ffff);
         if number == 0 {
             self.sendable += more;
             return match more {
-                0 => Err(protocol_error("an update of nothing")),
-                _ if self.sendable > WINDOW_BYTES_MAX => Err(window_error("no window is so large")),
+                0 => Err(protocol_error("WINDOW_UPDATE with an increment of 0")),
+                _ if self.sendable > WINDOW_BYTES_MAX => Err(window_error("flow-control window overflow")),
                 _ => Ok(None),
             };
         }
         let Some(stream) = self.streams.get_mut(&number) else {
-            return if number > self.last { Err(protocol_error("an update without a request")) } else { Ok(None) };
+            return if number > self.last { Err(protocol_error("WINDOW_UPDATE on an idle stream")) } else { Ok(None) };
         };
         stream.sendable += more;
         if more == 0 {
@@ -402,18 +404,18 @@ impl Connection {
 
     fn headers(&mut self, now: Duration, head: Head, mut block: &[u8]) -> Happened<'static> {
         if head.has(flag::PADDED) {
-            let (padding, rest) = block.split_first().ok_or(protocol_error("no padding"))?;
+            let (padding, rest) = block.split_first().ok_or(protocol_error("missing pad length"))?;
             let length = rest.len().checked_sub(usize::from(*padding));
-            block = &rest[..length.ok_or(protocol_error("more padding than frame"))?];
+            block = &rest[..length.ok_or(protocol_error("padding exceeds the frame length"))?];
         }
         let mut waits_for_itself = false;
         if head.has(flag::PRIORITY) {
-            let other = frame::number(block).ok_or(size_error("no priority"))?;
+            let other = frame::number(block).ok_or(size_error("truncated priority fields"))?;
             waits_for_itself = other & 0x7fff_ffff == head.stream;
-            block = block.get(5..).ok_or(size_error("no priority"))?;
+            block = block.get(5..).ok_or(size_error("truncated priority fields"))?;
         }
         if waits_for_itself {
-            return Err(protocol_error("a stream that waits for itself"));
+            return Err(protocol_error("stream depends on itself"));
         }
         let is_last = head.has(flag::END_STREAM);
         if head.has(flag::END_HEADERS) {
@@ -425,7 +427,7 @@ impl Connection {
 
     fn gather(&mut self, now: Duration, fields: Fields, is_whole: bool) -> Happened<'static> {
         if fields.block.len() > FIELDS_BYTES_MAX || fields.frames > FIELDS_FRAMES_MAX {
-            return Err(too_much("too many fields"));
+            return Err(too_much("header block too large"));
         }
         if is_whole {
             return self.whole_fields(now, fields.stream, fields.is_last, &fields.block);
@@ -435,7 +437,7 @@ impl Connection {
     }
 
     fn whole_fields(&mut self, now: Duration, number: u32, is_last: bool, block: &[u8]) -> Happened<'static> {
-        let broken = |_| Failure { reason: Reason::CompressionError, why: "these are no fields" };
+        let broken = |_| Failure { reason: Reason::CompressionError, why: "invalid HPACK header block" };
         let fields = self.reader.read(block, FIELDS_BYTES_MAX).map_err(broken)?;
         if let Some(stream) = self.streams.get_mut(&number) {
             let is_right = |fields: Vec<Field>| fields.iter().all(|(name, value)| request::is_allowed(name, value));
@@ -451,13 +453,13 @@ impl Connection {
             };
         }
         if number.is_multiple_of(2) {
-            return Err(protocol_error("clients' streams have odd numbers"));
+            return Err(protocol_error("client stream IDs must be odd"));
         }
         if number <= self.last {
             return match self.ended.iter().find(|(other, _)| *other == number) {
                 Some((_, true)) => Ok(None),
-                Some((_, false)) => Err(Failure { reason: Reason::StreamClosed, why: "this stream has ended" }),
-                None => Err(protocol_error("streams are numbered upwards")),
+                Some((_, false)) => Err(Failure { reason: Reason::StreamClosed, why: "HEADERS on a closed stream" }),
+                None => Err(protocol_error("stream IDs must increase")),
             };
         }
         self.last = number;

@@ -1,4 +1,4 @@
-//! What a client is told.
+//! The sending half of a connection: response headers, bodies and trailers, subject to flow control.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,7 @@ impl Stream {
 }
 
 impl Connection {
-    /// Begins an answer, or makes it with `is_last` without a body.
+    /// Queues the response headers on stream `number`. With `is_last`, they end the stream, and there is no body.
     pub fn head(&mut self, number: u32, status: u16, fields: &[(&[u8], &[u8])], is_last: bool) {
         if self.streams.contains_key(&number) {
             self.say(number, Some(status), fields, is_last);
@@ -71,7 +71,7 @@ impl Connection {
         }
     }
 
-    /// Whether so many bytes of an answer can go at once, in a single frame.
+    /// Returns whether `bytes` bytes of body can be sent on stream `number` right now, in one DATA frame.
     pub fn has_room(&self, number: u32, bytes: usize) -> bool {
         let room = |window: i64| i64::try_from(bytes).is_ok_and(|bytes| bytes <= window);
         bytes <= PAYLOAD_BYTES_MAX
@@ -79,7 +79,11 @@ impl Connection {
             && self.streams.get(&number).is_some_and(|stream| stream.waiting.is_empty() && room(stream.sendable))
     }
 
-    /// Sends a piece of an answer for which there is room; `write` appends so many bytes.
+    /// Queues one DATA frame, whose payload `write` appends directly to the write buffer. Check
+    /// [`Connection::has_room`] first.
+    ///
+    /// # Panics
+    /// Panics unless `write` appends exactly `bytes` bytes.
     pub fn piece(&mut self, number: u32, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
         let length = i64::try_from(bytes).expect("there is room for it");
@@ -93,7 +97,7 @@ impl Connection {
         assert_eq!(out.len() - begin, bytes, "a message is as long as it says");
     }
 
-    /// Adds to the body of an answer. It goes as the client takes it.
+    /// Appends to the response body on stream `number`. [`Connection::send`] sends it as flow control allows.
     pub fn body(&mut self, number: u32, bytes: Bytes) {
         if let Some(stream) = self.streams.get_mut(&number).filter(|_| !bytes.is_empty()) {
             self.waiting_bytes += bytes.len();
@@ -102,7 +106,7 @@ impl Connection {
         }
     }
 
-    /// Ends an answer behind its body, with these fields if there are any.
+    /// Ends the response on stream `number` after its pending body, with `fields` as trailers if given.
     pub fn end(&mut self, number: u32, fields: Option<&[(&[u8], &[u8])]>) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
         if !stream.waiting.is_empty() {
@@ -119,18 +123,18 @@ impl Connection {
         }
     }
 
-    /// Whether nothing of an answer's body waits for the client.
+    /// Returns whether stream `number` has no body data left that waits to be sent.
     pub fn is_all_sent(&self, number: u32) -> bool {
         self.streams.get(&number).is_none_or(|stream| stream.waiting.is_empty())
     }
 
-    /// Whether there is as much to write as may be.
+    /// Returns whether the write buffer has reached [`UNSENT_BYTES_MAX`].
     pub fn is_full(&self) -> bool {
         self.out.len() >= UNSENT_BYTES_MAX
     }
 
-    /// Writes what waits, as far as clients take it and there is room for it; each stream in turn. Tells the streams of
-    /// which nothing waits any more.
+    /// Moves pending body data into the write buffer, round-robin across streams, until flow control or the buffer's
+    /// limit stops it. Calls `sent` with each stream whose pending data is now exhausted.
     pub fn send(&mut self, mut sent: impl FnMut(u32)) {
         while !self.is_full() && self.sendable > 0 {
             let Some(number) = self.queue.pop_front() else { return };

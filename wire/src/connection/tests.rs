@@ -1,4 +1,4 @@
-//! A client that is played byte for byte.
+//! Tests the connection state machine with a client that is scripted byte by byte.
 
 use proptest::collection::vec;
 

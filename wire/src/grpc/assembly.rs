@@ -1,4 +1,4 @@
-//! Messages, put together from the pieces in which they come.
+//! Reassembles length-prefixed gRPC messages from the chunks of a request body, and decompresses them.
 
 use std::io::Read;
 
@@ -11,20 +11,20 @@ use super::{Code, PREFIX_BYTES, Status};
 /// How much is made room for before it has come.
 const AHEAD_BYTES: usize = 64 << 10;
 
-/// How a client packs its messages.
+/// The compression that a client uses for its messages (`grpc-encoding`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packing {
-    /// Not at all.
+    /// No compression.
     None,
-    /// Those that say so, with gzip.
+    /// Messages that have the compressed flag are compressed with gzip.
     Gzip,
 }
 
 impl Packing {
-    /// Reads `grpc-encoding`.
+    /// Parses the value of the `grpc-encoding` header; an absent header means no compression.
     ///
     /// # Errors
-    /// It names something else, in the words of gRPC's library for Go.
+    /// Returns `Unimplemented`, with grpc-go's message, for an unsupported encoding.
     pub fn named(text: Option<&[u8]>) -> Result<Packing, Status> {
         match text {
             None | Some(b"identity" | b"") => Ok(Packing::None),
@@ -38,7 +38,7 @@ impl Packing {
     }
 }
 
-/// The messages of one request.
+/// Splits the body of one request into gRPC messages.
 #[derive(Debug)]
 pub struct Assembly {
     packing: Packing,
@@ -51,26 +51,27 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Puts together messages of at most so many bytes each.
+    /// Creates a decoder that rejects messages larger than `bytes_max`, before or after decompression.
     pub fn new(packing: Packing, bytes_max: usize) -> Assembly {
         let (prefix, bytes) = ([0; PREFIX_BYTES], Vec::new());
         Assembly { packing, bytes_max, prefix, prefix_bytes: 0, length: 0, bytes }
     }
 
-    /// How much is kept of a message that is not whole.
+    /// Returns the number of buffered bytes of an incomplete message.
     pub fn held_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether a message has begun and is not whole.
+    /// Returns whether a message has started but is not yet complete.
     pub fn is_amid(&self) -> bool {
         self.prefix_bytes > 0
     }
 
-    /// Takes from the front of `input` what makes the next message. Without one, all of `input` was taken.
+    /// Consumes bytes from the front of `input` until a message is complete, and returns it. Returns `None` when
+    /// `input` is exhausted.
     ///
     /// # Errors
-    /// What this message says of itself cannot be taken.
+    /// Fails if the message is too large, has an invalid compressed flag, or cannot be decompressed.
     pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<Bytes>, Status> {
         if self.prefix_bytes < PREFIX_BYTES {
             let (more, rest) = input.split_at(input.len().min(PREFIX_BYTES - self.prefix_bytes));
@@ -128,10 +129,10 @@ impl Assembly {
     }
 }
 
-/// Reads a message.
+/// Decodes a protobuf request message.
 ///
 /// # Errors
-/// It is none.
+/// Returns `Internal`, as grpc-go does, if `bytes` is not a valid `M`.
 pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
 }

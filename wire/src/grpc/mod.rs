@@ -1,4 +1,4 @@
-//! What gRPC adds to HTTP/2: messages in a body, a status behind it, a time limit before it.
+//! The gRPC layer on top of HTTP/2: message framing, status codes and the `grpc-timeout` header.
 
 mod assembly;
 mod status;
@@ -10,16 +10,16 @@ pub use self::status::{Code, Status};
 
 /// What the content type of a call begins with.
 const CONTENT_TYPE: &[u8] = b"application/grpc";
-/// What stands before each message: whether it is packed, and its length.
+/// The size of the prefix of each gRPC message: a compressed flag and a 4-byte length.
 pub const PREFIX_BYTES: usize = 5;
 
-/// Whether a request with this content type is a call. "application/grpc-web" is of another protocol.
+/// Returns whether this content type denotes a gRPC call. `application/grpc-web` is a different protocol and does not.
 pub fn is_call(content_type: Option<&[u8]>) -> bool {
     let rest = content_type.and_then(|text| text.strip_prefix(CONTENT_TYPE));
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// Reads `grpc-timeout`: at most eight digits and a unit. What is malformed counts as absent.
+/// Parses a `grpc-timeout` header: at most eight digits and a unit. Returns `None` if it is malformed.
 pub fn timeout(text: &[u8]) -> Option<Duration> {
     let (unit, digits) = text.split_last()?;
     if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {

@@ -1,10 +1,10 @@
-//! How a call ended.
+//! gRPC status codes and error messages.
 
 use std::borrow::Cow;
 
 macro_rules! codes {
     ($($code:ident = $number:literal $name:literal,)*) => {
-        /// gRPC's codes.
+        /// A gRPC status code.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[allow(missing_docs, reason = "gRPC's names")]
         pub enum Code {
@@ -12,17 +12,17 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// All of them, each at its number.
+            /// All codes, indexed by their number.
             pub const ALL: &'static [Code] = &[$(Code::$code,)*];
 
-            /// The code as it is sent.
+            /// Returns the code's number in decimal, as sent in `grpc-status`.
             pub fn text(self) -> &'static str {
                 match self {
                     $(Code::$code => stringify!($number),)*
                 }
             }
 
-            /// The code as gRPC's library for Go names it.
+            /// Returns the code's name as grpc-go spells it.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Code::$code => $name,)*
@@ -52,22 +52,23 @@ codes! {
     Unauthenticated = 16 "Unauthenticated",
 }
 
-/// Why a call failed.
+/// The gRPC status of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// For programs.
+    /// The status code.
     pub code: Code,
-    /// For people.
+    /// The human-readable error message.
     pub message: Cow<'static, str>,
 }
 
 impl Status {
-    /// A status.
+    /// Creates a status from a code and a message.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
         Status { code, message: message.into() }
     }
 
-    /// What a client is told who calls a method that is not there, in the words of gRPC's library for Go.
+    /// Returns grpc-go's `Unimplemented` status for a call to `path`: "unknown method" if `has_service`, and otherwise
+    /// "unknown service".
     pub fn unknown_method(path: &[u8], has_service: bool) -> Status {
         let path = String::from_utf8_lossy(path);
         let path = path.trim_start_matches('/');
@@ -79,13 +80,14 @@ impl Status {
         Status::new(Code::Unimplemented, message)
     }
 
-    /// What a client is told who sends too long a message; `what` may add a condition, and ends with a space.
+    /// Returns grpc-go's `ResourceExhausted` status for a message that exceeds `bytes_max`. `what` is empty, or a
+    /// qualifier with a trailing space such as `"after decompression "`.
     pub fn too_long(what: &str, length: usize, bytes_max: usize) -> Status {
         let message = format!("grpc: received message {what}larger than max ({length} vs. {bytes_max})");
         Status::new(Code::ResourceExhausted, message)
     }
 
-    /// The message as a field may carry it: all but printable ASCII as percent signs and numbers.
+    /// Returns the message percent-encoded for the `grpc-message` header.
     pub fn encoded_message(&self) -> Cow<'_, [u8]> {
         let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'%';
         if self.message.bytes().all(|byte| is_plain(&byte)) {

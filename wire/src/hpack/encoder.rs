@@ -1,4 +1,5 @@
-//! What this server says: few fields, and two of them always the same. A client remembers those.
+//! A minimal HPACK encoder. It indexes only the two fields that every successful gRPC response has, and sends all
+//! others as literals.
 
 use super::TABLE_BYTES_MAX;
 
@@ -7,7 +8,7 @@ const OFTEN: [(&str, &str); 2] = [("content-type", "application/grpc"), ("grpc-s
 /// The first number behind those of the standard.
 const FIRST: u8 = 62;
 
-/// Writes the blocks of one connection, in their order.
+/// Encodes the header blocks of one connection, which must be sent in order.
 #[derive(Debug)]
 pub struct Speaker {
     /// Which of [`OFTEN`] the client remembers, the newest first.
@@ -25,21 +26,22 @@ impl Default for Speaker {
 }
 
 impl Speaker {
-    /// The client has a table of this size from now on. One that is smaller than usual is not used at all.
+    /// Applies the client's SETTINGS_HEADER_TABLE_SIZE. If it is below the default, the dynamic table is no longer
+    /// used.
     pub fn table(&mut self, bytes: usize) {
         if self.has_table && bytes < TABLE_BYTES_MAX {
             *self = Speaker { known: Vec::new(), has_table: false, must_resize: true };
         }
     }
 
-    /// Begins a block.
+    /// Starts a header block, with a dynamic table size update if one is due.
     pub fn begin(&mut self, out: &mut Vec<u8>) {
         if std::mem::take(&mut self.must_resize) {
             out.push(0x20);
         }
     }
 
-    /// `:status`.
+    /// Appends the `:status` pseudo-header to `out`.
     pub fn status(&mut self, code: u16, out: &mut Vec<u8>) {
         match code {
             200 => out.push(0x88),
@@ -50,7 +52,7 @@ impl Speaker {
         }
     }
 
-    /// A field.
+    /// Appends a header field to `out`.
     pub fn field(&mut self, name: &[u8], value: &[u8], out: &mut Vec<u8>) {
         let often = OFTEN.iter().position(|(often, only)| (often.as_bytes(), only.as_bytes()) == (name, value));
         if let Some(place) = often.and_then(|often| self.known.iter().position(|known| *known == often)) {

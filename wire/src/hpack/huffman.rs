@@ -1,5 +1,5 @@
-//! HPACK's Huffman code (RFC 7541, appendix B). It is canonical: the lengths of the codes, in order of the symbols, say
-//! everything. Only decoding is here, as what this server says is short enough without.
+//! A decoder for HPACK's Huffman code (RFC 7541, appendix B). The code is canonical, so the code lengths of the symbols
+//! define it completely. There is no encoder, because this server's response headers are short.
 
 /// The symbol that ends a text, and must not occur in one.
 const END: u16 = 256;
@@ -50,7 +50,7 @@ const fn codes() -> Codes {
     codes
 }
 
-/// Decodes a text into `into`; `None` if it is none.
+/// Decodes a Huffman-coded string and appends it to `into`. Returns `None` if it is malformed.
 pub fn decode(text: &[u8], into: &mut Vec<u8>) -> Option<()> {
     // The next bits stand at the top of 64.
     let (mut bits, mut have, mut rest) = (0_u64, 0, text.iter());

@@ -1,4 +1,4 @@
-//! Fields of requests, as HPACK compresses them (RFC 7541), and the few fields that this server says itself.
+//! HPACK header compression (RFC 7541): a complete decoder for requests, and a minimal encoder for responses.
 
 mod encoder;
 mod huffman;
@@ -9,19 +9,19 @@ use bytes::Bytes;
 pub use self::encoder::Speaker;
 use self::table::Table;
 
-/// How large the table may become that a client fills: the standard's first value, which this server never changes.
+/// The maximum size of the decoder's dynamic table. It is the protocol's default, which this server never changes.
 pub const TABLE_BYTES_MAX: usize = 4096;
-/// What a field costs in a table and in a list, beside its bytes.
+/// The overhead that each field adds to the size of a table or header list, on top of its name and value.
 pub const FIELD_BYTES: usize = 32;
 
-/// A name and its value.
+/// A header field: its name and its value.
 pub type Field = (Bytes, Bytes);
 
-/// A block that is none. The table is not what the client thinks any more, so the connection has to end.
+/// A malformed header block. The dynamic table is out of sync after it, so the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Broken;
 
-/// Reads the blocks of one connection, in their order.
+/// Decodes the header blocks of one connection, which must be passed in order.
 #[derive(Debug, Default)]
 pub struct Reader {
     table: Table,
@@ -29,11 +29,11 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The fields of a block; `None` if they are larger than `bytes_max` together. Then, too, the table has what the
-    /// client thinks.
+    /// Decodes a header block. Returns `None` if its fields total more than `bytes_max`; the dynamic table is updated
+    /// even then.
     ///
     /// # Errors
-    /// [`Broken`].
+    /// Returns [`DecodeError`] if the block is malformed.
     pub fn read(&mut self, mut block: &[u8], bytes_max: usize) -> Result<Option<Vec<Field>>, Broken> {
         let (mut fields, mut bytes, mut may_resize) = (Vec::with_capacity(12), 0, true);
         while let Some(first) = block.first().copied() {

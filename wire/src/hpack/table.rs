@@ -1,4 +1,4 @@
-//! The fields that a block may name by a number: those of the standard, and those that were sent before.
+//! HPACK's static and dynamic tables, whose fields a header block refers to by index.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ const STANDARD: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// What a client has filled.
+/// The decoder's dynamic table.
 #[derive(Debug)]
 pub struct Table {
     /// The newest first.
@@ -44,7 +44,7 @@ fn cost((name, value): &Field) -> usize {
 }
 
 impl Table {
-    /// The field with this number.
+    /// Returns the field at this 1-based index, in the static or the dynamic table.
     pub fn get(&self, index: usize) -> Option<Field> {
         let index = index.checked_sub(1)?;
         match STANDARD.get(index) {
@@ -53,7 +53,7 @@ impl Table {
         }
     }
 
-    /// Adds a field, for which the oldest ones go. One that is larger than the table empties it.
+    /// Inserts a field, evicting the oldest ones as needed. A field that is larger than the table empties it.
     pub fn add(&mut self, field: Field) {
         let cost = cost(&field);
         self.shrink(self.bytes_max.saturating_sub(cost));
@@ -63,7 +63,7 @@ impl Table {
         }
     }
 
-    /// Gives the table another size.
+    /// Changes the table's maximum size, evicting the oldest fields as needed.
     pub fn resize(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
         self.shrink(bytes_max);

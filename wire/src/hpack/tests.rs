@@ -1,3 +1,5 @@
+//! Tests of the HPACK decoder and encoder.
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 

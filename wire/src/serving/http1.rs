@@ -1,4 +1,4 @@
-//! Connections of older clients go to hyper.
+//! Serves HTTP/1 connections with hyper.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,7 +18,7 @@ use super::{Server, linger};
 use crate::limits::WORDS_TIME_MAX;
 use crate::service::{Body, Peer, Service};
 
-/// A stream of which something was read already.
+/// A stream with the bytes that were read for protocol detection put back in front, and with a write timeout.
 struct Begun<IO> {
     words: Vec<u8>,
     io: IO,
@@ -58,7 +58,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Begun<IO> {
     }
 }
 
-/// Serves a connection whose client has said `words` so far.
+/// Serves an HTTP/1 connection. `preface` holds the bytes that were already read from `io`.
 pub async fn serve<S: Service, IO>(
     server: &Server<S>,
     words: Vec<u8>,

@@ -1,4 +1,5 @@
-//! A connection of HTTP/2: reads what there is, goes on with what is ready, and writes all of it at once.
+//! The task of an HTTP/2 connection. Each round reads the available input, polls the calls that are ready, and writes
+//! their output in one batch. It also enforces timeouts, keepalives and the memory budget.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -83,7 +84,7 @@ struct Http2<'a, S: Service, IO> {
     end: Option<io::Result<()>>,
 }
 
-/// Serves a connection whose client has said `words` so far.
+/// Serves an HTTP/2 connection. `preface` holds the bytes that were already read from `io`.
 pub async fn serve<S: Service, IO: AsyncRead + AsyncWrite + Unpin>(
     server: &Server<S>,
     words: &[u8],
@@ -304,7 +305,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         if is_growing {
             self.hold();
             if self.holding.is_too_much() {
-                self.refuse(number, Status::new(Code::ResourceExhausted, "the server has no memory for this request"));
+                self.refuse(
+                    number,
+                    Status::new(Code::ResourceExhausted, "the server's memory budget for requests is exhausted"),
+                );
             }
         }
     }
@@ -419,19 +423,19 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
         let owes_since = self.owes.map(|(_, since)| since);
         if is_late(owes_since.map(|since| since + WORDS_TIME_MAX)) {
-            self.fail(Failure { reason: Reason::EnhanceYourCalm, why: "the rest did not come in time" });
+            self.fail(Failure { reason: Reason::EnhanceYourCalm, why: "timed out waiting for the rest of a frame" });
         }
         if is_late(self.assembles_since.map(|since| since + WORDS_TIME_MAX)) && self.holding.is_too_much() {
             let unfinished = self.running.iter().filter(|(_, running)| running.intake.held_bytes() > 0);
             for number in unfinished.map(|(number, _)| *number).collect::<Vec<_>>() {
                 self.refuse(
                     number,
-                    Status::new(Code::ResourceExhausted, "the rest of the request did not come in time"),
+                    Status::new(Code::ResourceExhausted, "timed out waiting for the rest of the request"),
                 );
             }
         }
         if is_late(self.takes_nothing_since.map(|since| since + WORDS_TIME_MAX)) && self.holding.is_too_much() {
-            self.end = Some(Err(io::Error::other("the client does not read, and others need the memory")));
+            self.end = Some(Err(io::Error::other("the client stopped reading while memory is short")));
         }
         let Manners { silence_max, sign_time_max, .. } = self.server.manners;
         let ask_at = silence_max.map(|silence| self.spoke_at + silence);

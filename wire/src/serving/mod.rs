@@ -1,4 +1,4 @@
-//! The part with sockets and time: a task for each connection, on which all its calls run.
+//! The I/O layer, with sockets and timers. Each connection has one task, on which all its calls run.
 
 mod http1;
 mod http2;
@@ -18,15 +18,15 @@ use crate::limits::{Manners, WORDS_TIME_MAX};
 use crate::memory::Memory;
 use crate::service::{Peer, Service};
 
-/// How long a connection is listened to that has ended, so that its last words arrive: who closes a socket with unread
-/// bytes takes them back.
+/// How long to keep reading from a connection after shutting it down. Closing a socket that has unread data resets it,
+/// and the client could lose the last bytes sent to it.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// What clients of HTTP/1 begin with.
 const METHODS: [&[u8]; 9] =
     [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH ", b"TRACE ", b"CONNECT "];
 
-/// A server, for any number of connections.
+/// An HTTP/2 and HTTP/1 server that passes the requests of any number of connections to a [`Service`].
 pub struct Server<S> {
     service: S,
     message_bytes_max: usize,
@@ -35,25 +35,27 @@ pub struct Server<S> {
 }
 
 impl<S: Service> Server<S> {
-    /// A server that takes messages of at most so many bytes. What it keeps for its connections counts in `memory`.
+    /// Creates a server that accepts request messages of up to `message_bytes_max` bytes, and charges its connections'
+    /// buffers to `memory`.
     pub fn new(service: S, message_bytes_max: usize, manners: Manners, memory: Arc<Memory>) -> Server<S> {
         Server { service, message_bytes_max, manners, memory }
     }
 
-    /// Who answers.
+    /// Returns the service that handles the requests.
     pub fn service(&self) -> &S {
         &self.service
     }
 
-    /// What is kept for all connections.
+    /// Returns the memory budget that the connections share.
     pub fn memory(&self) -> &Memory {
         &self.memory
     }
 
-    /// Serves a connection until its client ends it, or until `stopping` is done and what has begun is finished.
+    /// Serves one connection, detecting HTTP/1 or HTTP/2, until the client closes it. When `stopping` completes, shuts
+    /// down gracefully: requests in progress are finished first.
     ///
     /// # Errors
-    /// How the connection ended before its time.
+    /// Fails on an I/O error, a protocol violation or a timeout.
     pub async fn serve<IO>(&self, mut io: IO, peer: Peer, stopping: impl Future<Output = ()> + Send) -> io::Result<()>
     where
         IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -74,14 +76,14 @@ impl<S: Service> Server<S> {
         }
         let served = match words == PREFACE {
             true => http2::serve(self, &words, &mut io, peer, stopping).await,
-            false => Err(io::Error::other("the client speaks no HTTP")),
+            false => Err(io::Error::other("the client sent neither HTTP/1 nor HTTP/2")),
         };
         linger(io).await;
         served
     }
 }
 
-/// Lets the last words of a connection arrive. Whoever does not read them any more does not get them.
+/// Shuts down the sending side, and discards input for up to [`LINGER`], so that the client receives the last bytes.
 async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin) {
     let _ = timeout(LINGER, async {
         io.shutdown().await?;

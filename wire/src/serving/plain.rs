@@ -1,4 +1,5 @@
-//! Requests over HTTP/2 that are no calls, as the types of the crate `http`: browsers, curl and probes.
+//! Converts non-gRPC HTTP/2 requests (from browsers, curl and health probes) and their responses to and from the types
+//! of the `http` crate.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -10,7 +11,8 @@ use http_body_util::{BodyExt, Full};
 use crate::request::Request;
 use crate::service::{Body, Peer};
 
-/// The request, if there is one in these words; its host is what the client calls the server, if that is a host.
+/// Converts a request; returns `None` if its method, path or a header is invalid. `:authority` becomes the `Host`
+/// header, unless there is one.
 pub fn request(request: &Request, peer: Arc<Peer>, body: Bytes) -> Option<http::Request<Body>> {
     let mut plain = http::Request::new(whole(body));
     plain.extensions_mut().insert(peer);
@@ -29,7 +31,7 @@ pub fn request(request: &Request, peer: Arc<Peer>, body: Bytes) -> Option<http::
     Some(plain)
 }
 
-/// An answer of these words.
+/// Builds a response with a fixed text as its body.
 pub fn words(status: StatusCode, words: &'static str) -> Response<Body> {
     let mut response = Response::new(whole(words.into()));
     *response.status_mut() = status;
@@ -40,7 +42,7 @@ fn whole(bytes: Bytes) -> Body {
     Body::new(Full::new(bytes).map_err(|never| match never {}))
 }
 
-/// The fields of an answer; those that are of a connection of HTTP/1 are left out.
+/// Returns the response's header fields for HTTP/2: removes the connection-specific ones, and adds `date`.
 pub fn fields(response: &mut http::response::Parts) -> Vec<(&[u8], &[u8])> {
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
         response.headers.remove(name);

@@ -1,4 +1,4 @@
-//! A call, or another request, from its head to the last word of its answer.
+//! The state of one request in progress, gRPC or plain HTTP, from its headers to the end of its response.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -27,21 +27,21 @@ const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 /// To write a longer one takes so long that other connections are served elsewhere meanwhile.
 const LONG_MESSAGE_BYTES: usize = 1 << 20;
 
-/// How what a client sends is taken.
+/// How the body of a request is consumed.
 pub enum Intake {
-    /// One message, with which the call begins.
+    /// A single message is expected. The call starts when it is complete.
     One(Option<Call>, Assembly),
-    /// Messages for a call that has begun.
+    /// Messages are streamed to a call that has already started.
     Many(Inlet, Assembly),
-    /// A request that is no call, which begins when it is whole.
+    /// The body of a non-gRPC request is buffered. The request starts when it is complete.
     Plain(Request, Arc<Peer>, Vec<u8>),
-    /// Not at all.
+    /// Any further body is discarded.
     Nothing,
 }
 
-/// How far the answer is.
+/// The progress of the response.
 pub enum Work {
-    /// The request is not whole.
+    /// The request is not complete yet.
     Waiting,
     One(Pin<Box<dyn Future<Output = Answer> + Send>>),
     Beginning(Beginning),
@@ -50,19 +50,19 @@ pub enum Work {
     Body(Body),
 }
 
-/// A request that is being answered.
+/// A request in progress.
 pub struct Running {
     pub intake: Intake,
     pub work: Work,
     pub place: Arc<Place>,
     pub waker: Waker,
-    /// When it came.
+    /// When the request arrived, relative to the start of the connection.
     pub begun: Duration,
-    /// When the client stops waiting.
+    /// When the client's timeout expires, relative to the start of the connection.
     pub deadline: Option<Duration>,
-    /// Whether it is a call, and no other request.
+    /// Whether this is a gRPC call rather than a plain HTTP request.
     pub is_call: bool,
-    /// What the request's head costs.
+    /// The memory that the request headers occupy.
     pub head_bytes: usize,
     pub report: Report,
 }
@@ -76,11 +76,11 @@ impl From<Answers> for Work {
     }
 }
 
-/// Does what may panic: then this call ends alone.
+/// Runs `work`, and converts a panic into an `Internal` status, so that only this call fails.
 pub fn fenced<T>(path: &Bytes, work: impl FnOnce() -> T) -> Result<T, Status> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|_| {
         tracing::error!(path = %String::from_utf8_lossy(path), "a call panicked; this is a fault of the server");
-        Status::new(Code::Internal, "the call panicked; the server's log says where")
+        Status::new(Code::Internal, "the call panicked; see the server's log")
     })
 }
 
@@ -90,7 +90,7 @@ fn broken() -> Status {
 
 const CONTENT_TYPE: (&[u8], &[u8]) = (b"content-type", b"application/grpc");
 
-/// Ends an answer. Without a message before it, all of it is one frame.
+/// Ends a gRPC response with its status: as trailers if `has_begun`, and otherwise as a trailers-only response.
 pub fn end(connection: &mut Connection, number: u32, has_begun: bool, end: &Result<(), Status>) {
     let ok: (&[u8], &[u8]) = (b"grpc-status", b"0");
     let (code, message);
@@ -108,7 +108,7 @@ pub fn end(connection: &mut Connection, number: u32, has_begun: bool, end: &Resu
 }
 
 impl Intake {
-    /// What is kept of a message or a body that is not whole.
+    /// Returns the number of buffered bytes of an incomplete message or body.
     pub fn held_bytes(&self) -> usize {
         match self {
             Intake::One(_, assembly) | Intake::Many(_, assembly) => assembly.held_bytes(),
@@ -119,7 +119,7 @@ impl Intake {
 }
 
 impl Running {
-    /// Goes on with the answer as far as it goes. Tells how it ended, if it did.
+    /// Polls the response and queues as much of it as possible. Returns the status code if the response has ended.
     pub fn go_on(&mut self, number: u32, connection: &mut Connection) -> Option<Code> {
         let path = self.report.path.clone();
         let went = fenced(&path, || self.step(number, connection));
@@ -142,10 +142,8 @@ impl Running {
         }
     }
 
-    /// Takes a piece of the request. Tells for how many bytes the client has room again.
-    ///
-    /// # Errors
-    /// Why the request cannot be answered.
+    /// Consumes a chunk of the request body. Returns an error status if the request must be rejected, and the number of
+    /// bytes of flow-control window to give back to the client.
     pub fn take_in<S: Service>(
         &mut self,
         mut bytes: &[u8],
@@ -194,9 +192,9 @@ impl Running {
                     let request = plain::request(request, Arc::clone(peer), std::mem::take(body).into());
                     self.intake = Intake::Nothing;
                     self.work = match request {
-                        _ if is_too_long => refused(StatusCode::PAYLOAD_TOO_LARGE, "the request is too long\n"),
+                        _ if is_too_long => refused(StatusCode::PAYLOAD_TOO_LARGE, "request body too large\n"),
                         Some(request) => Work::Plain(Box::pin(server.service.plain(request))),
-                        None => refused(StatusCode::BAD_REQUEST, "this is no request\n"),
+                        None => refused(StatusCode::BAD_REQUEST, "malformed request\n"),
                     };
                 }
                 Ok(())
@@ -205,7 +203,7 @@ impl Running {
         (taken, length)
     }
 
-    /// Whether the answer's head is out.
+    /// Returns whether the response headers have been sent.
     pub fn has_begun(&self) -> bool {
         self.report.sent_bytes > 0 || matches!(self.work, Work::Many(_) | Work::Body(_))
     }
@@ -254,7 +252,7 @@ impl Running {
         }
     }
 
-    /// The same for a request that is no call.
+    /// Polls the response to a non-gRPC request.
     fn step_plain(
         &mut self,
         number: u32,
@@ -282,7 +280,7 @@ impl Running {
                 Some(Ok(frame)) => connection.body(number, frame.into_data().unwrap_or_default()),
                 Some(Err(_)) => {
                     connection.reset(number, Reason::InternalError);
-                    return Poll::Ready(Err(Status::new(Code::Internal, "the answer broke off")));
+                    return Poll::Ready(Err(Status::new(Code::Internal, "the response body failed")));
                 }
             }
         }
