@@ -14,7 +14,7 @@ pub type Pairs = BTreeMap<String, String>;
 ///
 /// # Errors
 /// Returns only if a member rejects a request with an error that is not retryable.
-pub async fn follow(client: &mut Client, prefix: &str, mut tell: impl FnMut(&Pairs)) -> Result<(), Error> {
+pub async fn follow(client: &mut Client, prefix: &str, mut on_change: impl FnMut(&Pairs)) -> Result<(), Error> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let pair = |kv: &KeyValue| (text(kv.key()), text(kv.value()));
     loop {
@@ -22,7 +22,7 @@ pub async fn follow(client: &mut Client, prefix: &str, mut tell: impl FnMut(&Pai
             retry_while(|| true, async || client.get(prefix, Some(GetOptions::new().with_prefix())).await).await?;
         let mut pairs: Pairs = found.kvs().iter().map(pair).collect();
         let mut next = found.header().map_or(0, |header| header.revision()) + 1;
-        tell(&pairs);
+        on_change(&pairs);
         let mut is_compacted = false;
         while !is_compacted {
             let options = WatchOptions::new().with_prefix().with_start_revision(next);
@@ -43,7 +43,7 @@ pub async fn follow(client: &mut Client, prefix: &str, mut tell: impl FnMut(&Pai
                     };
                 }
                 if !response.events().is_empty() {
-                    tell(&pairs);
+                    on_change(&pairs);
                 }
             }
         }

@@ -26,10 +26,10 @@ impl Lease {
     pub async fn grant(client: &Client, ttl_s: u32) -> Result<Lease, Error> {
         retry_while(a_few_times(), async || {
             // Its time runs from before the answer, so we count from the question: better too short than too long.
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let granted = client.lease_client().grant(ttl_s.into(), None).await?;
             let ttl = Duration::from_secs(granted.ttl().unsigned_abs());
-            Ok(Lease { id: granted.id(), client: client.clone(), ttl, until: Arc::new(Mutex::new(asked + ttl)) })
+            Ok(Lease { id: granted.id(), client: client.clone(), ttl, until: Arc::new(Mutex::new(requested_at + ttl)) })
         })
         .await
     }
@@ -42,11 +42,11 @@ impl Lease {
     /// Keeps renewing the lease. Returns when it has expired, or may have.
     pub async fn keep(self) {
         while self.lives() {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             // Each renewal has a stream of its own, which may go to another member. One that hangs costs little time.
             match timeout(self.ttl / 8, self.client.lease_client().keep_alive(self.id)).await {
                 Ok(Ok(_)) => {
-                    *self.until.lock().unwrap_or_else(PoisonError::into_inner) = asked + self.ttl;
+                    *self.until.lock().unwrap_or_else(PoisonError::into_inner) = requested_at + self.ttl;
                     sleep(self.ttl / 3).await;
                 }
                 Ok(Err(Error::LeaseKeepAliveError(_))) => return,

@@ -36,7 +36,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if an endpoint is not a valid address.
-    pub async fn client(&self) -> Result<Client, Trouble> {
+    pub async fn client(&self) -> Result<Client, AppError> {
         let options = ConnectOptions::new()
             .with_connect_timeout(Duration::from_secs(1))
             // A member that hangs keeps its connections. It is asked for a sign of life as often as etcd allows.
@@ -56,14 +56,14 @@ impl Cluster {
 /// # Errors
 /// Returns the first error that is not transient, or the last one when `may_retry` returns `false`.
 pub async fn retry_while<T>(
-    mut patient: impl FnMut() -> bool,
+    mut may_retry: impl FnMut() -> bool,
     mut call: impl AsyncFnMut() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         match call().await {
-            Err(Error::GRpcStatus(status)) if is_passing(&status) && patient() => {
-                if !std::mem::replace(&mut is_told, true) {
+            Err(Error::GRpcStatus(status)) if is_transient(&status) && may_retry() => {
+                if !std::mem::replace(&mut is_logged, true) {
                     eprintln!("{}; retrying", status.message());
                 }
                 sleep(PAUSE).await;
@@ -80,7 +80,7 @@ pub fn a_few_times() -> impl FnMut() -> bool {
 }
 
 /// Returns whether the error is transient: `Unavailable`, or a transport error (only those have a `source`).
-fn is_passing(status: &tonic::Status) -> bool {
+fn is_transient(status: &tonic::Status) -> bool {
     status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
 }
 
@@ -98,33 +98,37 @@ pub async fn stopped() -> std::io::Result<()> {
 }
 
 /// Prints a line to stdout. Exits the program if stdout is closed, as after `| head`.
-pub fn say(line: impl fmt::Display) {
+pub fn print_line(line: impl fmt::Display) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
         std::process::exit(0);
     }
 }
 
 /// An error message for the user. Its `Debug` output, which `main` prints, is the plain message.
-pub struct Trouble(pub String);
+pub struct AppError(pub String);
 
-impl fmt::Debug for Trouble {
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::{AppError as Trouble, print_line as say};
+
+impl fmt::Debug for AppError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.0)
     }
 }
 
-impl From<Error> for Trouble {
-    fn from(error: Error) -> Trouble {
-        Trouble(match error {
-            Error::GRpcStatus(status) if is_passing(&status) => format!("cluster unavailable: {}", status.message()),
+impl From<Error> for AppError {
+    fn from(error: Error) -> AppError {
+        AppError(match error {
+            Error::GRpcStatus(status) if is_transient(&status) => format!("cluster unavailable: {}", status.message()),
             Error::GRpcStatus(status) => status.message().to_owned(),
             other => other.to_string(),
         })
     }
 }
 
-impl From<std::io::Error> for Trouble {
-    fn from(error: std::io::Error) -> Trouble {
-        Trouble(error.to_string())
+impl From<std::io::Error> for AppError {
+    fn from(error: std::io::Error) -> AppError {
+        AppError(error.to_string())
     }
 }

@@ -8,21 +8,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_wire::grpc::Status;
-use detcd_wire::{Answers, Asks, Body, Call, Manners, Memory, Messages, Method, Peer, Server, Service};
+use detcd_wire::{
+    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Peer, RequestCount, Server, Service,
+};
 use http_body_util::{BodyExt, Empty};
 
 struct Nothing;
 
 impl Service for Nothing {
     fn find(&self, _: &[u8]) -> Result<Method, Status> {
-        Ok(Method { number: 0, asks: Asks::Once })
+        Ok(Method { number: 0, asks: RequestCount::Once })
     }
 
-    fn one(&self, _: Call, _: Bytes) -> Answers {
-        Answers::one(std::future::ready(Ok(())))
+    fn one(&self, _: Call, _: Bytes) -> CallResponse {
+        CallResponse::one(std::future::ready(Ok(())))
     }
 
-    fn many(&self, _: Call, _: Messages) -> Answers {
+    fn many(&self, _: Call, _: Messages) -> CallResponse {
         unreachable!("each method takes one message")
     }
 
@@ -35,7 +37,7 @@ impl Service for Nothing {
 async fn main() -> io::Result<()> {
     let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:2379".into());
     let listener = tokio::net::TcpListener::bind(address).await?;
-    let server = Arc::new(Server::new(Nothing, 4 << 20, Manners::default(), Memory::new(64 << 20)));
+    let server = Arc::new(Server::new(Nothing, 4 << 20, ConnectionConfig::default(), Memory::new(64 << 20)));
     loop {
         let (stream, address) = listener.accept().await?;
         stream.set_nodelay(true)?;

@@ -23,9 +23,15 @@ mod request;
 mod service;
 mod serving;
 
-pub use limits::Manners;
+pub use limits::ConnectionConfig;
 pub use memory::Memory;
 pub use messages::Messages;
 pub use request::Request;
-pub use service::{Answer, Answers, Asks, Beginning, Body, Call, Many, Method, Peer, Reply, Report, Service};
+pub use service::{
+    Beginning, Body, Call, CallResponse, Many, Method, Peer, Reply, ReplyResult, Report, RequestCount, Service,
+};
 pub use serving::Server;
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::{CallResponse as Answers, ConnectionConfig as Manners, ReplyResult as Answer, RequestCount as Asks};

@@ -16,7 +16,7 @@ pub const FIELDS_BYTES_MAX: usize = 64 << 10;
 pub const FIELDS_FRAMES_MAX: u32 = 64;
 /// How long a client may stall: before sending the connection preface, in the middle of a header block or frame, or (on
 /// HTTP/1, or when memory is short) without reading its responses.
-pub const WORDS_TIME_MAX: Duration = Duration::from_secs(30);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a connection's write buffer. When it is full, the server stops reading from the client and pauses its
 /// calls.
 pub const UNSENT_BYTES_MAX: usize = 256 << 10;
@@ -24,13 +24,13 @@ pub const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// The rate limit on stream resets, whether the client sends them or provokes them. Unlimited resets are a denial of
 /// service (CVE-2023-44487, CVE-2025-8671). The limit is generous because a client whose calls time out together
 /// cancels many at once, and its connection, with all its watches, must survive that.
-pub const RESETS: Allowance = Allowance::new(16_384, 10_000);
+pub const RESETS: RateLimit = RateLimit::new(16_384, 10_000);
 /// The rate limit on frames that make no progress: SETTINGS, PRIORITY, frames of unknown types, and empty DATA frames.
-pub const IDLE_FRAMES: Allowance = Allowance::new(2_000, 200);
+pub const IDLE_FRAMES: RateLimit = RateLimit::new(2_000, 200);
 
 /// The connection settings that an operator can configure. The defaults are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Manners {
+pub struct ConnectionConfig {
     /// The maximum number of concurrent streams on a connection; at most [`STREAMS_MAX`].
     pub streams_max: usize,
     /// The minimum interval between keepalive pings from a client that has open calls.
@@ -41,9 +41,9 @@ pub struct Manners {
     pub sign_time_max: Duration,
 }
 
-impl Default for Manners {
-    fn default() -> Manners {
-        Manners {
+impl Default for ConnectionConfig {
+    fn default() -> ConnectionConfig {
+        ConnectionConfig {
             streams_max: STREAMS_MAX,
             ping_pause_min: Duration::from_secs(5),
             silence_max: Some(Duration::from_secs(2 * 3600)),
@@ -54,7 +54,7 @@ impl Default for Manners {
 
 /// A token bucket with a burst size and a refill rate per second.
 #[derive(Clone, Debug)]
-pub struct Allowance {
+pub struct RateLimit {
     most: u64,
     per_second: u64,
     /// In thousandths.
@@ -62,9 +62,9 @@ pub struct Allowance {
     at: Duration,
 }
 
-impl Allowance {
-    const fn new(most: u64, per_second: u64) -> Allowance {
-        Allowance { most, per_second, spent: 0, at: Duration::ZERO }
+impl RateLimit {
+    const fn new(most: u64, per_second: u64) -> RateLimit {
+        RateLimit { most, per_second, spent: 0, at: Duration::ZERO }
     }
 
     /// Takes one token at time `now`. Returns `false` if the limit is exceeded.
@@ -86,12 +86,12 @@ mod tests {
 
     #[test]
     fn an_allowance_comes_back_with_time() {
-        let mut allowance = Allowance::new(3, 10);
+        let mut limit = RateLimit::new(3, 10);
         let second = Duration::from_secs(1);
-        let taken = |allowance: &mut Allowance, now| (0..20).take_while(|_| allowance.take(now)).count();
-        assert_eq!(taken(&mut allowance, second), 3);
-        assert!(!allowance.take(second));
-        assert_eq!(taken(&mut allowance, second + Duration::from_millis(400)), 2, "two were taken beyond it");
-        assert_eq!(taken(&mut allowance, 100 * second), 3);
+        let taken = |limit: &mut RateLimit, now| (0..20).take_while(|_| limit.take(now)).count();
+        assert_eq!(taken(&mut limit, second), 3);
+        assert!(!limit.take(second));
+        assert_eq!(taken(&mut limit, second + Duration::from_millis(400)), 2, "two were taken beyond it");
+        assert_eq!(taken(&mut limit, 100 * second), 3);
     }
 }

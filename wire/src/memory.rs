@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Smaller changes are not reported, to limit contention on the shared counter.
-const WORTH_TELLING_BYTES: usize = 4 << 10;
+const REPORT_THRESHOLD_BYTES: usize = 4 << 10;
 
 /// The memory budget that all connections share, and their current usage.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct Memory {
 
 /// One connection's usage of the budget. It is released on drop.
 #[derive(Debug)]
-pub(crate) struct Holding {
+pub(crate) struct Usage {
     memory: Arc<Memory>,
     bytes: usize,
 }
@@ -38,21 +38,21 @@ impl Memory {
     }
 }
 
-impl Holding {
+impl Usage {
     /// Registers a new connection with the budget.
-    pub(crate) fn new(memory: &Arc<Memory>) -> Holding {
+    pub(crate) fn new(memory: &Arc<Memory>) -> Usage {
         memory.connections.fetch_add(1, Ordering::Relaxed);
-        Holding { memory: Arc::clone(memory), bytes: 0 }
+        Usage { memory: Arc::clone(memory), bytes: 0 }
     }
 
     /// Sets the connection's usage. The shared total is updated only if the change is large enough.
     pub(crate) fn set(&mut self, bytes: usize) {
-        if bytes.abs_diff(self.bytes) >= WORTH_TELLING_BYTES {
-            self.tell(bytes);
+        if bytes.abs_diff(self.bytes) >= REPORT_THRESHOLD_BYTES {
+            self.report(bytes);
         }
     }
 
-    fn tell(&mut self, bytes: usize) {
+    fn report(&mut self, bytes: usize) {
         self.memory.bytes.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
         self.bytes = bytes;
     }
@@ -65,9 +65,9 @@ impl Holding {
     }
 }
 
-impl Drop for Holding {
+impl Drop for Usage {
     fn drop(&mut self) {
-        self.tell(0);
+        self.report(0);
         self.memory.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn who_hoards_has_to_give_way_and_the_others_have_their_share() {
         let memory = Memory::new(1_000_000);
-        let [mut hoarder, mut modest] = [(); 2].map(|()| Holding::new(&memory));
+        let [mut hoarder, mut modest] = [(); 2].map(|()| Usage::new(&memory));
         hoarder.set(1_000_000);
         assert!(!hoarder.is_too_much(), "nobody else wants it");
         modest.set(300_000);

@@ -21,7 +21,7 @@ const MESSAGE_BYTES: usize = 64;
 pub struct Messages(Source);
 
 enum Source {
-    Connection(Taker),
+    Connection(MessageReceiver),
     Other(Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>),
 }
 
@@ -33,11 +33,11 @@ impl Messages {
 }
 
 /// The receiving end of the channel, read by the service.
-struct Taker(Arc<Shared>);
+struct MessageReceiver(Arc<Shared>);
 
 /// The sending end of the channel, written by the connection.
 #[derive(Debug)]
-pub(crate) struct Inlet {
+pub(crate) struct MessageSender {
     shared: Arc<Shared>,
     /// For what the client has not been given room again.
     withheld: usize,
@@ -73,12 +73,12 @@ impl Shared {
 }
 
 /// Creates a channel that counts its queued bytes in `held`.
-pub(crate) fn channel(held: Arc<AtomicUsize>) -> (Inlet, Messages) {
+pub(crate) fn channel(held: Arc<AtomicUsize>) -> (MessageSender, Messages) {
     let shared = Arc::new(Shared { state: Mutex::default(), held });
-    (Inlet { shared: Arc::clone(&shared), withheld: 0 }, Messages(Source::Connection(Taker(shared))))
+    (MessageSender { shared: Arc::clone(&shared), withheld: 0 }, Messages(Source::Connection(MessageReceiver(shared))))
 }
 
-impl Inlet {
+impl MessageSender {
     /// Queues a message for the service.
     pub(crate) fn put(&self, message: Bytes) {
         let mut state = self.shared.lock();
@@ -115,7 +115,7 @@ impl Inlet {
     }
 }
 
-impl Drop for Inlet {
+impl Drop for MessageSender {
     fn drop(&mut self) {
         // The client went away, or its call is over.
         let status = Status::new(crate::grpc::Code::Cancelled, "context canceled");
@@ -128,13 +128,13 @@ impl Stream for Messages {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         match &mut self.0 {
-            Source::Connection(taker) => taker.poll(context),
+            Source::Connection(receiver) => receiver.poll(context),
             Source::Other(messages) => messages.as_mut().poll_next(context),
         }
     }
 }
 
-impl Taker {
+impl MessageReceiver {
     fn poll(&self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         let mut state = self.0.lock();
         let Some(message) = state.messages.pop_front() else {
@@ -155,7 +155,7 @@ impl Taker {
     }
 }
 
-impl Drop for Taker {
+impl Drop for MessageReceiver {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         state.is_abandoned = true;
@@ -177,31 +177,31 @@ mod tests {
     #[test]
     fn who_does_not_take_messages_gets_no_more_room() {
         let held = Arc::new(AtomicUsize::new(0));
-        let (mut inlet, mut messages) = channel(Arc::clone(&held));
+        let (mut sender, mut messages) = channel(Arc::clone(&held));
         let message = Bytes::from(vec![0; 100_000]);
         let mut room = 0;
         for _ in 0..5 {
-            inlet.put(message.clone());
-            room += inlet.room(message.len(), Waker::noop());
+            sender.put(message.clone());
+            room += sender.room(message.len(), Waker::noop());
         }
         assert_eq!(room, 200_000, "the third is more than may wait");
         assert!(held.load(Ordering::Relaxed) > 500_000);
         for _ in 0..4 {
             assert!(messages.next().now_or_never().is_some());
         }
-        assert_eq!(inlet.room(0, Waker::noop()), 300_000);
+        assert_eq!(sender.room(0, Waker::noop()), 300_000);
         drop(messages);
-        inlet.put(message);
+        sender.put(message);
         assert_eq!(held.load(Ordering::Relaxed), 0);
     }
 
     #[test]
     fn the_end_is_told_behind_the_messages_and_once() {
         let held = Arc::new(AtomicUsize::new(0));
-        let (inlet, mut messages) = channel(Arc::clone(&held));
+        let (sender, mut messages) = channel(Arc::clone(&held));
         assert!(messages.next().now_or_never().is_none());
-        inlet.put("a".into());
-        drop(inlet);
+        sender.put("a".into());
+        drop(sender);
         let mut next = || messages.next().now_or_never().expect("at once");
         assert_eq!(next(), Some(Ok("a".into())));
         assert!(matches!(next(), Some(Err(_))), "its client went away");

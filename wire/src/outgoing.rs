@@ -12,16 +12,16 @@ const WORTH_A_PIECE_BYTES: usize = 2 << 10;
 const KEPT_BYTES_MAX: usize = 16 << 10;
 /// In how many pieces it is written at once.
 const PIECES_MAX: usize = 64;
-/// When so many words are out, and there is always more to write, those behind them move up.
+/// Once this much of a buffer that never empties is written, the rest is moved to its front.
 const WRITTEN_BYTES_MAX: usize = 64 << 10;
 
 /// An ordered queue of bytes that wait to be written to a socket.
 #[derive(Debug, Default)]
 pub struct Outgoing {
-    words: Vec<u8>,
-    /// How much of the words is out.
+    buffer: Vec<u8>,
+    /// How much of `buffer` has been written.
     written: usize,
-    /// Bodies, and how many words come before each.
+    /// Bodies, each with the offset in `buffer` at which it is to be written.
     bodies: VecDeque<(usize, Bytes)>,
     body_bytes: usize,
 }
@@ -29,7 +29,7 @@ pub struct Outgoing {
 impl Outgoing {
     /// Returns the number of unwritten bytes.
     pub fn len(&self) -> usize {
-        self.words.len() - self.written + self.body_bytes
+        self.buffer.len() - self.written + self.body_bytes
     }
 
     /// Returns whether everything has been written.
@@ -38,17 +38,23 @@ impl Outgoing {
     }
 
     /// Returns the contiguous buffer. Bytes appended to it are written after everything queued so far.
+    pub fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.buffer
+    }
+
+    /// The former name of [`Outgoing::buffer`].
+    #[doc(hidden)]
     pub fn words(&mut self) -> &mut Vec<u8> {
-        &mut self.words
+        self.buffer()
     }
 
     /// Queues `bytes`. Short ones are copied; long ones are kept by reference.
     pub fn body(&mut self, bytes: Bytes) {
         if bytes.len() < WORTH_A_PIECE_BYTES {
-            self.words.extend_from_slice(&bytes);
+            self.buffer.extend_from_slice(&bytes);
         } else {
             self.body_bytes += bytes.len();
-            self.bodies.push_back((self.words.len(), bytes));
+            self.bodies.push_back((self.buffer.len(), bytes));
         }
     }
 
@@ -75,9 +81,9 @@ impl Outgoing {
     /// Fills `into` with slices of the first unwritten bytes, and returns how many slices it filled.
     pub fn pieces<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
         let (mut at, mut count) = (self.written, 0);
-        let ends = self.bodies.iter().map(|(place, body)| (*place, &body[..]));
-        for (place, body) in ends.chain([(self.words.len(), &[][..])]) {
-            for piece in [&self.words[at..place], body] {
+        let ends = self.bodies.iter().map(|(position, body)| (*position, &body[..]));
+        for (position, body) in ends.chain([(self.buffer.len(), &[][..])]) {
+            for piece in [&self.buffer[at..position], body] {
                 if count == into.len() {
                     return count;
                 }
@@ -86,7 +92,7 @@ impl Outgoing {
                     count += 1;
                 }
             }
-            at = place;
+            at = position;
         }
         count
     }
@@ -94,10 +100,10 @@ impl Outgoing {
     /// Removes `bytes` bytes from the front of the queue, after they were written.
     pub fn advance(&mut self, mut bytes: usize) {
         loop {
-            let place = self.bodies.front().map_or(self.words.len(), |(place, _)| *place);
-            let words = bytes.min(place - self.written);
-            self.written += words;
-            bytes -= words;
+            let position = self.bodies.front().map_or(self.buffer.len(), |(position, _)| *position);
+            let copied = bytes.min(position - self.written);
+            self.written += copied;
+            bytes -= copied;
             let Some((_, body)) = self.bodies.front_mut().filter(|_| bytes > 0) else { break };
             let length = bytes.min(body.len());
             body.advance(length);
@@ -108,12 +114,12 @@ impl Outgoing {
             }
         }
         if self.is_empty() {
-            self.words.clear();
-            self.words.shrink_to(KEPT_BYTES_MAX);
+            self.buffer.clear();
+            self.buffer.shrink_to(KEPT_BYTES_MAX);
             self.written = 0;
         } else if self.written >= WRITTEN_BYTES_MAX {
-            self.words.drain(..self.written);
-            self.bodies.iter_mut().for_each(|(place, _)| *place -= self.written);
+            self.buffer.drain(..self.written);
+            self.bodies.iter_mut().for_each(|(position, _)| *position -= self.written);
             self.written = 0;
         }
     }
@@ -129,13 +135,13 @@ mod tests {
     fn words_do_not_pile_up_behind_a_slow_client() {
         let mut outgoing = Outgoing::default();
         for _ in 0..1_000 {
-            outgoing.words().extend([1; 1_000]);
+            outgoing.buffer().extend([1; 1_000]);
             outgoing.body(vec![2; 3_000].into());
             let waiting = outgoing.len();
             outgoing.advance(waiting.min(4_000) - usize::from(waiting == 4_000));
         }
         assert_eq!(outgoing.len(), 1);
-        assert!(outgoing.words().capacity() < 4 * WRITTEN_BYTES_MAX);
+        assert!(outgoing.buffer().capacity() < 4 * WRITTEN_BYTES_MAX);
     }
 
     proptest! {
@@ -148,7 +154,7 @@ mod tests {
             for (number, (is_body, length)) in parts.into_iter().enumerate() {
                 let bytes = vec![u8::try_from(number).expect("few"); length];
                 expected.extend_from_slice(&bytes);
-                if is_body { outgoing.body(bytes.into()) } else { outgoing.words().extend(bytes) }
+                if is_body { outgoing.body(bytes.into()) } else { outgoing.buffer().extend(bytes) }
             }
             for step in steps.into_iter().cycle() {
                 prop_assert_eq!(outgoing.len(), expected.len() - read.len());
@@ -162,7 +168,7 @@ mod tests {
                 read.extend(all);
             }
             prop_assert_eq!(read, expected);
-            prop_assert!(outgoing.is_empty() && outgoing.words().capacity() <= KEPT_BYTES_MAX);
+            prop_assert!(outgoing.is_empty() && outgoing.buffer().capacity() <= KEPT_BYTES_MAX);
         }
     }
 }

@@ -10,13 +10,13 @@ use futures_util::task::AtomicWaker;
 /// The calls that are ready to be polled, in the order in which they were woken.
 #[derive(Debug, Default)]
 pub(crate) struct Ready {
-    places: Mutex<Vec<Arc<Place>>>,
+    call_wakers: Mutex<Vec<Arc<CallWaker>>>,
     task: AtomicWaker,
 }
 
 /// The waker of one call. Wakers are reused, so a stale clone may wake a later call spuriously.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct CallWaker {
     number: AtomicU32,
     is_ready: AtomicBool,
     ready: Arc<Ready>,
@@ -29,15 +29,15 @@ impl Ready {
     }
 
     /// Moves the ready calls to `into`.
-    pub(crate) fn take(&self, into: &mut Vec<Arc<Place>>) {
-        into.append(&mut self.places.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(crate) fn take(&self, into: &mut Vec<Arc<CallWaker>>) {
+        into.append(&mut self.call_wakers.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
-impl Place {
+impl CallWaker {
     /// Creates a waker for the call on stream `number`.
-    pub(crate) fn new(ready: &Arc<Ready>, number: u32) -> Arc<Place> {
-        Arc::new(Place { number: number.into(), is_ready: false.into(), ready: Arc::clone(ready) })
+    pub(crate) fn new(ready: &Arc<Ready>, number: u32) -> Arc<CallWaker> {
+        Arc::new(CallWaker { number: number.into(), is_ready: false.into(), ready: Arc::clone(ready) })
     }
 
     /// Reassigns the waker to the call on stream `number`.
@@ -57,7 +57,7 @@ impl Place {
     }
 }
 
-impl Wake for Place {
+impl Wake for CallWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -66,10 +66,10 @@ impl Wake for Place {
         if self.is_ready.swap(true, Ordering::SeqCst) {
             return;
         }
-        let mut places = self.ready.places.lock().unwrap_or_else(PoisonError::into_inner);
-        places.push(Arc::clone(self));
-        let is_first = places.len() == 1;
-        drop(places);
+        let mut call_wakers = self.ready.call_wakers.lock().unwrap_or_else(PoisonError::into_inner);
+        call_wakers.push(Arc::clone(self));
+        let is_first = call_wakers.len() == 1;
+        drop(call_wakers);
         if is_first {
             self.ready.task.wake();
         }
@@ -93,16 +93,16 @@ mod tests {
     fn the_task_is_woken_once_for_all_calls_that_become_ready() {
         let (ready, task) = (Arc::new(Ready::default()), Arc::new(Counted::default()));
         ready.register(&Waker::from(Arc::clone(&task)));
-        let places: Vec<_> = (1..4).map(|number| Place::new(&ready, number)).collect();
-        for place in places.iter().chain(&places) {
-            place.wake_by_ref();
+        let call_wakers: Vec<_> = (1..4).map(|number| CallWaker::new(&ready, number)).collect();
+        for call_waker in call_wakers.iter().chain(&call_wakers) {
+            call_waker.wake_by_ref();
         }
         assert_eq!(task.0.load(Ordering::SeqCst), 1);
         let mut turns = Vec::new();
         ready.take(&mut turns);
-        assert_eq!(turns.iter().map(|place| place.turn()).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(turns.iter().map(|call_waker| call_waker.turn()).collect::<Vec<_>>(), [1, 2, 3]);
         ready.register(&Waker::from(Arc::clone(&task)));
-        places[1].wake_by_ref();
+        call_wakers[1].wake_by_ref();
         assert_eq!(task.0.load(Ordering::SeqCst), 2);
     }
 }

@@ -26,7 +26,7 @@ impl Request {
         let (mut method, mut path, mut authority, mut scheme) = (None, None, None, None);
         let mut others = Vec::with_capacity(fields.len());
         for (name, value) in fields {
-            let place = match &name[..] {
+            let slot = match &name[..] {
                 b":method" => &mut method,
                 b":path" => &mut path,
                 b":authority" => &mut authority,
@@ -39,7 +39,7 @@ impl Request {
                     continue;
                 }
             };
-            if !others.is_empty() || place.replace(value).is_some() {
+            if !others.is_empty() || slot.replace(value).is_some() {
                 return None;
             }
         }
@@ -113,7 +113,7 @@ mod tests {
             assert_eq!(request(&[&HEAD[..], &[field]].concat()), None, "{field:?}");
         }
         for missing in 0..3 {
-            let rest: Vec<_> = (0..3).filter(|place| *place != missing).map(|place| HEAD[place]).collect();
+            let rest: Vec<_> = (0..3).filter(|slot| *slot != missing).map(|slot| HEAD[slot]).collect();
             assert_eq!(request(&rest), None);
         }
         assert_eq!(request(&[HEAD[0], HEAD[1], (":path", "")]), None);

@@ -60,43 +60,43 @@ impl<M: Message> Reply for M {
 }
 
 /// A response message, or the status with which the call fails.
-pub type Answer = Result<Box<dyn Reply>, Status>;
+pub type ReplyResult = Result<Box<dyn Reply>, Status>;
 
 /// The stream of response messages of a server-streaming call.
-pub type Many = Pin<Box<dyn Stream<Item = Answer> + Send>>;
+pub type Many = Pin<Box<dyn Stream<Item = ReplyResult> + Send>>;
 
 /// A future that resolves to the response stream, or to the status that rejects the call. The response headers are sent
 /// as soon as it resolves, before the first message.
 pub type Beginning = Pin<Box<dyn Future<Output = Result<Many, Status>> + Send>>;
 
 /// The pending response to a call. It is dropped if the client cancels the call.
-pub enum Answers {
+pub enum CallResponse {
     /// A single response message.
-    One(Pin<Box<dyn Future<Output = Answer> + Send>>),
+    One(Pin<Box<dyn Future<Output = ReplyResult> + Send>>),
     /// A stream of response messages. The next one is polled only when flow control allows sending it.
     Many(Beginning),
 }
 
-impl Answers {
+impl CallResponse {
     /// Creates a unary response from a future that yields the message.
-    pub fn one<M: Reply + 'static>(answer: impl Future<Output = Result<M, Status>> + Send + 'static) -> Answers {
+    pub fn one<M: Reply + 'static>(answer: impl Future<Output = Result<M, Status>> + Send + 'static) -> CallResponse {
         // An `async` block would have room for the future twice.
-        Answers::One(Box::pin(answer.map_ok(|message| Box::new(message) as Box<dyn Reply>)))
+        CallResponse::One(Box::pin(answer.map_ok(|message| Box::new(message) as Box<dyn Reply>)))
     }
 
     /// Creates a streaming response from a future that yields the stream, or fails with a status.
-    pub fn many<M, S>(answers: impl Future<Output = Result<S, Status>> + Send + 'static) -> Answers
+    pub fn many<M, S>(answers: impl Future<Output = Result<S, Status>> + Send + 'static) -> CallResponse
     where
         M: Reply + 'static,
         S: Stream<Item = Result<M, Status>> + Send + 'static,
     {
         let boxed = |message: M| Box::new(message) as Box<dyn Reply>;
-        Answers::Many(Box::pin(async move { Ok(Box::pin(answers.await?.map_ok(boxed)) as Many) }))
+        CallResponse::Many(Box::pin(async move { Ok(Box::pin(answers.await?.map_ok(boxed)) as Many) }))
     }
 
     /// Creates a response that fails the call with `status` immediately.
-    pub fn refused(status: Status) -> Answers {
-        Answers::One(Box::pin(std::future::ready(Err(status))))
+    pub fn refused(status: Status) -> CallResponse {
+        CallResponse::One(Box::pin(std::future::ready(Err(status))))
     }
 }
 
@@ -121,7 +121,7 @@ pub struct Report {
 
 /// How many request messages a method takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asks {
+pub enum RequestCount {
     /// Exactly one: a unary or server-streaming method.
     Once,
     /// Any number: a client-streaming or bidirectional method.
@@ -134,7 +134,7 @@ pub struct Method {
     /// The service's own identifier for the method.
     pub number: usize,
     /// Whether the client sends one message or a stream.
-    pub asks: Asks,
+    pub asks: RequestCount,
 }
 
 /// The application that handles a server's requests. Its methods are called on the connections' tasks and must not
@@ -147,10 +147,10 @@ pub trait Service: Send + Sync + 'static {
     fn find(&self, path: &[u8]) -> Result<Method, Status>;
 
     /// Handles a call that has a single request message, once that message has arrived.
-    fn one(&self, call: Call, message: Bytes) -> Answers;
+    fn one(&self, call: Call, message: Bytes) -> CallResponse;
 
     /// Handles a call that has a stream of request messages, as soon as its headers have arrived.
-    fn many(&self, call: Call, messages: Messages) -> Answers;
+    fn many(&self, call: Call, messages: Messages) -> CallResponse;
 
     /// Handles a non-gRPC request, over HTTP/1 or HTTP/2. The request's extensions hold the client as an `Arc<Peer>`.
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static;

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use detcd_wire::frame::{self, HEAD_BYTES, Head, PREFACE, flag, kind};
 use detcd_wire::grpc::{Code, Status};
-use detcd_wire::{Answers, Asks, Body, Call, Manners, Memory, Messages, Method, Peer, Report, Server, Service};
+use detcd_wire::{
+    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Peer, Report, RequestCount, Server, Service,
+};
 use futures_util::{Stream, StreamExt, stream};
 use http_body_util::{BodyExt, Full};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -52,39 +54,43 @@ type Texts = Pin<Box<dyn Stream<Item = Result<Text, Status>> + Send>>;
 impl Service for Echo {
     fn find(&self, path: &[u8]) -> Result<Method, Status> {
         match path {
-            b"/echo/Many" | b"/echo/Deaf" => Ok(Method { number: 2, asks: Asks::Often }),
+            b"/echo/Many" | b"/echo/Deaf" => Ok(Method { number: 2, asks: RequestCount::Often }),
             b"/echo/One" | b"/echo/Never" | b"/echo/Panics" | b"/echo/Flood" | b"/echo/Whose" => {
-                Ok(Method { number: 1, asks: Asks::Once })
+                Ok(Method { number: 1, asks: RequestCount::Once })
             }
             _ => Err(Status::unknown_method(path, path.starts_with(b"/echo/"))),
         }
     }
 
-    fn one(&self, call: Call, message: Bytes) -> Answers {
+    fn one(&self, call: Call, message: Bytes) -> CallResponse {
         let open = Open::new(&self.open);
         match &call.request.path[..] {
-            b"/echo/One" => Answers::one(async move { detcd_wire::grpc::decode::<Text>(message) }),
-            b"/echo/Never" => Answers::one(async move {
+            b"/echo/One" => CallResponse::one(async move { detcd_wire::grpc::decode::<Text>(message) }),
+            b"/echo/Never" => CallResponse::one(async move {
                 std::future::pending::<()>().await;
                 drop(open);
                 Ok(Text::default())
             }),
-            b"/echo/Panics" => Answers::one::<Text>(async { panic!("a fault of the service") }),
-            b"/echo/Flood" => Answers::many(async move {
+            b"/echo/Panics" => CallResponse::one::<Text>(async { panic!("a fault of the service") }),
+            b"/echo/Flood" => CallResponse::many(async move {
                 let text = Text { text: vec![b'f'; 100_000].into() };
                 Ok(Box::pin(stream::repeat(Ok(text)).map(move |text| (&open, text).1)) as Texts)
             }),
-            b"/echo/Whose" => Answers::one(async move { Ok(Text { text: format!("{:?}", call.peer.address).into() }) }),
+            b"/echo/Whose" => {
+                CallResponse::one(async move { Ok(Text { text: format!("{:?}", call.peer.address).into() }) })
+            }
             _ => unreachable!("there is no such method"),
         }
     }
 
-    fn many(&self, call: Call, messages: Messages) -> Answers {
+    fn many(&self, call: Call, messages: Messages) -> CallResponse {
         if call.request.path == "/echo/Deaf" {
             let kept = stream::pending::<Result<Text, Status>>().map(move |text| (&messages, text).1);
-            return Answers::many(async move { Ok(Box::pin(kept) as Texts) });
+            return CallResponse::many(async move { Ok(Box::pin(kept) as Texts) });
         }
-        Answers::many(async move { Ok(messages.map(|message| message.and_then(detcd_wire::grpc::decode::<Text>))) })
+        CallResponse::many(
+            async move { Ok(messages.map(|message| message.and_then(detcd_wire::grpc::decode::<Text>))) },
+        )
     }
 
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
@@ -112,7 +118,8 @@ impl Served {
     fn new() -> Served {
         let echo = Echo::default();
         let open = Arc::clone(&echo.open);
-        let server = Arc::new(Server::new(echo, MESSAGE_BYTES_MAX, Manners::default(), Memory::new(MEMORY_BYTES_MAX)));
+        let server =
+            Arc::new(Server::new(echo, MESSAGE_BYTES_MAX, ConnectionConfig::default(), Memory::new(MEMORY_BYTES_MAX)));
         Served { server, stop: watch::Sender::new(false), open }
     }
 
@@ -131,7 +138,7 @@ impl Served {
     async fn client(&self) -> Client {
         let (stream, task) = self.dial(1 << 20);
         let mut client = Client { stream, task, next: 1 };
-        client.say(&[&PREFACE[..], &framed(kind::SETTINGS, 0, 0, &[])].concat()).await;
+        client.write_headers(&[&PREFACE[..], &framed(kind::SETTINGS, 0, 0, &[])].concat()).await;
         client
     }
 }
@@ -161,7 +168,7 @@ fn message(text: &[u8]) -> Vec<u8> {
 }
 
 impl Client {
-    async fn say(&mut self, bytes: &[u8]) {
+    async fn write_headers(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).await.expect("the server listens");
     }
 
@@ -171,14 +178,14 @@ impl Client {
         self.next += 2;
         let head = [(":method", "POST"), (":scheme", "http"), (":path", path), ("content-type", "application/grpc")];
         let block = fields(&[&head[..], more].concat());
-        self.say(&framed(kind::HEADERS, flag::END_HEADERS, stream, &block)).await;
+        self.write_headers(&framed(kind::HEADERS, flag::END_HEADERS, stream, &block)).await;
         stream
     }
 
     /// Makes a call of one message.
     async fn call(&mut self, path: &str, text: &[u8], more: &[(&str, &str)]) -> u32 {
         let stream = self.begin(path, more).await;
-        self.say(&framed(kind::DATA, flag::END_STREAM, stream, &message(text))).await;
+        self.write_headers(&framed(kind::DATA, flag::END_STREAM, stream, &message(text))).await;
         stream
     }
 
@@ -237,11 +244,11 @@ async fn a_call_is_answered_and_reported() {
         let whole = message(text);
         for (place, piece) in whole.chunks(10_000).enumerate() {
             let is_last = (place + 1) * 10_000 >= whole.len();
-            client.say(&framed(kind::DATA, u8::from(is_last), stream, piece)).await;
+            client.write_headers(&framed(kind::DATA, u8::from(is_last), stream, piece)).await;
         }
         let window = 1_000_000_u32.to_be_bytes();
         client
-            .say(
+            .write_headers(
                 &[framed(kind::WINDOW_UPDATE, 0, 0, &window), framed(kind::WINDOW_UPDATE, 0, stream, &window)].concat(),
             )
             .await;
@@ -273,7 +280,9 @@ async fn a_message_that_cannot_be_ends_a_stream_behind_those_before_it() {
     let stream = client.begin("/echo/Many", &[]).await;
     let broken = [message(b"before"), vec![7, 0, 0, 0, 1, 0], message(b"behind")].concat();
     client
-        .say(&[framed(kind::DATA, 0, stream, &broken), framed(kind::DATA, 0, stream, &message(b"later"))].concat())
+        .write_headers(
+            &[framed(kind::DATA, 0, stream, &broken), framed(kind::DATA, 0, stream, &message(b"later"))].concat(),
+        )
         .await;
     let (body, status) = client.answer(stream).await;
     assert_eq!(body, message(b"before"));
@@ -286,7 +295,7 @@ async fn messages_of_a_stream_come_back_one_by_one() {
     let mut client = served.client().await;
     let stream = client.begin("/echo/Many", &[]).await;
     for text in [b"a", b"b", b"c"] {
-        client.say(&framed(kind::DATA, 0, stream, &message(text))).await;
+        client.write_headers(&framed(kind::DATA, 0, stream, &message(text))).await;
         loop {
             let (head, payload) = client.frame().await.expect("an answer");
             if head.kind == kind::DATA {
@@ -295,7 +304,7 @@ async fn messages_of_a_stream_come_back_one_by_one() {
             }
         }
     }
-    client.say(&framed(kind::DATA, flag::END_STREAM, stream, &[])).await;
+    client.write_headers(&framed(kind::DATA, flag::END_STREAM, stream, &[])).await;
     assert_eq!(client.answer(stream).await.0, b"");
 }
 
@@ -304,8 +313,8 @@ async fn what_is_no_call_goes_to_the_same_place_on_every_version_of_http() {
     let served = Served::new();
     let mut client = served.client().await;
     let head = [(":method", "POST"), (":scheme", "http"), (":path", "/plain?a=b"), (":authority", "a,b:1")];
-    client.say(&framed(kind::HEADERS, flag::END_HEADERS, 1, &fields(&head))).await;
-    client.say(&framed(kind::DATA, flag::END_STREAM, 1, b"body")).await;
+    client.write_headers(&framed(kind::HEADERS, flag::END_HEADERS, 1, &fields(&head))).await;
+    client.write_headers(&framed(kind::DATA, flag::END_STREAM, 1, b"body")).await;
     let mut body = Vec::new();
     while body.is_empty() {
         let (head, payload) = client.frame().await.expect("an answer");
@@ -345,7 +354,7 @@ async fn a_call_ends_when_its_client_stops_waiting_or_does_not_want_it_any_more(
     let canceled = client.call("/echo/Never", b"", &[]).await;
     client.is_served().await;
     assert_eq!(served.open.load(Ordering::SeqCst), 2);
-    client.say(&framed(kind::RST_STREAM, 0, canceled, &[0, 0, 0, 8])).await;
+    client.write_headers(&framed(kind::RST_STREAM, 0, canceled, &[0, 0, 0, 8])).await;
     let begun = tokio::time::Instant::now();
     let (_, status) = client.answer(late).await;
     assert!(status.contains("context deadline exceeded"), "{status}");
@@ -364,7 +373,7 @@ async fn a_server_that_stops_finishes_what_was_begun() {
     let mut has_answer = false;
     while let Some((head, payload)) = client.frame().await {
         match head.kind {
-            kind::PING => client.say(&framed(kind::PING, flag::ACK, 0, &payload)).await,
+            kind::PING => client.write_headers(&framed(kind::PING, flag::ACK, 0, &payload)).await,
             kind::GOAWAY => goodbyes += 1,
             kind::HEADERS => has_answer = head.stream == stream,
             _ => {}
@@ -392,9 +401,9 @@ async fn who_does_not_say_what_it_has_begun_has_to_go() {
     let request = [(":method", "POST"), (":scheme", "http"), (":path", "/")];
     for words in [&[][..], &[0, 0, 8, 6], &framed(kind::HEADERS, 0, 1, &fields(&request))] {
         let mut client = served.client().await;
-        client.say(words).await;
+        client.write_headers(words).await;
         if words.is_empty() {
-            client.say(&[0, 0, 100, 77]).await;
+            client.write_headers(&[0, 0, 100, 77]).await;
         }
         assert_eq!(client.goodbye().await, "timed out waiting for the rest of a frame");
     }
@@ -407,13 +416,13 @@ async fn who_is_always_amid_some_words_and_goes_on_is_served() {
     let mut client = served.client().await;
     let ping = framed(kind::PING, 0, 0, b"and then");
     let call = client.call("/echo/Never", b"", &[]).await;
-    client.say(&ping[..5]).await;
+    client.write_headers(&ping[..5]).await;
     for _ in 0..20 {
-        client.say(&[&ping[5..], &ping[..5]].concat()).await;
+        client.write_headers(&[&ping[5..], &ping[..5]].concat()).await;
         tokio::time::sleep(std::time::Duration::from_secs(6)).await;
     }
-    client.say(&ping[5..]).await;
-    client.say(&framed(kind::RST_STREAM, 0, call, &[0, 0, 0, 8])).await;
+    client.write_headers(&ping[5..]).await;
+    client.write_headers(&framed(kind::RST_STREAM, 0, call, &[0, 0, 0, 8])).await;
     client.is_served().await;
 }
 
@@ -426,7 +435,7 @@ async fn a_silent_client_is_asked_for_a_sign_of_life() {
     for _ in 0..2 {
         let (head, payload) = client.frame().await.expect("a ping");
         assert_eq!((head.kind, head.flags), (kind::PING, 0));
-        client.say(&framed(kind::PING, flag::ACK, 0, &payload)).await;
+        client.write_headers(&framed(kind::PING, flag::ACK, 0, &payload)).await;
     }
     assert_eq!(begun.elapsed().as_secs() / 3600, 4);
     while client.frame().await.is_some() {}
@@ -445,19 +454,19 @@ async fn clients_that_do_not_read_or_do_not_finish_cost_a_bounded_amount_and_hol
         // It is held up when the server does not read on, as it is not read itself.
         bad.push(tokio::spawn(async move {
             let window = 0x3fff_ffff_u32.to_be_bytes();
-            client.say(&framed(kind::WINDOW_UPDATE, 0, 0, &window)).await;
+            client.write_headers(&framed(kind::WINDOW_UPDATE, 0, 0, &window)).await;
             // Messages of which the last byte never comes, and such that nobody takes.
             for path in ["/echo/One", "/echo/Deaf"].repeat(5) {
                 let stream = client.begin(path, &[]).await;
                 let length = 0x10_0000_u32.to_be_bytes();
-                client.say(&framed(kind::DATA, 0, stream, &[&[0][..], &length].concat())).await;
+                client.write_headers(&framed(kind::DATA, 0, stream, &[&[0][..], &length].concat())).await;
                 for _ in 0..60 {
-                    client.say(&framed(kind::DATA, 0, stream, &[0; 16_000])).await;
+                    client.write_headers(&framed(kind::DATA, 0, stream, &[0; 16_000])).await;
                 }
             }
             for _ in 0..50 {
                 let stream = client.call("/echo/Flood", b"", &[]).await;
-                client.say(&framed(kind::WINDOW_UPDATE, 0, stream, &window)).await;
+                client.write_headers(&framed(kind::WINDOW_UPDATE, 0, stream, &window)).await;
             }
             std::future::pending::<()>().await;
         }));
@@ -493,19 +502,20 @@ async fn who_asks_too_often_is_told_in_words_that_grpcs_libraries_know() {
     let served = Served::new();
     let mut client = served.client().await;
     client.is_served().await;
-    client.say(&framed(kind::PING, 0, 0, b"are you ").repeat(5)).await;
+    client.write_headers(&framed(kind::PING, 0, 0, b"are you ").repeat(5)).await;
     assert_eq!(client.goodbye().await, "too_many_pings");
 }
 
 /// As TLS does when the socket is full.
 #[tokio::test]
 async fn what_a_stream_keeps_until_it_is_flushed_arrives() {
-    let server = Server::new(Echo::default(), MESSAGE_BYTES_MAX, Manners::default(), Memory::new(MEMORY_BYTES_MAX));
+    let server =
+        Server::new(Echo::default(), MESSAGE_BYTES_MAX, ConnectionConfig::default(), Memory::new(MEMORY_BYTES_MAX));
     let (mut near, far) = tokio::io::duplex(1 << 16);
     near.write_all(&[&PREFACE[..], &framed(kind::SETTINGS, 0, 0, &[])].concat()).await.expect("there is room");
     let far = tokio::io::BufWriter::new(far);
     tokio::select! {
         served = server.serve(far, Peer::default(), std::future::pending()) => panic!("{served:?}"),
-        heard = tokio::time::timeout(std::time::Duration::from_secs(20), near.read_u8()) => assert!(heard.is_ok()),
+        on_ping_ack = tokio::time::timeout(std::time::Duration::from_secs(20), near.read_u8()) => assert!(on_ping_ack.is_ok()),
     }
 }

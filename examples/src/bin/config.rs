@@ -10,7 +10,7 @@
 //! Updates use compare-and-swap: with `--seen 5`, a key is changed only if it was last modified at revision 5.
 
 use clap::{Parser, Subcommand};
-use detcd_examples::{Cluster, Pairs, Trouble, a_few_times, follow, retry_while, say};
+use detcd_examples::{AppError, Cluster, Pairs, a_few_times, follow, print_line, retry_while};
 use etcd_client::{Client, Compare, CompareOp, Error, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
 use tonic::Code;
 
@@ -39,7 +39,7 @@ enum Action {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Trouble> {
+async fn main() -> Result<(), AppError> {
     let options = Options::parse();
     let mut client = options.cluster.client().await?;
     match options.action {
@@ -47,13 +47,13 @@ async fn main() -> Result<(), Trouble> {
         Action::History { key } => history(&mut client, &key).await,
         Action::Rollback { key, revision } => {
             let Some(old) = value_at(&mut client, &key, revision).await? else {
-                return Err(Trouble(format!("{key} had no value at revision {revision}")));
+                return Err(AppError(format!("{key} had no value at revision {revision}")));
             };
             replace(&mut client, &key, old.value(), options.seen).await
         }
         Action::Listen { prefix } => {
             let mut before = Pairs::new();
-            Ok(follow(&mut client, &prefix, |now| tell_changes(&mut before, now)).await?)
+            Ok(follow(&mut client, &prefix, |now| print_changes(&mut before, now)).await?)
         }
     }
 }
@@ -66,7 +66,7 @@ async fn value_at(client: &mut Client, key: &str, revision: i64) -> Result<Optio
 }
 
 /// Writes the value with a compare-and-swap transaction, so that a concurrent update is not overwritten.
-async fn replace(client: &mut Client, key: &str, value: &[u8], seen: Option<i64>) -> Result<(), Trouble> {
+async fn replace(client: &mut Client, key: &str, value: &[u8], seen: Option<i64>) -> Result<(), AppError> {
     let seen = match seen {
         Some(revision) => revision,
         None => value_at(client, key, 0).await?.map_or(0, |kv| kv.mod_revision()),
@@ -85,29 +85,29 @@ async fn replace(client: &mut Client, key: &str, value: &[u8], seen: Option<i64>
         Some(newest) if newest.value() == value => newest.mod_revision(),
         Some(newest) => {
             let (revision, value) = (newest.mod_revision(), String::from_utf8_lossy(newest.value()));
-            return Err(Trouble(format!("{key} has changed: revision {revision} is {value}")));
+            return Err(AppError(format!("{key} has changed: revision {revision} is {value}")));
         }
-        None if !answer.succeeded() => return Err(Trouble(format!("{key} has changed: it was deleted"))),
+        None if !answer.succeeded() => return Err(AppError(format!("{key} has changed: it was deleted"))),
         None => answer.header().map_or(0, |header| header.revision()),
     };
-    say(format!("revision {revision}: {}", String::from_utf8_lossy(value)));
+    print_line(format!("revision {revision}: {}", String::from_utf8_lossy(value)));
     Ok(())
 }
 
 /// Prints the key's values from newest to oldest, back to its creation or to the compacted revision.
-async fn history(client: &mut Client, key: &str) -> Result<(), Trouble> {
+async fn history(client: &mut Client, key: &str) -> Result<(), AppError> {
     let mut revision = 0;
     loop {
         let kv = match value_at(client, key, revision).await {
             Ok(Some(kv)) => kv,
-            Ok(None) => return Err(Trouble(format!("{key} has no value"))),
+            Ok(None) => return Err(AppError(format!("{key} has no value"))),
             Err(Error::GRpcStatus(status)) if status.code() == Code::OutOfRange && revision > 0 => {
-                say("older revisions are compacted");
+                print_line("older revisions are compacted");
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
         };
-        say(format!("revision {}: {}", kv.mod_revision(), String::from_utf8_lossy(kv.value())));
+        print_line(format!("revision {}: {}", kv.mod_revision(), String::from_utf8_lossy(kv.value())));
         if kv.version() == 1 {
             return Ok(());
         }
@@ -115,12 +115,12 @@ async fn history(client: &mut Client, key: &str) -> Result<(), Trouble> {
     }
 }
 
-fn tell_changes(before: &mut Pairs, now: &Pairs) {
+fn print_changes(before: &mut Pairs, now: &Pairs) {
     for (key, value) in now.iter().filter(|(key, value)| before.get(*key) != Some(*value)) {
-        say(format!("{key} = {value}"));
+        print_line(format!("{key} = {value}"));
     }
     for key in before.keys().filter(|key| !now.contains_key(*key)) {
-        say(format!("{key} is gone"));
+        print_line(format!("{key} is gone"));
     }
     before.clone_from(now);
 }

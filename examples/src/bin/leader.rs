@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use clap::Parser;
-use detcd_examples::{Cluster, Lease, Trouble, retry_while, say, stopped};
+use detcd_examples::{AppError, Cluster, Lease, print_line, retry_while, stopped};
 use etcd_client::{Client, ProclaimOptions};
 use tokio::time::sleep;
 
@@ -31,12 +31,12 @@ struct Options {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Trouble> {
+async fn main() -> Result<(), AppError> {
     let options = Options::parse();
     let client = options.cluster.client().await?;
     let mut latest = None;
     tokio::select! {
-        () = stand_again_and_again(&client, &options, &mut latest) => {}
+        () = campaign_forever(&client, &options, &mut latest) => {}
         () = follow_the_leader(client.clone()) => {}
         stop = stopped() => stop?,
     }
@@ -47,7 +47,7 @@ async fn main() -> Result<(), Trouble> {
     Ok(())
 }
 
-async fn stand_again_and_again(client: &Client, options: &Options, latest: &mut Option<Lease>) {
+async fn campaign_forever(client: &Client, options: &Options, latest: &mut Option<Lease>) {
     loop {
         let ended = match Lease::grant(client, options.ttl).await {
             Ok(lease) => {
@@ -60,16 +60,16 @@ async fn stand_again_and_again(client: &Client, options: &Options, latest: &mut 
             }
             Err(error) => Err(error.into()),
         };
-        let why = ended.err().unwrap_or_else(|| Trouble("the lease has expired, or may have".into()));
+        let why = ended.err().unwrap_or_else(|| AppError("the lease has expired, or may have".into()));
         eprintln!("{} does not lead: {why:?}", options.name);
     }
 }
 
 /// Campaigns until elected, then leads for as long as the lease is certainly valid.
-async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), Trouble> {
+async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), AppError> {
     let words = format!("{name} leads");
     let won = retry_while(|| lease.lives(), async || client.campaign(ELECTION, words.as_str(), lease.id).await).await?;
-    let Some(leader) = won.leader() else { return Err(Trouble("the campaign response has no leader key".into())) };
+    let Some(leader) = won.leader() else { return Err(AppError("the campaign response has no leader key".into())) };
     let as_leader = ProclaimOptions::new().with_leader(leader.clone());
     for step in 1.. {
         // Here the leader does what only one may do. It looks at the clock before each step: after a pause of this
@@ -90,9 +90,9 @@ async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), Troub
 async fn follow_the_leader(mut client: Client) {
     loop {
         // It begins with what was said last, so it can be begun anew at any time.
-        if let Ok(mut told) = client.observe(ELECTION).await {
-            while let Ok(Some(said)) = told.message().await {
-                say(said.kv().map_or("".into(), |kv| String::from_utf8_lossy(kv.value())));
+        if let Ok(mut proclamations) = client.observe(ELECTION).await {
+            while let Ok(Some(said)) = proclamations.message().await {
+                print_line(said.kv().map_or("".into(), |kv| String::from_utf8_lossy(kv.value())));
             }
         }
         sleep(Duration::from_millis(500)).await;

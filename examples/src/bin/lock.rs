@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use clap::Parser;
-use detcd_examples::{Cluster, Lease, Trouble, a_few_times, retry_while, say, stopped};
+use detcd_examples::{AppError, Cluster, Lease, a_few_times, print_line, retry_while, stopped};
 use etcd_client::{Client, Compare, CompareOp, LockOptions, Txn, TxnOp};
 use tokio::time::sleep;
 
@@ -35,7 +35,7 @@ struct Options {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Trouble> {
+async fn main() -> Result<(), AppError> {
     let options = Options::parse();
     let mut client = options.cluster.client().await?;
     let lease = Lease::grant(&client, options.ttl).await?;
@@ -50,17 +50,17 @@ async fn main() -> Result<(), Trouble> {
     done
 }
 
-async fn count(client: &mut Client, lease: &Lease, options: &Options) -> Result<(), Trouble> {
+async fn count(client: &mut Client, lease: &Lease, options: &Options) -> Result<(), AppError> {
     let name = &options.name;
     // Whoever asks again with the same lease keeps his place in the queue.
     let with_lease = LockOptions::new().with_lease(lease.id);
     let lock = retry_while(|| lease.lives(), async || client.lock(LOCK, Some(with_lease.clone())).await).await?;
     let found = retry_while(a_few_times(), async || client.get(lock.key(), None).await).await?;
     let Some(held) = found.kvs().first() else {
-        return Err(Trouble(format!("{name} lost the lock right after acquiring it")));
+        return Err(AppError(format!("{name} lost the lock right after acquiring it")));
     };
     let is_held = Compare::create_revision(lock.key(), CompareOp::Equal, held.create_revision());
-    say(format!("{name} has the lock"));
+    print_line(format!("{name} has the lock"));
 
     let found = retry_while(a_few_times(), async || client.get(COUNTER, None).await).await?;
     // Each write makes one more version, so the version is the number.
@@ -72,9 +72,9 @@ async fn count(client: &mut Client, lease: &Lease, options: &Options) -> Result<
         let write = Txn::new().when([turn]).and_then([TxnOp::put(COUNTER, number.to_string(), None)]);
         let proven = Txn::new().when([is_held.clone()]).and_then([TxnOp::txn(write)]);
         if !retry_while(a_few_times(), async || client.txn(proven.clone()).await).await?.succeeded() {
-            return Err(Trouble(format!("{name} has lost the lock and may not write {number}")));
+            return Err(AppError(format!("{name} has lost the lock and may not write {number}")));
         }
-        say(format!("{name} counts {number}"));
+        print_line(format!("{name} counts {number}"));
         sleep(Duration::from_millis(500)).await;
     }
     Ok(())

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use detcd_examples::{Cluster, Lease, Trouble, a_few_times, follow, retry_while, say, stopped};
+use detcd_examples::{AppError, Cluster, Lease, a_few_times, follow, print_line, retry_while, stopped};
 use etcd_client::{Client, Error, PutOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -46,7 +46,7 @@ enum Role {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Trouble> {
+async fn main() -> Result<(), AppError> {
     let options = Options::parse();
     let client = options.cluster.client().await?;
     match options.role {
@@ -55,8 +55,8 @@ async fn main() -> Result<(), Trouble> {
     }
 }
 
-async fn serve(mut client: Client, listen: &str, ttl: u32) -> Result<(), Trouble> {
-    let socket = TcpListener::bind(listen).await.map_err(|error| Trouble(format!("--listen {listen}: {error}")))?;
+async fn serve(mut client: Client, listen: &str, ttl: u32) -> Result<(), AppError> {
+    let socket = TcpListener::bind(listen).await.map_err(|error| AppError(format!("--listen {listen}: {error}")))?;
     let address = socket.local_addr()?.to_string();
     let key = format!("{SERVICES}{address}");
     tokio::select! {
@@ -73,7 +73,7 @@ async fn serve(mut client: Client, listen: &str, ttl: u32) -> Result<(), Trouble
 async fn answer(socket: &TcpListener, address: &str) {
     loop {
         match socket.accept().await {
-            // A caller that has gone is no trouble of ours.
+            // A caller that has gone is not an error.
             Ok((mut caller, _)) => drop(caller.write_all(format!("hello from {address}").as_bytes()).await),
             Err(error) => {
                 eprintln!("failed to accept a connection: {error}");
@@ -87,7 +87,7 @@ async fn stay_registered(client: &Client, key: &str, address: &str, ttl: u32) {
     loop {
         match register(client, key, address, ttl).await {
             Ok(()) => eprintln!("the lease was lost; registering again"),
-            Err(error) => eprintln!("{:?}; registering again", Trouble::from(error)),
+            Err(error) => eprintln!("{:?}; registering again", AppError::from(error)),
         }
     }
 }
@@ -99,17 +99,17 @@ async fn register(client: &Client, key: &str, address: &str, ttl: u32) -> Result
     let with_lease = PutOptions::new().with_lease(lease.id);
     let mut kv = client.kv_client();
     retry_while(|| lease.lives(), async || kv.put(key, address, Some(with_lease.clone())).await).await?;
-    say(format!("{address} is registered"));
+    print_line(format!("{address} is registered"));
     lease.keep().await;
     Ok(())
 }
 
-async fn call(mut client: Client) -> Result<(), Trouble> {
-    let (tell, healthy) = watch::channel(Vec::new());
+async fn call(mut client: Client) -> Result<(), AppError> {
+    let (sender, healthy) = watch::channel(Vec::new());
     let found = follow(&mut client, SERVICES, |services| {
         let addresses: Vec<String> = services.values().cloned().collect();
-        say(format!("healthy: {addresses:?}"));
-        tell.send_replace(addresses);
+        print_line(format!("healthy: {addresses:?}"));
+        sender.send_replace(addresses);
     });
     tokio::select! {
         refused = found => Ok(refused?),
@@ -123,7 +123,7 @@ async fn call_in_turn(healthy: &watch::Receiver<Vec<String>>) {
         let services = healthy.borrow().clone();
         if let Some(address) = services.get(turn % services.len().max(1)) {
             match timeout(Duration::from_secs(1), greeting(address)).await {
-                Ok(Ok(greeting)) => say(greeting),
+                Ok(Ok(greeting)) => print_line(greeting),
                 _ => {
                     eprintln!("{address} does not respond; calling the next server");
                     continue;

@@ -18,9 +18,9 @@ pub use self::receiving::Event;
 use self::receiving::Expected;
 use self::sending::Rest;
 use crate::frame::{self, Reason, flag, kind, setting};
-use crate::hpack::{Reader, Speaker};
+use crate::hpack::{Decoder, Encoder};
 use crate::limits::{
-    Allowance, CONNECTION_WINDOW_BYTES, FIELDS_BYTES_MAX, IDLE_FRAMES, Manners, RESETS, STREAM_WINDOW_BYTES,
+    CONNECTION_WINDOW_BYTES, ConnectionConfig, FIELDS_BYTES_MAX, IDLE_FRAMES, RESETS, RateLimit, STREAM_WINDOW_BYTES,
 };
 use crate::outgoing::Outgoing;
 
@@ -33,7 +33,7 @@ const LAST_STREAM: u32 = (1 << 31) - 1;
 /// Of so many streams that ended lately it is known how: what their clients sent before they heard of it is no fault.
 const REMEMBERED: usize = 256;
 /// What a ping says that asks whether a client has heard that the connection is to end.
-const HEARD: [u8; 8] = *b"draining";
+const DRAIN_PING: [u8; 8] = *b"draining";
 
 /// A connection error: the connection must be closed with a GOAWAY frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,16 +61,16 @@ fn protocol_error(why: &'static str) -> Failure {
 enum Draining {
     No,
     /// The first GOAWAY was sent. The client may have opened more streams before receiving it.
-    Told,
+    Announced,
     /// The client has acknowledged the PING after the GOAWAY. Later streams are ignored.
-    Heard,
+    Acknowledged,
 }
 
 /// A request that is open, or whose answer is not all out.
 #[derive(Debug)]
 struct Stream {
     /// Whether the client has said all.
-    is_heard: bool,
+    is_request_complete: bool,
     /// How much it may still send, and how much was taken that it has not been told.
     receivable: i64,
     taken: u32,
@@ -88,13 +88,13 @@ struct Stream {
 /// The protocol state of one server-side HTTP/2 connection.
 #[derive(Debug)]
 pub struct Connection {
-    manners: Manners,
+    config: ConnectionConfig,
     expected: Expected,
     partial: Vec<u8>,
     /// How often the client has said all that it had begun to say.
     said: u64,
-    reader: Reader,
-    speaker: Speaker,
+    reader: Decoder,
+    encoder: Encoder,
     streams: BTreeMap<u32, Stream>,
     /// The highest stream that was begun.
     last: u32,
@@ -111,11 +111,11 @@ pub struct Connection {
     waiting_bytes: usize,
     out: Outgoing,
     draining: Draining,
-    resets: Allowance,
-    idle_frames: Allowance,
+    resets: RateLimit,
+    idle_frames: RateLimit,
     pings: Pings,
     /// How much of bodies was given to be written.
-    told_bytes: u64,
+    sent_body_bytes: u64,
 }
 
 /// Pings of the client, by the rules of gRPC's library for Go with etcd's settings: one that asks too often whether the
@@ -148,20 +148,20 @@ impl Pings {
 
 impl Default for Connection {
     fn default() -> Connection {
-        Connection::new(Manners::default())
+        Connection::new(ConnectionConfig::default())
     }
 }
 
 impl Connection {
     /// Creates a connection with the server's initial SETTINGS frame already queued in [`Connection::unsent`].
-    pub fn new(manners: Manners) -> Connection {
+    pub fn new(config: ConnectionConfig) -> Connection {
         let mut connection = Connection {
-            manners,
+            config,
             expected: Expected::Preface,
             partial: Vec::new(),
             said: 0,
-            reader: Reader::default(),
-            speaker: Speaker::default(),
+            reader: Decoder::default(),
+            encoder: Encoder::default(),
             streams: BTreeMap::new(),
             last: 0,
             ended: VecDeque::new(),
@@ -176,7 +176,7 @@ impl Connection {
             resets: RESETS,
             idle_frames: IDLE_FRAMES,
             pings: Pings::default(),
-            told_bytes: 0,
+            sent_body_bytes: 0,
         };
         connection.greet();
         connection
@@ -186,16 +186,16 @@ impl Connection {
         let small = |number: usize| u32::try_from(number).expect("limits are small");
         let mut settings = Vec::new();
         for (number, value) in [
-            (setting::MAX_CONCURRENT_STREAMS, small(self.manners.streams_max)),
+            (setting::MAX_CONCURRENT_STREAMS, small(self.config.streams_max)),
             (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
             (setting::MAX_HEADER_LIST_SIZE, small(FIELDS_BYTES_MAX)),
         ] {
             settings.extend_from_slice(&number.to_be_bytes());
             settings.extend_from_slice(&value.to_be_bytes());
         }
-        frame::write(self.out.words(), kind::SETTINGS, 0, 0, &settings);
+        frame::write(self.out.buffer(), kind::SETTINGS, 0, 0, &settings);
         let more = CONNECTION_WINDOW_BYTES - FIRST_WINDOW_BYTES;
-        frame::write(self.out.words(), kind::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
+        frame::write(self.out.buffer(), kind::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
     }
 
     /// Returns the write buffer. The caller writes it to the socket, and removes what was written.
@@ -205,38 +205,38 @@ impl Connection {
 
     /// Returns the bytes buffered for this client: a partly received frame, plus unsent output.
     pub fn held_bytes(&self) -> usize {
-        self.partial.len() + self.untaken_bytes()
+        self.partial.len() + self.unsent_bytes()
     }
 
     /// Returns the bytes of output not yet written to the socket, including data blocked by flow control.
-    pub fn untaken_bytes(&self) -> usize {
+    pub fn unsent_bytes(&self) -> usize {
         self.waiting_bytes + self.out.len()
     }
 
     /// Returns the total number of response body bytes that were put into the write buffer.
-    pub fn told_bytes(&self) -> u64 {
-        self.told_bytes
+    pub fn sent_body_bytes(&self) -> u64 {
+        self.sent_body_bytes
     }
 
     /// Returns `Some` while the client is in the middle of the preface, a header block or a non-DATA frame. The number
     /// changes from one such item to the next, so the caller can time out a client that stalls on the same one.
-    pub fn owed_words(&self) -> Option<u64> {
-        let is_amid = !matches!(self.expected, Expected::Head | Expected::Body { .. }) || !self.partial.is_empty();
-        is_amid.then_some(self.said)
+    pub fn incomplete_input(&self) -> Option<u64> {
+        let is_partial = !matches!(self.expected, Expected::Head | Expected::Body { .. }) || !self.partial.is_empty();
+        is_partial.then_some(self.said)
     }
 
     /// Queues a keepalive PING.
     pub fn ping(&mut self) {
-        frame::write(self.out.words(), kind::PING, 0, 0, b"alive?  ");
+        frame::write(self.out.buffer(), kind::PING, 0, 0, b"alive?  ");
     }
 
     /// Starts a graceful shutdown: sends GOAWAY so that the client opens no more streams. Open streams run to
     /// completion.
     pub fn drain(&mut self) {
         if self.draining == Draining::No {
-            self.draining = Draining::Told;
-            self.say_goodbye(LAST_STREAM, Reason::NoError, "");
-            frame::write(self.out.words(), kind::PING, 0, 0, &HEARD);
+            self.draining = Draining::Announced;
+            self.write_goaway(LAST_STREAM, Reason::NoError, "");
+            frame::write(self.out.buffer(), kind::PING, 0, 0, &DRAIN_PING);
         }
     }
 
@@ -247,25 +247,25 @@ impl Connection {
 
     /// Returns whether a graceful shutdown is complete: the client has seen the GOAWAY, and all streams have finished.
     pub fn is_drained(&self) -> bool {
-        self.draining == Draining::Heard && self.streams.is_empty()
+        self.draining == Draining::Acknowledged && self.streams.is_empty()
     }
 
     /// Handles a PING acknowledgement. If it is that of the shutdown PING, sends the final GOAWAY.
-    fn heard(&mut self, said: &[u8]) {
-        if self.draining == Draining::Told && said == HEARD {
-            self.draining = Draining::Heard;
-            self.say_goodbye(self.last, Reason::NoError, "");
+    fn on_ping_ack(&mut self, said: &[u8]) {
+        if self.draining == Draining::Announced && said == DRAIN_PING {
+            self.draining = Draining::Acknowledged;
+            self.write_goaway(self.last, Reason::NoError, "");
         }
     }
 
     /// Queues a GOAWAY frame that reports `failure` to the client.
     pub fn fail(&mut self, failure: Failure) {
-        self.say_goodbye(self.last, failure.reason, failure.why);
+        self.write_goaway(self.last, failure.reason, failure.why);
     }
 
-    fn say_goodbye(&mut self, last: u32, reason: Reason, why: &str) {
-        let words = [&last.to_be_bytes(), &(reason as u32).to_be_bytes(), why.as_bytes()].concat();
-        frame::write(self.out.words(), kind::GOAWAY, 0, 0, &words);
+    fn write_goaway(&mut self, last: u32, reason: Reason, why: &str) {
+        let payload = [&last.to_be_bytes(), &(reason as u32).to_be_bytes(), why.as_bytes()].concat();
+        frame::write(self.out.buffer(), kind::GOAWAY, 0, 0, &payload);
     }
 
     /// Closes the stream, if it is open, and queues a RST_STREAM frame with `reason`.
@@ -273,7 +273,7 @@ impl Connection {
         if self.remove(stream).is_some() {
             self.forget(stream, true);
         }
-        frame::write(self.out.words(), kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
+        frame::write(self.out.buffer(), kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
     }
 
     fn remove(&mut self, number: u32) -> Option<Stream> {
@@ -296,10 +296,10 @@ impl Connection {
     /// Everything that is out on this stream is its answer.
     fn finish(&mut self, number: u32) {
         if let Some(stream) = self.remove(number) {
-            self.forget(number, !stream.is_heard);
-            if !stream.is_heard {
+            self.forget(number, !stream.is_request_complete);
+            if !stream.is_request_complete {
                 // The rest of the request is of no use any more.
-                frame::write(self.out.words(), kind::RST_STREAM, 0, number, &(Reason::NoError as u32).to_be_bytes());
+                frame::write(self.out.buffer(), kind::RST_STREAM, 0, number, &(Reason::NoError as u32).to_be_bytes());
             }
         }
     }
@@ -307,16 +307,16 @@ impl Connection {
     /// Reports that `bytes` bytes of the request on stream `number` were consumed. Queues a WINDOW_UPDATE once half of
     /// the stream's window can be returned.
     pub fn taken(&mut self, number: u32, bytes: usize) {
-        let Some(stream) = self.streams.get_mut(&number).filter(|stream| !stream.is_heard) else { return };
+        let Some(stream) = self.streams.get_mut(&number).filter(|stream| !stream.is_request_complete) else { return };
         stream.taken += u32::try_from(bytes).expect("no more than a window");
         if stream.taken >= STREAM_WINDOW_BYTES / 2 {
             stream.receivable += i64::from(stream.taken);
             let taken = std::mem::take(&mut stream.taken);
-            frame::write(self.out.words(), kind::WINDOW_UPDATE, 0, number, &taken.to_be_bytes());
+            frame::write(self.out.buffer(), kind::WINDOW_UPDATE, 0, number, &taken.to_be_bytes());
         }
     }
 
     fn acknowledge(&mut self, kind: u8, payload: &[u8]) {
-        frame::write(self.out.words(), kind, flag::ACK, 0, payload);
+        frame::write(self.out.buffer(), kind, flag::ACK, 0, payload);
     }
 }

@@ -209,7 +209,7 @@ impl Connection {
         if self.taken >= CONNECTION_WINDOW_BYTES / 2 {
             self.receivable += i64::from(self.taken);
             let taken = std::mem::take(&mut self.taken).to_be_bytes();
-            frame::write(self.out.words(), kind::WINDOW_UPDATE, 0, 0, &taken);
+            frame::write(self.out.buffer(), kind::WINDOW_UPDATE, 0, 0, &taken);
         }
         let is_last = head.has(flag::END_STREAM);
         self.expected = Expected::Body { stream: number, left, padding: filling, is_last };
@@ -222,7 +222,7 @@ impl Connection {
         };
         stream.receivable -= length;
         let wrong = match () {
-            () if stream.is_heard => Some(Reason::StreamClosed),
+            () if stream.is_request_complete => Some(Reason::StreamClosed),
             () if stream.receivable < 0 => Some(Reason::FlowControlError),
             () => match &mut stream.announced {
                 Some(announced) => {
@@ -236,7 +236,7 @@ impl Connection {
         if let Some(reason) = wrong {
             return self.refuse(now, number, reason);
         }
-        stream.is_heard = is_last;
+        stream.is_request_complete = is_last;
         self.taken(number, filling + before);
         if left == 0 && !is_last {
             self.idle_frame(now)?;
@@ -294,7 +294,7 @@ impl Connection {
                     return Err(size_error("PING must have 8 bytes"));
                 }
                 if head.has(flag::ACK) {
-                    self.heard(payload);
+                    self.on_ping_ack(payload);
                 } else if self.pings.is_too_much(now, self.ping_pause_min()) {
                     // The words that gRPC's libraries know.
                     return Err(too_much("too_many_pings"));
@@ -316,7 +316,7 @@ impl Connection {
     }
 
     fn ping_pause_min(&self) -> Option<Duration> {
-        (!self.streams.is_empty()).then_some(self.manners.ping_pause_min)
+        (!self.streams.is_empty()).then_some(self.config.ping_pause_min)
     }
 
     fn canceled(&mut self, now: Duration, stream: u32, payload: &[u8]) -> Happened<'static> {
@@ -348,7 +348,7 @@ impl Connection {
         for [n1, n2, value @ ..] in settings {
             let value = u32::from_be_bytes(*value);
             match u16::from_be_bytes([*n1, *n2]) {
-                setting::HEADER_TABLE_SIZE => self.speaker.table(value.try_into().unwrap_or(usize::MAX)),
+                setting::HEADER_TABLE_SIZE => self.encoder.table(value.try_into().unwrap_or(usize::MAX)),
                 setting::ENABLE_PUSH if value > 1 => return Err(protocol_error("ENABLE_PUSH must be 0 or 1")),
                 setting::INITIAL_WINDOW_SIZE => self.first_window(value.into())?,
                 setting::MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
@@ -442,11 +442,11 @@ impl Connection {
         if let Some(stream) = self.streams.get_mut(&number) {
             let is_right = |fields: Vec<Field>| fields.iter().all(|(name, value)| request::is_allowed(name, value));
             let wrong = match () {
-                () if stream.is_heard => Some(Reason::StreamClosed),
+                () if stream.is_request_complete => Some(Reason::StreamClosed),
                 () if !is_last || stream.announced.is_some_and(|left| left > 0) => Some(Reason::ProtocolError),
                 () => (!fields.is_some_and(is_right)).then_some(Reason::ProtocolError),
             };
-            stream.is_heard = true;
+            stream.is_request_complete = true;
             return match wrong {
                 Some(reason) => self.refuse(now, number, reason),
                 None => Ok(Some(Event::Body { stream: number, bytes: &[], is_last: true })),
@@ -463,7 +463,7 @@ impl Connection {
             };
         }
         self.last = number;
-        if self.draining == Draining::Heard {
+        if self.draining == Draining::Acknowledged {
             self.forget(number, true);
             return Ok(None);
         }
@@ -478,7 +478,7 @@ impl Connection {
         is_last: bool,
         request: Option<Option<Request>>,
     ) -> Happened<'static> {
-        if self.streams.len() >= self.manners.streams_max {
+        if self.streams.len() >= self.config.streams_max {
             self.forget(number, true);
             return self.refuse(now, number, Reason::RefusedStream);
         }
@@ -487,7 +487,7 @@ impl Connection {
             None => Some(None),
         };
         let stream = Stream {
-            is_heard: is_last,
+            is_request_complete: is_last,
             receivable: STREAM_WINDOW_BYTES.into(),
             taken: 0,
             announced: announced.flatten(),

@@ -34,24 +34,24 @@ impl Connection {
     /// Queues the response headers on stream `number`. With `is_last`, they end the stream, and there is no body.
     pub fn head(&mut self, number: u32, status: u16, fields: &[(&[u8], &[u8])], is_last: bool) {
         if self.streams.contains_key(&number) {
-            self.say(number, Some(status), fields, is_last);
+            self.write_headers(number, Some(status), fields, is_last);
         }
     }
 
     /// Writes fields as a frame, or as several.
-    fn say(&mut self, number: u32, status: Option<u16>, fields: &[(&[u8], &[u8])], is_last: bool) {
+    fn write_headers(&mut self, number: u32, status: Option<u16>, fields: &[(&[u8], &[u8])], is_last: bool) {
         self.pings.is_excused = true;
-        let out = self.out.words();
+        let out = self.out.buffer();
         let begin = out.len();
         let end_stream = if is_last { flag::END_STREAM } else { 0 };
         let head = Head { length: 0, kind: kind::HEADERS, flags: end_stream | flag::END_HEADERS, stream: number };
         head.write(out);
         let block = out.len();
-        self.speaker.begin(out);
+        self.encoder.begin(out);
         if let Some(status) = status {
-            self.speaker.status(status, out);
+            self.encoder.status(status, out);
         }
-        fields.iter().for_each(|(name, value)| self.speaker.field(name, value, out));
+        fields.iter().for_each(|(name, value)| self.encoder.field(name, value, out));
         let length = out.len() - block;
         if length <= PAYLOAD_BYTES_MAX {
             let length = u32::try_from(length).expect("short").to_be_bytes();
@@ -60,9 +60,9 @@ impl Connection {
             let whole = out.split_off(block);
             out.truncate(begin);
             let last = whole.len().div_ceil(PAYLOAD_BYTES_MAX) - 1;
-            for (place, part) in whole.chunks(PAYLOAD_BYTES_MAX).enumerate() {
-                let (kind, flags) = if place == 0 { (kind::HEADERS, end_stream) } else { (kind::CONTINUATION, 0) };
-                let flags = if place == last { flags | flag::END_HEADERS } else { flags };
+            for (position, part) in whole.chunks(PAYLOAD_BYTES_MAX).enumerate() {
+                let (kind, flags) = if position == 0 { (kind::HEADERS, end_stream) } else { (kind::CONTINUATION, 0) };
+                let flags = if position == last { flags | flag::END_HEADERS } else { flags };
                 frame::write(out, kind, flags, number, part);
             }
         }
@@ -88,9 +88,9 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&number) else { return };
         let length = i64::try_from(bytes).expect("there is room for it");
         (stream.sendable, self.sendable) = (stream.sendable - length, self.sendable - length);
-        self.told_bytes += bytes as u64;
+        self.sent_body_bytes += bytes as u64;
         self.pings.is_excused = true;
-        let out = self.out.words();
+        let out = self.out.buffer();
         Head { length: bytes, kind: kind::DATA, flags: 0, stream: number }.write(out);
         let begin = out.len();
         write(out);
@@ -115,9 +115,9 @@ impl Connection {
             return;
         }
         match fields {
-            Some(fields) => self.say(number, None, fields, true),
+            Some(fields) => self.write_headers(number, None, fields, true),
             None => {
-                frame::write(self.out.words(), kind::DATA, flag::END_STREAM, number, &[]);
+                frame::write(self.out.buffer(), kind::DATA, flag::END_STREAM, number, &[]);
                 self.finish(number);
             }
         }
@@ -145,11 +145,11 @@ impl Connection {
             let Some(first) = stream.waiting.front_mut().filter(|_| window > 0) else { continue };
             let length = first.len().min(window).min(PAYLOAD_BYTES_MAX);
             let flags = if is_only && length == first.len() { flag::END_STREAM } else { 0 };
-            Head { length, kind: kind::DATA, flags, stream: number }.write(self.out.words());
+            Head { length, kind: kind::DATA, flags, stream: number }.write(self.out.buffer());
             self.out.body(first.split_to(length));
             self.pings.is_excused = true;
             self.waiting_bytes -= length;
-            self.told_bytes += length as u64;
+            self.sent_body_bytes += length as u64;
             if first.is_empty() {
                 stream.waiting.pop_front();
             }
@@ -164,7 +164,7 @@ impl Connection {
                 Rest::Nothing => self.finish(number),
                 Rest::Fields(fields) => {
                     let fields: Vec<_> = fields.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-                    self.say(number, None, &fields, true);
+                    self.write_headers(number, None, &fields, true);
                 }
             }
             sent(number);

@@ -15,8 +15,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 fn block(fields: &[(&str, &str)]) -> Vec<u8> {
-    let (mut speaker, mut block) = (Speaker::default(), Vec::new());
-    fields.iter().for_each(|(name, value)| speaker.field(name.as_bytes(), value.as_bytes(), &mut block));
+    let (mut encoder, mut block) = (Encoder::default(), Vec::new());
+    fields.iter().for_each(|(name, value)| encoder.field(name.as_bytes(), value.as_bytes(), &mut block));
     block
 }
 
@@ -27,21 +27,21 @@ fn request(stream: u32, flags: u8) -> Vec<u8> {
 }
 
 /// A connection, and what was said on it.
-struct Played {
+struct ScriptedClient {
     connection: Connection,
     now: Duration,
     events: Vec<String>,
 }
 
-impl Played {
+impl ScriptedClient {
     /// Both have greeted each other.
-    fn new() -> Played {
-        let mut played = Played { connection: Connection::default(), now: NOW, events: Vec::new() };
+    fn new() -> ScriptedClient {
+        let mut client = ScriptedClient { connection: Connection::default(), now: NOW, events: Vec::new() };
         let greeting = [&PREFACE[..], &frame(kind::SETTINGS, 0, 0, &[])].concat();
-        played.says(&greeting).expect("a greeting");
-        let said: Vec<u8> = played.answers().iter().map(|(head, _)| head.kind).collect();
+        client.says(&greeting).expect("a greeting");
+        let said: Vec<u8> = client.answers().iter().map(|(head, _)| head.kind).collect();
         assert_eq!(said, [kind::SETTINGS, kind::WINDOW_UPDATE, kind::SETTINGS]);
-        played
+        client
     }
 
     fn says(&mut self, mut bytes: &[u8]) -> Result<(), Reason> {
@@ -118,9 +118,9 @@ fn requests_are_the_same_in_whatever_pieces_they_come() {
     .concat();
     let mut expected = None;
     for pieces in [1, 2, 3, 7, 9, 10, 25, conversation.len()] {
-        let mut played = Played { connection: Connection::default(), now: NOW, events: Vec::new() };
-        conversation.chunks(pieces).for_each(|piece| played.says(piece).expect("it is right"));
-        let (events, answers) = (played.events(), played.kinds());
+        let mut client = ScriptedClient { connection: Connection::default(), now: NOW, events: Vec::new() };
+        conversation.chunks(pieces).for_each(|piece| client.says(piece).expect("it is right"));
+        let (events, answers) = (client.events(), client.kinds());
         let bytes =
             |event: &String| event.split(" sends ").nth(1).and_then(|sent| sent.replace('.', "").parse::<usize>().ok());
         assert_eq!(events.iter().filter_map(bytes).sum::<usize>(), 8, "{pieces}: {events:?}");
@@ -132,109 +132,109 @@ fn requests_are_the_same_in_whatever_pieces_they_come() {
 
 #[test]
 fn an_answer_is_a_head_a_body_and_fields_behind_it() {
-    let mut played = Played::new();
-    played.says(&request(1, flag::END_STREAM)).expect("a request");
-    assert_eq!(played.events(), ["1 begins /s/m."]);
-    let connection = &mut played.connection;
+    let mut client = ScriptedClient::new();
+    client.says(&request(1, flag::END_STREAM)).expect("a request");
+    assert_eq!(client.events(), ["1 begins /s/m."]);
+    let connection = &mut client.connection;
     connection.head(1, 200, &[(b"content-type", b"application/grpc")], false);
     assert!(connection.has_room(1, 5) && !connection.has_room(1, 65_536));
     connection.piece(1, 5, |out| out.extend_from_slice(b"hello"));
     connection.end(1, Some(&[(b"grpc-status", b"0")]));
-    assert_eq!(played.kinds(), [(kind::HEADERS, 1), (kind::DATA, 1), (kind::HEADERS, 1)]);
-    assert!(!played.connection.has_room(1, 0), "it is over");
+    assert_eq!(client.kinds(), [(kind::HEADERS, 1), (kind::DATA, 1), (kind::HEADERS, 1)]);
+    assert!(!client.connection.has_room(1, 0), "it is over");
 }
 
 #[test]
 fn a_long_answer_goes_as_its_client_takes_it_and_holds_up_no_other() {
-    let mut played = Played::new();
-    played.says(&[request(1, flag::END_STREAM), request(3, flag::END_STREAM)].concat()).expect("requests");
+    let mut client = ScriptedClient::new();
+    client.says(&[request(1, flag::END_STREAM), request(3, flag::END_STREAM)].concat()).expect("requests");
     // Each stream may have 20,000 bytes from now on, and both together 65,535.
     let window = [&setting::INITIAL_WINDOW_SIZE.to_be_bytes()[..], &20_000_u32.to_be_bytes()].concat();
-    played.says(&frame(kind::SETTINGS, 0, 0, &window)).expect("settings");
-    played.answers();
-    let connection = &mut played.connection;
+    client.says(&frame(kind::SETTINGS, 0, 0, &window)).expect("settings");
+    client.answers();
+    let connection = &mut client.connection;
     connection.body(1, vec![1; 50_000].into());
     connection.end(1, Some(&[(b"grpc-status", b"0")]));
     connection.body(3, vec![3; 10_000].into());
     connection.end(3, None);
-    let lengths = |played: &mut Played| {
-        let lengths = played.answers().into_iter().map(|(head, _)| (head.stream, head.length, head.flags));
+    let lengths = |client: &mut ScriptedClient| {
+        let lengths = client.answers().into_iter().map(|(head, _)| (head.stream, head.length, head.flags));
         lengths.filter(|(_, length, _)| *length > 100).collect::<Vec<_>>()
     };
-    assert_eq!(lengths(&mut played), [(1, 16_384, 0), (3, 10_000, flag::END_STREAM), (1, 3_616, 0)]);
-    assert_eq!(played.connection.held_bytes(), 30_000);
-    played.says(&frame(kind::WINDOW_UPDATE, 0, 1, &100_000_u32.to_be_bytes())).expect("more");
-    assert_eq!(lengths(&mut played), [(1, 16_384, 0), (1, 13_616, 0)]);
+    assert_eq!(lengths(&mut client), [(1, 16_384, 0), (3, 10_000, flag::END_STREAM), (1, 3_616, 0)]);
+    assert_eq!(client.connection.held_bytes(), 30_000);
+    client.says(&frame(kind::WINDOW_UPDATE, 0, 1, &100_000_u32.to_be_bytes())).expect("more");
+    assert_eq!(lengths(&mut client), [(1, 16_384, 0), (1, 13_616, 0)]);
     // 5,535 bytes are left of the connection's window, and both streams are over.
-    assert_eq!((played.connection.held_bytes(), played.connection.streams.len()), (0, 0));
-    played.says(&request(5, flag::END_STREAM)).expect("a request");
-    played.connection.body(5, vec![5; 10_000].into());
-    assert_eq!(lengths(&mut played), [(5, 5_535, 0)]);
-    played.says(&frame(kind::WINDOW_UPDATE, 0, 0, &100_000_u32.to_be_bytes())).expect("more");
-    assert_eq!(lengths(&mut played), [(5, 4_465, 0)]);
+    assert_eq!((client.connection.held_bytes(), client.connection.streams.len()), (0, 0));
+    client.says(&request(5, flag::END_STREAM)).expect("a request");
+    client.connection.body(5, vec![5; 10_000].into());
+    assert_eq!(lengths(&mut client), [(5, 5_535, 0)]);
+    client.says(&frame(kind::WINDOW_UPDATE, 0, 0, &100_000_u32.to_be_bytes())).expect("more");
+    assert_eq!(lengths(&mut client), [(5, 4_465, 0)]);
 }
 
 #[test]
 fn a_client_that_sends_much_is_given_room_as_it_is_taken() {
-    let mut played = Played::new();
-    played.says(&request(1, 0)).expect("a request");
+    let mut client = ScriptedClient::new();
+    client.says(&request(1, 0)).expect("a request");
     let piece = frame(kind::DATA, 0, 1, &[0; 16_384]);
     for _ in 0..1_000 {
-        played.says(&piece).expect("16 MB");
+        client.says(&piece).expect("16 MB");
     }
-    let updates = played.kinds();
+    let updates = client.kinds();
     assert!(updates.contains(&(kind::WINDOW_UPDATE, 0)) && updates.contains(&(kind::WINDOW_UPDATE, 1)));
     // Nobody takes what this one sends.
-    played.says(&request(3, 0)).expect("a request");
+    client.says(&request(3, 0)).expect("a request");
     let mut input = &frame(kind::DATA, 0, 3, &[0; 16_384]).repeat(64)[..];
-    while played.connection.receive(NOW, &mut input).expect("a megabyte").is_some() {}
-    assert_eq!(played.says(&frame(kind::DATA, 0, 3, &[0])), Ok(()));
-    assert_eq!(played.resets(), [(3, Reason::FlowControlError as u32)]);
+    while client.connection.receive(NOW, &mut input).expect("a megabyte").is_some() {}
+    assert_eq!(client.says(&frame(kind::DATA, 0, 3, &[0])), Ok(()));
+    assert_eq!(client.resets(), [(3, Reason::FlowControlError as u32)]);
 }
 
 #[test]
 fn a_call_that_is_canceled_is_forgotten() {
-    let mut played = Played::new();
-    played.says(&request(1, 0)).expect("a request");
-    played.says(&frame(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8])).expect("it is canceled");
-    assert_eq!(played.events(), ["1 begins /s/m", "1 is canceled"]);
-    played.connection.head(1, 200, &[], false);
-    played.connection.body(1, "nobody wants it".into());
-    played.connection.end(1, None);
-    assert_eq!(played.kinds(), []);
+    let mut client = ScriptedClient::new();
+    client.says(&request(1, 0)).expect("a request");
+    client.says(&frame(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8])).expect("it is canceled");
+    assert_eq!(client.events(), ["1 begins /s/m", "1 is canceled"]);
+    client.connection.head(1, 200, &[], false);
+    client.connection.body(1, "nobody wants it".into());
+    client.connection.end(1, None);
+    assert_eq!(client.kinds(), []);
 }
 
 #[test]
 fn what_comes_late_for_an_answered_call_is_passed_over() {
-    let mut played = Played::new();
-    played.says(&request(1, 0)).expect("a request");
-    played.connection.head(1, 200, &[(b"grpc-status", b"5")], true);
-    assert_eq!(played.kinds(), [(kind::HEADERS, 1), (kind::RST_STREAM, 1)], "nobody needs the rest");
+    let mut client = ScriptedClient::new();
+    client.says(&request(1, 0)).expect("a request");
+    client.connection.head(1, 200, &[(b"grpc-status", b"5")], true);
+    assert_eq!(client.kinds(), [(kind::HEADERS, 1), (kind::RST_STREAM, 1)], "nobody needs the rest");
     let late = [frame(kind::DATA, 0, 1, b"late"), request(1, flag::END_STREAM), request(3, flag::END_STREAM)].concat();
-    played.says(&late).expect("it did not know");
-    assert_eq!(played.events(), ["1 begins /s/m", "3 begins /s/m."]);
-    assert_eq!(played.kinds(), []);
+    client.says(&late).expect("it did not know");
+    assert_eq!(client.events(), ["1 begins /s/m", "3 begins /s/m."]);
+    assert_eq!(client.kinds(), []);
 }
 
 #[test]
 fn a_connection_that_drains_finishes_what_was_begun_before_its_client_knew() {
-    let mut played = Played::new();
-    played.says(&request(1, flag::END_STREAM)).expect("a request");
-    played.connection.drain();
-    let told = played.answers();
+    let mut client = ScriptedClient::new();
+    client.says(&request(1, flag::END_STREAM)).expect("a request");
+    client.connection.drain();
+    let told = client.answers();
     let [(goodbye, last), (ping, words)] = &told[..] else { panic!("{told:?}") };
     assert_eq!((goodbye.kind, frame::number(last), ping.kind), (kind::GOAWAY, Some(LAST_STREAM), kind::PING));
-    let heard = [request(3, flag::END_STREAM), frame(kind::PING, flag::ACK, 0, words)].concat();
-    played.says(&heard).expect("it goes on");
-    let told = played.answers();
+    let on_ping_ack = [request(3, flag::END_STREAM), frame(kind::PING, flag::ACK, 0, words)].concat();
+    client.says(&on_ping_ack).expect("it goes on");
+    let told = client.answers();
     assert_eq!((told[0].0.kind, frame::number(&told[0].1)), (kind::GOAWAY, Some(3)));
-    played.says(&request(5, flag::END_STREAM)).expect("it is not looked at");
-    assert_eq!(played.events(), ["1 begins /s/m.", "3 begins /s/m."]);
+    client.says(&request(5, flag::END_STREAM)).expect("it is not looked at");
+    assert_eq!(client.events(), ["1 begins /s/m.", "3 begins /s/m."]);
     for stream in [1, 3] {
-        assert!(!played.connection.is_drained());
-        played.connection.head(stream, 200, &[], true);
+        assert!(!client.connection.is_drained());
+        client.connection.head(stream, 200, &[], true);
     }
-    assert!(played.connection.is_drained());
+    assert!(client.connection.is_drained());
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn what_breaks_the_protocol_ends_the_connection_or_the_stream() {
         (Reason::StreamClosed, [request(1, 1), frame(kind::RST_STREAM, 0, 1, &[0; 4]), request(1, 1)].concat()),
     ];
     for (expected, bytes) in ends {
-        assert_eq!(Played::new().says(&bytes), Err(expected), "{:?}", &bytes[..bytes.len().min(40)]);
+        assert_eq!(ScriptedClient::new().says(&bytes), Err(expected), "{:?}", &bytes[..bytes.len().min(40)]);
     }
     let resets = [
         (Reason::ProtocolError, headers(1, &field("Upper", "case"))),
@@ -282,25 +282,25 @@ fn what_breaks_the_protocol_ends_the_connection_or_the_stream() {
         ),
     ];
     for (expected, bytes) in resets {
-        let mut played = Played::new();
-        assert_eq!(played.says(&bytes), Ok(()), "{bytes:?}");
-        assert_eq!(played.resets(), [(1, expected as u32)], "{bytes:?}");
-        played.says(&request(3, 1)).expect("others are served");
+        let mut client = ScriptedClient::new();
+        assert_eq!(client.says(&bytes), Ok(()), "{bytes:?}");
+        assert_eq!(client.resets(), [(1, expected as u32)], "{bytes:?}");
+        client.says(&request(3, 1)).expect("others are served");
     }
 }
 
 #[test]
 fn a_body_is_as_long_as_its_request_says() {
     let begin = |length| {
-        let mut played = Played::new();
+        let mut client = ScriptedClient::new();
         let fields = [&REQUEST[..], &[("content-length", length)]].concat();
-        played.says(&frame(kind::HEADERS, flag::END_HEADERS, 1, &block(&fields))).expect("a request");
-        played
+        client.says(&frame(kind::HEADERS, flag::END_HEADERS, 1, &block(&fields))).expect("a request");
+        client
     };
     for (length, expected) in [("4", 0), ("3", 1), ("5", 1)] {
-        let mut played = begin(length);
-        played.says(&frame(kind::DATA, flag::END_STREAM, 1, b"body")).expect("a body");
-        assert_eq!(played.resets().len(), expected, "{length}");
+        let mut client = begin(length);
+        client.says(&frame(kind::DATA, flag::END_STREAM, 1, b"body")).expect("a body");
+        assert_eq!(client.resets().len(), expected, "{length}");
     }
 }
 
@@ -324,59 +324,59 @@ fn who_goes_beyond_a_limit_has_to_go() {
         ("pings", 2, &|_| frame(kind::PING, 0, 0, &[0; 8])),
     ];
     for (what, allowed, bytes) in table {
-        let mut played = Played::new();
+        let mut client = ScriptedClient::new();
         for place in 0..allowed {
-            assert_eq!(played.says(&bytes(place)), Ok(()), "{what}: {place}");
-            played.bytes();
+            assert_eq!(client.says(&bytes(place)), Ok(()), "{what}: {place}");
+            client.bytes();
         }
-        let beyond = (allowed..2 * allowed + 1_000).find_map(|place| played.says(&bytes(place)).err());
+        let beyond = (allowed..2 * allowed + 1_000).find_map(|place| client.says(&bytes(place)).err());
         assert_eq!(beyond, Some(Reason::EnhanceYourCalm), "{what}");
     }
 }
 
 #[test]
 fn fields_that_are_too_large_are_refused_and_the_connection_goes_on() {
-    let mut played = Played::new();
+    let mut client = ScriptedClient::new();
     let long = "v".repeat(10_000);
-    played.says(&frame(kind::HEADERS, 0, 1, &block(&REQUEST))).expect("some fields");
+    client.says(&frame(kind::HEADERS, 0, 1, &block(&REQUEST))).expect("some fields");
     for place in 0..6 {
         let flags = if place == 5 { flag::END_HEADERS } else { 0 };
-        played.says(&frame(kind::CONTINUATION, flags, 1, &block(&[("a", &long)]))).expect("more");
+        client.says(&frame(kind::CONTINUATION, flags, 1, &block(&[("a", &long)]))).expect("more");
     }
-    assert_eq!(played.events(), ["1 begins /s/m"], "60,000 bytes are a lot");
+    assert_eq!(client.events(), ["1 begins /s/m"], "60,000 bytes are a lot");
     // A table of 4,000 bytes, named again and again.
     let named = [&[0x40, 1, b'a'][..], &[127, 0x80 + 1, 30], &[b'v'; 127 + 1 + 30 * 128][..], &[0xbe; 100]].concat();
-    played.says(&frame(kind::HEADERS, 5, 3, &named)).expect("it is refused");
-    assert_eq!(played.events(), [] as [&str; 0]);
-    let (head, block) = played.answers().pop().expect("an answer");
+    client.says(&frame(kind::HEADERS, 5, 3, &named)).expect("it is refused");
+    assert_eq!(client.events(), [] as [&str; 0]);
+    let (head, block) = client.answers().pop().expect("an answer");
     assert_eq!((head.kind, head.stream, &block[..]), (kind::HEADERS, 3, &b"\x08\x03431"[..]));
-    played.says(&request(5, 1)).expect("others are served");
+    client.says(&request(5, 1)).expect("others are served");
 }
 
 #[test]
 fn pings_are_free_for_who_is_sent_something_or_asks_rarely() {
     let ping = frame(kind::PING, 0, 0, &[0; 8]);
-    let mut played = Played::new();
-    played.says(&request(1, 0)).expect("a request");
+    let mut client = ScriptedClient::new();
+    client.says(&request(1, 0)).expect("a request");
     for _ in 0..100 {
-        played.connection.head(1, 200, &[], false);
-        played.says(&ping).expect("it measures the way");
+        client.connection.head(1, 200, &[], false);
+        client.says(&ping).expect("it measures the way");
     }
     for _ in 0..10 {
-        played.now += Duration::from_secs(5);
-        played.says(&ping).expect("it asks every five seconds, and has a call");
+        client.now += Duration::from_secs(5);
+        client.says(&ping).expect("it asks every five seconds, and has a call");
     }
 }
 
 #[test]
 fn no_more_streams_are_open_than_may_be() {
-    let mut played = Played::new();
+    let mut client = ScriptedClient::new();
     for call in 0..u32::try_from(STREAMS_MAX).expect("few") {
-        played.says(&request(2 * call + 1, 0)).expect("a request");
+        client.says(&request(2 * call + 1, 0)).expect("a request");
     }
-    played.events();
-    played.says(&request(40_001, 0)).expect("it is refused");
-    assert_eq!((played.events(), played.resets()), (Vec::new(), vec![(40_001, Reason::RefusedStream as u32)]));
+    client.events();
+    client.says(&request(40_001, 0)).expect("it is refused");
+    assert_eq!((client.events(), client.resets()), (Vec::new(), vec![(40_001, Reason::RefusedStream as u32)]));
 }
 
 proptest::proptest! {
@@ -385,18 +385,18 @@ proptest::proptest! {
     fn no_frames_are_too_much_for_it(
         frames in vec((0_u8..11, 0_u8..64, 0_u32..8, vec(0_u8..9, 0..12)), 0..60),
     ) {
-        let mut played = Played::new();
+        let mut client = ScriptedClient::new();
         for (kind, flags, stream, payload) in frames {
             let payload = if kind == kind::HEADERS && payload.len() > 6 { block(&REQUEST) } else { payload };
-            if let Err(reason) = played.says(&frame(kind, flags, stream, &payload)) {
-                played.connection.fail(Failure { reason, why: "" });
+            if let Err(reason) = client.says(&frame(kind, flags, stream, &payload)) {
+                client.connection.fail(Failure { reason, why: "" });
                 break;
             }
             for stream in [1, 3, 5] {
-                played.connection.body(stream, vec![0; 30_000].into());
+                client.connection.body(stream, vec![0; 30_000].into());
             }
-            played.connection.send(|_| {});
+            client.connection.send(|_| {});
         }
-        proptest::prop_assert!(played.connection.held_bytes() < 60 * 90_000 + 100_000);
+        proptest::prop_assert!(client.connection.held_bytes() < 60 * 90_000 + 100_000);
     }
 }

@@ -1,11 +1,11 @@
 //! The gRPC layer on top of HTTP/2: message framing, status codes and the `grpc-timeout` header.
 
-mod assembly;
+mod decoder;
 mod status;
 
 use std::time::Duration;
 
-pub use self::assembly::{Assembly, Packing, decode};
+pub use self::decoder::{Encoding, MessageDecoder, decode};
 pub use self::status::{Code, Status};
 
 /// What the content type of a call begins with.

@@ -10,7 +10,7 @@ const FIRST: u8 = 62;
 
 /// Encodes the header blocks of one connection, which must be sent in order.
 #[derive(Debug)]
-pub struct Speaker {
+pub struct Encoder {
     /// Which of [`OFTEN`] the client remembers, the newest first.
     known: Vec<usize>,
     /// Whether the client's table has room for them.
@@ -19,18 +19,18 @@ pub struct Speaker {
     must_resize: bool,
 }
 
-impl Default for Speaker {
-    fn default() -> Speaker {
-        Speaker { known: Vec::new(), has_table: true, must_resize: false }
+impl Default for Encoder {
+    fn default() -> Encoder {
+        Encoder { known: Vec::new(), has_table: true, must_resize: false }
     }
 }
 
-impl Speaker {
+impl Encoder {
     /// Applies the client's SETTINGS_HEADER_TABLE_SIZE. If it is below the default, the dynamic table is no longer
     /// used.
     pub fn table(&mut self, bytes: usize) {
         if self.has_table && bytes < TABLE_BYTES_MAX {
-            *self = Speaker { known: Vec::new(), has_table: false, must_resize: true };
+            *self = Encoder { known: Vec::new(), has_table: false, must_resize: true };
         }
     }
 
@@ -55,8 +55,8 @@ impl Speaker {
     /// Appends a header field to `out`.
     pub fn field(&mut self, name: &[u8], value: &[u8], out: &mut Vec<u8>) {
         let often = OFTEN.iter().position(|(often, only)| (often.as_bytes(), only.as_bytes()) == (name, value));
-        if let Some(place) = often.and_then(|often| self.known.iter().position(|known| *known == often)) {
-            out.push(0x80 | (FIRST + u8::try_from(place).expect("there are two")));
+        if let Some(position) = often.and_then(|often| self.known.iter().position(|known| *known == often)) {
+            out.push(0x80 | (FIRST + u8::try_from(position).expect("there are two")));
             return;
         }
         let remembered = often.filter(|_| self.has_table);

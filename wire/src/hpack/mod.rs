@@ -6,7 +6,7 @@ mod table;
 
 use bytes::Bytes;
 
-pub use self::encoder::Speaker;
+pub use self::encoder::Encoder;
 use self::table::Table;
 
 /// The maximum size of the decoder's dynamic table. It is the protocol's default, which this server never changes.
@@ -19,33 +19,37 @@ pub type Field = (Bytes, Bytes);
 
 /// A malformed header block. The dynamic table is out of sync after it, so the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Broken;
+pub struct DecodeError;
 
 /// Decodes the header blocks of one connection, which must be passed in order.
 #[derive(Debug, Default)]
-pub struct Reader {
+pub struct Decoder {
     table: Table,
     text: Vec<u8>,
 }
 
-impl Reader {
+/// The former name of [`Decoder`].
+#[doc(hidden)]
+pub type Reader = Decoder;
+
+impl Decoder {
     /// Decodes a header block. Returns `None` if its fields total more than `bytes_max`; the dynamic table is updated
     /// even then.
     ///
     /// # Errors
     /// Returns [`DecodeError`] if the block is malformed.
-    pub fn read(&mut self, mut block: &[u8], bytes_max: usize) -> Result<Option<Vec<Field>>, Broken> {
+    pub fn read(&mut self, mut block: &[u8], bytes_max: usize) -> Result<Option<Vec<Field>>, DecodeError> {
         let (mut fields, mut bytes, mut may_resize) = (Vec::with_capacity(12), 0, true);
         while let Some(first) = block.first().copied() {
             let field = match first {
                 0x80.. => {
                     let index = integer(&mut block, 7)?;
-                    self.table.get(index).ok_or(Broken)?
+                    self.table.get(index).ok_or(DecodeError)?
                 }
                 0x20..0x40 => {
                     let size = integer(&mut block, 5)?;
                     if !may_resize || size > TABLE_BYTES_MAX {
-                        return Err(Broken);
+                        return Err(DecodeError);
                     }
                     self.table.resize(size);
                     continue;
@@ -54,7 +58,7 @@ impl Reader {
                     let is_kept = first >= 0x40;
                     let name = match integer(&mut block, if is_kept { 6 } else { 4 })? {
                         0 => self.text(&mut block)?,
-                        index => self.table.get(index).ok_or(Broken)?.0,
+                        index => self.table.get(index).ok_or(DecodeError)?.0,
                     };
                     let field = (name, self.text(&mut block)?);
                     if is_kept {
@@ -72,29 +76,29 @@ impl Reader {
         Ok((bytes <= bytes_max).then_some(fields))
     }
 
-    fn text(&mut self, block: &mut &[u8]) -> Result<Bytes, Broken> {
-        let is_huffman = block.first().ok_or(Broken)? & 0x80 != 0;
+    fn text(&mut self, block: &mut &[u8]) -> Result<Bytes, DecodeError> {
+        let is_huffman = block.first().ok_or(DecodeError)? & 0x80 != 0;
         let length = integer(block, 7)?;
-        let (text, rest) = block.split_at_checked(length).ok_or(Broken)?;
+        let (text, rest) = block.split_at_checked(length).ok_or(DecodeError)?;
         *block = rest;
         if !is_huffman {
             return Ok(Bytes::copy_from_slice(text));
         }
         self.text.clear();
-        huffman::decode(text, &mut self.text).ok_or(Broken)?;
+        huffman::decode(text, &mut self.text).ok_or(DecodeError)?;
         Ok(Bytes::copy_from_slice(&self.text))
     }
 }
 
 /// A number whose first byte has so many bits for it. Nothing here needs more than 28 bits.
-fn integer(block: &mut &[u8], bits: u32) -> Result<usize, Broken> {
-    let (first, mut rest) = block.split_first().ok_or(Broken)?;
+fn integer(block: &mut &[u8], bits: u32) -> Result<usize, DecodeError> {
+    let (first, mut rest) = block.split_first().ok_or(DecodeError)?;
     let most = (1 << bits) - 1;
     let mut number = usize::from(*first) & most;
     if number == most {
         let mut shift = 0;
         loop {
-            let (byte, behind) = rest.split_first().ok_or(Broken)?;
+            let (byte, behind) = rest.split_first().ok_or(DecodeError)?;
             rest = behind;
             number += usize::from(byte & 0x7f) << shift;
             shift += 7;
@@ -102,7 +106,7 @@ fn integer(block: &mut &[u8], bits: u32) -> Result<usize, Broken> {
                 break;
             }
             if shift > 21 {
-                return Err(Broken);
+                return Err(DecodeError);
             }
         }
     }

@@ -5,13 +5,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn read(reader: &mut Reader, block: &[u8]) -> Result<Vec<(String, String)>, Broken> {
+fn read(reader: &mut Decoder, block: &[u8]) -> Result<Vec<(String, String)>, DecodeError> {
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).expect("a text");
     let fields = reader.read(block, 1 << 16)?.expect("few of them");
     Ok(fields.into_iter().map(|(name, value)| (text(name), text(value))).collect())
 }
 
-fn expect(reader: &mut Reader, block: &[u8], expected: &[(&str, &str)]) {
+fn expect(reader: &mut Decoder, block: &[u8], expected: &[(&str, &str)]) {
     let expected: Vec<_> = expected.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     assert_eq!(read(reader, block), Ok(expected));
 }
@@ -19,7 +19,7 @@ fn expect(reader: &mut Reader, block: &[u8], expected: &[(&str, &str)]) {
 /// RFC 7541, appendix C.4: three requests of one connection.
 #[test]
 fn requests_of_the_standard_are_read() {
-    let mut reader = Reader::default();
+    let mut reader = Decoder::default();
     let first = [0x82, 0x86, 0x84, 0x41, 0x8c, 0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
     let begin = [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "www.example.com")];
     expect(&mut reader, &first, &begin);
@@ -41,11 +41,11 @@ fn requests_of_the_standard_are_read() {
 
 #[test]
 fn old_fields_go_when_the_table_is_full() {
-    let mut reader = Reader::default();
+    let mut reader = Decoder::default();
     // A table for one field of two bytes: 34.
     expect(&mut reader, &[0x3f, 0x03, 0x40, 1, b'a', 1, b'1', 0x40, 1, b'b', 1, b'2'], &[("a", "1"), ("b", "2")]);
     expect(&mut reader, &[0xbe], &[("b", "2")]);
-    assert_eq!(read(&mut reader, &[0xbf]), Err(Broken));
+    assert_eq!(read(&mut reader, &[0xbf]), Err(DecodeError));
 }
 
 #[test]
@@ -62,13 +62,13 @@ fn blocks_that_are_none_are_refused() {
         &[0x7f],
     ];
     for block in table {
-        assert_eq!(read(&mut Reader::default(), block), Err(Broken), "{block:?}");
+        assert_eq!(read(&mut Decoder::default(), block), Err(DecodeError), "{block:?}");
     }
 }
 
 #[test]
 fn too_many_fields_are_not_kept_and_the_table_stays_right() {
-    let mut reader = Reader::default();
+    let mut reader = Decoder::default();
     let long = [&[0x40, 1, b'a', 100][..], &[b'v'; 100], &[0xbe; 1_000]].concat();
     assert_eq!(reader.read(&long, 10_000), Ok(None));
     expect(&mut reader, &[0xbe], &[("a", &"v".repeat(100))]);
@@ -76,22 +76,22 @@ fn too_many_fields_are_not_kept_and_the_table_stays_right() {
 
 #[test]
 fn what_is_often_said_is_said_once() {
-    let (mut speaker, mut reader) = (Speaker::default(), Reader::default());
+    let (mut encoder, mut reader) = (Encoder::default(), Decoder::default());
     let expected = [(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", "0")];
     for bytes in [47, 3, 3] {
         let mut block = Vec::new();
-        speaker.begin(&mut block);
-        speaker.status(200, &mut block);
+        encoder.begin(&mut block);
+        encoder.status(200, &mut block);
         for (name, value) in &expected[1..] {
-            speaker.field(name.as_bytes(), value.as_bytes(), &mut block);
+            encoder.field(name.as_bytes(), value.as_bytes(), &mut block);
         }
         assert_eq!(block.len(), bytes);
         expect(&mut reader, &block, &expected);
     }
-    speaker.table(0);
+    encoder.table(0);
     let mut block = Vec::new();
-    speaker.begin(&mut block);
-    speaker.field(b"grpc-status", b"0", &mut block);
+    encoder.begin(&mut block);
+    encoder.field(b"grpc-status", b"0", &mut block);
     assert_eq!(block[..2], [0x20, 0], "it knows that there is no table, and uses none");
     expect(&mut reader, &block, &expected[2..]);
 }
@@ -103,17 +103,17 @@ proptest! {
         status in 100_u16..600,
     ) {
         let mut block = Vec::new();
-        let mut speaker = Speaker::default();
-        speaker.begin(&mut block);
-        speaker.status(status, &mut block);
-        fields.iter().for_each(|(name, value)| speaker.field(name.as_bytes(), value.as_bytes(), &mut block));
+        let mut encoder = Encoder::default();
+        encoder.begin(&mut block);
+        encoder.status(status, &mut block);
+        fields.iter().for_each(|(name, value)| encoder.field(name.as_bytes(), value.as_bytes(), &mut block));
         let expected: Vec<_> = [(":status".to_string(), status.to_string())].into_iter().chain(fields).collect();
-        prop_assert_eq!(read(&mut Reader::default(), &block), Ok(expected));
+        prop_assert_eq!(read(&mut Decoder::default(), &block), Ok(expected));
     }
 
     #[test]
     fn no_bytes_are_too_much_for_it(blocks in vec(vec(any::<u8>(), 0..200), 0..5)) {
-        let mut reader = Reader::default();
+        let mut reader = Decoder::default();
         for block in blocks {
             if reader.read(&block, 1_000).is_err() {
                 break;

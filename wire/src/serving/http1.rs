@@ -15,12 +15,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use super::{Server, linger};
-use crate::limits::WORDS_TIME_MAX;
+use crate::limits::STALL_TIMEOUT;
 use crate::service::{Body, Peer, Service};
 
 /// A stream with the bytes that were read for protocol detection put back in front, and with a write timeout.
 struct Begun<IO> {
-    words: Vec<u8>,
+    preface: Vec<u8>,
     io: IO,
     /// Runs while the client takes nothing of what there is for it.
     stuck: Option<Pin<Box<Sleep>>>,
@@ -28,12 +28,12 @@ struct Begun<IO> {
 
 impl<IO: AsyncRead + Unpin> AsyncRead for Begun<IO> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.words.is_empty() {
+        if self.preface.is_empty() {
             return Pin::new(&mut self.io).poll_read(cx, buf);
         }
-        let length = self.words.len().min(buf.remaining());
-        buf.put_slice(&self.words[..length]);
-        self.words.drain(..length);
+        let length = self.preface.len().min(buf.remaining());
+        buf.put_slice(&self.preface[..length]);
+        self.preface.drain(..length);
         Poll::Ready(Ok(()))
     }
 }
@@ -45,7 +45,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Begun<IO> {
             self.stuck = None;
             return written;
         }
-        let stuck = self.stuck.get_or_insert_with(|| Box::pin(sleep(WORDS_TIME_MAX)));
+        let stuck = self.stuck.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
         stuck.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 
@@ -61,7 +61,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Begun<IO> {
 /// Serves an HTTP/1 connection. `preface` holds the bytes that were already read from `io`.
 pub async fn serve<S: Service, IO>(
     server: &Server<S>,
-    words: Vec<u8>,
+    preface: Vec<u8>,
     mut io: IO,
     peer: Arc<Peer>,
     stopping: impl Future<Output = ()>,
@@ -75,13 +75,13 @@ where
         async move { Ok::<_, Infallible>(answer.await) }
     });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(WORDS_TIME_MAX);
+    builder.timer(TokioTimer::new()).header_read_timeout(STALL_TIMEOUT);
     // As servers in Go write them, for clients that look for them letter by letter.
     builder.title_case_headers(true);
     // Who has taken this version for want of the other is to choose again.
     builder.keep_alive(server.service.takes_calls());
     let served = {
-        let begun = Begun { words, io: &mut io, stuck: None };
+        let begun = Begun { preface, io: &mut io, stuck: None };
         let mut connection = pin!(builder.serve_connection(TokioIo::new(begun), answer));
         tokio::select! {
             served = connection.as_mut() => served,

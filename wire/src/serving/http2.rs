@@ -15,17 +15,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep};
 
-use super::running::{self, Intake, Running, Work, fenced};
+use super::running::{self, Intake, Running, Work, catch_panic};
 use super::{LINGER, Server};
 use crate::connection::{Connection, Event, Failure};
 use crate::frame::Reason;
-use crate::grpc::{self, Assembly, Code, Packing, Status};
-use crate::limits::{Manners, UNSENT_BYTES_MAX, WORDS_TIME_MAX};
-use crate::memory::Holding;
+use crate::grpc::{self, Code, Encoding, MessageDecoder, Status};
+use crate::limits::{ConnectionConfig, STALL_TIMEOUT, UNSENT_BYTES_MAX};
+use crate::memory::Usage;
 use crate::messages::channel;
-use crate::ready::{Place, Ready};
+use crate::ready::{CallWaker, Ready};
 use crate::request::Request;
-use crate::service::{Asks, Call, Method, Peer, Report, Service};
+use crate::service::{Call, Method, Peer, Report, RequestCount, Service};
 
 /// How much is read at once.
 const READ_BYTES: usize = 32 << 10;
@@ -39,8 +39,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// How soon a connection looks again whether it may hold more.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
 /// The number of what is no call: time, and the server's end.
-const OWN: u32 = 0;
-/// How many places are kept for later calls.
+const HOUSEKEEPING: u32 = 0;
+/// How many wakers are kept for later calls.
 const SPARE_MAX: usize = 64;
 
 struct Http2<'a, S: Service, IO> {
@@ -51,16 +51,16 @@ struct Http2<'a, S: Service, IO> {
     /// In boxes, since a tree moves its values whenever one comes or goes.
     running: BTreeMap<u32, Box<Running>>,
     ready: Arc<Ready>,
-    own: Waker,
+    housekeeping: Waker,
     /// Calls that have something to do, and those that have to wait for their turn.
-    turns: Vec<Arc<Place>>,
-    later: Vec<Arc<Place>>,
-    spare: Vec<(Arc<Place>, Waker)>,
+    turns: Vec<Arc<CallWaker>>,
+    later: Vec<Arc<CallWaker>>,
+    spare: Vec<(Arc<CallWaker>, Waker)>,
     /// What is kept of messages that are not whole, of the heads of requests, and of whole messages that nobody took.
     assembling_bytes: usize,
     head_bytes: usize,
     waiting_bytes: Arc<AtomicUsize>,
-    holding: Holding,
+    usage: Usage,
     /// How many requests were begun in this turn.
     requests: usize,
     begun: Instant,
@@ -73,11 +73,11 @@ struct Http2<'a, S: Service, IO> {
     assembles_since: Option<Duration>,
     /// Since when it takes nothing of what there is for it, and how much it had been told of bodies then.
     takes_nothing_since: Option<Duration>,
-    told_bytes: u64,
+    sent_body_bytes: u64,
     /// What it had not taken when the turn began.
-    untaken_bytes: usize,
-    spoke_at: Duration,
-    asked_at: Option<Duration>,
+    unsent_bytes: usize,
+    received_at: Duration,
+    pinged_at: Option<Duration>,
     /// How much was waiting to be written when others were given their turn.
     gathered: usize,
     /// Why the connection ends when all is written.
@@ -87,14 +87,14 @@ struct Http2<'a, S: Service, IO> {
 /// Serves an HTTP/2 connection. `preface` holds the bytes that were already read from `io`.
 pub async fn serve<S: Service, IO: AsyncRead + AsyncWrite + Unpin>(
     server: &Server<S>,
-    words: &[u8],
+    preface: &[u8],
     io: &mut IO,
     peer: Peer,
     stopping: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
     let mut stopping = pin!(stopping);
     let mut http2 = Http2::new(server, io, peer);
-    http2.hear(words);
+    http2.receive_bytes(preface);
     // It gives way to others by rules of its own; the runtime's would have it ask calls for nothing.
     unconstrained(poll_fn(|cx| http2.poll(cx, stopping.as_mut()))).await
 }
@@ -102,35 +102,35 @@ pub async fn serve<S: Service, IO: AsyncRead + AsyncWrite + Unpin>(
 impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     fn new(server: &'a Server<S>, io: &'a mut IO, peer: Peer) -> Self {
         let ready = Arc::new(Ready::default());
-        let own = Place::new(&ready, OWN);
+        let housekeeping = CallWaker::new(&ready, HOUSEKEEPING);
         let begun = Instant::now();
         Http2 {
             server,
             io,
             peer: Arc::new(peer),
-            connection: Connection::new(server.manners),
+            connection: Connection::new(server.config),
             running: BTreeMap::new(),
             ready,
-            own: Waker::from(Arc::clone(&own)),
-            turns: vec![own],
+            housekeeping: Waker::from(Arc::clone(&housekeeping)),
+            turns: vec![housekeeping],
             later: Vec::new(),
             spare: Vec::new(),
             assembling_bytes: 0,
             head_bytes: 0,
             waiting_bytes: Arc::default(),
-            holding: Holding::new(&server.memory),
+            usage: Usage::new(&server.memory),
             requests: 0,
             begun,
             now: Duration::ZERO,
-            alarm: Box::pin(tokio::time::sleep_until(begun + WORDS_TIME_MAX)),
-            alarm_at: WORDS_TIME_MAX,
+            alarm: Box::pin(tokio::time::sleep_until(begun + STALL_TIMEOUT)),
+            alarm_at: STALL_TIMEOUT,
             owes: None,
             assembles_since: None,
             takes_nothing_since: None,
-            told_bytes: 0,
-            untaken_bytes: 0,
-            spoke_at: Duration::ZERO,
-            asked_at: None,
+            sent_body_bytes: 0,
+            unsent_bytes: 0,
+            received_at: Duration::ZERO,
+            pinged_at: None,
             gathered: 0,
             end: None,
         }
@@ -139,7 +139,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     fn poll(&mut self, cx: &mut Context<'_>, mut stopping: Pin<&mut impl Future<Output = ()>>) -> Poll<io::Result<()>> {
         self.ready.register(cx.waker());
         self.now = self.begun.elapsed();
-        self.untaken_bytes = self.connection.untaken_bytes();
+        self.unsent_bytes = self.connection.unsent_bytes();
         self.requests = 0;
         for round in 0.. {
             let has_read = self.end.is_none() && !self.connection.is_full() && self.read(cx);
@@ -175,13 +175,13 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             Poll::Pending => return false,
             Poll::Ready(Err(error)) => self.end = Some(Err(error)),
             Poll::Ready(Ok(())) if buffer.filled().is_empty() => self.end = Some(Ok(())),
-            Poll::Ready(Ok(())) => self.hear(buffer.filled()),
+            Poll::Ready(Ok(())) => self.receive_bytes(buffer.filled()),
         }
         true
     }
 
-    fn hear(&mut self, mut words: &[u8]) {
-        (self.spoke_at, self.asked_at) = (self.now, None);
+    fn receive_bytes(&mut self, mut words: &[u8]) {
+        (self.received_at, self.pinged_at) = (self.now, None);
         while self.end.is_none() {
             match self.connection.receive(self.now, &mut words) {
                 Ok(Some(event)) => self.happened(event),
@@ -189,12 +189,12 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 Err(failure) => self.fail(failure),
             }
         }
-        self.owes = match (self.connection.owed_words(), self.owes) {
+        self.owes = match (self.connection.incomplete_input(), self.owes) {
             (Some(words), Some((before, since))) if words == before => Some((words, since)),
             (owed, _) => owed.map(|words| (words, self.now)),
         };
         if self.owes.is_some() {
-            self.wake_within(WORDS_TIME_MAX);
+            self.wake_within(STALL_TIMEOUT);
         }
     }
 
@@ -215,14 +215,14 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         if self.server.service.is_refusing() {
             return self.connection.reset(number, Reason::RefusedStream);
         }
-        let (place, waker) = match self.spare.pop() {
+        let (call_waker, waker) = match self.spare.pop() {
             Some(spare) => spare,
             None => {
-                let place = Place::new(&self.ready, number);
-                (Arc::clone(&place), Waker::from(place))
+                let call_waker = CallWaker::new(&self.ready, number);
+                (Arc::clone(&call_waker), Waker::from(call_waker))
             }
         };
-        place.reuse(number);
+        call_waker.reuse(number);
         let timeout = request.field("grpc-timeout").and_then(grpc::timeout);
         let (path, head_bytes) = (request.path.clone(), request.held_bytes());
         let is_call = grpc::is_call(request.field("content-type"));
@@ -238,14 +238,14 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             self.wake_within(timeout);
         }
         if !matches!(work, Work::Waiting) {
-            self.turns.push(Arc::clone(&place));
+            self.turns.push(Arc::clone(&call_waker));
         }
         let method = method.and_then(Result::ok);
         let peer = Arc::clone(&self.peer);
         let took = Duration::ZERO;
         let report = Report { method, path, code: Code::Ok, received_bytes: 0, sent_bytes: 0, peer, took };
         let begun = self.now;
-        let running = Running { intake, work, place, waker, begun, deadline, is_call, head_bytes, report };
+        let running = Running { intake, work, call_waker, waker, begun, deadline, is_call, head_bytes, report };
         self.running.insert(number, Box::new(running));
         self.requests += 1;
         self.head_bytes += head_bytes;
@@ -258,18 +258,18 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
 
     fn begin_call(&mut self, method: Method, request: Request, timeout: Option<Duration>) -> (Intake, Work) {
         self.server.service.begun(method);
-        let assembly = match Packing::named(request.field("grpc-encoding")) {
-            Ok(packing) => Assembly::new(packing, self.server.message_bytes_max),
+        let decoder = match Encoding::named(request.field("grpc-encoding")) {
+            Ok(encoding) => MessageDecoder::new(encoding, self.server.message_bytes_max),
             Err(status) => return refused(status),
         };
         let call = Call { method, request, peer: Arc::clone(&self.peer), timeout };
-        if method.asks == Asks::Once {
-            return (Intake::One(Some(call), assembly), Work::Waiting);
+        if method.asks == RequestCount::Once {
+            return (Intake::One(Some(call), decoder), Work::Waiting);
         }
-        let (inlet, messages) = channel(Arc::clone(&self.waiting_bytes));
+        let (sender, messages) = channel(Arc::clone(&self.waiting_bytes));
         let path = call.request.path.clone();
-        match fenced(&path, || self.server.service.many(call, messages)) {
-            Ok(answers) => (Intake::Many(inlet, assembly), answers.into()),
+        match catch_panic(&path, || self.server.service.many(call, messages)) {
+            Ok(answers) => (Intake::Many(sender, decoder), answers.into()),
             Err(status) => refused(status),
         }
     }
@@ -279,10 +279,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         running.report.received_bytes += bytes.len() as u64;
         self.assembling_bytes -= running.intake.held_bytes();
         let was_waiting = matches!(running.work, Work::Waiting);
-        let (taken, room) = running.take_in(bytes, is_last, self.server);
+        let (taken, room) = running.receive_body(bytes, is_last, self.server);
         self.assembling_bytes += running.intake.held_bytes();
         if was_waiting && !matches!(running.work, Work::Waiting) {
-            self.turns.push(Arc::clone(&running.place));
+            self.turns.push(Arc::clone(&running.call_waker));
         }
         self.connection.taken(number, room);
         match taken {
@@ -294,7 +294,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             _ => self.assembles_since.or(Some(self.now)),
         };
         if self.assembles_since.is_some() {
-            self.wake_within(WORDS_TIME_MAX);
+            self.wake_within(STALL_TIMEOUT);
         }
     }
 
@@ -304,7 +304,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let is_growing = running.intake.held_bytes() > 0 || matches!(running.work, Work::Waiting);
         if is_growing {
             self.hold();
-            if self.holding.is_too_much() {
+            if self.usage.is_too_much() {
                 self.refuse(
                     number,
                     Status::new(Code::ResourceExhausted, "the server's memory budget for requests is exhausted"),
@@ -329,17 +329,17 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     fn take_turns(&mut self, mut stopping: Pin<&mut impl Future<Output = ()>>) -> bool {
         let mut turns = std::mem::take(&mut self.turns);
         let mut has_taken = false;
-        for place in turns.drain(..) {
-            let is_own = place.number() == OWN;
-            let has_made = self.connection.untaken_bytes().saturating_sub(self.untaken_bytes);
-            if !is_own && (self.connection.is_full() || self.hoards() || has_made >= UNSENT_BYTES_MAX) {
-                self.later.push(place);
+        for call_waker in turns.drain(..) {
+            let is_housekeeping = call_waker.number() == HOUSEKEEPING;
+            let has_made = self.connection.unsent_bytes().saturating_sub(self.unsent_bytes);
+            if !is_housekeeping && (self.connection.is_full() || self.hoards() || has_made >= UNSENT_BYTES_MAX) {
+                self.later.push(call_waker);
                 continue;
             }
             has_taken = true;
-            match place.turn() {
-                OWN => self.look_around(stopping.as_mut()),
-                number => self.go_on(number),
+            match call_waker.turn() {
+                HOUSEKEEPING => self.poll_shutdown_and_timers(stopping.as_mut()),
+                number => self.poll_response(number),
             }
             self.hold();
         }
@@ -352,20 +352,20 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
 
     /// Whether the client has to take something before more is made for it.
     fn hoards(&self) -> bool {
-        self.connection.untaken_bytes() > 0 && self.holding.is_too_much()
+        self.connection.unsent_bytes() > 0 && self.usage.is_too_much()
     }
 
-    fn go_on(&mut self, number: u32) {
+    fn poll_response(&mut self, number: u32) {
         let Some(running) = self.running.get_mut(&number) else { return };
-        if let Intake::Many(inlet, _) = &mut running.intake {
-            let room = inlet.room(0, &running.waker);
+        if let Intake::Many(sender, _) = &mut running.intake {
+            let room = sender.room(0, &running.waker);
             self.connection.taken(number, room);
         }
-        if let Some(code) = running.go_on(number, &mut self.connection) {
+        if let Some(code) = running.poll_response(number, &mut self.connection) {
             self.over(number, code);
         } else if self.connection.is_full() {
             // It may have stopped for want of room.
-            self.turns.push(Arc::clone(&running.place));
+            self.turns.push(Arc::clone(&running.call_waker));
         }
     }
 
@@ -373,13 +373,14 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     fn send(&mut self) -> bool {
         let before = self.turns.len();
         let (running, turns) = (&self.running, &mut self.turns);
-        self.connection.send(|number| turns.extend(running.get(&number).map(|running| Arc::clone(&running.place))));
+        self.connection
+            .send(|number| turns.extend(running.get(&number).map(|running| Arc::clone(&running.call_waker))));
         turns.len() > before
     }
 
     fn hold(&mut self) {
         let waiting = self.waiting_bytes.load(Ordering::Relaxed);
-        self.holding.set(self.connection.held_bytes() + self.assembling_bytes + self.head_bytes + waiting);
+        self.usage.set(self.connection.held_bytes() + self.assembling_bytes + self.head_bytes + waiting);
         if !self.turns.is_empty() && self.hoards() {
             self.wake_within(MEMORY_PAUSE);
         }
@@ -391,18 +392,18 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         if at < self.alarm_at {
             self.alarm_at = at;
             self.alarm.as_mut().reset(self.begun + at);
-            self.own.wake_by_ref();
+            self.housekeeping.wake_by_ref();
         }
     }
 
     /// Looks whether the server stops, and what time it is.
-    fn look_around(&mut self, stopping: Pin<&mut impl Future<Output = ()>>) {
-        let own = self.own.clone();
-        let context = &mut Context::from_waker(&own);
+    fn poll_shutdown_and_timers(&mut self, stopping: Pin<&mut impl Future<Output = ()>>) {
+        let housekeeping = self.housekeeping.clone();
+        let context = &mut Context::from_waker(&housekeeping);
         if !self.connection.is_draining() && stopping.poll(context).is_ready() {
             self.connection.drain();
-            self.asked_at = Some(self.now);
-            self.wake_within(self.server.manners.sign_time_max);
+            self.pinged_at = Some(self.now);
+            self.wake_within(self.server.config.sign_time_max);
         }
         while self.alarm.as_mut().poll(context).is_ready() {
             self.now = self.begun.elapsed();
@@ -422,10 +423,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             self.refuse(number, Status::new(Code::DeadlineExceeded, "context deadline exceeded"));
         }
         let owes_since = self.owes.map(|(_, since)| since);
-        if is_late(owes_since.map(|since| since + WORDS_TIME_MAX)) {
+        if is_late(owes_since.map(|since| since + STALL_TIMEOUT)) {
             self.fail(Failure { reason: Reason::EnhanceYourCalm, why: "timed out waiting for the rest of a frame" });
         }
-        if is_late(self.assembles_since.map(|since| since + WORDS_TIME_MAX)) && self.holding.is_too_much() {
+        if is_late(self.assembles_since.map(|since| since + STALL_TIMEOUT)) && self.usage.is_too_much() {
             let unfinished = self.running.iter().filter(|(_, running)| running.intake.held_bytes() > 0);
             for number in unfinished.map(|(number, _)| *number).collect::<Vec<_>>() {
                 self.refuse(
@@ -434,26 +435,26 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 );
             }
         }
-        if is_late(self.takes_nothing_since.map(|since| since + WORDS_TIME_MAX)) && self.holding.is_too_much() {
+        if is_late(self.takes_nothing_since.map(|since| since + STALL_TIMEOUT)) && self.usage.is_too_much() {
             self.end = Some(Err(io::Error::other("the client stopped reading while memory is short")));
         }
-        let Manners { silence_max, sign_time_max, .. } = self.server.manners;
-        let ask_at = silence_max.map(|silence| self.spoke_at + silence);
-        match self.asked_at {
+        let ConnectionConfig { silence_max, sign_time_max, .. } = self.server.config;
+        let ping_at = silence_max.map(|silence| self.received_at + silence);
+        match self.pinged_at {
             Some(asked) if asked + sign_time_max <= now => self.end = Some(Err(io::ErrorKind::TimedOut.into())),
-            None if is_late(ask_at) => {
-                self.asked_at = Some(now);
+            None if is_late(ping_at) => {
+                self.pinged_at = Some(now);
                 self.connection.ping();
             }
             _ => {}
         }
-        let silence = self.asked_at.map(|asked| asked + sign_time_max).or(ask_at);
-        let patience = [owes_since, self.assembles_since, self.takes_nothing_since]
+        let silence = self.pinged_at.map(|asked| asked + sign_time_max).or(ping_at);
+        let stall_deadlines = [owes_since, self.assembles_since, self.takes_nothing_since]
             .into_iter()
             .flatten()
-            .map(|at| at + WORDS_TIME_MAX);
+            .map(|at| at + STALL_TIMEOUT);
         let deadlines = self.running.values().filter_map(|running| running.deadline);
-        let next = deadlines.chain(patience).chain(silence).filter(|at| *at > now).min();
+        let next = deadlines.chain(stall_deadlines).chain(silence).filter(|at| *at > now).min();
         next.unwrap_or(now + SLEEP_MAX)
     }
 
@@ -494,17 +495,17 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         {
             return Poll::Ready(end);
         }
-        let has_all = self.connection.untaken_bytes() == 0;
+        let has_all = self.connection.unsent_bytes() == 0;
         // To take pings alone is no progress.
-        let has_taken = self.connection.told_bytes() != self.told_bytes || !is_all && written > 0;
-        self.told_bytes = self.connection.told_bytes();
+        let has_taken = self.connection.sent_body_bytes() != self.sent_body_bytes || !is_all && written > 0;
+        self.sent_body_bytes = self.connection.sent_body_bytes();
         self.takes_nothing_since = match has_all {
             true => None,
             false if has_taken => Some(self.now),
             false => self.takes_nothing_since.or(Some(self.now)),
         };
         if !has_all {
-            self.wake_within(if self.end.is_some() { LINGER } else { WORDS_TIME_MAX });
+            self.wake_within(if self.end.is_some() { LINGER } else { STALL_TIMEOUT });
         }
         if was_full && !self.connection.is_full() {
             // There is room again for what had to wait.
@@ -520,11 +521,11 @@ impl<S: Service, IO> Http2<'_, S, IO> {
         let Some(running) = self.running.remove(&number) else { return };
         self.assembling_bytes -= running.intake.held_bytes();
         self.head_bytes -= running.head_bytes;
-        let Running { place, waker, work, intake, report, is_call, begun, .. } = *running;
+        let Running { call_waker, waker, work, intake, report, is_call, begun, .. } = *running;
         // What is dropped here is the service's.
-        let _ = fenced(&report.path, || drop((work, intake)));
+        let _ = catch_panic(&report.path, || drop((work, intake)));
         if self.spare.len() < SPARE_MAX {
-            self.spare.push((place, waker));
+            self.spare.push((call_waker, waker));
         }
         if is_call {
             self.server.service.ended(Report { code, took: self.now.saturating_sub(begun), ..report });

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::frame::PREFACE;
-use crate::limits::{Manners, WORDS_TIME_MAX};
+use crate::limits::{ConnectionConfig, STALL_TIMEOUT};
 use crate::memory::Memory;
 use crate::service::{Peer, Service};
 
@@ -30,15 +30,15 @@ const METHODS: [&[u8]; 9] =
 pub struct Server<S> {
     service: S,
     message_bytes_max: usize,
-    manners: Manners,
+    config: ConnectionConfig,
     memory: Arc<Memory>,
 }
 
 impl<S: Service> Server<S> {
     /// Creates a server that accepts request messages of up to `message_bytes_max` bytes, and charges its connections'
     /// buffers to `memory`.
-    pub fn new(service: S, message_bytes_max: usize, manners: Manners, memory: Arc<Memory>) -> Server<S> {
-        Server { service, message_bytes_max, manners, memory }
+    pub fn new(service: S, message_bytes_max: usize, config: ConnectionConfig, memory: Arc<Memory>) -> Server<S> {
+        Server { service, message_bytes_max, config, memory }
     }
 
     /// Returns the service that handles the requests.
@@ -61,21 +61,21 @@ impl<S: Service> Server<S> {
         IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut stopping = pin!(stopping);
-        let words = tokio::select! {
+        let preface = tokio::select! {
             biased;
-            words = timeout(WORDS_TIME_MAX, first_words(&mut io)) => words,
+            preface = timeout(STALL_TIMEOUT, read_preface(&mut io)) => preface,
             () = &mut stopping => return Ok(()),
         };
-        let Ok(words) = words else { return Ok(()) };
-        let words = words?;
-        if METHODS.iter().any(|method| words.starts_with(method)) {
-            return http1::serve(self, words, io, Arc::new(peer), stopping).await;
+        let Ok(preface) = preface else { return Ok(()) };
+        let preface = preface?;
+        if METHODS.iter().any(|method| preface.starts_with(method)) {
+            return http1::serve(self, preface, io, Arc::new(peer), stopping).await;
         }
-        if words == PREFACE && !self.service.takes_calls() {
+        if preface == PREFACE && !self.service.takes_calls() {
             return Ok(());
         }
-        let served = match words == PREFACE {
-            true => http2::serve(self, &words, &mut io, peer, stopping).await,
+        let served = match preface == PREFACE {
+            true => http2::serve(self, &preface, &mut io, peer, stopping).await,
             false => Err(io::Error::other("the client sent neither HTTP/1 nor HTTP/2")),
         };
         linger(io).await;
@@ -93,14 +93,15 @@ async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin) {
 }
 
 /// Reads until it is clear which protocol the client speaks.
-async fn first_words(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let mut words = Vec::with_capacity(PREFACE.len());
+async fn read_preface(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut preface = Vec::with_capacity(PREFACE.len());
     // As long as it may become either.
-    while [&PREFACE[..]].iter().chain(&METHODS).any(|begin| begin.len() > words.len() && begin.starts_with(&words)) {
-        let left = PREFACE.len() - words.len();
-        if (&mut *io).take(left as u64).read_buf(&mut words).await? == 0 {
+    while [&PREFACE[..]].iter().chain(&METHODS).any(|begin| begin.len() > preface.len() && begin.starts_with(&preface))
+    {
+        let left = PREFACE.len() - preface.len();
+        if (&mut *io).take(left as u64).read_buf(&mut preface).await? == 0 {
             break;
         }
     }
-    Ok(words)
+    Ok(preface)
 }

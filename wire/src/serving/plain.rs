@@ -32,8 +32,8 @@ pub fn request(request: &Request, peer: Arc<Peer>, body: Bytes) -> Option<http::
 }
 
 /// Builds a response with a fixed text as its body.
-pub fn words(status: StatusCode, words: &'static str) -> Response<Body> {
-    let mut response = Response::new(whole(words.into()));
+pub fn text(status: StatusCode, text: &'static str) -> Response<Body> {
+    let mut response = Response::new(whole(text.into()));
     *response.status_mut() = status;
     response
 }

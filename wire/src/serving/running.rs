@@ -15,11 +15,11 @@ use tokio::task::block_in_place;
 use super::{Server, plain};
 use crate::connection::Connection;
 use crate::frame::Reason;
-use crate::grpc::{Assembly, Code, PREFIX_BYTES, Status};
-use crate::messages::Inlet;
-use crate::ready::Place;
+use crate::grpc::{Code, MessageDecoder, PREFIX_BYTES, Status};
+use crate::messages::MessageSender;
+use crate::ready::CallWaker;
 use crate::request::Request;
-use crate::service::{Answer, Answers, Beginning, Body, Call, Many, Peer, Reply, Report, Service};
+use crate::service::{Beginning, Body, Call, CallResponse, Many, Peer, Reply, ReplyResult, Report, Service};
 
 /// The longest message that any client can take.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -30,9 +30,9 @@ const LONG_MESSAGE_BYTES: usize = 1 << 20;
 /// How the body of a request is consumed.
 pub enum Intake {
     /// A single message is expected. The call starts when it is complete.
-    One(Option<Call>, Assembly),
+    One(Option<Call>, MessageDecoder),
     /// Messages are streamed to a call that has already started.
-    Many(Inlet, Assembly),
+    Many(MessageSender, MessageDecoder),
     /// The body of a non-gRPC request is buffered. The request starts when it is complete.
     Plain(Request, Arc<Peer>, Vec<u8>),
     /// Any further body is discarded.
@@ -43,7 +43,7 @@ pub enum Intake {
 pub enum Work {
     /// The request is not complete yet.
     Waiting,
-    One(Pin<Box<dyn Future<Output = Answer> + Send>>),
+    One(Pin<Box<dyn Future<Output = ReplyResult> + Send>>),
     Beginning(Beginning),
     Many(Many),
     Plain(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
@@ -54,7 +54,7 @@ pub enum Work {
 pub struct Running {
     pub intake: Intake,
     pub work: Work,
-    pub place: Arc<Place>,
+    pub call_waker: Arc<CallWaker>,
     pub waker: Waker,
     /// When the request arrived, relative to the start of the connection.
     pub begun: Duration,
@@ -67,17 +67,17 @@ pub struct Running {
     pub report: Report,
 }
 
-impl From<Answers> for Work {
-    fn from(answers: Answers) -> Work {
+impl From<CallResponse> for Work {
+    fn from(answers: CallResponse) -> Work {
         match answers {
-            Answers::One(answer) => Work::One(answer),
-            Answers::Many(beginning) => Work::Beginning(beginning),
+            CallResponse::One(answer) => Work::One(answer),
+            CallResponse::Many(beginning) => Work::Beginning(beginning),
         }
     }
 }
 
 /// Runs `work`, and converts a panic into an `Internal` status, so that only this call fails.
-pub fn fenced<T>(path: &Bytes, work: impl FnOnce() -> T) -> Result<T, Status> {
+pub fn catch_panic<T>(path: &Bytes, work: impl FnOnce() -> T) -> Result<T, Status> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|_| {
         tracing::error!(path = %String::from_utf8_lossy(path), "a call panicked; this is a fault of the server");
         Status::new(Code::Internal, "the call panicked; see the server's log")
@@ -111,7 +111,7 @@ impl Intake {
     /// Returns the number of buffered bytes of an incomplete message or body.
     pub fn held_bytes(&self) -> usize {
         match self {
-            Intake::One(_, assembly) | Intake::Many(_, assembly) => assembly.held_bytes(),
+            Intake::One(_, decoder) | Intake::Many(_, decoder) => decoder.held_bytes(),
             Intake::Plain(_, _, body) => body.len(),
             Intake::Nothing => 0,
         }
@@ -120,9 +120,9 @@ impl Intake {
 
 impl Running {
     /// Polls the response and queues as much of it as possible. Returns the status code if the response has ended.
-    pub fn go_on(&mut self, number: u32, connection: &mut Connection) -> Option<Code> {
+    pub fn poll_response(&mut self, number: u32, connection: &mut Connection) -> Option<Code> {
         let path = self.report.path.clone();
-        let went = fenced(&path, || self.step(number, connection));
+        let went = catch_panic(&path, || self.step(number, connection));
         match went {
             Ok(Poll::Pending) => None,
             Ok(Poll::Ready(result)) => {
@@ -144,7 +144,7 @@ impl Running {
 
     /// Consumes a chunk of the request body. Returns an error status if the request must be rejected, and the number of
     /// bytes of flow-control window to give back to the client.
-    pub fn take_in<S: Service>(
+    pub fn receive_body<S: Service>(
         &mut self,
         mut bytes: &[u8],
         is_last: bool,
@@ -153,30 +153,30 @@ impl Running {
         let length = bytes.len();
         let taken = match &mut self.intake {
             Intake::Nothing => Ok(()),
-            Intake::Many(inlet, assembly) => {
+            Intake::Many(sender, decoder) => {
                 let taken = loop {
-                    match assembly.next(&mut bytes) {
-                        Ok(Some(message)) => inlet.put(message),
-                        Ok(None) if is_last && assembly.is_amid() => break Err(broken()),
+                    match decoder.next(&mut bytes) {
+                        Ok(Some(message)) => sender.put(message),
+                        Ok(None) if is_last && decoder.is_partial() => break Err(broken()),
                         Ok(None) => break Ok(()),
                         Err(status) => break Err(status),
                     }
                 };
-                let (is_over, room) = (taken.is_err(), inlet.room(length, &self.waker));
+                let (is_over, room) = (taken.is_err(), sender.room(length, &self.waker));
                 // Whoever answers tells an error behind what it has to say before.
                 if is_last || is_over {
-                    inlet.end(taken);
+                    sender.end(taken);
                 }
                 if is_over {
                     self.intake = Intake::Nothing;
                 }
                 return (Ok(()), room);
             }
-            Intake::One(call, assembly) => match assembly.next(&mut bytes) {
+            Intake::One(call, decoder) => match decoder.next(&mut bytes) {
                 Ok(Some(message)) => {
                     let call = call.take().expect("a call begins once");
                     self.intake = Intake::Nothing;
-                    fenced(&self.report.path, || server.service.one(call, message))
+                    catch_panic(&self.report.path, || server.service.one(call, message))
                         .map(|answers| self.work = answers.into())
                 }
                 Ok(None) if is_last => Err(broken()),
@@ -305,14 +305,14 @@ impl Running {
                 write(&mut whole);
                 whole
             };
-            let whole = if bytes > LONG_MESSAGE_BYTES { beside_others(make) } else { make() };
+            let whole = if bytes > LONG_MESSAGE_BYTES { run_blocking(make) } else { make() };
             connection.body(number, whole.into());
         }
     }
 }
 
 /// Does what takes long. The runtime gives this thread's other tasks to another one, if it has several.
-fn beside_others<T>(work: impl FnOnce() -> T) -> T {
+fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
         _ => work(),
@@ -331,6 +331,6 @@ fn length_of(message: &dyn Reply) -> Result<usize, Status> {
 }
 
 /// What a request that is no call is told if it cannot be one.
-fn refused(status: StatusCode, words: &'static str) -> Work {
-    Work::Plain(Box::pin(std::future::ready(plain::words(status, words))))
+fn refused(status: StatusCode, text: &'static str) -> Work {
+    Work::Plain(Box::pin(std::future::ready(plain::text(status, text))))
 }

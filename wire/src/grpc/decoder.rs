@@ -13,22 +13,22 @@ const AHEAD_BYTES: usize = 64 << 10;
 
 /// The compression that a client uses for its messages (`grpc-encoding`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Packing {
+pub enum Encoding {
     /// No compression.
     None,
     /// Messages that have the compressed flag are compressed with gzip.
     Gzip,
 }
 
-impl Packing {
+impl Encoding {
     /// Parses the value of the `grpc-encoding` header; an absent header means no compression.
     ///
     /// # Errors
     /// Returns `Unimplemented`, with grpc-go's message, for an unsupported encoding.
-    pub fn named(text: Option<&[u8]>) -> Result<Packing, Status> {
+    pub fn named(text: Option<&[u8]>) -> Result<Encoding, Status> {
         match text {
-            None | Some(b"identity" | b"") => Ok(Packing::None),
-            Some(b"gzip") => Ok(Packing::Gzip),
+            None | Some(b"identity" | b"") => Ok(Encoding::None),
+            Some(b"gzip") => Ok(Encoding::Gzip),
             Some(other) => {
                 let name = String::from_utf8_lossy(other);
                 let message = format!("grpc: Decompressor is not installed for grpc-encoding \"{name}\"");
@@ -40,8 +40,8 @@ impl Packing {
 
 /// Splits the body of one request into gRPC messages.
 #[derive(Debug)]
-pub struct Assembly {
-    packing: Packing,
+pub struct MessageDecoder {
+    encoding: Encoding,
     bytes_max: usize,
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
@@ -50,11 +50,11 @@ pub struct Assembly {
     bytes: Vec<u8>,
 }
 
-impl Assembly {
+impl MessageDecoder {
     /// Creates a decoder that rejects messages larger than `bytes_max`, before or after decompression.
-    pub fn new(packing: Packing, bytes_max: usize) -> Assembly {
+    pub fn new(encoding: Encoding, bytes_max: usize) -> MessageDecoder {
         let (prefix, bytes) = ([0; PREFIX_BYTES], Vec::new());
-        Assembly { packing, bytes_max, prefix, prefix_bytes: 0, length: 0, bytes }
+        MessageDecoder { encoding, bytes_max, prefix, prefix_bytes: 0, length: 0, bytes }
     }
 
     /// Returns the number of buffered bytes of an incomplete message.
@@ -63,7 +63,7 @@ impl Assembly {
     }
 
     /// Returns whether a message has started but is not yet complete.
-    pub fn is_amid(&self) -> bool {
+    pub fn is_partial(&self) -> bool {
         self.prefix_bytes > 0
     }
 
@@ -113,7 +113,7 @@ impl Assembly {
     }
 
     fn unpack(&self, packed: &[u8]) -> Result<Bytes, Status> {
-        if self.packing == Packing::None {
+        if self.encoding == Encoding::None {
             let message = "grpc: compressed flag set with identity or empty encoding";
             return Err(Status::new(Code::Internal, message));
         }
@@ -158,9 +158,9 @@ mod tests {
         framed(1, &encoder.finish().expect("into memory"))
     }
 
-    fn all(assembly: &mut Assembly, mut input: &[u8]) -> Result<Vec<Bytes>, Status> {
+    fn all(decoder: &mut MessageDecoder, mut input: &[u8]) -> Result<Vec<Bytes>, Status> {
         let mut messages = Vec::new();
-        while let Some(message) = assembly.next(&mut input)? {
+        while let Some(message) = decoder.next(&mut input)? {
             messages.push(message);
         }
         assert!(input.is_empty());
@@ -176,27 +176,27 @@ mod tests {
             let bytes: Vec<u8> = messages.iter()
                 .flat_map(|(is_packed, message)| if *is_packed { packed(message) } else { framed(0, message) })
                 .collect();
-            let mut assembly = Assembly::new(Packing::Gzip, 400);
+            let mut decoder = MessageDecoder::new(Encoding::Gzip, 400);
             let (mut rest, mut read) = (&bytes[..], Vec::new());
             for length in pieces.iter().cycle() {
                 if rest.is_empty() {
                     break;
                 }
                 let (piece, behind) = rest.split_at(rest.len().min(*length));
-                read.extend(all(&mut assembly, piece).expect("messages"));
+                read.extend(all(&mut decoder, piece).expect("messages"));
                 rest = behind;
             }
             prop_assert_eq!(read, messages.into_iter().map(|(_, message)| Bytes::from(message)).collect::<Vec<_>>());
-            prop_assert!(!assembly.is_amid() && assembly.held_bytes() == 0);
+            prop_assert!(!decoder.is_partial() && decoder.held_bytes() == 0);
         }
     }
 
     #[test]
     fn a_length_is_not_believed_before_its_bytes_come() {
-        let mut assembly = Assembly::new(Packing::None, 1 << 30);
-        assert_eq!(all(&mut assembly, &[0, 0x3f, 0, 0, 0, 1, 2, 3]), Ok(Vec::new()));
-        assert!(assembly.is_amid() && assembly.held_bytes() == 3);
-        assert!(assembly.bytes.capacity() <= AHEAD_BYTES);
+        let mut decoder = MessageDecoder::new(Encoding::None, 1 << 30);
+        assert_eq!(all(&mut decoder, &[0, 0x3f, 0, 0, 0, 1, 2, 3]), Ok(Vec::new()));
+        assert!(decoder.is_partial() && decoder.held_bytes() == 3);
+        assert!(decoder.bytes.capacity() <= AHEAD_BYTES);
     }
 
     #[test]
@@ -207,20 +207,23 @@ mod tests {
             (framed(0, &[0; 2_001]), "grpc: received message larger than max (2001 vs. 2000)"),
             (bomb, "grpc: received message after decompression larger than max (2001 vs. 2000)"),
         ] {
-            let status = all(&mut Assembly::new(Packing::Gzip, 2_000), &input).expect_err("too long");
+            let status = all(&mut MessageDecoder::new(Encoding::Gzip, 2_000), &input).expect_err("too long");
             assert_eq!((status.code, &status.message[..]), (Code::ResourceExhausted, text));
         }
     }
 
     #[test]
     fn what_is_not_packed_as_announced_is_refused() {
-        for (packing, input) in [
-            (Packing::None, packed(b"a")),
-            (Packing::Gzip, framed(1, b"this is not gzip")),
-            (Packing::Gzip, framed(2, b"a")),
+        for (encoding, input) in [
+            (Encoding::None, packed(b"a")),
+            (Encoding::Gzip, framed(1, b"this is not gzip")),
+            (Encoding::Gzip, framed(2, b"a")),
         ] {
-            assert_eq!(all(&mut Assembly::new(packing, 100), &input).expect_err("nonsense").code, Code::Internal);
+            assert_eq!(
+                all(&mut MessageDecoder::new(encoding, 100), &input).expect_err("nonsense").code,
+                Code::Internal
+            );
         }
-        assert_eq!(Packing::named(Some(b"snappy")).expect_err("nobody sends it").code, Code::Unimplemented);
+        assert_eq!(Encoding::named(Some(b"snappy")).expect_err("nobody sends it").code, Code::Unimplemented);
     }
 }
