@@ -62,7 +62,8 @@ function showRun(run) {
     press.preventDefault();
     keys[press.key]();
   };
-  member.replaceChildren(new Option("All members", ""), ...run.members.map((it, lane) => new Option(it.name, `${lane}`)));
+  const members = run.members.map((it, lane) => new Option(it.name, `${lane}`));
+  member.replaceChildren(new Option("All members", ""), ...members);
   showVerdict(run);
   list();
   lanes.span = Infinity;

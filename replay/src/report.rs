@@ -95,15 +95,16 @@ fn data(timeline: &Timeline) -> String {
         .into_iter()
         .map(|Interval { from, to, label, kind }| json!({"from": from, "to": to, "label": label, "kind": kind}));
     let Evidence { invariant, expected, actual, causal_chain, .. } = &evidence;
+    let outline = (0..lines.len()).filter(|at| is_key_event(&lines[*at]) || causal_chain.contains(at));
     let all = json!({
         "title": timeline.title, "said": timeline.said, "ending": timeline.ending, "first": lines[0].event,
-        "invariant": invariant, "expected": expected, "actual": actual, "way": causal_chain, "scenario": timeline.scenario,
+        "invariant": invariant, "expected": expected, "actual": actual, "way": causal_chain,
+        "scenario": timeline.scenario, "outline": outline.collect::<Value>(),
         "at": column(&|at| (lines[at].at / 1_000).into()),
         "lane": column(&|at| lines[at].machine.as_ref().and_then(lane).into()),
         "kind": column(&|at| lines[at].facts.kind.into()),
         "cause": column(&|at| timeline.cause(at).into()),
         "text": column(&|at| lines[at].text.as_str().into()),
-        "outline": (0..lines.len()).filter(|at| is_key_event(&lines[*at]) || causal_chain.contains(at)).collect::<Value>(),
         "columns": COLUMNS, "members": moments.members.iter().map(member).collect::<Value>(),
         "faults": faults.collect::<Value>(), "operations": operations.collect::<Value>(), "warning": timeline.warning,
         "lost": lost.collect::<Value>(),

@@ -516,6 +516,6 @@ async fn what_a_stream_keeps_until_it_is_flushed_arrives() {
     let far = tokio::io::BufWriter::new(far);
     tokio::select! {
         served = server.serve(far, Peer::default(), std::future::pending()) => panic!("{served:?}"),
-        on_ping_ack = tokio::time::timeout(std::time::Duration::from_secs(20), near.read_u8()) => assert!(on_ping_ack.is_ok()),
+        read = tokio::time::timeout(std::time::Duration::from_secs(20), near.read_u8()) => assert!(read.is_ok()),
     }
 }

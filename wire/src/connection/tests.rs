@@ -224,8 +224,8 @@ fn a_connection_that_drains_finishes_what_was_begun_before_its_client_knew() {
     let told = client.answers();
     let [(goodbye, last), (ping, words)] = &told[..] else { panic!("{told:?}") };
     assert_eq!((goodbye.kind, frame::number(last), ping.kind), (kind::GOAWAY, Some(LAST_STREAM), kind::PING));
-    let on_ping_ack = [request(3, flag::END_STREAM), frame(kind::PING, flag::ACK, 0, words)].concat();
-    client.says(&on_ping_ack).expect("it goes on");
+    let acknowledgement = [request(3, flag::END_STREAM), frame(kind::PING, flag::ACK, 0, words)].concat();
+    client.says(&acknowledgement).expect("it goes on");
     let told = client.answers();
     assert_eq!((told[0].0.kind, frame::number(&told[0].1)), (kind::GOAWAY, Some(3)));
     client.says(&request(5, flag::END_STREAM)).expect("it is not looked at");
