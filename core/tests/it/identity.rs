@@ -201,7 +201,7 @@ fn a_copy_of_another_members_directory_is_refused() {
     cluster.open(2);
     cluster.run_ms(100);
     let Some(HaltReason::Foreign { what }) = &cluster.halted[2] else { panic!("{:?}", cluster.halted[2]) };
-    assert_eq!(what, "it is that of \"m0\", and \"m2\" is another member");
+    assert_eq!(what, "it belongs to member \"m0\", and \"m2\" is another member");
 }
 
 #[test]

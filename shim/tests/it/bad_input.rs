@@ -88,13 +88,13 @@ fn flags_that_are_unknown_or_wrong_end_with_their_exit_status() {
     let folder = tempfile::tempdir().expect("a folder");
     let table = [
         (&["--cert-folder", "x"][..], 2, "detcd: unknown flag --cert-folder"),
-        (&["--peer-cert-file", "x"], 1, "detcd: --peer-key-file: is needed for TLS"),
-        (&["--cert-file", "x"], 1, "detcd: --key-file: is needed for TLS"),
+        (&["--peer-cert-file", "x"], 1, "detcd: --peer-key-file: is required for TLS"),
+        (&["--cert-file", "x"], 1, "detcd: --key-file: is required for TLS"),
         (&["start"], 2, "detcd: \"start\" is not a flag"),
         (&["-heartbeat-interval"], 1, "detcd: --heartbeat-interval needs a value"),
-        (&["-election-timeout=1"], 1, "detcd: --election-timeout: takes at least 5 times --heartbeat-interval"),
-        (&["--initial-cluster", "a=http://h:1"], 1, "detcd: --initial-cluster: must name this member"),
-        (&["--initial-cluster-state=existing"], 1, "detcd: --initial-cluster-state: existing is for a data-dir"),
+        (&["-election-timeout=1"], 1, "detcd: --election-timeout: must be at least 5 times --heartbeat-interval"),
+        (&["--initial-cluster", "a=http://h:1"], 1, "detcd: --initial-cluster: must include this member"),
+        (&["--initial-cluster-state=existing"], 1, "detcd: --initial-cluster-state: existing requires either"),
     ];
     for (arguments, status, expected) in table {
         let line = line(&on_free_ports(folder.path(), arguments), status);

@@ -16,15 +16,15 @@ fn every_flag_is_in_the_documents() {
         let default = if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
         format!("| `{}` | {default} | {} |\n", flag.name, flag.about)
     });
-    written::check(PAGE, "## Flags that do something", &rows.collect::<String>());
+    written::check(PAGE, "## Server flags", &rows.collect::<String>());
 
     let mut reasons: BTreeMap<(bool, &str), Vec<String>> = BTreeMap::new();
     for flag in etcd_flags::all() {
         reasons.entry((!flag.is_vital, flag.why)).or_default().push(format!("`{}`", flag.name));
     }
     let rows = reasons.iter().map(|((is_harmless, why), names)| {
-        let what = if *is_harmless { "a line in the log" } else { "end the start" };
+        let what = if *is_harmless { "Ignored, with a warning" } else { "Startup fails" };
         format!("| {} | {what} | {why} |\n", names.join(", "))
     });
-    written::check(PAGE, "## Flags of etcd that change nothing", &rows.collect::<String>());
+    written::check(PAGE, "## Unsupported etcd flags", &rows.collect::<String>());
 }

@@ -134,8 +134,8 @@ fn detcd_restores_its_own_backups_with_later_revisions_and_refuses_damaged_ones(
         assert!(!is_done && said.contains(why), "{said}");
         assert!(!other.members()[0].data_dir().exists(), "nothing was written");
     };
-    refused(&damaged, "its checksum is wrong");
-    refused(&cluster.folder().join("m1.log"), "it has no checksum");
+    refused(&damaged, "checksum mismatch");
+    refused(&cluster.folder().join("m1.log"), "the file has no checksum");
 
     let (is_done, said) = restore(&other, 0, &file, &["--bump-revision=1000", "--mark-compacted"]);
     assert!(is_done && said.starts_with("restored revision 1404 to "), "{said}");

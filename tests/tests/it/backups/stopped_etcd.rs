@@ -120,8 +120,8 @@ fn of_three_members_that_were_killed_the_one_whose_log_ends_last_has_all_that_wa
         let other = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
         let (is_done, said) = restore(&other, 0, left, &[]);
         assert!(is_done, "{said}");
-        let (_, end) = said.trim_end().split_once(" ended in term ").expect("it says where");
-        let numbers: Vec<u64> = end.split(" with entry ").map(|number| number.parse().expect("a number")).collect();
+        let (_, end) = said.trim_end().split_once(" has term ").expect("it says where");
+        let numbers: Vec<u64> = end.split(" and index ").map(|number| number.parse().expect("a number")).collect();
         (numbers, other)
     });
     let (_, mut best) = restored.max_by(|(one, _), (other, _)| one.cmp(other)).expect("three");
@@ -149,8 +149,8 @@ fn what_cannot_be_brought_in_is_refused_with_the_reason() {
     std::fs::write(&log, &bytes).expect("it can be written");
     refused(left, &format!("data is damaged: member/wal/{} at offset ", log.file_name().expect("a name").display()));
     std::fs::remove_file(&log).expect("it is there");
-    refused(left, "there is no log in member/wal");
-    refused(&left.join("member"), "there is no data of an etcd in this directory");
+    refused(left, "no WAL found in member/wal");
+    refused(&left.join("member"), "the directory contains no etcd data");
 
     cluster.restart(0).expect("etcd starts again");
     let running = cluster.members()[0].data_dir();

@@ -66,7 +66,7 @@ fn a_whole_directory_is_told_as_its_member_told_it() {
     assert_eq!(found["log"][0]["last"]["index"], state["applied"]);
     assert_eq!(found["checkpoints"][0]["whole"], true);
     let (status, lines) = verify(&dir, &[]);
-    assert!(status == 0 && lines.contains("revision 404, compacted 150") && lines.contains("whole "), "{lines}");
+    assert!(status == 0 && lines.contains("revision 404, compact revision 150") && lines.contains("\nok "), "{lines}");
 
     cluster.restart(0).expect("it starts as if nothing had been");
     let output = Command::new(launch::detcd()).arg("verify").arg(&dir).output().expect("it starts");
@@ -78,14 +78,12 @@ fn a_whole_directory_is_told_as_its_member_told_it() {
 fn what_is_no_member_is_called_what_it_is() {
     let folder = tempfile::tempdir().expect("a folder");
     let (status, said) = verify(folder.path(), &[]);
-    assert!(status == 1 && said.ends_with(" holds no member\n"), "{said}");
+    assert!(status == 1 && said.ends_with(" contains no member data\n"), "{said}");
     std::fs::create_dir_all(folder.path().join("member/snap")).expect("a folder");
     std::fs::write(folder.path().join("member/snap/db"), "bbolt").expect("a file");
     let (status, said) = verify(folder.path(), &[]);
-    let how = format!(
-        "holds the data of etcd itself: `detcd restore {} --data-dir NEW` brings it in",
-        folder.path().display()
-    );
+    let how =
+        format!("is an etcd data directory; import it with `detcd restore {} --data-dir NEW`", folder.path().display());
     assert!(status == 1 && said.contains(&how), "{said}");
 }
 
@@ -124,9 +122,9 @@ fn what_is_damaged_is_named_and_the_rest_is_saved_and_served() {
     let whole = change(&checkpoint, |bytes| bytes[size / 2] ^= 1);
     expect(&checkpoint, 404..=404, "checkpoint.db");
     let (_, lines) = verify(&dir, &[]);
-    assert!(lines.contains("intact      everything up to revision 404; `detcd verify "), "{lines}");
+    assert!(lines.contains("intact      all data up to revision 404; back it up with `detcd verify "), "{lines}");
     let (status, said) = verify(&dir, &["--save", dir.join("backup.db").to_str().expect("a name")]);
-    assert!(status == 1 && said.contains("is in the directory that stays as it is"), "{said}");
+    assert!(status == 1 && said.contains("must be outside the data directory"), "{said}");
     std::fs::write(&checkpoint, &whole).expect("it can be written");
     std::fs::remove_dir_all(dir.join("member/wal")).expect("it is there");
     let (status, found) = json(&dir, &[]);

@@ -99,7 +99,7 @@ fn the_data_of_an_etcd_is_called_what_it_is() {
     let cluster = stopped_member(true);
     std::fs::write(cluster.members()[0].data_dir().join("member/snap/db"), "bbolt").expect("the folder is there");
     let line = refusal(&cluster, cluster.members()[0].arguments());
-    assert!(line.contains(" holds the data of etcd itself; nothing was written"), "{line}");
+    assert!(line.contains(" is an etcd data directory; nothing was written"), "{line}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn a_member_that_was_emptied_joins_again_only_when_it_is_added_anew() {
     cluster.launch(third).expect("it starts");
     let status = cluster.wait_exit(third, WITHIN).expect("it refuses");
     let log = cluster.members()[third].log();
-    assert!(!status.success() && log.contains("remove the member and add it anew"), "{status}: {log}");
+    assert!(!status.success() && log.contains("remove the member and add it again"), "{status}: {log}");
 
     // The same ports, the same flags, and another member.
     let others = urls(&cluster, &[0, 1]);

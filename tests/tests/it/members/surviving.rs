@@ -69,7 +69,7 @@ fn nobody_goes_on_alone_while_another_member_answers_or_without_data() {
         cluster.members()[0].log()
     };
     let log = refusal(&mut cluster);
-    assert!(log.contains("--force-new-cluster: somebody") && log.contains(" answers at "), "{log}");
+    assert!(log.contains("--force-new-cluster: member ") && log.contains(" may still be running: "), "{log}");
     add_flags(&mut cluster, 0, &["--force-new-cluster=false"]);
     cluster.restart(0).expect("it is one of three as before");
     write_everywhere(&cluster, &[0, 1, 2], "of three as before");
@@ -78,7 +78,7 @@ fn nobody_goes_on_alone_while_another_member_answers_or_without_data() {
     empty(&cluster, 0);
     add_flags(&mut cluster, 0, &[FORCE]);
     let log = refusal(&mut cluster);
-    assert!(log.contains("holds no member that could go on alone"), "{log}");
+    assert!(log.contains("contains no member data to start a new cluster from"), "{log}");
 }
 
 #[test]

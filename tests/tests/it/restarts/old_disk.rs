@@ -78,7 +78,7 @@ fn what_is_lost_over_an_old_disk_is_kept_and_told_by_who_still_has_it() {
         block_on(put(&urls[2], "later")).expect("two write");
         cluster.launch(knows).expect("it starts");
         wait_for("the one who knows to say so", || {
-            cluster.members()[knows].log().contains("it lacks what this member knows to be committed")
+            cluster.members()[knows].log().contains("the peer lacks entries that this member knows to be committed")
         });
         assert_eq!(block_on(own_value(&urls[0])).expect("it reads"), Some("newer".into()));
         assert_eq!(block_on(own_value(&urls[1])).expect("it reads"), Some("later".into()));

@@ -59,7 +59,7 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
     if earlier == 1 {
         assert!(!cluster.wait_exit(0, WITHIN).expect("it refuses").success());
     } else {
-        let is_refused = |log: String| log.contains("it is older than the version of the cluster");
+        let is_refused = |log: String| log.contains("the peer does not support the cluster version");
         wait_for("the leader to refuse it", || cluster.members()[1..].iter().any(|other| is_refused(other.log())));
         cluster.kill(0);
     }
