@@ -4,45 +4,19 @@
 //! the machines and changes none. `impl World` has everything, for a node that steps or dies: it answers its clients,
 //! speaks to its peers and uses its disk, and the cluster may have to make progress without it.
 
-mod ambush;
-mod calls;
-mod checkers;
-mod client;
 mod clients;
 mod cluster;
-mod converge;
-mod conversation;
-mod conversations;
-mod crash_point;
-mod damage;
-mod effects;
+mod coverage_marks;
+mod digest_and_trace;
 mod event;
-mod following;
-mod host;
-mod joining;
-mod lock_service;
-mod lock_worker;
+mod faults;
+mod liveness;
 mod locks;
-mod marks;
-mod members;
-mod nemesis;
-mod partition;
-mod progress;
-mod reads;
-mod record;
-mod roster;
+mod observers;
+mod reference_watcher;
 mod run;
-mod script;
-mod serving;
-mod session;
-mod stepping;
-mod streams;
-mod tally;
+mod stats;
 mod timeline;
-mod users;
-mod waking;
-mod watchers;
-mod witness;
 
 use detcd_core::Outputs;
 
@@ -53,19 +27,19 @@ use crate::plan::Plan;
 use crate::report::{RunReport, Verdict};
 use crate::scenario::{Expect, FaultKind, Scenario};
 use crate::weather::Weather;
-use checkers::Checkers;
 use clients::{ClientSide, Clients};
 use cluster::Cluster;
-use converge::Convergence;
-use crash_point::Sweep;
+use digest_and_trace::{Record, Sink};
 use event::Event;
-use nemesis::Nemesis;
-use progress::Progress;
-use record::{Record, Sink};
+use faults::crash_point::Sweep;
+use faults::nemesis::Nemesis;
+use liveness::convergence::Convergence;
+use liveness::progress::Progress;
+use observers::Checkers;
+use reference_watcher::Witness;
 use run::Run;
-use tally::Tally;
+use stats::Tally;
 use timeline::Timeline;
-use witness::Witness;
 
 /// A run that needs more events than this will not end.
 const EVENTS_MAX: u64 = 50_000_000;
@@ -301,7 +275,7 @@ fn check_config(plan: &Plan) -> CheckConfig {
         clock_skew_ppm_max: drift.max(skew),
         clock_steps: steps.map(|fault| fault.strength * 1_000_000 * plan.blows_max(fault)).sum(),
         txn_ops_max: plan.nodes.iter().map(|config| config.txn_ops_max).min().unwrap_or(0),
-        settle: converge::SETTLE_WITHIN_NS,
+        settle: liveness::convergence::SETTLE_WITHIN_NS,
         ..CheckConfig::new(plan.nodes.count())
     }
 }

@@ -1,12 +1,12 @@
 //! What every part of a world works with: what the seed decided, the time, who is told of what happens, and what is
 //! counted for the report.
 
-use super::checkers::Checkers;
+use super::digest_and_trace::Record;
 use super::event::Event;
-use super::record::Record;
-use super::tally::Tally;
+use super::observers::Checkers;
+use super::reference_watcher::Witness;
+use super::stats::Tally;
 use super::timeline::Timeline;
-use super::witness::Witness;
 use crate::check::{Violation, ViolationKind};
 use crate::history::HistoryEvent;
 use crate::machine::MachineId;

@@ -1,0 +1,231 @@
+//! Clients that ask for one thing at a time: they send it to a member, wait, and try another one.
+
+use detcd_core::api::{Caller, Request, Status};
+
+use super::ClientSide;
+use super::call_state::{ATTEMPTS_MAX, Open, Role};
+use crate::describe;
+use crate::history::{ClientId, HistoryEvent, OpId, Outcome, says_nothing_was_done};
+use crate::weather::{below, nth, permille};
+use crate::workload::{self, OpKind};
+use crate::world::event::{Answer, Departure, Event};
+
+const MS: u64 = 1_000_000;
+
+impl ClientSide<'_, '_> {
+    /// The time of a planned operation has come.
+    pub(in crate::world) fn op_due(&mut self, index: usize) {
+        self.run.plan_op(index + 1);
+        let op = &self.run.plan.ops[index];
+        match op.kind {
+            OpKind::Watch { until } => return self.open_session(index, until),
+            OpKind::LockSession { .. } => return self.lock_session_due(index),
+            _ => {}
+        }
+        let client = op.client;
+        self.clients.all[client as usize].waiting.push_back(index);
+        self.begin_next(client);
+    }
+
+    /// The client begins what it has waited to do, if it is free.
+    fn begin_next(&mut self, client: u32) {
+        let state = &mut self.clients.all[client as usize];
+        if state.open.is_some() {
+            return;
+        }
+        let Some(index) = state.waiting.pop_front() else { return };
+        let op = &self.run.plan.ops[index];
+        let request = match (op.kind, &self.run.plan.users) {
+            (OpKind::ChangeMembers, _) => match self.change_of_members(op.draw) {
+                Some(request) => request,
+                None => return self.begin_next(client),
+            },
+            (OpKind::EditUsers, Some(users)) => users.edit(op.draw, &self.run.plan.workload, &self.run.witness.auth),
+            (OpKind::LogIn, _) => workload::users::login(op),
+            _ => workload::request(op, &self.run.plan.workload, &mut state.seen),
+        };
+        let caller = self.caller_of(op);
+        let (id, draw) = (OpId(op.id), op.draw);
+        if permille(nth(draw, 200), 20) {
+            self.hop(client, nth(draw, 201));
+        }
+        self.begin_as(caller, client, id, draw, request);
+    }
+
+    /// The client begins an operation that no role may stand in the way of.
+    pub(in crate::world) fn begin(&mut self, client: u32, op: OpId, draw: u64, request: Request) {
+        self.begin_as(self.run.operator(), client, op, draw, request);
+    }
+
+    fn begin_as(&mut self, caller: Caller, client: u32, op: OpId, draw: u64, request: Request) {
+        self.run.begin(7, None);
+        self.run.record.number(op.0);
+        self.run.record.request(&request);
+        self.run.record.say(|| format!("c{client} begins op {}: {}", op.0, describe::request(&request)));
+        let invoked = HistoryEvent::Invoke { op, client: ClientId(client), request };
+        self.run.history(&invoked);
+        let HistoryEvent::Invoke { request, .. } = invoked else { unreachable!("made above") };
+        let open = Open { op, caller, request, attempts: 0, draw, may_have_happened: false };
+        self.clients.all[client as usize].open = Some(open);
+        self.attempt(client);
+    }
+
+    /// The client sends its operation to its member.
+    fn attempt(&mut self, client: u32) {
+        let state = &mut self.clients.all[client as usize];
+        let open = state.open.as_mut().expect("an attempt is made at something");
+        open.attempts += 1;
+        state.attempt += 1;
+        state.is_between_attempts = false;
+        let (attempt, machine) = (state.attempt, state.machine);
+        let asked = Box::new((open.op, open.caller.clone(), open.request.clone()));
+        state.gives_up_at = self.run.now() + self.run.plan.workload.timeout_ns;
+        if !state.has_timer {
+            state.has_timer = true;
+            self.run.at(state.gives_up_at, Event::GiveUp { client });
+        }
+        let delay_ns = self.clients.delay_ns(self.run, client, machine, 0);
+        if self.cluster[machine].service.is_reachable() {
+            self.run.after(delay_ns, Event::Arrive { client, attempt, machine, asked });
+        }
+    }
+
+    /// An answer arrives at its client.
+    pub(in crate::world) fn answer_arrives(&mut self, client: u32, attempt: u64, from: Departure, answer: Answer) {
+        let host = &self.cluster[from.machine];
+        let state = &self.clients.all[client as usize];
+        if state.attempt != attempt || state.open.is_none() || !host.service.is_reachable() {
+            return;
+        }
+        match answer {
+            Answer::Result(result) if host.process.let_go(&from) => {
+                self.clients.all[client as usize].connected = Some(from.boot);
+                match *result {
+                    Ok(response) => self.end(client, Outcome::Ok(response)),
+                    Err(status) => self.failed(client, status),
+                }
+            }
+            Answer::Result(_) => {}
+            Answer::Refused => {
+                let open = self.clients.all[client as usize].open.as_mut().expect("checked above");
+                let attempts = open.attempts;
+                self.try_elsewhere(client, attempts, Status::Stopped);
+            }
+            Answer::Reset => self.lost_connection(client),
+        }
+    }
+
+    /// The member answered with an error.
+    fn failed(&mut self, client: u32, status: Status) {
+        let open = self.clients.all[client as usize].open.as_ref().expect("an answer is for something");
+        if says_nothing_was_done(status) {
+            self.end(client, Outcome::Failed(status));
+        } else if !open.request.is_write() || status == Status::DeadlineExceeded {
+            // Of a write that means that there was no leader to ask, and etcd's Go client relies on it.
+            let attempts = open.attempts;
+            self.try_elsewhere(client, attempts, status);
+        } else {
+            self.hop(client, 0);
+            self.end(client, Outcome::Unknown);
+        }
+    }
+
+    /// The connection broke while the client waited.
+    fn lost_connection(&mut self, client: u32) {
+        let open = self.clients.all[client as usize].open.as_ref().expect("somebody waits");
+        let attempts = open.attempts;
+        if !open.request.is_write() {
+            self.try_elsewhere(client, attempts, Status::Stopped);
+        } else {
+            self.hop(client, 0);
+            self.end(client, Outcome::Unknown);
+        }
+    }
+
+    /// The client's timer rings: it waited too long for an attempt, or began another one since.
+    pub(in crate::world) fn patience_ends(&mut self, client: u32) {
+        let state = &mut self.clients.all[client as usize];
+        if state.gives_up_at > self.run.now() {
+            self.run.at(state.gives_up_at, Event::GiveUp { client });
+            return;
+        }
+        state.has_timer = false;
+        let (machine, attempt) = (state.machine, state.attempt);
+        if state.open.is_none() || state.is_between_attempts {
+            return;
+        }
+        if self.cluster[machine].service.is_reachable() {
+            let delay_ns = self.clients.delay_ns(self.run, client, machine, 2);
+            self.run.after(delay_ns, Event::Hangup { machine, client, attempt });
+        }
+        self.lost_connection(client);
+    }
+
+    /// The client tries another member after a while, if it has not tried often enough.
+    fn try_elsewhere(&mut self, client: u32, attempts: u32, status: Status) {
+        let state = &mut self.clients.all[client as usize];
+        let open = state.open.as_ref().expect("somebody waits");
+        let draw = nth(open.draw, 300 + u64::from(attempts));
+        if attempts >= ATTEMPTS_MAX {
+            let happened = open.may_have_happened && matches!(open.request, Request::LeaseKeepAlive(_));
+            let outcome = if happened { Outcome::Unknown } else { Outcome::Failed(status) };
+            self.hop(client, draw);
+            self.end(client, outcome);
+            return;
+        }
+        // What still comes for this attempt comes too late.
+        state.attempt += 1;
+        state.is_between_attempts = true;
+        let attempt = state.attempt;
+        self.hop(client, draw);
+        let pause_ns = 10 * MS + below(draw, 90 * MS);
+        self.run.after(pause_ns, Event::Retry { client, attempt });
+    }
+
+    pub(in crate::world) fn retry(&mut self, client: u32, attempt: u64) {
+        let state = &self.clients.all[client as usize];
+        if state.attempt == attempt && state.open.is_some() {
+            self.attempt(client);
+        }
+    }
+
+    /// The client turns to another member.
+    fn hop(&mut self, client: u32, draw: u64) {
+        let machines = self.cluster.machines().count();
+        let state = &mut self.clients.all[client as usize];
+        state.connected = None;
+        if state.role != Role::Prober && machines > 1 {
+            let further = 1 + below(draw, machines as u64 - 1);
+            state.machine = self.cluster.behind(state.machine, usize::try_from(further).expect("few machines"));
+        }
+    }
+
+    /// An operation has ended for its client.
+    fn end(&mut self, client: u32, outcome: Outcome) {
+        self.run.begin(10, None);
+        let state = &mut self.clients.all[client as usize];
+        let open = state.open.take().expect("what ends was open");
+        self.run.record.number(open.op.0);
+        let is_ok = match &outcome {
+            Outcome::Ok(response) => {
+                state.learn(&open.request, response);
+                true
+            }
+            Outcome::Failed(_) | Outcome::Unknown => false,
+        };
+        self.run.tally.ops_acknowledged += u64::from(is_ok);
+        self.run.record.number(u64::from(is_ok));
+        self.run.record.say(|| format!("c{client} ends op {}: {}", open.op.0, describe::outcome(&outcome)));
+        let role = state.role;
+        self.learn_as_user(&open, &outcome);
+        let returned = HistoryEvent::Return { op: open.op, outcome };
+        self.run.history(&returned);
+        let HistoryEvent::Return { outcome, .. } = &returned else { unreachable!("made above") };
+        match role {
+            Role::Usual => self.begin_next(client),
+            Role::Prober if is_ok => self.clients.to_probe.retain(|other| *other != client),
+            Role::Prober => {}
+            Role::Locker(_) | Role::Keeper(_) => self.answer_to_lock_worker(role, outcome),
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The clients' side of a world: who asks, who watches, who takes locks. It sees the machines, and changes none.
+
+mod auth;
+pub(super) mod call_state;
+mod calls;
+pub(super) mod watch_state;
+mod watches;
+
+use crate::machine::MachineId;
+use crate::plan::Plan;
+use crate::weather::Domain;
+use crate::world::cluster::Cluster;
+use crate::world::locks::worker_state::LockWorker;
+use crate::world::run::Run;
+use call_state::Client;
+use watch_state::Session;
+
+/// All clients.
+#[derive(Debug)]
+pub(super) struct Clients {
+    /// Those that ask for one thing at a time; lock workers have two each of them.
+    pub all: Vec<Client>,
+    /// Those that watch.
+    pub sessions: Vec<Session>,
+    /// Those that take locks.
+    pub workers: Vec<LockWorker>,
+    /// Which probers have not yet written and read since faults have ended.
+    pub to_probe: Vec<u32>,
+    /// The simple tokens that were given out, oldest first.
+    pub tokens: Vec<bytes::Bytes>,
+}
+
+impl Clients {
+    pub fn new(plan: &Plan) -> Clients {
+        Clients {
+            all: Client::all(plan),
+            sessions: Vec::new(),
+            workers: (0..plan.workload.locks.workers).map(|_| LockWorker::default()).collect(),
+            to_probe: Vec::new(),
+            tokens: Vec::new(),
+        }
+    }
+
+    /// How long something travels between a client and a member.
+    pub fn delay_ns(&mut self, run: &Run<'_>, client: u32, machine: MachineId, direction: u64) -> u64 {
+        let ms = run.now() / 1_000_000;
+        let position = match self.all.get_mut(client as usize) {
+            Some(state) => state.position.next(ms),
+            None => 0,
+        };
+        let words = [u64::from(client), machine.word(), direction, ms, position];
+        run.plan.client_links.delay_ns(run.weather.draw(Domain::ClientLink, &words))
+    }
+}
+
+/// The clients at work.
+pub(super) struct ClientSide<'w, 'a> {
+    pub clients: &'w mut Clients,
+    pub cluster: &'w Cluster,
+    pub run: &'w mut Run<'a>,
+}

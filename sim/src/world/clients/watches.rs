@@ -1,0 +1,302 @@
+//! Clients that watch: a stream to one member, and one or some watchers on it; when it breaks, another one elsewhere,
+//! from where the last one ended.
+
+use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_core::proto::etcdserverpb::{WatchProgressRequest, WatchRequest, WatchResponse};
+use detcd_core::watch::WatchMessage;
+use prost::Message;
+
+use super::ClientSide;
+use super::watch_state::{CREDIT_BYTES, Session, Watch};
+use crate::history::{ClientId, HistoryEvent, WatcherId};
+use crate::machine::MachineId;
+use crate::mark::Mark;
+use crate::observe::{Asked, Observation};
+use crate::weather::{below, nth};
+use crate::workload;
+use crate::world::event::{Departure, Event, StreamIn, WatchTimer};
+
+const MS: u64 = 1_000_000;
+/// Watching clients are numbered from here on.
+const FIRST_WATCHING_CLIENT: u32 = 1_000_000;
+/// How long a client waits for its watcher to be confirmed.
+const UNANSWERED_NS: u64 = 2_500 * MS;
+
+impl ClientSide<'_, '_> {
+    /// A planned watch begins.
+    pub(in crate::world) fn open_session(&mut self, index: usize, until: u64) {
+        let op = &self.run.plan.ops[index];
+        let (seen, load) = (&self.clients.all[op.client as usize].seen, &self.run.plan.workload);
+        // Most streams have one watcher only.
+        let watches = 1 + below(nth(op.draw, 40), 8).saturating_sub(5);
+        let request = |n| workload::watch_create(if n == 0 { op.draw } else { nth(op.draw, 40 + n) }, load, seen);
+        let watches = (0..watches).map(|n| Watch::new(request(n))).collect();
+        let number = u32::try_from(op.id / 64).expect("a run has fewer operations");
+        let machine = self.cluster.drawn(nth(op.draw, 7));
+        let mut session = Session::new(FIRST_WATCHING_CLIENT + number, op.id, op.draw, until, machine, watches);
+        session.caller = self.caller_of(op);
+        self.clients.sessions.push(session);
+        self.open_stream(self.clients.sessions.len() - 1);
+    }
+
+    /// The client opens a stream and asks for its first watcher; for the others a little later.
+    fn open_stream(&mut self, session: usize) {
+        let now = self.run.now();
+        let state = &mut self.clients.sessions[session];
+        if state.is_used_up(now) || state.wanted() == 0 {
+            state.is_over = true;
+            return;
+        }
+        state.generation += 1;
+        (state.is_open, state.stream, state.is_broken) = (true, None, false);
+        state.last_arrival = now;
+        let (generation, until, asks_progress) = (state.generation, state.until, state.asks_progress());
+        let draw = nth(state.draw, 3_000 + generation);
+        self.ask_for_watcher(session, |request| StreamIn::Open(Box::new(request)));
+        for n in 0..self.clients.sessions[session].wanted() {
+            self.plan_timer(session, WatchTimer::Another, now + 20 * MS + below(nth(draw, n as u64), 400 * MS));
+        }
+        if until < u64::MAX && generation == 1 {
+            // Seen enough is seen enough on every stream.
+            self.run.at(until, Event::Watch { session, generation: 0, timer: WatchTimer::Enough });
+        }
+        if asks_progress {
+            self.plan_timer(session, WatchTimer::AskProgress, now + 400 * MS);
+        }
+    }
+
+    /// The client asks for the next watcher that it wants.
+    fn ask_for_watcher(&mut self, session: usize, way: impl FnOnce(WatchRequest) -> StreamIn) {
+        let now = self.run.now();
+        let state = &mut self.clients.sessions[session];
+        let Some((watcher, create)) = state.ask(now) else { return };
+        let (client, machine) = (ClientId(state.client), state.machine);
+        self.run.begin(11, None);
+        self.run.record.number(watcher.0);
+        self.run.record.message(&create);
+        self.run.record.say(|| format!("watcher {} opens at {machine}: {}", watcher.0, crate::terse::terse(&create)));
+        self.run.history(&HistoryEvent::WatchOpen { watcher, client, request: create.clone() });
+        self.run.observe(Observation::Asks { caller: &state.caller, what: Asked::Watcher(watcher) });
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        self.say_to_member(session, way(request));
+        self.plan_timer(session, WatchTimer::Unanswered, now + UNANSWERED_NS);
+    }
+
+    pub(in crate::world) fn plan_timer(&mut self, session: usize, timer: WatchTimer, at: u64) {
+        let generation = self.clients.sessions[session].generation;
+        self.run.at(at, Event::Watch { session, generation, timer });
+    }
+
+    /// Something goes from a watching client to its member.
+    fn say_to_member(&mut self, session: usize, what: StreamIn) {
+        let state = &self.clients.sessions[session];
+        let (generation, machine, client) = (state.generation, state.machine, state.client);
+        if self.cluster[machine].service.is_reachable() && !state.is_broken {
+            let at = (self.run.now() + self.run.watch_delay_ns(client, machine, 0)).max(state.last_sent + 1);
+            self.clients.sessions[session].last_sent = at;
+            self.run.at(at, Event::StreamIn { session, generation, machine, what });
+        }
+    }
+
+    /// The end of a stream arrives at its client.
+    pub(in crate::world) fn stream_ended(&mut self, session: usize, generation: u64, from: Departure) {
+        if self.cluster[from.machine].process.let_go(&from) {
+            let notices = self.cluster[from.machine].service.is_reachable();
+            self.break_stream(session, generation, notices);
+        }
+    }
+
+    /// Responses arrive at a watching client.
+    pub(in crate::world) fn stream_out(
+        &mut self,
+        session: usize,
+        generation: u64,
+        from: Departure,
+        batch: Vec<WatchMessage>,
+    ) {
+        let state = &self.clients.sessions[session];
+        let gone = state.generation != generation || state.is_broken || !state.is_open;
+        if gone {
+            return;
+        }
+        let host = &self.cluster[from.machine];
+        if !host.service.is_reachable() || !host.process.let_go(&from) {
+            // A later one must not arrive without this one.
+            self.break_stream(session, generation, false);
+            return;
+        }
+        let mut bytes = 0;
+        for message in batch {
+            bytes += message.encoded_len() as u64;
+            if self.clients.sessions[session].is_open && self.clients.sessions[session].generation == generation {
+                self.receive(session, message.into_response());
+            }
+        }
+        let state = &self.clients.sessions[session];
+        if state.generation == generation && state.is_open {
+            let is_healed = self.run.now() >= self.run.plan.heal_at;
+            let holds_ns = match self.run.plan.workload.watch_read_ms {
+                _ if is_healed => 0,
+                Some(span) => span.pick(nth(state.draw, 1)) * 1_000_000,
+                None => below(nth(state.draw, self.run.now()), state.holds_credit_ns()),
+            };
+            let delay_ns = holds_ns + self.run.watch_delay_ns(state.client, from.machine, 3);
+            let what = StreamIn::Credit(bytes);
+            let event = Event::StreamIn { session, generation, machine: from.machine, what };
+            self.run.after(delay_ns, event);
+        }
+    }
+
+    fn receive(&mut self, session: usize, response: WatchResponse) {
+        for place in self.clients.sessions[session].meant(&response) {
+            let watch = &mut self.clients.sessions[session].watches[place];
+            let watcher = watch.watcher.expect("somebody receives");
+            self.run.begin(14, None);
+            self.run.record.number(watcher.0);
+            self.run.record.message(&response);
+            self.run.record.say(|| format!("watcher {} gets {}", watcher.0, crate::describe::watched(&response)));
+            if watch.learn(&response) {
+                self.run.mark(Mark::WatchResumedAcrossCompaction);
+            }
+            self.run.history(&HistoryEvent::WatchReceive { watcher, response: response.clone() });
+            if response.canceled {
+                self.canceled(session, place);
+            }
+        }
+    }
+
+    /// A watcher was canceled. If others are on the stream, the client stays with it; else it turns elsewhere.
+    fn canceled(&mut self, session: usize, place: usize) {
+        let others = self.clients.sessions[session].watches.iter().filter(|watch| watch.watcher.is_some()).count() - 1;
+        if others == 0 {
+            return self.end_stream_here(session, 50 * MS);
+        }
+        let watcher =
+            self.clients.sessions[session].watches[place].lose(self.run.witness.compacted).expect("it was canceled");
+        self.tell_end(watcher);
+        self.plan_timer(session, WatchTimer::Another, self.run.now() + 50 * MS);
+    }
+
+    fn tell_end(&mut self, watcher: WatcherId) {
+        self.run.begin(15, None);
+        self.run.record.number(watcher.0);
+        self.run.record.say(|| format!("watcher {} ends", watcher.0));
+        self.run.history(&HistoryEvent::WatchEnd { watcher });
+    }
+
+    /// The stream is over for its client, who opens another one elsewhere if it has not seen enough.
+    fn end_stream_here(&mut self, session: usize, pause_ns: u64) {
+        let state = &mut self.clients.sessions[session];
+        if !state.is_open {
+            return;
+        }
+        let watchers = state.end_stream(self.run.witness.compacted);
+        let (machine, client) = (state.machine, state.client);
+        let stream = state.stream.take();
+        state.machine = self.cluster.behind(machine, 1);
+        state.is_over |= state.wanted() == 0;
+        let reopens = !state.is_over;
+        for watcher in watchers {
+            self.tell_end(watcher);
+        }
+        let generation = self.clients.sessions[session].generation;
+        if let Some((stream, boot)) = stream {
+            // Where the client cannot be heard, the member notices by itself.
+            let heard = self.cluster[machine].service.is_reachable();
+            let wait_ns = if heard { self.run.watch_delay_ns(client, machine, 4) } else { 5_000 * MS };
+            let what = StreamIn::Close(stream, boot);
+            self.run.after(wait_ns, Event::StreamIn { session, generation, machine, what });
+        }
+        if reopens {
+            self.plan_timer(session, WatchTimer::Reopen, self.run.now() + pause_ns);
+        }
+    }
+
+    /// A stream breaks; its client notices at once or after a while.
+    pub(in crate::world) fn break_stream(&mut self, session: usize, generation: u64, notices: bool) {
+        let state = &mut self.clients.sessions[session];
+        if state.generation != generation || !state.is_open || (state.is_broken && !notices) {
+            return;
+        }
+        state.is_broken = true;
+        let draw = nth(state.draw, 1_000 + generation);
+        let wait_ns = if notices { below(draw, 5 * MS) } else { 500 * MS + below(draw, 2_500 * MS) };
+        self.plan_timer(session, WatchTimer::Broken, self.run.now() + wait_ns);
+    }
+
+    /// From now on no reader lets its member wait.
+    pub(in crate::world) fn read_freely(&mut self) {
+        for session in 0..self.clients.sessions.len() {
+            if self.clients.sessions[session].stream.is_some() {
+                self.say_to_member(session, StreamIn::Credit(CREDIT_BYTES));
+            }
+        }
+    }
+
+    /// Clients can no longer reach a member: their streams there are dead, those too that are still on their way to it
+    /// or wait until it goes on. Else what is sent from now on would be missing in the middle of a stream.
+    pub(in crate::world) fn break_streams_at(&mut self, machine: MachineId) {
+        let sessions = self.clients.sessions.iter().enumerate();
+        let here = sessions.filter(|(_, session)| session.is_open && session.machine == machine);
+        let here: Vec<(usize, u64)> = here.map(|(place, session)| (place, session.generation)).collect();
+        for (session, generation) in here {
+            self.break_stream(session, generation, false);
+        }
+    }
+
+    pub(in crate::world) fn watch_timer(&mut self, session: usize, generation: u64, timer: WatchTimer) {
+        if timer == WatchTimer::Enough {
+            self.clients.sessions[session].is_over = true;
+            self.end_stream_here(session, 0);
+            return;
+        }
+        let state = &self.clients.sessions[session];
+        if state.generation != generation {
+            return;
+        }
+        let draw = nth(state.draw, 2_000 + generation);
+        match timer {
+            WatchTimer::Reopen if !state.is_open => self.open_stream(session),
+            WatchTimer::Another if state.is_open && !state.is_broken => {
+                self.ask_for_watcher(session, |request| StreamIn::Request(Box::new(request)));
+            }
+            WatchTimer::Unanswered if state.is_unanswered(self.run.now(), UNANSWERED_NS) => {
+                self.end_stream_here(session, below(draw, 100 * MS));
+            }
+            WatchTimer::Broken => self.end_stream_here(session, 10 * MS + below(draw, 200 * MS)),
+            WatchTimer::AskProgress if state.is_open => {
+                let request =
+                    WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
+                self.say_to_member(session, StreamIn::Request(Box::new(request)));
+                let again_ns = 300 * MS + below(nth(draw, self.run.now()), 2_000 * MS);
+                self.plan_timer(session, WatchTimer::AskProgress, self.run.now() + again_ns);
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::{M1, M2};
+    use crate::options::RunOptions;
+    use crate::scenario::Scenario;
+    use crate::world::World;
+
+    /// What is sent during a cut does not arrive. On a stream whose opening waits at a paused member it would be
+    /// missing in the middle, if that went on afterwards.
+    #[test]
+    fn a_cut_breaks_the_streams_that_are_on_their_way_too() {
+        let scenario = Scenario::parse("cut.toml", "name = \"cut\"\nwhy = \"cuts\"\nnodes = 3\n").expect("it is one");
+        let mut world = World::new(&scenario, 1, &RunOptions::default(), None);
+        let watches = || vec![Watch::new(Default::default())];
+        world.clients.sessions = [M1, M2, M1].map(|machine| Session::new(1, 7, 0, u64::MAX, machine, watches())).into();
+        for open in [0, 1] {
+            world.clients.sessions[open].is_open = true;
+        }
+        assert!(world.cluster[M1].service.streams.is_empty(), "the member has not heard of it");
+        world.client_side().break_streams_at(M1);
+        assert_eq!([0, 1, 2].map(|place: usize| world.clients.sessions[place].is_broken), [true, false, false]);
+    }
+}

@@ -1,0 +1,136 @@
+//! Clients' operations at the door of a member: they arrive, are answered, or break off with its process.
+
+use detcd_core::api::validate::{Limits, validate};
+use detcd_core::api::{self, ReadRequest, Request};
+use detcd_core::proto::etcdserverpb::ResponseHeader;
+use detcd_core::types::CallId;
+use detcd_core::{Input, Phase};
+
+use super::host::Caller;
+use crate::history::OpId;
+use crate::machine::MachineId;
+use crate::observe::{Asked, Observation};
+use crate::weather::{Domain, below, nth, permille};
+use crate::world::World;
+use crate::world::event::{Answer, Event, PendingRead};
+
+impl World<'_> {
+    /// An attempt arrives at a member, or where one should be.
+    pub(in crate::world) fn call_arrives(
+        &mut self,
+        client: u32,
+        attempt: u64,
+        machine: MachineId,
+        (op, caller, request): (OpId, api::Caller, Request),
+    ) {
+        if !self.cluster[machine].service.is_reachable() {
+            return;
+        }
+        let boot = self.cluster[machine].process.boot;
+        let state = &mut self.clients.all[client as usize];
+        let is_current = state.attempt == attempt && state.open.is_some();
+        let stale_connection = state.machine == machine && state.connected.is_some_and(|connected| connected != boot);
+        if !self.cluster[machine].is_up() || stale_connection {
+            // Who had a connection cannot know when it broke.
+            let answer = if state.connected.is_some() { Answer::Reset } else { Answer::Refused };
+            self.answer(client, attempt, machine, answer);
+            return;
+        }
+        if is_current {
+            let open = state.open.as_mut().expect("it is current");
+            open.may_have_happened = true;
+            state.connected = Some(boot);
+        }
+        self.run.begin(8, Some(machine));
+        self.run.record.number(u64::from(client));
+        let host = &mut self.cluster[machine];
+        let call = host.service.new_call();
+        host.service.calls.insert(call, Caller { client, attempt, arrived_at: self.run.now() });
+        self.run.record.say(|| format!("call {call} of c{client}"));
+        let applied = self.cluster[machine].process.status.applied;
+        self.run.observe(Observation::Asks { caller: &caller, what: Asked::Call { op, applied } });
+        if self.reads_unconfirmed(machine, call, &caller, &request) {
+            return;
+        }
+        let host = &self.cluster[machine];
+        let wait = std::time::Duration::from_nanos(self.run.plan.workload.timeout_ns);
+        let deadline = host.clock.local(self.run.now()) + wait;
+        self.step(machine, Input::CallBy { caller, call, deadline, request });
+    }
+
+    /// Half of the reads that ask for no confirmation are answered from the published view beside the node, as a
+    /// server with many threads does. Says whether this is one.
+    fn reads_unconfirmed(&mut self, machine: MachineId, call: CallId, caller: &api::Caller, request: &Request) -> bool {
+        let Request::Range(range) = request else { return false };
+        let host = &self.cluster[machine];
+        let Some(node) = &host.process.node else { return false };
+        let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now()]);
+        if !range.serializable || host.process.status.phase != Phase::Serving || permille(draw, 500) {
+            return false;
+        }
+        let config = &self.run.plan.nodes[machine];
+        let result = match validate(request, &Limits::of(config)).and_then(|()| node.view().permits(caller, request)) {
+            Ok(()) => {
+                let header = ResponseHeader {
+                    cluster_id: config.cluster_id.0,
+                    member_id: config.node_id.0,
+                    raft_term: host.process.status.term.0,
+                    ..Default::default()
+                };
+                let (request, view) = (ReadRequest::Range(range.clone()), node.view());
+                let read = Box::new(PendingRead { request, view, header });
+                let event = Event::ReadDue { machine, boot: host.process.boot, call, read };
+                self.run.after(below(nth(draw, 0), 300_000), event);
+                return true;
+            }
+            Err(status) => Err(status),
+        };
+        self.run.record.answer(&result);
+        self.reply(machine, call, Answer::Result(Box::new(result)));
+        true
+    }
+
+    /// A member answers a call.
+    pub(in crate::world) fn reply(&mut self, machine: MachineId, call: CallId, answer: Answer) {
+        if let Some(caller) = self.cluster[machine].service.calls.remove(call) {
+            self.answer(caller.client, caller.attempt, machine, answer);
+        } else if let Answer::Result(result) = answer {
+            self.conversation_is_answered(machine, call, result);
+        }
+    }
+
+    /// An answer goes to its client.
+    fn answer(&mut self, client: u32, attempt: u64, machine: MachineId, answer: Answer) {
+        let delay_ns = self.clients.delay_ns(&self.run, client, machine, 1);
+        let from = self.cluster.departure(machine, self.run.now(), delay_ns);
+        self.run.after(delay_ns, Event::Answer { client, attempt, from, answer });
+    }
+
+    /// A member learns that a client waits no longer.
+    pub(in crate::world) fn hangup_arrives(&mut self, machine: MachineId, client: u32, attempt: u64) {
+        let is_it = |caller: &Caller| (caller.client, caller.attempt) == (client, attempt);
+        let found = self.cluster[machine].service.calls.iter().find(|(_, caller)| is_it(caller));
+        if let Some(call) = found.map(|(call, _)| call) {
+            self.cluster[machine].service.calls.remove(call);
+            self.run.begin(9, Some(machine));
+            self.run.record.number(call.0);
+            self.step(machine, Input::Cancel { call });
+        }
+    }
+
+    /// A member's process ends: its clients notice, if its machine is still there to tell them.
+    pub(in crate::world) fn break_connections(&mut self, machine: MachineId, tells: bool) {
+        let calls: Vec<Caller> = self.cluster[machine].service.calls.iter().map(|(_, caller)| *caller).collect();
+        let streams: Vec<(usize, u64)> = self.cluster[machine].service.streams.values().copied().collect();
+        if tells {
+            for Caller { client, attempt, .. } in calls {
+                self.answer(client, attempt, machine, Answer::Reset);
+            }
+        }
+        let notice = tells && self.cluster[machine].service.is_reachable();
+        for (session, generation) in streams {
+            self.client_side().break_stream(session, generation, notice);
+        }
+        self.break_conversations(machine, tells);
+    }
+}

@@ -1,0 +1,42 @@
+//! What faults do to a machine at present: they keep it down, or let it stand still.
+
+use std::collections::VecDeque;
+
+use crate::world::event::Event;
+use crate::world::faults::crash_trigger::Ambush;
+
+/// The faults on a machine, by what they do.
+#[derive(Debug, Default)]
+pub(in crate::world) struct Trouble {
+    /// How many keep its member paused.
+    pauses: u32,
+    /// What happens to the member while it stands still.
+    pub deferred: VecDeque<Event>,
+    /// How many keep the member down.
+    pub downs: u32,
+    /// A crash that waits for the member to do something.
+    pub ambush: Option<Ambush>,
+}
+
+impl Trouble {
+    pub fn is_paused(&self) -> bool {
+        self.pauses > 0
+    }
+
+    /// One fault more lets it stand still.
+    pub fn pause(&mut self) {
+        self.pauses += 1;
+    }
+
+    /// One fault less does. Says whether it was the last one.
+    pub fn unpause(&mut self) -> bool {
+        self.pauses -= 1;
+        self.pauses == 0
+    }
+
+    /// Forgets what was to happen to a process that is dead.
+    pub fn forget(&mut self) {
+        self.deferred.clear();
+        self.ambush = None;
+    }
+}

@@ -1,0 +1,55 @@
+//! One machine, in groups: its clock, its disk, the member that runs on it, whom that serves, and what faults do to it.
+
+mod active_faults;
+mod disk;
+mod process;
+mod service;
+mod wakeups;
+
+use active_faults::Trouble;
+use disk::Drive;
+use process::Process;
+pub(in crate::world) use service::Caller;
+use service::Service;
+use wakeups::Wakeups;
+
+use crate::clock::Clock;
+
+pub(in crate::world) struct Host {
+    pub clock: Clock,
+    pub process: Process,
+    pub wakeups: Wakeups,
+    pub drive: Drive,
+    pub service: Service,
+    pub trouble: Trouble,
+}
+
+impl Host {
+    pub fn new(rate_ppm: u64) -> Host {
+        Host {
+            clock: Clock::new(0, 0, rate_ppm),
+            process: Process::default(),
+            wakeups: Wakeups::default(),
+            drive: Drive::default(),
+            service: Service::default(),
+            trouble: Trouble::default(),
+        }
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.process.is_up()
+    }
+
+    /// Whether its member refuses to start on what its disk has become.
+    pub fn refuses(&self) -> bool {
+        self.drive.damages.refusal.is_some()
+    }
+
+    /// Forgets what a dead process forgets.
+    pub fn die(&mut self, now: u64) {
+        self.process.die(now);
+        self.wakeups.forget();
+        self.service.end();
+        self.trouble.forget();
+    }
+}

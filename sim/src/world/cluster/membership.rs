@@ -1,0 +1,93 @@
+//! Who belongs to the cluster, and on which machines members live: they come and go.
+//!
+//! Each member has a machine of its own for life. A machine is free until the cluster has a member for it, and is left
+//! for good when that member was removed.
+
+use detcd_core::types::{LogIndex, NodeId};
+use detcd_core::{NodeStatus, StoreView};
+
+use crate::machine::{MachineId, PerMachine};
+use crate::members::Members;
+
+/// What a machine is to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::world) enum Seat {
+    /// Nobody has lived there yet.
+    Free,
+    /// The cluster has a member for it, which is started soon.
+    Expected,
+    /// A member lives there, or is down.
+    Taken,
+    /// Its member was removed, and knows it.
+    Left,
+}
+
+/// The members, as that one knows them that has applied most.
+#[derive(Debug)]
+pub(in crate::world) struct Roster {
+    pub seats: PerMachine<Seat>,
+    known_at: LogIndex,
+    pub voters: Vec<MachineId>,
+    pub learners: Vec<MachineId>,
+    removed: PerMachine<bool>,
+}
+
+impl Roster {
+    /// That of so many founders, on the first of `machines`.
+    pub fn of_founders(founders: usize, machines: usize) -> Roster {
+        let seat = |machine: MachineId| if machine.place() < founders { Seat::Taken } else { Seat::Free };
+        Roster {
+            seats: PerMachine::new(machines, seat),
+            known_at: LogIndex(0),
+            voters: MachineId::first(founders).collect(),
+            learners: Vec::new(),
+            removed: PerMachine::new(machines, |_| false),
+        }
+    }
+
+    /// Whether a member that was changed by a step may know better.
+    pub fn may_learn(&self, before: &NodeStatus, now: &NodeStatus) -> bool {
+        before.members != now.members && now.applied > self.known_at
+    }
+
+    /// A member knows the cluster so. Gives the machines for which there are members now, and were none before.
+    pub fn learn(&mut self, members: &Members, view: &StoreView) -> Vec<MachineId> {
+        self.known_at = view.applied();
+        let machine = |id: u64| members.machine_of(NodeId(id)).expect("members are added for machines that there are");
+        let listed = |learn| view.members().filter(move |member| member.is_learner == learn);
+        self.voters = listed(false).map(|member| machine(member.id)).collect();
+        self.learners = listed(true).map(|member| machine(member.id)).collect();
+        for gone in self.removed.machines() {
+            self.removed[gone] = view.has_removed(members.on(gone));
+        }
+        let new = self.listed().filter(|machine| self.seats[*machine] == Seat::Free).collect::<Vec<_>>();
+        new.iter().for_each(|machine| self.seats[*machine] = Seat::Expected);
+        new
+    }
+
+    /// The machines of all members.
+    pub fn listed(&self) -> impl Iterator<Item = MachineId> + '_ {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+
+    /// Whether the cluster has a member on this machine.
+    pub fn lists(&self, machine: MachineId) -> bool {
+        self.listed().any(|listed| listed == machine)
+    }
+
+    /// Whether the member on this machine was removed.
+    pub fn has_removed(&self, machine: MachineId) -> bool {
+        self.removed[machine]
+    }
+
+    /// The machines on which somebody lives, in order.
+    pub fn taken(&self) -> Vec<MachineId> {
+        self.seats.by_machine().filter(|(_, seat)| **seat == Seat::Taken).map(|(machine, _)| machine).collect()
+    }
+
+    /// The first machine that is free, and for which there was never a member.
+    pub fn free(&self) -> Option<MachineId> {
+        let is_free = |machine: &MachineId| self.seats[*machine] == Seat::Free && !self.removed[*machine];
+        self.seats.machines().find(is_free)
+    }
+}

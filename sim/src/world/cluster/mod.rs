@@ -1,0 +1,145 @@
+//! The machines, the members that live on them, and the links between them: who leads, and who reaches whom.
+
+mod client_requests;
+pub(super) mod host;
+mod membership;
+mod reads;
+mod reconfiguration;
+pub(super) mod start_stop;
+mod step;
+mod timers;
+mod watch_streams;
+
+use std::ops::{Index, IndexMut};
+
+use detcd_core::types::NodeId;
+use detcd_core::{Phase, Role};
+
+use crate::machine::{MachineId, PerMachine};
+use crate::members::Members;
+use crate::network::Network;
+use crate::plan::Plan;
+use crate::weather::Weather;
+use crate::world::event::Departure;
+use host::Host;
+use membership::Roster;
+
+/// The simulated cluster.
+pub(super) struct Cluster {
+    pub hosts: PerMachine<Host>,
+    pub members: Members,
+    pub roster: Roster,
+    pub network: Network,
+}
+
+impl Index<MachineId> for Cluster {
+    type Output = Host;
+
+    fn index(&self, machine: MachineId) -> &Host {
+        &self.hosts[machine]
+    }
+}
+
+impl IndexMut<MachineId> for Cluster {
+    fn index_mut(&mut self, machine: MachineId) -> &mut Host {
+        &mut self.hosts[machine]
+    }
+}
+
+impl Cluster {
+    /// One in which nobody is up yet.
+    pub fn new(plan: &Plan, weather: Weather) -> Cluster {
+        let machines = plan.nodes.count();
+        Cluster {
+            hosts: plan.clock_ppm.iter().map(|rate_ppm| Host::new(*rate_ppm)).collect(),
+            members: Members::simulated(machines),
+            roster: Roster::of_founders(plan.founders, machines),
+            network: Network::new(weather, plan.links, machines),
+        }
+    }
+
+    /// The names of all machines on which members live.
+    pub fn machines(&self) -> impl Iterator<Item = MachineId> + Clone + use<> {
+        self.roster.taken().into_iter()
+    }
+
+    /// One of them.
+    pub fn drawn(&self, draw: u64) -> MachineId {
+        let taken = self.roster.taken();
+        taken[MachineId::drawn(draw, taken.len()).place()]
+    }
+
+    /// The one so many places behind `machine` among them, where the first comes after the last.
+    pub fn behind(&self, machine: MachineId, places: usize) -> MachineId {
+        let taken = self.roster.taken();
+        let place = taken.iter().position(|other| *other == machine).unwrap_or(0);
+        taken[(place + places) % taken.len()]
+    }
+
+    /// The machine of a member that another one speaks to.
+    pub fn machine_of(&self, member: NodeId) -> MachineId {
+        self.members.machine_of(member).expect("members speak to members")
+    }
+
+    /// Whether the member on one machine knows that the one on the other was removed.
+    pub fn knows_removed(&self, machine: MachineId, other: MachineId) -> bool {
+        let node = self[machine].process.node.as_ref();
+        node.is_some_and(|node| node.view().has_removed(self.members.on(other)))
+    }
+
+    /// A departure from a member's present life after a small part of a journey of `journey_ns`.
+    pub fn departure(&self, machine: MachineId, now: u64, journey_ns: u64) -> Departure {
+        Departure { machine, boot: self[machine].process.boot, at: now + journey_ns / 16 }
+    }
+
+    /// The machine whose member leads in the newest term, if there is one.
+    pub fn leader(&self) -> Option<MachineId> {
+        let status = |machine: &MachineId| &self[*machine].process.status;
+        self.machines()
+            .filter(|machine| status(machine).role == Role::Leader)
+            .max_by_key(|machine| status(machine).term)
+    }
+
+    /// Whether so many voters are a quorum.
+    pub fn is_majority(&self, count: usize) -> bool {
+        count > self.roster.voters.len() / 2
+    }
+
+    /// Whether the voters that count are a quorum.
+    pub fn is_quorum(&self, counts: impl Fn(MachineId) -> bool) -> bool {
+        self.is_majority(self.roster.voters.iter().filter(|machine| counts(**machine)).count())
+    }
+
+    /// The healthy voters that reach a quorum of healthy ones, themselves included.
+    pub fn reaching_quorum(&self) -> Vec<MachineId> {
+        let voters = self.roster.voters.iter().copied();
+        let healthy: Vec<MachineId> = voters.filter(|machine| self.is_healthy(*machine)).collect();
+        let reached =
+            |machine: MachineId| healthy.iter().filter(|other| self.reach_each_other(machine, **other)).count();
+        healthy.iter().copied().filter(|machine| self.is_majority(reached(*machine))).collect()
+    }
+
+    /// Whether some quorum of healthy voters reach each other, all of them.
+    pub fn has_clique(&self) -> bool {
+        let voters = &self.roster.voters;
+        (0..1u32 << voters.len()).filter(|set| self.is_majority(set.count_ones() as usize)).any(|set| {
+            let within = (0..voters.len()).filter(|place| set & 1 << place != 0);
+            let members: Vec<MachineId> = within.map(|place| voters[place]).collect();
+            let all_reach = |one: &MachineId| members.iter().all(|other| self.reach_each_other(*one, *other));
+            members.iter().all(|machine| self.is_healthy(*machine)) && members.iter().all(all_reach)
+        })
+    }
+
+    /// Whether every voter is healthy and reaches a quorum.
+    pub fn is_ring_like(&self) -> bool {
+        self.reaching_quorum().len() == self.roster.voters.len()
+    }
+
+    fn is_healthy(&self, machine: MachineId) -> bool {
+        self[machine].is_up() && self[machine].process.status.phase == Phase::Serving
+    }
+
+    fn reach_each_other(&self, one: MachineId, other: MachineId) -> bool {
+        one == other || !self.network.is_cut(one, other) && !self.network.is_cut(other, one)
+    }
+}

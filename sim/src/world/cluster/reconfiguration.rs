@@ -1,0 +1,118 @@
+//! Members are added, started, promoted and removed, by clients and whoever runs the machines.
+
+use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::{Input, Member};
+
+use super::membership::Seat;
+use super::start_stop::Death;
+use crate::machine::MachineId;
+use crate::mark::Mark;
+use crate::weather::{Domain, below, nth, permille};
+use crate::world::World;
+use crate::world::clients::ClientSide;
+use crate::world::event::Event;
+
+const MS: u64 = 1_000_000;
+/// How long it takes until somebody starts a member that was added, at most.
+const STARTED_WITHIN_MS: u64 = 2_000;
+
+impl ClientSide<'_, '_> {
+    /// What a client wants of the members that there are: the cluster is to have another size, or other members.
+    pub(in crate::world) fn change_of_members(&self, draw: u64) -> Option<Request> {
+        let (roster, spec) = (&self.cluster.roster, self.run.plan.members.as_ref()?);
+        let (size, wanted) = (roster.listed().count() as u64, spec.size.pick(nth(draw, 0)));
+        let number = |machine: &MachineId| machine.number();
+        let pick =
+            |machines: &[MachineId], n| machines.get(below(nth(draw, n), machines.len() as u64) as usize).map(number);
+        if let Some(id) = pick(&roster.learners, 1).filter(|_| permille(nth(draw, 2), 600)) {
+            return Some(Request::MemberPromote(pb::MemberPromoteRequest { id }));
+        }
+        if size > wanted || size == wanted && permille(nth(draw, 3), 500) {
+            let listed: Vec<MachineId> = roster.listed().collect();
+            // Whoever is down for good goes first, if somebody looks.
+            let lost = listed.iter().find(|machine| self.cluster[**machine].refuses()).map(number);
+            let id = lost.filter(|_| permille(nth(draw, 4), 700)).or(pick(&listed, 5))?;
+            return Some(Request::MemberRemove(pb::MemberRemoveRequest { id }));
+        }
+        let id = roster.free()?.number();
+        let is_learner = permille(nth(draw, 6), spec.learners_permille.into());
+        let peer_ur_ls = vec![format!("http://m{id}.sim:2380")];
+        Some(Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner, id }))
+    }
+}
+
+impl World<'_> {
+    /// The member on this machine knows other members than before its last step.
+    pub(in crate::world) fn roster_changes(&mut self, machine: MachineId) {
+        let view = self.cluster[machine].process.node.as_ref().expect("it has just stepped").view();
+        let new = self.cluster.roster.learn(&self.cluster.members, &view);
+        drop(view);
+        for machine in new {
+            let draw = self.run.weather.draw(Domain::Client, &[machine.word(), 7]);
+            self.run.after(below(draw, STARTED_WITHIN_MS * MS), Event::Join { machine });
+        }
+        self.core_changes();
+    }
+
+    /// Somebody starts a member that was added, and tells it who the others are, as one of them knows it.
+    pub(in crate::world) fn join(&mut self, machine: MachineId) {
+        if !self.cluster.roster.lists(machine) {
+            // It was removed before it ever came.
+            return;
+        }
+        let own = self.cluster.members.on(machine);
+        let told = self.cluster.machines().find_map(|other| {
+            let view = self.cluster[other].process.node.as_ref()?.view();
+            let members: Vec<Member> = view.members().map(Member::from).collect();
+            members.iter().any(|member| member.id == own).then_some(members)
+        });
+        let Some(mut members) = told else {
+            self.run.after(STARTED_WITHIN_MS / 4 * MS, Event::Join { machine });
+            return;
+        };
+        members.iter_mut().filter(|member| member.id == own).for_each(|member| member.name = machine.to_string());
+        self.run.plan.nodes[machine].members = members;
+        self.cluster.roster.seats[machine] = Seat::Taken;
+        self.run.mark(Mark::MemberJoined);
+        self.start(machine, 0);
+    }
+
+    /// A member hears from one that was removed, and tells it so instead of taking what it says. That is the network's.
+    pub(in crate::world) fn dismiss(&mut self, removed: MachineId, by: MachineId) {
+        let draw = self.run.weather.draw(Domain::Message, &[removed.word(), by.word(), self.run.now(), 1]);
+        self.run.after(MS + below(draw, 20 * MS), Event::Dismissed { machine: removed, by });
+    }
+
+    /// A member is told that it was removed, if it can be.
+    pub(in crate::world) fn dismissed(&mut self, machine: MachineId, by: MachineId) {
+        if self.cluster[machine].is_up() && !self.cluster.network.is_cut(by, machine) {
+            self.run.begin(28, Some(machine));
+            let by = self.cluster.members.on(by);
+            self.step(machine, Input::Removed { by });
+        }
+    }
+
+    /// Whoever removed a member ends it if it is still there when all others know: if those that it knew are gone, too,
+    /// nobody tells it.
+    pub(in crate::world) fn end_removed(&mut self) {
+        for machine in self.cluster.machines() {
+            if !self.cluster.roster.has_removed(machine) {
+                continue;
+            }
+            let mut voters = self.cluster.roster.voters.iter().filter(|voter| !self.cluster[**voter].refuses());
+            if voters.all(|voter| self.cluster.knows_removed(*voter, machine)) {
+                self.leaves(machine);
+            }
+        }
+    }
+
+    /// The member says that it was removed, and goes for good.
+    pub(in crate::world) fn leaves(&mut self, machine: MachineId) {
+        self.run.record.say(|| format!("{machine} leaves the cluster"));
+        self.run.mark(Mark::MemberLeft);
+        self.cluster.roster.seats[machine] = Seat::Left;
+        self.kill(machine, Death::Process);
+        self.core_changes();
+    }
+}

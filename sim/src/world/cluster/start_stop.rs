@@ -1,0 +1,138 @@
+//! Members start on what their disks hold, and go down: by a fault, when asked to, or by themselves.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use detcd_core::{HaltReason, Input, Node, Outputs};
+
+use super::membership::Seat;
+use crate::check::ViolationKind;
+use crate::clock::Clock;
+use crate::describe;
+use crate::machine::MachineId;
+use crate::mark::Mark;
+use crate::observe::Observation;
+use crate::weather::{Domain, below, nth};
+use crate::world::World;
+
+const MS: u64 = 1_000_000;
+
+/// How a member goes down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::world) enum Death {
+    /// The machine loses power: what was not synced is at the mercy of the weather.
+    Power,
+    /// The process dies; the operating system keeps what it wrote.
+    Process,
+}
+
+impl World<'_> {
+    /// Starts the member on what its disk holds, unless it is up, or was started since this was planned.
+    pub(in crate::world) fn start(&mut self, machine: MachineId, boot: u32) {
+        let is_there = self.cluster.roster.seats[machine] == Seat::Taken;
+        let host = &mut self.cluster[machine];
+        if host.is_up() || host.trouble.downs > 0 || host.process.boot != boot || !is_there {
+            return;
+        }
+        host.process.boot += 1;
+        let draw = self.run.weather.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
+        let rate_ppm = self.run.plan.clock_ppm[machine];
+        // A clock starts anywhere: its reading means nothing.
+        host.clock = Clock::new(self.run.now(), below(draw, 1_000_000 * MS), rate_ppm);
+        let mut config = self.run.plan.nodes[machine].clone();
+        config.seed = nth(config.seed, u64::from(host.process.boot));
+        let (listing, now) = (host.drive.disk.listing(), host.clock.local(self.run.now()));
+        self.run.begin(6, Some(machine));
+        self.run.record.number(u64::from(host.process.boot));
+        for (name, size) in &listing.files {
+            self.run.record.bytes(name.as_bytes());
+            self.run.record.number(*size);
+        }
+        self.run.record.say(|| format!("starts on {} files", listing.files.len()));
+        self.run.observe(Observation::Opened { machine });
+        let mut out = Outputs::default();
+        match catch_unwind(AssertUnwindSafe(|| Node::open(config, listing, now, &mut out))) {
+            Ok(node) => {
+                self.cluster[machine].process.node = Some(node);
+                self.stepped(machine, &mut out);
+                self.cluster.hint_peers(&mut self.run, machine, true);
+            }
+            Err(payload) => {
+                let why = describe::panic(&*payload);
+                self.run.fail(ViolationKind::Crash, "no-panic", format!("{machine} panicked when opened: {why}"));
+            }
+        }
+    }
+
+    /// The member goes down, if it is up. Its machine loses power even if its process was down before.
+    pub(in crate::world) fn kill(&mut self, machine: MachineId, death: Death) {
+        let draw = self.run.weather.draw(Domain::Crash, &[machine.word(), self.run.now()]);
+        let odds = self.run.plan.disk.crash;
+        if !self.cluster[machine].is_up() {
+            if death == Death::Power {
+                self.cluster[machine].drive.disk.crash(odds, draw);
+            }
+            return;
+        }
+        self.run.record.say(|| format!("{machine} dies ({death:?})"));
+        self.break_connections(machine, death == Death::Process);
+        let host = &mut self.cluster[machine];
+        host.die(self.run.now());
+        if death == Death::Power {
+            host.drive.disk.crash(odds, draw);
+        }
+        self.run.observe(Observation::Crashed { machine });
+        self.cluster.hint_peers(&mut self.run, machine, false);
+        self.core_changes();
+    }
+
+    /// The member has stopped cleanly: its process ends by itself.
+    pub(in crate::world) fn stopped(&mut self, machine: MachineId) {
+        if self.cluster[machine].process.is_stopping {
+            // Effects of the same step that come after this one find nobody, as they should.
+            self.kill(machine, Death::Process);
+        } else {
+            self.run.fail(ViolationKind::Crash, "no-halt", format!("{machine} stopped without being asked"));
+        }
+    }
+
+    /// The member says that it must not go on. It may, if its disk has failed.
+    pub(in crate::world) fn halted(&mut self, machine: MachineId, reason: &HaltReason) {
+        if let HaltReason::Damaged { file, offset, .. } = reason
+            && self.cluster[machine].drive.damages.are_there()
+        {
+            self.refused(machine, reason, (file, *offset));
+            return;
+        }
+        if *reason == HaltReason::Removed {
+            if !self.cluster.roster.has_removed(machine) && self.cluster.knows_removed(machine, machine) {
+                // It is the first that has applied it.
+                self.roster_changes(machine);
+            }
+            if self.cluster.roster.has_removed(machine) {
+                return self.leaves(machine);
+            }
+        }
+        let is_told = matches!(reason, HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. });
+        if is_told && self.cluster[machine].drive.damages.is_emptied {
+            self.refused_as_emptied(machine, reason);
+            return;
+        }
+        let is_excused = matches!(reason, HaltReason::Disk { .. }) && self.cluster[machine].process.has_disk_failed;
+        if is_excused {
+            self.run.record.say(|| format!("{machine} halts: {reason}"));
+            self.run.mark(Mark::HaltedOverDisk);
+            self.halted_over_disk(machine);
+        } else {
+            self.run.fail(ViolationKind::Crash, "no-halt", format!("{machine} halted: {reason}"));
+        }
+    }
+
+    /// The member is asked to stop, as an operator asks.
+    pub(in crate::world) fn ask_to_stop(&mut self, machine: MachineId) {
+        if self.cluster[machine].is_up() && !self.cluster[machine].process.is_stopping {
+            self.cluster[machine].process.is_stopping = true;
+            self.step(machine, Input::HandOn);
+            self.step(machine, Input::Stop);
+        }
+    }
+}

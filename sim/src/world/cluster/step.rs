@@ -1,0 +1,232 @@
+//! Stepping a node through its door and performing what comes out.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use detcd_core::types::DiskOp;
+use detcd_core::{DiskAction, DiskReply, Effect, Input, NodeStatus, Outputs, Phase, StoreView};
+
+use crate::check::ViolationKind;
+use crate::describe;
+use crate::disk::Durable;
+use crate::machine::MachineId;
+use crate::observe::{Notes, Observation};
+use crate::report::MessageKey;
+use crate::weather::{Domain, below, nth, permille};
+use crate::world::World;
+use crate::world::event::{Answer, Departure, DiskAnswer, Event, PendingRead};
+
+impl World<'_> {
+    /// The node takes one input; what comes out is performed, or planned.
+    pub(in crate::world) fn step(&mut self, machine: MachineId, input: Input) {
+        let host = &mut self.cluster.hosts[machine];
+        let Some(node) = host.process.node.as_mut() else { return };
+        let local = host.clock.local(self.run.now());
+        let mut out = std::mem::take(&mut self.outputs);
+        out.clear();
+        self.run.record.say(|| describe::input(&input, &self.cluster.members));
+        match catch_unwind(AssertUnwindSafe(|| node.step(local, input, &mut out))) {
+            Ok(()) => self.stepped(machine, &mut out),
+            Err(payload) => {
+                let why = describe::panic(&*payload);
+                self.run.fail(ViolationKind::Crash, "no-panic", format!("{machine} panicked: {why}"));
+            }
+        }
+        self.outputs = out;
+    }
+
+    /// Tells the observers, performs the effects. There is one thread, so that the view need not be kept to be public
+    /// from here on: who reads asks the node for it, and finds it as this step left it.
+    pub(in crate::world) fn stepped(&mut self, machine: MachineId, out: &mut Outputs) {
+        let host = &mut self.cluster[machine];
+        let node = host.process.node.as_ref().expect("only a living node steps");
+        let (view, status) = (node.view(), node.status());
+        let is_idle = out.notes.is_empty() && host.process.stands(&status, &view);
+        self.run.record.status(&status);
+        self.run.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
+        let notes = if is_idle { Notes::of_idle_step() } else { Notes::new(&out.notes) };
+        if !is_idle {
+            self.changed(machine, notes, &status, &view);
+        }
+        self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
+        self.perform_all(machine, out);
+        self.cluster.plan_wakeup(&mut self.run, machine);
+    }
+
+    /// Learns from a step of a member that left it otherwise than it was.
+    fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
+        let host = &mut self.cluster[machine];
+        let was_serving = host.process.status.phase == Phase::Serving;
+        let may_know_others = self.cluster.roster.may_learn(&self.cluster.hosts[machine].process.status, status);
+        self.cluster[machine].process.stands_now(status, view);
+        if may_know_others {
+            self.roster_changes(machine);
+        }
+        if status.commit > self.progress.newest {
+            self.progress.progressed(&mut self.run, &self.cluster, status.commit);
+        }
+        if (status.phase == Phase::Serving) != was_serving {
+            self.core_changes();
+        }
+        match status.phase {
+            Phase::Serving => self.cluster[machine].drive.damages.may_lack = false,
+            Phase::Repairing => self.repairs(machine),
+            _ => {}
+        }
+        self.run.tally.note_leader(status);
+        self.run.witness_revisions(machine, view);
+        self.run.witness_compactions(notes.with_rare());
+        self.run.witness_users(notes.with_rare(), view);
+        let (now, calls) = (self.run.now(), &self.cluster[machine].service.calls);
+        self.run.tally.rare.learn_notes(now, notes.with_rare(), calls);
+        self.run.record.notes(notes.all(), &self.cluster.members);
+    }
+
+    /// Performs an effect, or plans its being performed.
+    pub(in crate::world) fn perform(&mut self, machine: MachineId, effect: Effect) {
+        match effect {
+            Effect::Send { to, frame, .. } => self.send(machine, self.cluster.machine_of(to), frame),
+            Effect::Reply { call, result } => self.reply(machine, call, Answer::Result(Box::new(result))),
+            Effect::Read { call, request, view, header } => {
+                let boot = self.cluster[machine].process.boot;
+                let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), call.0]);
+                let wait_ns = if permille(draw, 20) { below(nth(draw, 0), 50_000_000) } else { below(draw, 200_000) };
+                let read = Box::new(PendingRead { request, view, header });
+                self.run.after(wait_ns, Event::ReadDue { machine, boot, call, read });
+            }
+            Effect::Push { stream, batch } => self.push(machine, stream, batch),
+            Effect::EndStream { stream, status } => self.end_stream(machine, stream, status),
+            Effect::Disk { op, action } => self.disk(machine, op, action),
+            Effect::Hash(work) => {
+                let boot = self.cluster[machine].process.boot;
+                let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), work.id.0, 2]);
+                // Of a long history it takes so long that other compactions come meanwhile.
+                let wait_ns =
+                    if permille(draw, 50) { below(nth(draw, 0), 5_000_000_000) } else { below(draw, 1_000_000) };
+                self.run.after(wait_ns, Event::HashDue { machine, boot, work: Box::new(work) });
+            }
+            Effect::Discard(garbage) => drop(garbage),
+            Effect::Stopped => self.stopped(machine),
+            Effect::Halt(reason) => self.halted(machine, &reason),
+        }
+    }
+
+    fn send(&mut self, from: MachineId, to: MachineId, frame: bytes::Bytes) {
+        self.run.tally.messages += 1;
+        let (fate, position) = self.cluster.network.fate(from, to, self.run.now());
+        if let Some(fates) = &mut self.run.tally.fates {
+            fates.insert(MessageKey { from, to, ms: self.run.time.now() / 1_000_000, position }, fate);
+        }
+        if fate.lost || self.cluster.network.is_cut(from, to) {
+            self.message_is_lost(from, to);
+            self.run.record.fact(|facts| facts.lost.push(to));
+            self.run.record.say(|| "which is lost".into());
+            return;
+        }
+        let departure = self.cluster.departure(from, self.run.now(), fate.delay_ns);
+        if fate.doubled {
+            let echo_ns = fate.delay_ns + self.cluster.network.echo_delay_ns(from, to, self.run.now(), fate);
+            let again = Event::Frame { from: departure, to, frame: frame.clone() };
+            self.run.after(echo_ns, again);
+        }
+        self.run.after(fate.delay_ns, Event::Frame { from: departure, to, frame });
+    }
+
+    pub(in crate::world) fn frame_arrives(&mut self, from: Departure, to: MachineId, frame: bytes::Bytes) {
+        let arrives = self.cluster[to].is_up()
+            && self.cluster[from.machine].process.let_go(&from)
+            && !self.cluster.network.is_cut(from.machine, to);
+        if arrives && self.lost_message.take_if(|event| *event == self.run.record.events + 1).is_none() {
+            self.run.begin(1, Some(to));
+            self.run.record.fact(|facts| (facts.from, facts.frame) = (Some(from.machine), Some(frame.clone())));
+            // What the frame says was rolled in when it was sent.
+            self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
+            if self.cluster.roster.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
+                return self.dismiss(from.machine, to);
+            }
+            self.step(to, Input::Peer { from: self.cluster.members.on(from.machine), frame });
+        }
+    }
+
+    pub(in crate::world) fn hint_arrives(&mut self, machine: MachineId, peer: MachineId, up: bool) {
+        if self.cluster[machine].is_up()
+            && self.cluster[peer].is_up() == up
+            && !self.cluster.network.is_cut(peer, machine)
+        {
+            self.run.begin(2, Some(machine));
+            self.run.record.number(peer.word());
+            self.run.record.number(u64::from(up));
+            self.step(machine, Input::Link { peer: self.cluster.members.on(peer), up });
+        }
+    }
+
+    fn disk(&mut self, machine: MachineId, op: DiskOp, action: DiskAction) {
+        if self.cluster[machine].trouble.ambush.is_some() {
+            self.spring_ambush(machine, &action);
+        }
+        let host = &mut self.cluster[machine];
+        let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.weather);
+        let boot = host.process.boot;
+        let event = Event::DiskDone { machine, boot, op, reply: done.reply, durable: done.durable };
+        self.run.after(takes_ns, event);
+    }
+
+    pub(in crate::world) fn disk_done(
+        &mut self,
+        machine: MachineId,
+        boot: u32,
+        op: DiskOp,
+        result: DiskAnswer,
+        durable: Option<Durable>,
+    ) {
+        let host = &mut self.cluster[machine];
+        if !host.process.lives(boot) {
+            return;
+        }
+        if let Some(until) = host.drive.stalls(self.run.now()) {
+            host.drive.met.actions += 1;
+            let at = until + nth(op.0, self.run.now()) % 1_000_000;
+            self.run.at(at, Event::DiskDone { machine, boot, op, reply: result, durable });
+            return;
+        }
+        if let Some(durable) = &durable {
+            host.drive.disk.complete(durable);
+        }
+        if host.trouble.is_paused() {
+            let durable = durable.filter(|durable| matches!(durable, Durable::Dropped { .. }));
+            host.trouble.deferred.push_back(Event::DiskDone { machine, boot, op, reply: result, durable });
+            return;
+        }
+        let is_failed = matches!(durable, Some(Durable::Dropped { .. }));
+        if is_failed {
+            self.cluster[machine].process.has_disk_failed = true;
+        }
+        self.run.begin(3, Some(machine));
+        self.run.record.number(op.0);
+        match &result {
+            Ok(DiskReply::Done) => self.run.record.number(0),
+            Ok(DiskReply::Data(bytes)) => self.run.record.bytes(bytes),
+            Err(error) => self.run.record.bytes(format!("{error:?}").as_bytes()),
+        }
+        self.step(machine, Input::DiskDone { op, result });
+        if is_failed && self.cluster[machine].process.lives(boot) {
+            // What failed once is never known to be durable, whatever a second try says.
+            self.run.fail(ViolationKind::Safety, "no-halt", format!("{machine} went on after disk {op} had failed"));
+        }
+    }
+
+    pub(in crate::world) fn wake(&mut self, machine: MachineId, token: u64) {
+        let host = &mut self.cluster[machine];
+        if !host.wakeups.comes(token) {
+            return;
+        }
+        let Some(node) = host.process.node.as_ref() else { return };
+        let wakeup = node.next_wakeup();
+        if host.clock.local(self.run.now()) < wakeup.at {
+            self.cluster.plan_wakeup(&mut self.run, machine);
+            return;
+        }
+        self.run.begin(5, Some(machine));
+        self.run.record.say(|| format!("to {}", wakeup.why));
+        self.step(machine, Input::Wakeup);
+    }
+}

@@ -1,0 +1,91 @@
+//! When things happen to the members of a cluster: their wake-ups, by their own clocks; hints of their links; and what
+//! has to wait while they stand still.
+
+use std::collections::VecDeque;
+
+use super::Cluster;
+use crate::machine::MachineId;
+use crate::weather::{Domain, below};
+use crate::world::event::Event;
+use crate::world::run::Run;
+
+const MS: u64 = 1_000_000;
+/// A node that wants to be woken at once is woken this much later: time never stands still.
+const WAKE_STEP_NS: u64 = 1_000;
+
+impl Cluster {
+    /// Plans the wake-up that the node asks for, if it is earlier than the one that is planned.
+    pub fn plan_wakeup(&mut self, run: &mut Run<'_>, machine: MachineId) {
+        let host = &mut self[machine];
+        let Some(node) = host.process.node.as_ref() else { return };
+        let at = host.clock.when(node.next_wakeup().at);
+        if at == u64::MAX {
+            return;
+        }
+        if let Some((at, token)) = host.wakeups.plan(at.max(run.now() + WAKE_STEP_NS)) {
+            run.at(at, Event::Wake { machine, token });
+        }
+    }
+
+    /// The machine's clock runs at another rate from now on.
+    pub fn set_clock_rate(&mut self, run: &mut Run<'_>, machine: MachineId, rate_ppm: u64) {
+        let host = &mut self[machine];
+        host.clock.set_rate(run.now(), rate_ppm);
+        host.wakeups.plan_anew();
+        self.plan_wakeup(run, machine);
+    }
+
+    /// The machine's clock jumps ahead.
+    pub fn step_clock(&mut self, run: &mut Run<'_>, machine: MachineId, ahead_ns: u64) {
+        let host = &mut self[machine];
+        host.clock.step(run.now(), ahead_ns);
+        host.wakeups.plan_anew();
+        self.plan_wakeup(run, machine);
+    }
+
+    /// The member is woken when it is due again, unless another fault delays that.
+    pub fn wake_in_time(&mut self, run: &mut Run<'_>, machine: MachineId) {
+        if self[machine].wakeups.come_in_time(run.now()) {
+            self.plan_wakeup(run, machine);
+        }
+    }
+
+    /// Peers learn that a member came or went, if they can.
+    pub fn hint_peers(&self, run: &mut Run<'_>, machine: MachineId, up: bool) {
+        for peer in self.machines() {
+            let draw = run.weather.draw(Domain::Message, &[machine.word(), peer.word(), run.now()]);
+            let wait_ns = MS + below(draw, 50 * MS);
+            if peer != machine {
+                run.after(wait_ns, Event::LinkHint { machine: peer, peer: machine, up });
+            }
+            if peer != machine && up {
+                run.after(wait_ns, Event::LinkHint { machine, peer, up });
+            }
+        }
+    }
+
+    /// Where an event waits that would happen to a member which stands still; `None` if it may happen.
+    pub fn waiting_room(&mut self, event: &Event) -> Option<&mut VecDeque<Event>> {
+        let machine = match event {
+            Event::Wake { machine, .. }
+            | Event::ReadDue { machine, .. }
+            | Event::HashDue { machine, .. }
+            | Event::LinkHint { machine, .. }
+            | Event::Arrive { machine, .. }
+            | Event::Hangup { machine, .. }
+            | Event::StreamIn { machine, .. }
+            | Event::Conversation { machine, .. } => *machine,
+            Event::Frame { to, .. } => *to,
+            _ => return None,
+        };
+        let host = &mut self[machine];
+        (host.trouble.is_paused() && host.is_up()).then_some(&mut host.trouble.deferred)
+    }
+
+    /// The member goes on where it stood still.
+    pub fn resume(&mut self, run: &mut Run<'_>, machine: MachineId) {
+        while let Some(event) = self[machine].trouble.deferred.pop_front() {
+            run.at(run.now(), event);
+        }
+    }
+}

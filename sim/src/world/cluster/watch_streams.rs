@@ -1,0 +1,107 @@
+//! Watch streams at their member: what clients say on them, and what the member pushes.
+
+use detcd_core::api::Status;
+use detcd_core::proto::etcdserverpb::WatchRequest;
+use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_core::types::StreamId;
+use detcd_core::watch::WatchMessage;
+use detcd_core::{Input, StreamOp};
+
+use crate::machine::MachineId;
+use crate::world::World;
+use crate::world::event::{Event, StreamIn, WatchTimer, Word};
+
+fn is_creation(request: &WatchRequest) -> bool {
+    matches!(request.request_union, Some(RequestUnion::CreateRequest(_)))
+}
+
+impl World<'_> {
+    /// Something of a watching client arrives at its member.
+    pub(in crate::world) fn stream_in(&mut self, session: usize, generation: u64, machine: MachineId, what: StreamIn) {
+        if let StreamIn::Close(stream, boot) = what {
+            let host = &mut self.cluster[machine];
+            if host.process.boot == boot && host.service.streams.remove(&stream).is_some() {
+                self.run.begin(12, Some(machine));
+                self.run.record.number(stream.0);
+                self.step(machine, Input::Stream { stream, op: StreamOp::Close });
+            }
+            return;
+        }
+        let state = &mut self.clients.sessions[session];
+        if state.generation != generation || state.is_broken || !self.cluster[machine].service.is_reachable() {
+            return;
+        }
+        if !self.cluster[machine].is_up() {
+            let at = self.run.now() + self.run.watch_delay_ns(self.clients.sessions[session].client, machine, 1);
+            self.client_side().plan_timer(session, WatchTimer::Broken, at);
+            return;
+        }
+        match what {
+            StreamIn::Open(request) => self.stream_opens(session, machine, *request),
+            StreamIn::Request(request) => self.stream_op(session, machine, StreamOp::Request(*request)),
+            StreamIn::Credit(bytes) => self.stream_op(session, machine, StreamOp::Credit(bytes)),
+            StreamIn::Close(..) => unreachable!("closing is dealt with above"),
+        }
+    }
+
+    fn stream_opens(&mut self, session: usize, machine: MachineId, request: WatchRequest) {
+        let host = &mut self.cluster[machine];
+        let stream = host.service.new_stream();
+        let state = &mut self.clients.sessions[session];
+        host.service.streams.insert(stream, (session, state.generation));
+        state.stream = Some((stream, host.process.boot));
+        let is_healed = self.run.now() >= self.run.plan.heal_at;
+        let reads_singly = self.run.plan.workload.watch_read_ms.is_some() && !is_healed;
+        let credit = if reads_singly { 1 } else { state.first_credit(is_healed) };
+        for op in [StreamOp::Open, StreamOp::Credit(credit), StreamOp::Request(request)] {
+            self.stream_op(session, machine, op);
+        }
+    }
+
+    fn stream_op(&mut self, session: usize, machine: MachineId, op: StreamOp) {
+        let Some((stream, boot)) = self.clients.sessions[session].stream else { return };
+        let host = &self.cluster[machine];
+        if host.process.boot != boot || !host.service.streams.contains_key(&stream) {
+            return;
+        }
+        self.run.begin(13, Some(machine));
+        self.run.record.number(stream.0);
+        match &op {
+            StreamOp::Request(request) | StreamOp::RequestBy(_, request) => self.run.record.message(request),
+            StreamOp::Credit(bytes) => self.run.record.number(*bytes),
+            StreamOp::Open | StreamOp::Close => {}
+        }
+        let asks = matches!(&op, StreamOp::Request(request) if is_creation(request));
+        let op = match op {
+            StreamOp::Request(request) => StreamOp::RequestBy(self.clients.sessions[session].caller.clone(), request),
+            other => other,
+        };
+        self.step(machine, Input::Stream { stream, op });
+        if let (true, Some(node)) = (asks, &self.cluster[machine].process.node) {
+            self.clients.sessions[session].arrives(node.view().compacted());
+        }
+    }
+
+    /// A member writes to a stream.
+    pub(in crate::world) fn push(&mut self, machine: MachineId, stream: StreamId, batch: Vec<WatchMessage>) {
+        let Some((session, generation)) = self.cluster[machine].service.streams.get(&stream).copied() else {
+            return self.conversation_is_told(machine, stream, |stream| Word::Watched { stream, batch });
+        };
+        let state = &self.clients.sessions[session];
+        let delay_ns = self.run.watch_delay_ns(state.client, machine, 2);
+        let from = self.cluster.departure(machine, self.run.now(), delay_ns);
+        let at = (self.run.now() + delay_ns).max(self.clients.sessions[session].last_arrival + 1);
+        self.clients.sessions[session].last_arrival = at;
+        self.run.at(at, Event::StreamOut { session, generation, from, batch });
+    }
+
+    /// A member ends a stream.
+    pub(in crate::world) fn end_stream(&mut self, machine: MachineId, stream: StreamId, why: Status) {
+        let Some((session, generation)) = self.cluster[machine].service.streams.remove(&stream) else {
+            return self.conversation_is_told(machine, stream, |stream| Word::Interrupted { stream, why });
+        };
+        let at = self.clients.sessions[session].last_arrival.max(self.run.now()) + 1;
+        let from = self.cluster.departure(machine, self.run.now(), 0);
+        self.run.at(at, Event::StreamEnded { session, generation, from });
+    }
+}

@@ -1,0 +1,124 @@
+//! One crash at a chosen moment with a chosen outcome, beside the faults of the plan; and the moments that there are.
+//!
+//! A moment is before or after an effect of the member, within the step that gave it. The member has done everything
+//! before the moment: messages have left, even if their journey had not begun, and the disk has what was issued. Up to
+//! there the run is the one without the crash.
+
+use detcd_core::{Effect, Outputs};
+
+use crate::disk::Image;
+use crate::machine::MachineId;
+use crate::observe::Observation;
+use crate::options::{CrashPoint, Moment};
+use crate::world::World;
+use crate::world::event::Event;
+
+/// How long a member stays down after such a crash.
+const DOWN_NS: u64 = 150_000_000;
+
+/// The moments of one member, looked at one by one.
+#[derive(Debug)]
+pub(in crate::world) struct Sweep {
+    machine: MachineId,
+    number: u64,
+    what: What,
+}
+
+#[derive(Debug)]
+enum What {
+    /// Notes the moments from here to there.
+    Scout { from: u64, to: u64, moments: Vec<Moment> },
+    /// Crashes at a moment, and tells which one that was.
+    Strike { moment: u64, image: Image, struck: Option<Moment> },
+}
+
+impl Sweep {
+    pub fn scout(machine: MachineId, from: u64, to: u64) -> Sweep {
+        Sweep { machine, number: 0, what: What::Scout { from, to, moments: Vec::new() } }
+    }
+
+    pub fn strike(point: &CrashPoint) -> Sweep {
+        let what = What::Strike { moment: point.moment, image: point.image.clone(), struck: None };
+        Sweep { machine: point.machine, number: 0, what }
+    }
+
+    /// The moments that were noted; that at which the crash came.
+    pub fn into_moments(self) -> Vec<Moment> {
+        match self.what {
+            What::Scout { moments, .. } => moments,
+            What::Strike { struck, .. } => struck.into_iter().collect(),
+        }
+    }
+}
+
+impl World<'_> {
+    /// Performs the effects of a step, unless a crash comes between them.
+    pub(in crate::world) fn perform_all(&mut self, machine: MachineId, out: &mut Outputs) {
+        let swept = self.sweep.as_ref().is_some_and(|sweep| sweep.machine == machine);
+        // A step without effects leaves nothing that a crash could cut.
+        if swept && !out.effects.is_empty() && self.moment_comes(machine) {
+            return;
+        }
+        for effect in &mut out.effects {
+            self.run.record.effect(effect, &self.cluster.members);
+            let ends = matches!(effect, Effect::Stopped | Effect::Halt(_));
+            // Whatever stays in its place is dropped with the list. It is large, and so is moved but once.
+            self.perform(machine, std::mem::replace(effect, Effect::Stopped));
+            if swept && !ends && self.moment_comes(machine) {
+                break;
+            }
+        }
+        out.effects.clear();
+    }
+
+    /// A moment of a member that is swept; tells whether the member is dead now.
+    fn moment_comes(&mut self, machine: MachineId) -> bool {
+        let Some(mut sweep) = self.sweep.take() else { return false };
+        sweep.number += 1;
+        let died = self.look(machine, &mut sweep);
+        self.sweep = Some(sweep);
+        died
+    }
+
+    fn look(&mut self, machine: MachineId, sweep: &mut Sweep) -> bool {
+        match &mut sweep.what {
+            What::Scout { from, to, moments } => {
+                if (*from..*to).contains(&self.run.now()) && self.cluster[machine].is_up() {
+                    moments.push(self.moment(machine, sweep.number));
+                }
+                false
+            }
+            What::Strike { moment, image, struck } => {
+                if *moment != sweep.number || !self.cluster[machine].is_up() {
+                    return false;
+                }
+                *struck = Some(self.moment(machine, sweep.number));
+                self.crash_to(machine, image);
+                true
+            }
+        }
+    }
+
+    fn moment(&self, machine: MachineId, number: u64) -> Moment {
+        let unsynced = self.cluster[machine].drive.disk.unsynced(self.run.plan.disk.crash.grain_bytes);
+        Moment { number, at: self.run.now(), events: self.run.record.events, digest: self.run.record.digest, unsynced }
+    }
+
+    fn crash_to(&mut self, machine: MachineId, image: &[u64]) {
+        self.run.record.say(|| format!("{machine} loses power here"));
+        self.break_connections(machine, false);
+        let host = &mut self.cluster[machine];
+        host.die(self.run.now());
+        host.process.let_everything_go();
+        host.drive.disk.crash_to(image, self.run.plan.disk.crash.grain_bytes);
+        host.trouble.downs += 1;
+        self.run.observe(Observation::Crashed { machine });
+        self.cluster.hint_peers(&mut self.run, machine, false);
+        self.run.after(DOWN_NS, Event::PowerReturns { machine });
+    }
+
+    /// The member that lost power has it again.
+    pub(in crate::world) fn power_returns(&mut self, machine: MachineId) {
+        self.bring_up(machine);
+    }
+}

@@ -1,0 +1,90 @@
+//! Disks that do not keep what they promised, and members that refuse to start on them.
+
+use detcd_core::HaltReason;
+
+use super::nemesis::Struck;
+use crate::check::ViolationKind;
+use crate::disk::{Damage, MARKS_FILE};
+use crate::faults::Episode;
+use crate::machine::MachineId;
+use crate::mark::Mark;
+use crate::observe::Observation;
+use crate::weather::nth;
+use crate::world::World;
+use crate::world::cluster::host::Host;
+use crate::world::cluster::start_stop::Death;
+
+impl World<'_> {
+    /// The member's machine loses power, and its disk is damaged; none if it may not be, or cannot.
+    pub(in crate::world) fn damage_disk(&mut self, machine: MachineId, fault: &Episode) -> Option<Struck> {
+        let host = &self.cluster[machine];
+        let others = self.cluster.hosts.iter().filter(|other| other.drive.damages.are_there()).count() as u64;
+        let within_budget = host.drive.damages.are_there() || others < self.run.plan.disk.damaged_members_max;
+        // What is damaged before the member has looked at the damage before could take away what gives that away.
+        if !within_budget || host.drive.damages.are_open(host.process.boot) {
+            return None;
+        }
+        let damage = fault.kind.damage().expect("it damages disks");
+        if damage == Damage::Everything && !self.may_be_emptied(machine) {
+            return None;
+        }
+        let struck = self.take_down(vec![machine], Death::Power);
+        let host = &mut self.cluster[machine];
+        if let Some(what) = host.drive.suffer(damage, nth(fault.draw, 3), host.process.boot) {
+            self.run.record.say(|| what);
+            self.run.observe(Observation::Damaged { machine, is_emptied: damage == Damage::Everything });
+        } else {
+            self.run.record.say(|| "and its disk keeps everything".into());
+        }
+        Some(struck)
+    }
+
+    /// Whether a member could lose its disk and nothing that was acknowledged: the others are a quorum, and all of them
+    /// would know that this one had another disk.
+    fn may_be_emptied(&self, machine: MachineId) -> bool {
+        let own = self.cluster.members.on(machine);
+        let mut others = self.cluster.hosts.by_machine().filter(|(other, _)| *other != machine);
+        let knows = |host: &Host| host.process.node.as_ref().is_some_and(|node| node.view().directory_of(own) != 0);
+        let is_whole = |other: MachineId| other != machine && !self.cluster[other].drive.damages.are_there();
+        others.all(|(_, host)| host.drive.damages.is_emptied || knows(host)) && self.cluster.is_quorum(is_whole)
+    }
+
+    /// The member says that others know more of it than its disk does, which was emptied. It stays down for good.
+    pub(in crate::world) fn refused_as_emptied(&mut self, machine: MachineId, reason: &HaltReason) {
+        self.stays_down(machine, reason, "go on", Mark::EmptiedDiskRefused);
+    }
+
+    /// The member says that its disk is damaged. If it is, and there, the member stays down for good.
+    pub(in crate::world) fn refused(&mut self, machine: MachineId, reason: &HaltReason, (named, offset): (&str, u64)) {
+        let host = &self.cluster[machine];
+        let is_there = |file: &str| host.drive.damages.files.iter().any(|damaged| &**damaged == file);
+        // The checksums are one chain, so that what is missing at the end of a segment shows at the start of the next.
+        let is_start = offset == 0 && named.ends_with(".wal");
+        if !is_there(named) && !is_there(MARKS_FILE) && !is_start {
+            let detail = format!("{machine} halted, and nothing is wrong with that file: {reason}");
+            self.run.fail(ViolationKind::Crash, "no-halt", detail);
+            return;
+        }
+        self.stays_down(machine, reason, "start", Mark::DamagedDiskRefused);
+    }
+
+    /// The member rightly refuses to do `what`, and the others do without it from now on.
+    fn stays_down(&mut self, machine: MachineId, reason: &HaltReason, what: &str, mark: Mark) {
+        let host = &mut self.cluster[machine];
+        host.drive.damages.refusal = Some(reason.to_string());
+        host.trouble.downs += 1;
+        self.run.record.say(|| format!("{machine} refuses to {what}: {reason}"));
+        self.run.mark(mark);
+        self.kill(machine, Death::Process);
+        self.do_without(machine);
+    }
+
+    /// The member says that its disk may have lost what it had acknowledged. A disk that kept its promises never gives
+    /// that impression, whatever a crash left of what was not synced.
+    pub(in crate::world) fn repairs(&mut self, machine: MachineId) {
+        if !self.cluster[machine].drive.damages.may_lack {
+            let detail = format!("{machine} is in repair, and nothing was wrong with its disk since it last served");
+            self.run.fail(ViolationKind::Crash, "no-halt", detail);
+        }
+    }
+}

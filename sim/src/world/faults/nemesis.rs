@@ -1,0 +1,287 @@
+//! Faults strike, and end.
+
+use std::collections::BTreeMap;
+
+use super::crash_trigger::Lurking;
+use super::partition::Partition;
+use super::targeting::Script;
+use crate::disk::Failing;
+use crate::faults::Episode;
+use crate::machine::MachineId;
+use crate::network::Network;
+use crate::plan::Plan;
+use crate::scenario::FaultKind;
+use crate::weather::{Domain, below, nth, permille};
+use crate::world::World;
+use crate::world::cluster::start_stop::Death;
+use crate::world::event::Event;
+
+const MS: u64 = 1_000_000;
+
+/// What a fault does while it lasts, to be undone when it ends.
+#[derive(Debug)]
+pub(in crate::world) enum Struck {
+    Links(Partition),
+    Down(Vec<MachineId>),
+    Paused(MachineId),
+    WokenLate(MachineId),
+    SlowDisk(MachineId),
+    StalledDisk,
+    StalledSync(MachineId),
+    FullDisk(MachineId),
+    /// The member, and whether it has halted over it.
+    FailingDisk(MachineId, bool),
+    Clock(MachineId),
+    Loss(u64),
+    Delay(u64),
+    Clients(MachineId),
+}
+
+/// The faults that are on.
+#[derive(Debug, Default)]
+pub(in crate::world) struct Nemesis {
+    /// What each fault of the plan does at present.
+    pub struck: Vec<Option<Struck>>,
+    /// Those that wait, or have waited, for their moment.
+    pub lurking: BTreeMap<usize, Lurking>,
+    pub script: Script,
+    /// Where those are that are on, and what there was to meet before them, unless they met something at once.
+    pub uncounted: BTreeMap<usize, (MachineId, Option<u64>)>,
+    /// What all loss and delay faults add up to.
+    loss_permille: u64,
+    delay_ms: u64,
+}
+
+impl Nemesis {
+    pub fn new(plan: &Plan) -> Nemesis {
+        let struck = plan.faults.iter().map(|_| None).collect();
+        Nemesis { struck, ..Nemesis::default() }
+    }
+
+    /// What all faults that are on do.
+    pub fn present(&self) -> impl Iterator<Item = &Struck> {
+        self.struck.iter().flatten()
+    }
+
+    /// All links lose and delay more by so much.
+    fn worsen(&mut self, network: &mut Network, loss_permille: u64, delay_ms: u64) {
+        self.loss_permille += loss_permille;
+        self.delay_ms += delay_ms;
+        self.weigh_on(network);
+    }
+
+    /// They lose and delay less by so much.
+    fn ease(&mut self, network: &mut Network, loss_permille: u64, delay_ms: u64) {
+        self.loss_permille -= loss_permille;
+        self.delay_ms -= delay_ms;
+        self.weigh_on(network);
+    }
+
+    fn weigh_on(&self, network: &mut Network) {
+        network.set_extra_loss(self.loss_permille);
+        network.set_extra_delay(self.delay_ms * MS);
+    }
+}
+
+impl World<'_> {
+    pub(in crate::world) fn fault_starts(&mut self, index: usize) {
+        let fault = self.run.plan.faults[index];
+        let found = match self.nemesis.lurking.get(&index) {
+            Some(Lurking::Over) => None,
+            Some(Lurking::For(machine)) => Some(*machine),
+            None => self.find(&fault),
+        };
+        if let Some(machine) = found {
+            self.fault_strikes(machine, index);
+        }
+    }
+
+    pub(in crate::world) fn fault_strikes(&mut self, machine: MachineId, index: usize) {
+        let fault = self.run.plan.faults[index];
+        self.run.begin(16, Some(machine));
+        self.run.record.number(fault.id);
+        self.run.record.say(|| {
+            let ms = (fault.end - fault.start) / MS;
+            let strength = fault.kind.strengths().map_or(String::new(), |_| format!(", strength {}", fault.strength));
+            format!("FAULT {} (number {}) for {ms} ms{strength}", fault.kind.name(), fault.id)
+        });
+        if let Some(lurking) = self.nemesis.lurking.get_mut(&index) {
+            *lurking = Lurking::Over;
+        } else if self.lies_in_wait(machine, index) {
+            return;
+        }
+        let met = (!self.meets_at_once(fault.kind, machine)).then(|| self.met(fault.kind, machine));
+        if fault.kind == FaultKind::ClockStep {
+            self.cluster.step_clock(&mut self.run, machine, fault.strength * MS);
+        } else {
+            let Some(struck) = self.strike(machine, index) else {
+                self.run.record.say(|| "which changes nothing".into());
+                return;
+            };
+            self.nemesis.struck[index] = Some(struck);
+            self.run.at(self.end_of(&fault), Event::FaultEnd { index });
+        }
+        self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, true)));
+        self.nemesis.uncounted.insert(index, (machine, met));
+        if fault.kind.is_instant() {
+            self.count_fault(index);
+        }
+        self.core_changes();
+    }
+
+    /// The fault strikes; none if it changes nothing that would have to be undone.
+    fn strike(&mut self, machine: MachineId, index: usize) -> Option<Struck> {
+        let fault = self.run.plan.faults[index];
+        if fault.kind.cuts_links() {
+            return self.part(machine, index).map(Struck::Links);
+        }
+        match fault.kind {
+            FaultKind::Crash => {
+                let death = if permille(nth(fault.draw, 1), 750) { Death::Power } else { Death::Process };
+                Some(self.take_down(vec![machine], death))
+            }
+            FaultKind::RotTail | FaultKind::Rot | FaultKind::MisdirectedWrite | FaultKind::Wipe => {
+                self.damage_disk(machine, &fault)
+            }
+            FaultKind::PowerLoss => Some(self.take_down(self.cluster.machines().collect(), Death::Power)),
+            FaultKind::Restart => {
+                if !self.cluster[machine].is_up() || self.cluster[machine].trouble.is_paused() {
+                    return None;
+                }
+                self.cluster[machine].trouble.downs += 1;
+                self.ask_to_stop(machine);
+                Some(Struck::Down(vec![machine]))
+            }
+            FaultKind::Pause => {
+                self.cluster[machine].trouble.pause();
+                Some(Struck::Paused(machine))
+            }
+            FaultKind::LateWakeups => {
+                self.cluster[machine].wakeups.delay(fault.strength * MS, fault.end);
+                Some(Struck::WokenLate(machine))
+            }
+            FaultKind::ClockSkew => {
+                let skew_ppm = fault.strength * 1_000;
+                let is_fast = permille(nth(fault.draw, 1), 500);
+                let rate_ppm = if is_fast { 1_000_000 + skew_ppm } else { 1_000_000 - skew_ppm };
+                self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
+                Some(Struck::Clock(machine))
+            }
+            FaultKind::Loss => {
+                self.nemesis.worsen(&mut self.cluster.network, fault.strength, 0);
+                Some(Struck::Loss(fault.strength))
+            }
+            FaultKind::Delay => {
+                self.nemesis.worsen(&mut self.cluster.network, 0, fault.strength);
+                Some(Struck::Delay(fault.strength))
+            }
+            FaultKind::ClientCut => {
+                self.cluster[machine].service.cut();
+                self.client_side().break_streams_at(machine);
+                Some(Struck::Clients(machine))
+            }
+            _ => Some(self.strike_disk(machine, &fault)),
+        }
+    }
+
+    fn strike_disk(&mut self, machine: MachineId, fault: &Episode) -> Struck {
+        let drive = &mut self.cluster[machine].drive;
+        match fault.kind {
+            FaultKind::SlowDisk => {
+                drive.slow_down(fault.strength, fault.end);
+                Struck::SlowDisk(machine)
+            }
+            FaultKind::DiskStall => {
+                drive.stall(fault.end);
+                Struck::StalledDisk
+            }
+            FaultKind::SyncStall => {
+                drive.hold_next_sync(fault.end);
+                Struck::StalledSync(machine)
+            }
+            FaultKind::NoSpace => {
+                drive.no_space += 1;
+                drive.disk.fill(permille(nth(fault.draw, 1), 500));
+                Struck::FullDisk(machine)
+            }
+            FaultKind::WriteError | FaultKind::SyncError => {
+                let is_sync = fault.kind == FaultKind::SyncError;
+                drive.disk.fail_next(Some(Failing { is_sync, reverts: permille(nth(fault.draw, 1), 500) }));
+                Struck::FailingDisk(machine, false)
+            }
+            kind => unreachable!("{} does nothing to a disk", kind.name()),
+        }
+    }
+
+    pub(in crate::world) fn take_down(&mut self, machines: Vec<MachineId>, death: Death) -> Struck {
+        for machine in &machines {
+            self.kill(*machine, death);
+            self.cluster[*machine].trouble.downs += 1;
+        }
+        Struck::Down(machines)
+    }
+
+    pub(in crate::world) fn fault_ends(&mut self, index: usize) {
+        let fault = self.run.plan.faults[index];
+        let Some(struck) = self.nemesis.struck[index].take() else { return };
+        self.run.begin(17, None);
+        self.run.record.number(fault.id);
+        self.run.record.say(|| format!("fault {} (number {}) ends", fault.kind.name(), fault.id));
+        self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, false)));
+        self.count_fault(index);
+        match struck {
+            Struck::Links(partition) => partition.unite(&mut self.cluster.network),
+            Struck::Down(machines) => machines.iter().for_each(|machine| self.bring_up(*machine)),
+            Struck::Paused(machine) => {
+                if self.cluster[machine].trouble.unpause() {
+                    self.cluster.resume(&mut self.run, machine);
+                }
+            }
+            Struck::WokenLate(machine) => self.cluster.wake_in_time(&mut self.run, machine),
+            Struck::SlowDisk(machine) => self.cluster[machine].drive.speed_up(self.run.now()),
+            Struck::StalledDisk => {}
+            Struck::StalledSync(machine) => self.cluster[machine].drive.hold_next_sync(0),
+            Struck::FullDisk(machine) => self.cluster[machine].drive.no_space -= 1,
+            Struck::FailingDisk(machine, has_halted) => {
+                self.cluster[machine].drive.disk.fail_next(None);
+                if has_halted {
+                    self.bring_up(machine);
+                }
+            }
+            Struck::Clock(machine) => {
+                let rate_ppm = self.run.plan.clock_ppm[machine];
+                self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
+            }
+            Struck::Loss(permille) => self.nemesis.ease(&mut self.cluster.network, permille, 0),
+            Struck::Delay(ms) => self.nemesis.ease(&mut self.cluster.network, 0, ms),
+            Struck::Clients(machine) => self.cluster[machine].service.mend(),
+        }
+        self.core_changes();
+    }
+
+    /// A member has halted over an operation that failed. It stays down as long as the fault lasts.
+    pub(in crate::world) fn halted_over_disk(&mut self, machine: MachineId) {
+        let draw = self.run.weather.draw(Domain::Crash, &[machine.word(), self.run.now(), 1]);
+        self.kill(machine, if permille(draw, 300) { Death::Power } else { Death::Process });
+        self.cluster[machine].trouble.downs += 1;
+        let mut present = self.nemesis.struck.iter_mut().flatten();
+        let over = present.find(|struck| matches!(struck, Struck::FailingDisk(at, false) if *at == machine));
+        match over {
+            Some(struck) => *struck = Struck::FailingDisk(machine, true),
+            None => self.bring_up(machine),
+        }
+    }
+
+    /// One fault less keeps the member down; if it was the last one, it starts soon.
+    pub(in crate::world) fn bring_up(&mut self, machine: MachineId) {
+        let host = &mut self.cluster[machine];
+        host.trouble.downs -= 1;
+        if host.trouble.downs == 0 {
+            // A member that has not stopped in time is killed, as an operator would.
+            self.kill(machine, Death::Process);
+            let boot = self.cluster[machine].process.boot;
+            let wait_ns = below(nth(machine.word(), self.run.now()), 20 * MS);
+            self.run.after(wait_ns, Event::Start { machine, boot });
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Whom faults strike, and those that wait for each other.
+//!
+//! A planned fault that has to do with others, or with several members, is a *round*. When it starts it chooses its
+//! members, and deals them blows: faults of their own, which are added to the plan. A round that finds nobody has all
+//! its moments at once, and one whose forerunner was taken out of the run comes at its earliest time.
+
+use std::collections::BTreeMap;
+
+use detcd_core::Phase;
+use detcd_core::types::{LogIndex, NodeId};
+
+use crate::faults::{Episode, delay_ns};
+use crate::machine::MachineId;
+use crate::scenario::{Count, Cue, FaultKind, FaultSpec, Group, Place};
+use crate::weather::nth;
+use crate::world::World;
+use crate::world::event::Event;
+
+/// How often it is looked whether members are back.
+const LOOK_EVERY_NS: u64 = 10_000_000;
+
+/// The rounds of a run.
+#[derive(Debug, Default)]
+pub(in crate::world) struct Script {
+    rounds: BTreeMap<usize, Round>,
+    /// Who waits for the fault with a number.
+    followers: BTreeMap<u64, Vec<usize>>,
+    /// Whom the faults with a name chose last.
+    chosen: BTreeMap<String, Vec<MachineId>>,
+    /// The links that the next blow cuts, if its template names the sides.
+    pub links: Option<Vec<(MachineId, MachineId)>>,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    waiting: Vec<MachineId>,
+    struck: Vec<MachineId>,
+    via: Vec<MachineId>,
+    /// What was committed when the last blow ended.
+    owed: Option<LogIndex>,
+}
+
+/// All of them in some order, or one.
+fn some_of(mut all: Vec<MachineId>, count: Count, draw: u64) -> Vec<MachineId> {
+    if count == Count::One {
+        return all.get(MachineId::drawn(draw, all.len()).place()).copied().into_iter().collect();
+    }
+    all.sort_by_key(|machine| nth(draw, machine.word()));
+    all
+}
+
+impl World<'_> {
+    pub(in crate::world) fn plan_fault(&mut self, index: usize) {
+        let (fault, spec) = self.fault(index);
+        match fault.after.filter(|id| self.run.plan.faults.iter().any(|other| other.id == *id)) {
+            Some(id) => self.nemesis.script.followers.entry(id).or_default().push(index),
+            None if spec.is_scripted() => self.run.at(fault.start, Event::Round { index }),
+            None => self.run.at(fault.start, Event::FaultStart { index }),
+        }
+    }
+
+    fn fault(&self, index: usize) -> (Episode, FaultSpec) {
+        let fault = self.run.plan.faults[index];
+        (fault, self.run.plan.templates[fault.list()].clone())
+    }
+
+    /// The member that a fault strikes which is no round.
+    pub(in crate::world) fn find(&self, fault: &Episode) -> Option<MachineId> {
+        some_of(self.fitting(&self.run.plan.templates[fault.list()].place, &[]), Count::One, nth(fault.draw, 0)).pop()
+    }
+
+    /// Whom a place may mean now. `leader` by itself is anybody while there is none.
+    fn fitting(&self, place: &Place, taken: &[MachineId]) -> Vec<MachineId> {
+        let leader = self.cluster.leader();
+        let is_in = |machine: MachineId, group: &Group| match group {
+            Group::Any => true,
+            Group::Leader => leader.map_or(*place == Place::one_of(Group::Leader), |leader| leader == machine),
+            Group::Follower => leader != Some(machine),
+            Group::Machine(named) => *named == machine,
+            Group::Named(name) => match self.run.plan.racks.get(name) {
+                Some(rack) => rack.iter().any(|word| word.parse() == Ok(machine)),
+                None => self.nemesis.script.chosen.get(name).is_some_and(|chosen| chosen.contains(&machine)),
+            },
+        };
+        let is_among = |machine: MachineId, groups: &[Group]| groups.iter().any(|group| is_in(machine, group));
+        let fits = |one: &MachineId| is_among(*one, &place.of) && !is_among(*one, &place.but) && !taken.contains(one);
+        self.cluster.machines().filter(fits).collect()
+    }
+
+    pub(in crate::world) fn round_starts(&mut self, index: usize) {
+        let (fault, spec) = self.fault(index);
+        let mut vias = spec.via.as_ref().map(|via| self.fitting(via, &[])).unwrap_or_default();
+        // Nobody is drawn for one part who is the only one for another.
+        let leaves = |place: &Place, taken: &[MachineId]| !self.fitting(place, taken).is_empty();
+        vias.retain(|via| spec.to.iter().chain([&spec.place]).all(|side| leaves(side, &[*via])));
+        let via = some_of(vias, spec.via.as_ref().map_or(Count::One, |via| via.count), nth(fault.draw, 6));
+        let mut fitting = self.fitting(&spec.place, &via);
+        fitting.retain(|one| spec.to.iter().all(|to| leaves(to, &[&via[..], &[*one]].concat())));
+        let waiting = some_of(fitting, spec.place.count, nth(fault.draw, 0));
+        self.nemesis.script.chosen.extend(spec.name.map(|name| (name, waiting.clone())));
+        self.cue(fault.id, Cue::Starts);
+        self.deal(index, Round { waiting, via, ..Round::default() });
+    }
+
+    /// The next of a round are struck.
+    fn deal(&mut self, index: usize, mut round: Round) {
+        let ((fault, spec), now) = (self.fault(index), self.run.now());
+        if now >= self.run.plan.heal_at {
+            return;
+        }
+        let left = if spec.place.count == Count::Each { round.waiting.len().saturating_sub(1) } else { 0 };
+        (round.struck, round.owed) = (round.waiting.split_off(left), None);
+        let lasts_ns = if round.struck.is_empty() { 0 } else { fault.end - fault.start };
+        let end = (now + lasts_ns).min(self.run.plan.heal_at);
+        for machine in round.struck.iter().take(if spec.names_sides() { 1 } else { usize::MAX }) {
+            let draw = nth(fault.draw, 300 + machine.word());
+            self.nemesis.script.links = spec.names_sides().then(|| self.links(&spec, &round, draw));
+            self.run.plan.faults.push(Episode { start: now, end, draw, ..fault });
+            self.nemesis.struck.push(None);
+            self.fault_strikes(*machine, self.nemesis.struck.len() - 1);
+        }
+        self.nemesis.script.rounds.insert(index, round);
+        self.run.at(end, Event::Look { index });
+    }
+
+    fn links(&self, spec: &FaultSpec, round: &Round, draw: u64) -> Vec<(MachineId, MachineId)> {
+        let (rest, taken) = (Place { count: Count::All, ..Place::default() }, [&round.struck[..], &round.via].concat());
+        let to = spec.to.as_ref().unwrap_or(&rest);
+        let mut far = some_of(self.fitting(to, &taken), to.count, nth(draw, 3));
+        if spec.kind == FaultKind::Bridge && round.via.is_empty() && far.len() == self.fitting(&rest, &taken).len() {
+            far.pop();
+        }
+        let ways = if spec.kind == FaultKind::OneWayCut { 1 } else { 2 };
+        let pairs = round.struck.iter().flat_map(|near| far.iter().map(|far| [(*near, *far), (*far, *near)]));
+        pairs.flat_map(|both| both.into_iter().take(ways)).collect()
+    }
+
+    /// The last blows of a round are over; it goes on when their members are back.
+    pub(in crate::world) fn look_at_round(&mut self, index: usize) {
+        let id = self.run.plan.faults[index].id;
+        let mut round = self.nemesis.script.rounds.remove(&index).expect("it began");
+        if round.owed.is_none() && round.waiting.is_empty() {
+            self.cue(id, Cue::Ends);
+        }
+        let owed = *round.owed.get_or_insert(self.progress.newest);
+        let is_back = |machine: &MachineId| {
+            let (host, status) = (&self.cluster[*machine], &self.cluster[*machine].process.status);
+            let serves = host.is_up() && status.phase == Phase::Serving && status.leader != NodeId(0);
+            (serves && status.applied >= owed) || !self.cluster.roster.lists(*machine)
+        };
+        match round.struck.iter().all(is_back) {
+            true if round.waiting.is_empty() => self.cue(id, Cue::IsBack),
+            true => self.deal(index, round),
+            false if self.run.now() < self.run.plan.heal_at => {
+                self.nemesis.script.rounds.insert(index, round);
+                self.run.after(LOOK_EVERY_NS, Event::Look { index });
+            }
+            false => {}
+        }
+    }
+
+    fn cue(&mut self, id: u64, cue: Cue) {
+        for index in self.nemesis.script.followers.get(&id).cloned().unwrap_or_default() {
+            let (_, spec) = self.fault(index);
+            if spec.after.as_ref().is_some_and(|after| after.cue == cue) {
+                self.run.after(delay_ns(&spec), Event::Round { index });
+            }
+        }
+    }
+}

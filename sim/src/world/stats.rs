@@ -1,0 +1,38 @@
+//! What is counted of a run for its report.
+
+use std::collections::BTreeMap;
+
+use detcd_core::types::Term;
+use detcd_core::{NodeStatus, Role};
+
+use super::coverage_marks::RarePlaces;
+use crate::report::{MessageFate, MessageKey};
+
+/// The counts so far.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    newest_term: Term,
+    pub leader_changes: u64,
+    pub ops_acknowledged: u64,
+    pub messages: u64,
+    /// How many faults of each kind struck.
+    pub faults: BTreeMap<&'static str, u64>,
+    pub rare: RarePlaces,
+    /// The fate of each message, if that is wanted.
+    pub fates: Option<BTreeMap<MessageKey, MessageFate>>,
+}
+
+impl Tally {
+    /// Nothing is counted yet.
+    pub fn new(records_fates: bool) -> Tally {
+        Tally { fates: records_fates.then(BTreeMap::new), ..Tally::default() }
+    }
+
+    /// A member stands so: it may be a new leader.
+    pub fn note_leader(&mut self, status: &NodeStatus) {
+        if status.role == Role::Leader && status.term > self.newest_term {
+            self.leader_changes += u64::from(self.newest_term.0 > 0);
+            self.newest_term = status.term;
+        }
+    }
+}
