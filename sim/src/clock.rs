@@ -1,10 +1,10 @@
-//! A node's own clock: monotonic, at its own rate. The node sees nothing of true time.
+//! A node's local monotonic clock, which drifts. A node never sees the simulator's true time.
 
 use detcd_core::Instant;
 
 const MILLION: u64 = 1_000_000;
 
-/// A clock that runs `rate_ppm` parts per million of true time, a million being right.
+/// A clock that advances `rate_ppm` nanoseconds per million nanoseconds of true time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     base_true: u64,
@@ -13,7 +13,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that shows `shows` at true time `now`.
+    /// Creates a clock that reads `shows` at true time `now`.
     ///
     /// # Panics
     /// If the rate is 0.
@@ -22,7 +22,7 @@ impl Clock {
         Clock { base_true: now, base_local: shows, rate_ppm }
     }
 
-    /// What it shows at true time `now`.
+    /// Returns the reading of the clock at true time `now`.
     pub fn local(&self, now: u64) -> Instant {
         let passed = now - self.base_true;
         let passed_here = match passed.checked_mul(self.rate_ppm) {
@@ -33,7 +33,7 @@ impl Clock {
         Instant::from_nanos(self.base_local + passed_here)
     }
 
-    /// The first true time at which it shows `local` or more; `u64::MAX` for never.
+    /// Returns the first true time at which the clock reads `local` or later, or `u64::MAX` if it never does.
     pub fn when(&self, local: Instant) -> u64 {
         if local == Instant::NEVER {
             return u64::MAX;
@@ -51,7 +51,7 @@ impl Clock {
         *self = Clock::new(now, self.local(now).as_nanos() + ahead_ns, self.rate_ppm);
     }
 
-    /// Runs at another rate from `now` on.
+    /// Changes the rate of the clock from `now` on.
     pub fn set_rate(&mut self, now: u64, rate_ppm: u64) {
         *self = Clock::new(now, self.local(now).as_nanos(), rate_ppm);
     }

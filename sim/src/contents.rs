@@ -1,4 +1,4 @@
-//! What a frame between members says, as data.
+//! Decodes a peer frame into structured data for traces and reports.
 
 use detcd_core::proto::detcdpeer::{Frame, forward_request::What, frame::Body};
 use prost::Message as _;
@@ -7,7 +7,8 @@ use serde::Serialize;
 
 use crate::describe;
 
-/// The fields are Raft's, and 0 where a kind of message has none.
+/// The decoded contents of a peer frame. The fields are those of a Raft message, and are 0 where the message type does
+/// not use them.
 #[derive(Debug, Default, Serialize)]
 pub struct Contents {
     kind: String,
@@ -19,7 +20,7 @@ pub struct Contents {
     entries: Vec<Entry>,
 }
 
-/// One that is only proposed has no place yet.
+/// A log entry in a frame. A forwarded proposal has no index or term yet, so both are 0.
 #[derive(Debug, Default, Serialize)]
 struct Entry {
     index: u64,
@@ -28,7 +29,7 @@ struct Entry {
 }
 
 impl Contents {
-    /// Those of a frame, if it is one.
+    /// Decodes `frame`. Returns `None` if it is not a valid peer frame.
     pub fn of(frame: &[u8]) -> Option<Contents> {
         Some(match Frame::decode(frame).ok()?.body? {
             Body::Raft(bytes) => {

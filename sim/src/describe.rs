@@ -1,4 +1,4 @@
-//! Words for what happens, for traces and verdicts.
+//! Human-readable descriptions of events, for traces and violation messages.
 
 use std::fmt::Debug;
 
@@ -17,7 +17,7 @@ use crate::machine::MachineId;
 use crate::members::Members;
 use crate::terse::{key, terse};
 
-/// An action on the disk.
+/// Describes a disk action.
 pub(crate) fn action(action: &DiskAction) -> String {
     match action {
         DiskAction::Allocate { file, size_bytes } => format!("allocate {file} to {size_bytes}"),
@@ -30,7 +30,7 @@ pub(crate) fn action(action: &DiskAction) -> String {
     }
 }
 
-/// An answer to a client.
+/// Describes a response to a client.
 pub(crate) fn answer(answer: &Result<Response, Status>) -> String {
     match answer {
         Ok(response) => terse(response),
@@ -38,7 +38,7 @@ pub(crate) fn answer(answer: &Result<Response, Status>) -> String {
     }
 }
 
-/// How an operation ended.
+/// Describes the outcome of a client operation.
 pub fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Ok(response) => terse(response),
@@ -47,19 +47,19 @@ pub fn outcome(outcome: &Outcome) -> String {
     }
 }
 
-/// A client's request.
+/// Describes a client request.
 pub fn request(request: &Request) -> String {
     terse(request)
 }
 
-/// A batch of watch responses.
+/// Summarizes a batch of watch responses.
 pub(crate) fn batch(batch: &[WatchMessage]) -> String {
     let events: usize = batch.iter().map(|message| message.events().len()).sum();
     let revision = batch.iter().flat_map(|message| &message.head().header).map(|header| header.revision).max();
     format!("{} responses with {events} events up to revision {}", batch.len(), revision.unwrap_or(0))
 }
 
-/// An input of a node.
+/// Describes an input of a node.
 pub fn input(input: &Input, members: &Members) -> String {
     match input {
         Input::Wakeup => "wakes up".into(),
@@ -90,7 +90,7 @@ pub fn input(input: &Input, members: &Members) -> String {
     }
 }
 
-/// What a member asks of its driver; nothing for what is of no concern.
+/// Describes an effect that a node emitted. Returns `None` for effects that traces omit.
 pub fn effect(effect: &Effect, members: &Members) -> Option<String> {
     Some(match effect {
         Effect::Send { to, kind, .. } => format!("sends {kind} to {}", members.name(*to)),
@@ -106,7 +106,7 @@ pub fn effect(effect: &Effect, members: &Members) -> Option<String> {
     })
 }
 
-/// The debug form of something that has members' ids, with their names in place of them.
+/// Returns the `Debug` output of `what`, with member IDs replaced by member names.
 pub(crate) fn with_names(what: &impl Debug, members: &Members) -> String {
     let name = |text: String, member: NodeId| text.replace(&format!("{member:?}"), &members.name(member).to_string());
     members.ids().fold(format!("{what:?}").replace(&format!("{:?}", NodeId(0)), "nobody"), name)
@@ -129,12 +129,12 @@ fn message(frame: &[u8]) -> String {
     }
 }
 
-/// What an entry in a message of Raft's asks for.
+/// Describes the request in a Raft entry.
 pub(crate) fn entry_of_raft(one: &eraftpb::Entry) -> String {
     if one.entry_type == 0 { entry(&one.data) } else { "a change of members".into() }
 }
 
-/// What an entry asks for.
+/// Describes the request that is encoded in the data of an entry.
 pub(crate) fn entry(data: &[u8]) -> String {
     terse(&InternalRaftRequest::decode(data).ok().map(|entry| InternalRaftRequest { header: None, ..entry }))
 }
@@ -146,7 +146,7 @@ fn some<T>(all: &[T], tell: impl Fn(&T) -> String) -> String {
     all.iter().take(TOLD_MAX).map(tell).chain(more).collect::<Vec<_>>().join(", ")
 }
 
-/// What was done to keys.
+/// Describes the first few of a list of put and delete events.
 pub fn events(events: &[Event]) -> String {
     some(events, |event| match (event.r#type(), event.kv.clone().unwrap_or_default()) {
         (EventType::Delete, kv) => format!("delete {}", key(&kv.key)),
@@ -154,14 +154,14 @@ pub fn events(events: &[Event]) -> String {
     })
 }
 
-/// What a watcher gets.
+/// Describes a watch response.
 pub fn watched(response: &WatchResponse) -> String {
     let revisions: Vec<i64> = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).collect();
     let rest = terse(&WatchResponse { events: Vec::new(), ..response.clone() });
     if revisions.is_empty() { rest } else { format!("{rest} revisions {revisions:?}: {}", events(&response.events)) }
 }
 
-/// Who cannot reach whom.
+/// Describes the links that a partition cuts, such as `which cuts m1<->m2 m1->m3`.
 pub fn cut(links: &[(MachineId, MachineId)]) -> String {
     let link = |(from, to): &(MachineId, MachineId)| match links.contains(&(*to, *from)) {
         true => (from < to).then(|| format!("{from}<->{to}")),
@@ -170,7 +170,7 @@ pub fn cut(links: &[(MachineId, MachineId)]) -> String {
     format!("which cuts {}", links.iter().filter_map(link).collect::<Vec<_>>().join(" "))
 }
 
-/// What happened inside a member. An entry is told by index and term.
+/// Describes an internal event of a member. An entry is written as `index/term`.
 pub fn note(note: &Note, members: &Members) -> String {
     match note {
         Note::Appended { index, term, .. } => format!("appends {index}/{term}"),
@@ -198,7 +198,7 @@ pub fn note(note: &Note, members: &Members) -> String {
     }
 }
 
-/// What a panic said.
+/// Returns the message of a panic payload, on one line.
 pub fn panic(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_string());
     let text = text.or_else(|| payload.downcast_ref::<String>().cloned());

@@ -1,4 +1,4 @@
-//! An event of a traced run as data. Every view of a run is made from these.
+//! Structured data about each event of a traced run. All timelines, reports and explanations are built from it.
 
 use bytes::Bytes;
 use detcd_core::proto::mvccpb::Event;
@@ -10,7 +10,7 @@ use crate::machine::MachineId;
 use crate::members::Members;
 use crate::scenario::FaultKind;
 
-/// The kinds of events, each with the tags by which its events go into the digest.
+/// The names of the kinds of events, each with the tags that identify such events in the digest.
 pub const KINDS: [(&str, &[u8]); 9] = [
     ("client", &[7, 10, 20, 26, 27]),
     ("watch", &[11, 14, 15]),
@@ -23,52 +23,54 @@ pub const KINDS: [(&str, &[u8]); 9] = [
     ("fault", &[16, 17, 18, 19]),
 ];
 
-/// What an event was, and what came of it.
+/// Structured data about one event and its consequences.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Facts {
     /// One of [`KINDS`].
     pub kind: &'static str,
-    /// The event that set it off: that sent the message, asked the disk, or set the timer. None for what was planned.
+    /// The number of the event that caused this one by sending the message, issuing the disk action or setting the
+    /// timer. `None` for events that come from the plan.
     pub cause: Option<u64>,
-    /// What clients did and saw, and the revisions that came about.
+    /// The history events that occurred: client operations, watch responses and new revisions.
     pub history: Vec<HistoryEvent>,
-    /// What became of keys in revisions that no event tells of: before the first one, or in a gap of a recording.
+    /// Changes to keys in revisions that no event reports, because they precede the first event or fall into a gap of a
+    /// recording.
     pub untold: Vec<Event>,
-    /// So many steps of its member before it are not recorded.
+    /// The number of the member's steps before this event that are missing from a recording.
     pub missing: u64,
-    /// What happened inside its member.
+    /// The internal events that the member reported.
     pub notes: Vec<Note>,
-    /// How that member stands after it.
+    /// The status of the member after the event.
     pub status: Option<NodeStatus>,
-    /// The revision of its store then, and how far that is compacted.
+    /// The current and the compacted revision of the member's store after the event.
     pub store: [Revision; 2],
-    /// Whom it takes for the voters, by their names, if that may be new.
+    /// The names of the voters in the member's configuration, if they may have changed.
     pub voters: Option<Vec<String>>,
-    /// Who sent the message that arrives.
+    /// The sender, if the event is the arrival of a peer message.
     pub from: Option<MachineId>,
-    /// That message; [`crate::contents::Contents`] reads it.
+    /// The peer message that arrived. [`crate::contents::Contents`] decodes it.
     pub frame: Option<Bytes>,
-    /// To whom it sent something that was lost at once.
+    /// The recipients of messages that this event sent and that were dropped immediately.
     pub lost: Vec<MachineId>,
-    /// A fault begins or ends: a number that both events have, its kind, and whether it is on now.
+    /// Set if a fault starts or ends: an index that both events share, the kind, and whether the fault is now active.
     pub fault: Option<(usize, FaultKind, bool)>,
-    /// The call of the lock or election service that is made or answered, or asks for a watcher.
+    /// The ID of the Lock or Election service call that this event starts, answers or creates a watcher for.
     pub conversation: Option<u64>,
-    /// Who lost its memory.
+    /// The machines whose members crashed or stopped.
     pub died: Vec<MachineId>,
-    /// The links that a partition cuts, each with its direction.
+    /// The directed links that a partition cuts in this event.
     pub cut: Vec<(MachineId, MachineId)>,
 }
 
 impl Facts {
-    /// The member takes these for the voters.
+    /// Records the voters in the member's configuration.
     pub fn has_voters(&mut self, voters: impl Iterator<Item = NodeId>, members: &Members) {
         let name = |id: NodeId| members.machine_of(id).map_or_else(|| id.to_string(), |machine| machine.to_string());
         let names = self.voters.insert(voters.map(name).collect());
         names.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
     }
 
-    /// Something happened inside the member.
+    /// Records an internal event of the member.
     pub fn note(&mut self, note: &Note, members: &Members) {
         if let Note::Configured { conf, .. } = note {
             self.has_voters(conf.voters.iter().copied(), members);
@@ -77,10 +79,10 @@ impl Facts {
     }
 }
 
-/// No message has a floating number.
+/// Equality is total because no message contains a floating-point number.
 impl Eq for Facts {}
 
-/// The kind of the events with this tag.
+/// Returns the kind of the events that have this digest tag.
 pub(crate) fn kind_of(tag: u8) -> &'static str {
     KINDS.iter().find(|(_, tags)| tags.contains(&tag)).expect("each tag has a kind").0
 }

@@ -1,33 +1,34 @@
-//! Faults as episodes, drawn before the run: what, where, from when to when, how strong.
+//! Draws the fault schedule before a run starts: the kind, start, end and strength of each fault.
 
 use crate::scenario::{Cue, FaultKind, FaultSpec, Group, Place, Span};
 use crate::weather::{Choice, Domain, Weather, below, nth};
 
-/// One fault of a run.
+/// One scheduled fault of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Episode {
-    /// Its number, which no other fault of the run has; (place in the scenario's list, ordinal there).
+    /// An ID that is unique within the run. The upper 32 bits are the index of the template, and the lower 32 bits
+    /// count the faults of that template.
     pub id: u64,
-    /// What goes wrong.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// The number of the fault that it waits for, if any; then it starts at the earliest as it says here.
+    /// The ID of the fault that triggers this one, if any. `start` is then only the earliest possible start.
     pub after: Option<u64>,
-    /// When it starts, in virtual time.
+    /// The start, in nanoseconds of virtual time.
     pub start: u64,
-    /// When it ends.
+    /// The end, in nanoseconds of virtual time.
     pub end: u64,
-    /// Whether the scenario names its time; otherwise it may wait for a moment that hurts.
+    /// Whether the scenario fixes the start time. If not, a crash may be delayed until a critical moment.
     pub is_timed: bool,
-    /// How strong; see the kind.
+    /// The intensity of the fault. Its unit depends on the kind.
     pub strength: u64,
-    /// About how long links that it cuts stay cut, and whole, in turn; 0 if they stay cut.
+    /// The average interval at which a partition alternates between cut and healed, or 0 if it does not flap.
     pub flap_ns: u64,
-    /// Decides what is left open.
+    /// A random number from which all remaining choices, such as the target, are derived.
     pub draw: u64,
 }
 
 impl Episode {
-    /// The place of its template in the scenario's list.
+    /// Returns the index of this fault's template in the scenario's list of faults.
     pub fn list(&self) -> usize {
         (self.id >> 32) as usize
     }
@@ -35,7 +36,8 @@ impl Episode {
 
 const MS: u64 = 1_000_000;
 
-/// Draws the episodes of `specs` that start between `from` and `until`, sorted by start. None lasts beyond `until`.
+/// Draws the faults of the templates `specs` that start between `from` and `until`, sorted by start time. No fault
+/// lasts beyond `until`.
 pub fn draw(weather: Weather, specs: &[FaultSpec], from: u64, until: u64) -> Vec<Episode> {
     let mut episodes = Vec::new();
     for (list, spec) in (0u64..).zip(specs) {
@@ -63,7 +65,7 @@ pub fn draw(weather: Weather, specs: &[FaultSpec], from: u64, until: u64) -> Vec
     episodes
 }
 
-/// How long after the moment of another one a fault comes.
+/// Returns the delay between the trigger of a fault (`after`) and its start.
 pub(crate) fn delay_ns(spec: &FaultSpec) -> u64 {
     spec.at_ms.iter().flatten().sum::<u64>() * MS
 }
@@ -90,7 +92,8 @@ fn starts(weather: Weather, list: u64, spec: &FaultSpec, from: u64, until: u64) 
     (0..count).map(start).collect()
 }
 
-/// The faults of a swarm run: some kinds, each with its own rate and strength, and one blow to a leader for certain.
+/// Draws the fault templates of a swarm run: several random kinds, each with its own rate and strength, and always one
+/// that targets the leader.
 pub fn swarm(weather: Weather, nodes: u64) -> Vec<FaultSpec> {
     let draw = weather.choose(Choice::SwarmFaults, []);
     if nodes >= 3 && below(nth(draw, 2), 8) == 0 {
@@ -107,8 +110,8 @@ pub fn swarm(weather: Weather, nodes: u64) -> Vec<FaultSpec> {
     specs
 }
 
-/// Some partition that is held for longer than patience ever is with the members which still reach each other, and
-/// nothing else at that time: what else goes wrong would excuse them. The leader goes before and after.
+/// A partition that outlasts the timeout of the `progress` checker, with no concurrent fault that would suspend that
+/// checker. The leader crashes before and after it.
 fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     let shapes = [FaultKind::Isolate, FaultKind::Split, FaultKind::OneWayCut, FaultKind::Bridge, FaultKind::Ring];
     // Three members are a ring anyhow, and who stands between two others may be all that a bridge is.

@@ -1,5 +1,5 @@
-//! What clients did and saw: the only thing a real run and a simulated one have in common, and so what the client-side
-//! checkers judge.
+//! Client histories: the operations that clients invoked and the results that they saw. Simulated and real clusters
+//! both produce histories, and the client-side checkers need nothing else.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use detcd_core::types::Revision;
 /// Nanoseconds since the run began, on one clock that all clients share (virtual in a simulation).
 pub type Nanos = u64;
 
-/// One logical operation of a client. A retry is part of the operation, not a new one.
+/// Identifies one logical client operation. Retries belong to the same operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
@@ -22,48 +22,48 @@ impl Number for OpId {
     }
 }
 
-/// A client: it has at most one operation open at a time.
+/// Identifies a client. A client has at most one operation in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u32);
 
-/// One watcher of one client, from its creation to its end; a client that resumes elsewhere opens a new one.
+/// Identifies a watcher from its creation to its end. A client that resumes a watch creates a new watcher.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatcherId(pub u64);
 
-/// One line of a history.
+/// One event in a history.
 #[derive(Clone, Debug, PartialEq)]
 pub enum HistoryEvent {
     /// A client sent a request.
     Invoke {
-        /// Which operation.
+        /// The operation.
         op: OpId,
-        /// Whose.
+        /// The client that invoked it.
         client: ClientId,
-        /// What.
+        /// The request.
         request: Request,
     },
-    /// The operation ended for the client.
+    /// The operation completed, or the client gave up on it.
     Return {
-        /// Which operation.
+        /// The operation.
         op: OpId,
-        /// How.
+        /// The outcome that the client saw.
         outcome: Outcome,
     },
-    /// A client asked for a watcher. Other watchers may be on the same stream; a response about all of it is told as
-    /// received by each that is confirmed.
+    /// A client requested a new watcher. Watchers can share a stream. A response that concerns the whole stream is
+    /// recorded once for each watcher whose creation was confirmed.
     WatchOpen {
-        /// Names the watcher.
+        /// The new watcher.
         watcher: WatcherId,
-        /// Whose.
+        /// The client that owns it.
         client: ClientId,
-        /// What it watches.
+        /// The request that creates it.
         request: WatchCreateRequest,
     },
-    /// The watcher's client received this.
+    /// The client received a response for this watcher.
     WatchReceive {
         /// The watcher.
         watcher: WatcherId,
-        /// The response, whole.
+        /// The complete response.
         response: WatchResponse,
     },
     /// The watcher ended: its stream broke, or its client closed it.
@@ -71,36 +71,37 @@ pub enum HistoryEvent {
         /// The watcher.
         watcher: WatcherId,
     },
-    /// The store did this at this revision, as told by a trusted witness: in a simulation the first replica that
-    /// applies it, in a real run a watcher over all keys from revision 1. Every revision comes exactly once, in order.
+    /// The store reached a new revision, according to the trusted reference watcher. In a simulation that is the first
+    /// replica to apply the revision. In a real cluster it is a watcher on all keys from revision 1. Every revision is
+    /// reported exactly once, in order.
     Revision {
         /// The revision.
         revision: Revision,
-        /// Its events in order of their sub-revisions, without previous values. Shared: several checkers keep them.
+        /// The events of the revision in sub-revision order, without previous values. Several checkers share them.
         events: Arc<[mvccpb::Event]>,
     },
-    /// The store is compacted up to this revision, as told by the witness of a simulation at the moment at which the
-    /// first replica applies it, after the revisions of that moment. Recorded histories need none: without it, what
-    /// clients asked for is all that is known.
+    /// The store was compacted. A simulation reports this when the first replica applies the compaction, after the
+    /// revisions of the same step. Recorded histories may omit it, and the checkers then rely on the compactions that
+    /// clients requested.
     Compaction {
-        /// The revision; it stays readable itself.
+        /// The compaction revision, which itself stays readable.
         revision: Revision,
     },
 }
 
-/// How an operation ended for its client.
+/// The outcome of an operation, as its client saw it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// With this response.
+    /// The operation succeeded with this response.
     Ok(Response),
-    /// With an error that says that nothing was done.
+    /// The operation failed with an error that guarantees that it had no effect.
     Failed(Status),
-    /// Nobody knows: it may have taken effect, or may yet, at any time later.
+    /// The outcome is indeterminate: the operation may have taken effect, or may still do so at any later time.
     Unknown,
 }
 
-/// Whether an error says that nothing was done. etcd's clients cannot tell what became of a write that ends in
-/// `Unavailable` (contract, section 2), nor of one for which they, or who asked for them, did not wait long enough.
+/// Returns whether `status` guarantees that the request had no effect. The outcome of a write is indeterminate after
+/// `Unavailable` (contract, section 2), `DeadlineExceeded`, `Cancelled` and `Internal`.
 pub fn says_nothing_was_done(status: Status) -> bool {
     !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal)
 }

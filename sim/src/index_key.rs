@@ -1,11 +1,10 @@
-//! Keys as indexes of what was seen have them.
+//! A key representation that is fast to compare, for the simulator's ordered maps.
 
 /// So many bytes of a key stand in two numbers.
 const HEAD_BYTES: usize = 15;
 
-/// A key in an index, in the order of the keys' bytes. A search compares it with some ten others, which costs little
-/// only if that is a comparison of numbers that stand in the index itself, mostly of one; what is longer stands
-/// elsewhere.
+/// A key that sorts in byte order. Its first 15 bytes are stored inline as two integers, so most of the ten or so
+/// comparisons of a lookup are one integer comparison. The rest of a longer key is on the heap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IndexKey {
     /// The first eight bytes, from the highest bit on, filled up with zeros.

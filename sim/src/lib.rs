@@ -1,10 +1,15 @@
-//! The seeded simulator of detcd: one seed, one thread, one world.
+//! The deterministic simulator of detcd. It runs a whole cluster on one thread, and a run is a pure function of its
+//! scenario and its seed.
 //!
-//! The kernel drives [`detcd_core::Node`]s through their one door with simulated time, network, disks and clocks;
-//! clients talk to them as real ones would; checkers watch and change nothing. Randomness is weather: a function of
-//! (seed, place, kind, virtual time), never of how many draws came before.
+//! The simulation kernel drives each [`detcd_core::Node`] through its `step` API, with simulated time, network, disks
+//! and clocks. Simulated clients send requests as real ones would, a nemesis injects faults, and the checkers in
+//! [`check`] verify invariants without influencing the run. Start with [`Scenario::parse`] and [`run()`].
 //!
-//! What this crate does *not* know: sockets, real files, gRPC, the catalogue, command lines.
+//! Every random value is a function of the seed and of what it is drawn for (purpose, location, virtual time). It never
+//! depends on how many values were drawn before, so removing one operation from a run leaves the other draws unchanged.
+//! See [`weather`], which is also available as `prng`.
+//!
+//! This crate uses no sockets, real files or gRPC, and contains neither the scenario catalogue nor a command line.
 
 pub mod check;
 mod clock;

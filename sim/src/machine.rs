@@ -1,4 +1,4 @@
-//! The names of a cluster's machines, and tables with something for each machine.
+//! Machine IDs, and a table with one value per machine.
 
 use std::fmt;
 use std::ops::{Index, IndexMut};
@@ -8,50 +8,50 @@ use serde::{Deserialize, Serialize};
 
 use crate::weather::below;
 
-/// A machine: what has a disk, a clock and links, and what faults strike. A member of the cluster lives on it, and
-/// another one may take its place there. People know the machine as `m1`, `m2` and so on.
+/// Identifies a simulated machine, which has a disk, a clock and network links, and hosts a member. Faults target
+/// machines. They are displayed as `m1`, `m2` and so on.
 ///
-/// In files, draws and digests it is its place among all machines, counted from 0.
+/// Files, PRNG draws and digests use the zero-based index of the machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 #[serde(transparent)]
 pub struct MachineId(u32);
 
 impl MachineId {
-    /// The machine at a place, counted from 0.
+    /// Returns the machine with this zero-based index.
     ///
     /// # Panics
-    /// There are not so many machines in the world.
+    /// If the index is `u32::MAX` or more.
     pub const fn at(place: usize) -> MachineId {
         assert!(place < u32::MAX as usize, "a cluster has few machines");
         MachineId(place as u32)
     }
 
-    /// The names of the first `count` machines, in order.
+    /// Returns the IDs of the first `count` machines, in order.
     pub fn first(count: usize) -> impl DoubleEndedIterator<Item = MachineId> + ExactSizeIterator + Clone {
         (0..count).map(MachineId::at)
     }
 
-    /// The one of `count` machines that a draw stands for.
+    /// Maps the random number `draw` to one of the first `count` machines.
     pub fn drawn(draw: u64, count: usize) -> MachineId {
         MachineId::at(usize::try_from(below(draw, count as u64)).expect("few machines"))
     }
 
-    /// The machine so many places behind this one, where the first comes after the last of `count`.
+    /// Returns the machine that comes `places` positions after this one, wrapping around after `count` machines.
     pub fn behind(self, places: usize, count: usize) -> MachineId {
         MachineId::at((self.place() + places) % count)
     }
 
-    /// Its place, counted from 0.
+    /// Returns the zero-based index of the machine.
     pub const fn place(self) -> usize {
         self.0 as usize
     }
 
-    /// Its place as draws and digests take it.
+    /// Returns the zero-based index as a `u64`, for PRNG draws and digests.
     pub const fn word(self) -> u64 {
         self.0 as u64
     }
 
-    /// The number in its name, counted from 1.
+    /// Returns the one-based number in the machine's name: 2 for `m2`.
     pub const fn number(self) -> u64 {
         self.0 as u64 + 1
     }
@@ -72,7 +72,7 @@ impl fmt::Debug for MachineId {
 impl FromStr for MachineId {
     type Err = NoMachine;
 
-    /// Reads `m2`, or only `2`.
+    /// Parses `m2`, or just `2`.
     fn from_str(text: &str) -> Result<MachineId, NoMachine> {
         let number: u32 = text.strip_prefix('m').unwrap_or(text).parse().map_err(|_| NoMachine)?;
         number.checked_sub(1).map(MachineId).ok_or(NoMachine)
@@ -86,7 +86,7 @@ pub(crate) const M2: MachineId = MachineId::at(1);
 #[cfg(test)]
 pub(crate) const M3: MachineId = MachineId::at(2);
 
-/// A text is no machine's name.
+/// The error for a string that is not a machine name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoMachine;
 
@@ -98,37 +98,37 @@ impl fmt::Display for NoMachine {
 
 impl std::error::Error for NoMachine {}
 
-/// Something for each machine of a cluster.
+/// A table with one value for each machine, indexed by [`MachineId`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PerMachine<T>(Vec<T>);
 
 impl<T> PerMachine<T> {
-    /// What `make` gives for each of `count` machines.
+    /// Creates a table for `count` machines by calling `make` for each.
     pub fn new(count: usize, make: impl FnMut(MachineId) -> T) -> PerMachine<T> {
         MachineId::first(count).map(make).collect()
     }
 
-    /// How many machines there are.
+    /// Returns the number of machines.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The names of all machines, in order.
+    /// Returns the IDs of all machines, in order.
     pub fn machines(&self) -> impl DoubleEndedIterator<Item = MachineId> + ExactSizeIterator + Clone + use<T> {
         MachineId::first(self.count())
     }
 
-    /// What there is for each machine, in order.
+    /// Iterates over the values, in machine order.
     pub fn iter(&self) -> std::slice::Iter<'_, T> {
         self.0.iter()
     }
 
-    /// What there is for each machine, in order, to be changed.
+    /// Iterates mutably over the values, in machine order.
     pub fn iter_mut(&mut self) -> std::slice::IterMut<'_, T> {
         self.0.iter_mut()
     }
 
-    /// Each machine, with what there is for it.
+    /// Iterates over the machines together with their values.
     pub fn by_machine(&self) -> impl Iterator<Item = (MachineId, &T)> {
         self.machines().zip(&self.0)
     }

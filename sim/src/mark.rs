@@ -1,63 +1,63 @@
-//! The marks that the simulator makes: rare places that no member can know of by itself.
+//! The simulator's coverage marks: rare situations that no single member can detect.
 
 detcd_core::marks! {
-    /// The marks that the simulator makes; [`detcd_core::Mark`] has those of members.
+    /// A coverage mark that the simulator records. [`detcd_core::Mark`] has those that members record.
     pub enum Mark {
-        /// A client put a range together from a stream.
+        /// A client assembled a range response from several streamed chunks.
         RangeInChunks = "range: told in several chunks",
-        /// A clock ended it that is not the granting leader's.
+        /// A lease expired under a different leader than the one that granted it.
         LeaseExpiredUnderNextLeader = "lease: expired after a change of leader",
-        /// A read came before the leader was elected who confirmed it.
+        /// A linearizable read was confirmed by a leader that was elected after the read had arrived.
         ReadAcrossElection = "read: confirmed across an election",
-        /// What a client wrote without an answer was read.
+        /// A client saw the value of a write whose outcome was indeterminate.
         UnknownWriteSeen = "client: a write of unknown outcome was seen later",
-        /// It was lost before one, and went on after it with the next event.
+        /// A watcher was disconnected before a compaction, and resumed after it with the next event.
         WatchResumedAcrossCompaction = "watch: resumed across a compaction",
-        /// A write or a sync failed, and the member halted.
+        /// A write or an fsync failed, and the member halted.
         HaltedOverDisk = "disk: a member halted over a failed operation",
-        /// Damage was named by file and offset, and nothing was written.
+        /// A member detected corruption, reported its file and offset, and halted without writing anything.
         DamagedDiskRefused = "disk: a member refused a damaged disk",
-        /// The others knew its member with another one.
+        /// A member with a wiped disk halted because its peers knew it with a different data directory.
         EmptiedDiskRefused = "disk: a member refused to go on with an emptied disk",
-        /// Something was committed all through a partition.
+        /// A connected majority kept committing entries throughout a long partition.
         WentOnThroughPartition = "partition: a core went on throughout a long one",
-        /// A worker was not the first, and got the lock in its turn.
+        /// A worker queued behind others and then acquired the lock.
         LockAfterWaiting = "lock: owned after waiting for others",
-        /// Its lease had ended before it knew, most often while it stood still.
+        /// A worker's lease expired without its knowledge, usually during a pause, and its fenced write failed.
         FormerOwnerFencedOff = "lock: a former owner could not write",
-        /// It noticed when it was first, and did not take the lock.
+        /// A worker reached the head of the queue, found that its lease had expired, and did not take the lock.
         WaiterLostLease = "lock: a waiter lost its lease in the queue",
-        /// A member watched for a client until it was first, and it was told.
+        /// A `Lock` call waited behind other contenders and then acquired the lock.
         ServiceLockAfterWaiting = "lock service: owned after waiting",
-        /// The same, of a candidate.
+        /// A `Campaign` call waited behind other candidates and then won the election.
         ElectedAfterWaiting = "election service: elected after waiting",
-        /// The worker gave none, and learned it from its key.
+        /// A `Lock` or `Campaign` call without a lease succeeded, and the worker learned the new lease from its key.
         LockWithNewLease = "lock service: owned by a lease that was made for it",
-        /// Its key has another value.
+        /// The leader of an election changed the value of its key with `Proclaim`.
         LeaderProclaimed = "election service: a leader proclaimed something",
-        /// Its key had gone before it knew.
+        /// `Proclaim` failed because the former leader's key had been deleted without its knowledge.
         FormerLeaderFencedOff = "election service: a former leader could not proclaim",
-        /// A worker was told who leads, or that nobody does.
+        /// A `Leader` call returned the leader of an election, or reported that there is none.
         LeaderAskedFor = "election service: a leader was asked for",
-        /// By a call that goes on until it is left.
+        /// An `Observe` stream delivered a leader.
         ObserverTold = "election service: an observer was told of a leader",
-        /// And it had to know who led.
+        /// An `Observe` stream was still open at the end of the run, and was checked to know the current leader.
         ObserverAtTheEnd = "election service: an observer was there at the end",
-        /// A member noticed while it watched, and told its client.
+        /// The lease of a waiting `Lock` or `Campaign` call expired, and the member returned an error to the client.
         ServiceWaiterLostLease = "lock service: a waiter lost its lease in the queue",
-        /// A member undid what its client left behind.
+        /// A client abandoned its call, and the member deleted the key that it had created for it.
         CallerWentAway = "lock service: a caller went away and its key was taken back",
-        /// It had been added, and began with nothing.
+        /// A member that had been added started with an empty disk.
         MemberJoined = "members: one that was added was started",
-        /// It was told so, or applied it itself.
+        /// A removed member shut down permanently.
         MemberLeft = "members: one that was removed went for good",
-        /// Somebody who is not root got an answer while users were checked.
+        /// A request of a non-root user succeeded while authentication was enabled.
         UserLetIn = "auth: a user was let in",
-        /// The roles did not cover what was asked.
+        /// A request was denied because the user's roles did not permit it.
         PermissionDenied = "auth: a user was denied a permission",
-        /// Users or roles had changed since the caller was established.
+        /// A request was rejected because users or roles had changed since its caller was authenticated.
         CallerStale = "auth: a caller was refused as stale",
-        /// A quorum had lost what it had synced, and the run ended there.
+        /// So many members lost synced data that quorum was lost. Liveness is not required then, so the run ended.
         EntitledToBeStuck = "run: entitled to be stuck",
     }
 }

@@ -1,4 +1,4 @@
-//! Which member lives on which machine, and what texts call a member.
+//! Maps members to machines, and gives members their display names.
 
 use std::fmt;
 
@@ -6,10 +6,10 @@ use detcd_core::types::NodeId;
 
 use crate::machine::{MachineId, PerMachine};
 
-/// The members of a cluster, by the machines that they live on.
+/// The members of a cluster, indexed by machine.
 ///
-/// A member is known by core's own [`NodeId`], since that is what members and clients say of it: in votes, headers and
-/// proposals. Texts call it by its machine.
+/// Votes, response headers and proposals identify a member by its [`NodeId`]. Traces and messages use the name of its
+/// machine instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     ids: PerMachine<NodeId>,
@@ -18,54 +18,55 @@ pub struct Members {
 }
 
 impl Members {
-    /// Those of a simulated cluster of so many machines: 1 lives on `m1`, 2 on `m2`, and so on.
+    /// Returns the members of a simulated cluster of `count` machines: member 1 is on `m1`, member 2 on `m2`, and so
+    /// on.
     pub fn simulated(count: usize) -> Members {
         Members { ids: PerMachine::new(count, |machine| NodeId(machine.number())), are_known_by_id: false }
     }
 
-    /// Those of a real cluster. Texts call them by their ids, as etcd's tools do.
+    /// Returns the members of a real cluster. They are displayed by ID, as in etcd's tools.
     pub fn of_real_cluster(ids: impl IntoIterator<Item = u64>) -> Members {
         Members { ids: ids.into_iter().map(NodeId).collect(), are_known_by_id: true }
     }
 
-    /// Those of a real cluster, which texts call `m1`, `m2` and so on, in this order.
+    /// Returns the members of a real cluster. They are displayed as `m1`, `m2` and so on, in the order of `ids`.
     pub fn in_order(ids: impl IntoIterator<Item = NodeId>) -> Members {
         Members { ids: ids.into_iter().collect(), are_known_by_id: false }
     }
 
-    /// How many there are.
+    /// Returns the number of members.
     pub fn count(&self) -> usize {
         self.ids.count()
     }
 
-    /// Their ids, in the order of their machines.
+    /// Returns the member IDs, in machine order.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.ids.iter().copied()
     }
 
-    /// The member on a machine.
+    /// Returns the ID of the member on `machine`.
     pub fn on(&self, machine: MachineId) -> NodeId {
         self.ids[machine]
     }
 
-    /// The machine of a member, if it is one of these.
+    /// Returns the machine of `member`, or `None` if the member is unknown.
     pub fn machine_of(&self, member: NodeId) -> Option<MachineId> {
         self.ids.by_machine().find(|(_, id)| **id == member).map(|(machine, _)| machine)
     }
 
-    /// What texts call a member.
+    /// Returns the display name of `member`.
     pub fn name(&self, member: NodeId) -> MemberName {
         let machine = self.machine_of(member).filter(|_| !self.are_known_by_id);
         machine.map_or(MemberName::Id(member), MemberName::On)
     }
 }
 
-/// What texts call a member.
+/// The display name of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberName {
-    /// That of its machine.
+    /// The member is displayed as the name of its machine.
     On(MachineId),
-    /// That it has this id.
+    /// The member is displayed as its ID.
     Id(NodeId),
 }
 

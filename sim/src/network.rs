@@ -1,4 +1,4 @@
-//! Links between machines: what becomes of a message, and which links are cut.
+//! The simulated network between machines: latency, message loss, duplication and partitions.
 
 use crate::machine::MachineId;
 use crate::report::MessageFate;
@@ -7,38 +7,39 @@ use crate::weather::{Domain, Position, Weather, below, nth, permille};
 /// How many times as long as a message its second copy may travel after it.
 const ECHO_FACTOR: u64 = 100;
 
-/// How the links of a run behave, drawn before it starts.
+/// The latency distribution and the failure probabilities of the links. They are drawn before the run starts.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkOdds {
-    /// The shortest delay.
+    /// The minimum latency.
     pub delay_min_ns: u64,
-    /// How much longer most messages take, at most.
+    /// The maximum random latency that is added to every message.
     pub delay_spread_ns: u64,
-    /// Out of 1,000, how many are much slower.
+    /// Out of 1,000 messages, how many have tail latency.
     pub tail_permille: u64,
-    /// How much slower those are, at most.
+    /// The maximum additional latency of a message that has tail latency.
     pub tail_ns: u64,
-    /// Out of 1,000, how many are lost.
+    /// Out of 1,000 messages, how many are lost.
     pub loss_permille: u64,
-    /// Out of 1,000, how many are doubled.
+    /// Out of 1,000 messages, how many are duplicated.
     pub duplicate_permille: u64,
 }
 
 impl LinkOdds {
-    /// The delay that a draw stands for.
+    /// Maps the random number `draw` to a latency.
     pub fn delay_ns(&self, draw: u64) -> u64 {
         let tail = if permille(nth(draw, 0), self.tail_permille) { below(nth(draw, 1), self.tail_ns) } else { 0 };
         self.delay_min_ns + below(nth(draw, 2), self.delay_spread_ns) + tail
     }
 
-    /// How long after it was sent a message, or its second copy, may still arrive while faults add `extra_ns`.
+    /// Returns the longest time that a message or its duplicate can be in flight if faults add up to `extra_ns` of
+    /// latency.
     pub fn message_life_ns(&self, extra_ns: u64) -> u64 {
         let first_ns = self.delay_min_ns + self.delay_spread_ns + self.tail_ns + extra_ns;
         if self.duplicate_permille == 0 { first_ns } else { first_ns * (1 + ECHO_FACTOR) }
     }
 }
 
-/// The links between the machines.
+/// The state of all directed links between the machines.
 #[derive(Debug)]
 pub struct Network {
     pub(crate) weather: Weather,
@@ -53,7 +54,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// The links between so many machines.
+    /// Creates a network of `machines` machines in which no link is cut.
     pub fn new(weather: Weather, odds: LinkOdds, machines: usize) -> Network {
         Network {
             weather,
@@ -70,7 +71,8 @@ impl Network {
         from.place() * self.machines + to.place()
     }
 
-    /// What becomes of a message that leaves now, and its position among those of this link and millisecond.
+    /// Decides whether a message that is sent at `now` is lost or duplicated, and its latency. Also returns the
+    /// message's index among those sent on this link in this millisecond.
     pub fn fate(&mut self, from: MachineId, to: MachineId, now: u64) -> (MessageFate, u64) {
         let link = self.link(from, to);
         let ms = now / 1_000_000;
@@ -82,38 +84,39 @@ impl Network {
         (MessageFate { lost, doubled, delay_ns: self.odds.delay_ns(draw) + extra }, position)
     }
 
-    /// How long the second copy of a doubled message travels; at most a hundred times as long as the first.
+    /// Returns how long after the original the duplicate of a message arrives: at most 100 times the original's
+    /// latency.
     pub fn echo_delay_ns(&self, from: MachineId, to: MachineId, now: u64, fate: MessageFate) -> u64 {
         let words = [from.word(), to.word(), now, fate.delay_ns];
         below(self.weather.draw(Domain::Message, &words), fate.delay_ns * ECHO_FACTOR)
     }
 
-    /// Whether messages from `from` to `to` are cut off now.
+    /// Returns whether the link from `from` to `to` is currently cut.
     pub fn is_cut(&self, from: MachineId, to: MachineId) -> bool {
         self.cuts[self.link(from, to)] > 0
     }
 
-    /// One fault more cuts the link from `from` to `to`.
+    /// Cuts the link from `from` to `to`. Cuts are counted, so overlapping partitions work.
     pub fn cut(&mut self, from: MachineId, to: MachineId) {
         let link = self.link(from, to);
         self.cuts[link] += 1;
     }
 
-    /// One fault less cuts the link from `from` to `to`.
+    /// Undoes one [`Network::cut`] of the link from `from` to `to`.
     ///
     /// # Panics
-    /// If none does.
+    /// If the link is not cut.
     pub fn mend(&mut self, from: MachineId, to: MachineId) {
         let link = self.link(from, to);
         self.cuts[link] = self.cuts[link].checked_sub(1).expect("what is mended was cut");
     }
 
-    /// Loss faults add this much from now on.
+    /// Sets the additional loss rate that the active `loss` faults cause.
     pub fn set_extra_loss(&mut self, permille: u64) {
         self.extra_loss_permille = permille;
     }
 
-    /// Delay faults add up to this much from now on.
+    /// Sets the maximum additional latency that the active `delay` faults cause.
     pub fn set_extra_delay(&mut self, ns: u64) {
         self.extra_delay_ns = ns;
     }

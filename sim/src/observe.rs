@@ -1,4 +1,4 @@
-//! What observers of a run are told. Observers draw nothing and change nothing.
+//! The observations that checkers receive during a run. Checkers draw no random numbers and cannot change the run.
 
 use bytes::Bytes;
 use detcd_core::api::Caller;
@@ -10,78 +10,78 @@ use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
 use crate::machine::MachineId;
 use crate::workload::locks::{LooksOn, Mutex};
 
-/// One thing that happened in the simulated world.
+/// An event in the simulation, as checkers see it.
 #[derive(Debug)]
 pub enum Observation<'a> {
-    /// A member was opened on what its machine's disk holds.
+    /// A member started from the contents of its machine's disk.
     Opened {
-        /// Where.
+        /// The member's machine.
         machine: MachineId,
     },
-    /// A member took a step.
+    /// A member processed one input.
     Stepped {
-        /// Where.
+        /// The member's machine.
         machine: MachineId,
-        /// What happened inside.
+        /// The internal events of the step.
         notes: Notes<'a>,
-        /// How it stands now.
+        /// The member's status after the step.
         status: &'a NodeStatus,
-        /// Its store now.
+        /// The member's store after the step.
         view: &'a StoreView,
     },
-    /// A member lost its memory, and its machine's disk what was not synced.
+    /// A member crashed or stopped. It lost its memory, and its disk may have lost unsynced writes.
     Crashed {
-        /// Where.
+        /// The member's machine.
         machine: MachineId,
     },
-    /// A disk, while its machine was down, lost what it had promised to keep, in a way that its member can notice.
+    /// Durable data was corrupted while the member was down, in a way that the member can detect.
     Damaged {
-        /// Whose.
+        /// The machine whose disk was corrupted.
         machine: MachineId,
-        /// Nothing is left of it, not even that there was something.
+        /// Whether the disk was wiped completely, so that it looks like a new one.
         is_emptied: bool,
     },
-    /// A client did or saw something, or the store reached a new revision.
+    /// An event of the client history: an operation, a watch response or a new revision.
     History(&'a HistoryEvent),
-    /// Who asks for something that the history has told of.
+    /// Gives the credentials of an operation or watcher that is already in the history.
     Asks {
-        /// Who.
+        /// The credentials.
         caller: &'a Caller,
-        /// For what.
+        /// The operation or watcher that uses them.
         what: Asked,
     },
-    /// A lock worker did something about a lock that no request shows.
+    /// A lock worker did something that is not visible in its requests.
     Lock(LockEvent<'a>),
-    /// Faults have ended: from here on a core of the cluster has to converge.
+    /// All faults have ended. From now on a connected majority must converge.
     Healed,
 }
 
-/// What a caller asks for.
+/// The operation or watcher that a caller's credentials belong to.
 #[derive(Clone, Copy, Debug)]
 pub enum Asked {
-    /// An attempt at an operation arrives at a member.
+    /// One attempt of an operation, at the moment when it arrives at a member.
     Call {
         /// The operation.
         op: OpId,
-        /// What that member has applied.
+        /// The applied index of that member.
         applied: LogIndex,
     },
-    /// A watcher.
+    /// The creation of a watcher.
     Watcher(WatcherId),
 }
 
-/// How much there is to tell of a step.
+/// Classifies a step by how much it changed, so that checkers can skip uninteresting steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Novelty {
-    /// Nothing: there are no notes, and status and revisions are as after the member's step before in the same life.
+    /// The step has no notes. Status and revisions are the same as after the previous step of this incarnation.
     None,
-    /// Nothing but entries that were appended, applied or made durable, or a change that only the status shows.
+    /// The step only appended, applied or synced entries, or only changed the status.
     Plain,
-    /// Something else, too.
+    /// The step has at least one note of another kind.
     Rare,
 }
 
-/// What happened inside a member in one step.
+/// The internal events ([`Note`]s) that a member reported in one step.
 #[derive(Clone, Copy, Debug)]
 pub struct Notes<'a> {
     all: &'a [Note],
@@ -89,102 +89,103 @@ pub struct Notes<'a> {
 }
 
 impl<'a> Notes<'a> {
-    /// The notes of a step, in order.
+    /// Wraps the notes of a step, in order, and classifies them.
     pub fn new(all: &'a [Note]) -> Notes<'a> {
         let is_rare =
             |note: &Note| !matches!(note, Note::Appended { .. } | Note::Applied { .. } | Note::Durable { .. });
         Notes { all, novelty: if all.iter().any(is_rare) { Novelty::Rare } else { Novelty::Plain } }
     }
 
-    /// Those of a step that changed nothing: none.
+    /// Returns the empty notes of a step that changed nothing.
     pub fn of_idle_step() -> Notes<'a> {
         Notes { all: &[], novelty: Novelty::None }
     }
 
-    /// All of them.
+    /// Returns all notes.
     pub fn all(self) -> &'a [Note] {
         self.all
     }
 
-    /// How much there is to tell.
+    /// Returns the classification of the step.
     pub fn novelty(self) -> Novelty {
         self.novelty
     }
 
-    /// All of them if a rare one is among them, else none: whoever looks for rare ones finds them here, and most of the
-    /// time nothing to look through.
+    /// Returns all notes if the step is [`Novelty::Rare`], and otherwise none. A checker that only looks for rare notes
+    /// thus skips most steps.
     pub fn with_rare(self) -> &'a [Note] {
         if self.novelty == Novelty::Rare { self.all } else { &[] }
     }
 }
 
-/// What a lock worker does about a lock beside its requests.
+/// An action or belief of a lock worker that is not visible in its requests.
 #[derive(Clone, Copy, Debug)]
 pub enum LockEvent<'a> {
-    /// It is about to ask for the lock.
+    /// The worker is about to request the lock.
     Wants {
         /// The lock, and the worker's key.
         mutex: &'a Mutex,
-        /// The client that asks for it: the worker's, or that of the conversation which a member holds for it.
+        /// The client that sends the requests: the worker's own, or the one that a member uses to serve the worker's
+        /// Lock or Election call.
         worker: ClientId,
     },
-    /// It takes itself for the lock's owner from now on, because of the answer that it got last.
+    /// The worker considers itself the owner of the lock from now on, based on its last response.
     Owns {
         /// The lock, and the worker's key.
         mutex: &'a Mutex,
-        /// At which revision its key was created.
+        /// The create revision of the worker's key.
         created: Revision,
-        /// The client that asked for it.
+        /// The client that requested the lock.
         worker: ClientId,
     },
-    /// It is about to write to what the lock protects, if it still owns the lock.
+    /// The worker is about to write to the protected key, on condition that it still owns the lock.
     Writes {
         /// The lock, and the worker's key.
         mutex: &'a Mutex,
-        /// At which revision its key was created.
+        /// The create revision of the worker's key.
         created: Revision,
-        /// What it writes; nobody else writes the same.
+        /// The value to write, which is unique within the run.
         value: &'a Bytes,
     },
-    /// It is about to proclaim something as the lock's owner, if it still is.
+    /// The worker is about to call `Proclaim`, which must succeed only if it is still the leader.
     Proclaims {
         /// The lock, and the worker's key.
         mutex: &'a Mutex,
-        /// At which revision its key was created.
+        /// The create revision of the worker's key.
         created: Revision,
-        /// What it proclaims; nobody else writes the same.
+        /// The value to proclaim, which is unique within the run.
         value: &'a Bytes,
     },
-    /// An election service said that what it proclaimed is proclaimed.
+    /// The worker's `Proclaim` call succeeded.
     Proclaimed {
         /// The lock, and the worker's key.
         mutex: &'a Mutex,
-        /// What it proclaimed.
+        /// The value that was proclaimed.
         value: &'a Bytes,
     },
-    /// It is about to ask who owns the lock.
+    /// The worker is about to call `Leader` or `Observe`.
     LooksOn {
         /// The lock.
         mutex: &'a Mutex,
-        /// The client of the conversation that a member holds for it.
+        /// The client that the member uses to serve this call.
         worker: ClientId,
     },
-    /// It is told who owns the lock.
+    /// The worker received the current leader of the election, which is the owner of the lock.
     ToldLeader {
         /// The lock.
         mutex: &'a Mutex,
-        /// The client of the conversation.
+        /// The client that the member uses to serve this call.
         worker: ClientId,
-        /// It is told so again and again, or because it asked.
+        /// Whether the call is `Leader` or `Observe`.
         how: LooksOn,
-        /// What it is told; `None`: nobody.
+        /// The response, or `None` if there is no leader.
         leader: Option<&'a LeaderResponse>,
     },
-    /// Everything is quiet, and it is still told of who owns the lock.
+    /// The run has converged, and the worker's `Observe` stream is still open.
     StillObserves {
         /// The lock.
         mutex: &'a Mutex,
-        /// The client of the conversation.
+        /// The client that the member uses to serve this call.
         worker: ClientId,
     },
 }
@@ -192,8 +193,8 @@ pub enum LockEvent<'a> {
 /// An observation and its time.
 #[derive(Debug)]
 pub struct Observed<'a> {
-    /// When, in virtual time.
+    /// The virtual time of the observation.
     pub at: Nanos,
-    /// What.
+    /// The observation.
     pub what: Observation<'a>,
 }

@@ -1,4 +1,4 @@
-//! What somebody may ask of a run beside its scenario and its seed.
+//! Options that modify a run, in addition to its scenario and seed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,62 +10,64 @@ use crate::disk::Image;
 use crate::machine::MachineId;
 use crate::trail::DigestTrail;
 
-/// What is different from a plain run.
+/// Modifications of a run. The default is the unmodified run.
 #[derive(Clone, Debug, Default)]
 pub struct RunOptions {
-    /// Operations that are left out, by their numbers; nothing else changes its place.
+    /// The IDs of operations to omit. The rest of the plan stays the same.
     pub removed_ops: BTreeSet<u64>,
-    /// Faults that are left out, by their numbers; nothing else changes its place.
+    /// The IDs of faults to omit. The rest of the plan stays the same.
     pub removed_faults: BTreeSet<u64>,
-    /// The digests that the run should have; the report names the first that differs.
+    /// The digests that the run is expected to have. The report names the first one that differs.
     pub expected: Option<DigestTrail>,
-    /// A crash beside the faults of the plan.
+    /// A crash to inject in addition to the planned faults.
     pub crash: Option<CrashPoint>,
-    /// Whether the report lists the fate of every message between members.
+    /// Whether the report lists the loss, duplication and latency of every peer message.
     pub record_fates: bool,
-    /// Other luck from some moment on.
+    /// Reseeds the PRNG at a given time.
     pub turn: Option<Turn>,
-    /// The message between members is lost whose arrival would be the event with this number.
+    /// Drops the peer message whose arrival would be the event with this number.
     pub lost_message: Option<u64>,
-    /// Only events in this window of virtual time, in nanoseconds, get a text: words take most of a trace's time.
+    /// Formats the trace text only for events in this window of virtual time, in nanoseconds. Formatting is most of the
+    /// cost of tracing.
     pub worded: Option<Range<u64>>,
-    /// The run is broken off at this virtual time, in nanoseconds; what has to hold at its end is then not judged.
+    /// Stops the run at this virtual time, in nanoseconds. The end-of-run checks are then skipped.
     pub until: Option<u64>,
 }
 
-/// Another future: the same operations and faults, with other delays, losses and outcomes of crashes.
+/// Reseeds the PRNG in the middle of a run. Operations and faults stay the same, but later delays, message losses and
+/// crash outcomes differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Turn {
-    /// From when on, in nanoseconds of virtual time.
+    /// When to reseed, in nanoseconds of virtual time.
     pub at: u64,
-    /// Which one.
+    /// Any number. It is combined with the seed of the run to give the new seed.
     pub weather: u64,
 }
 
-/// A crash that is to come.
+/// A crash to inject at an exact point of a run, with an exact outcome on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct CrashPoint {
-    /// On which machine.
+    /// The machine that crashes.
     #[serde(rename = "node")]
     pub machine: MachineId,
-    /// The number of the moment, counted from 1, among all of the machine's in the run.
+    /// The [`Moment::number`] of the point at which it crashes.
     pub moment: u64,
-    /// What its disk keeps of what was not synced.
+    /// Which unsynced blocks survive the crash.
     pub image: Image,
 }
 
-/// A moment at which a crash may come.
+/// A point at which a crash can be injected: before or after one effect of a member's step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// Its number, counted from 1.
+    /// The number of this point among all such points of the machine in the run, counted from 1.
     pub number: u64,
-    /// When, in nanoseconds of virtual time.
+    /// The virtual time, in nanoseconds.
     pub at: u64,
-    /// How many events were over.
+    /// The number of events that had completed.
     pub events: u64,
-    /// The rolling digest after them.
+    /// The rolling digest after those events.
     pub digest: Digest,
-    /// The pieces of what is not synced, as [`crate::disk::Disk::unsynced`] counts them.
+    /// The number of blocks of each unsynced change, as [`crate::disk::Disk::unsynced`] returns them.
     pub unsynced: Vec<u64>,
 }

@@ -1,4 +1,5 @@
-//! Everything that a seed decides before the run starts: sizes, configurations, faults, operations.
+//! The plan of a run: the cluster size, configurations, faults and operations that the seed decides before the run
+//! starts.
 
 mod swarm;
 
@@ -21,35 +22,35 @@ use crate::workload::{self, OpKind, PlannedOp, Workload, locks};
 
 const MS: u64 = 1_000_000;
 
-/// How the disks of a run behave.
+/// The latency distribution and the crash behaviour of the disks in a run.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskOdds {
-    /// How long a write or a read takes, at most.
+    /// The maximum normal latency of a read or write.
     pub access_ns: u64,
-    /// How long a sync takes, at most.
+    /// The maximum normal latency of an fsync.
     pub sync_ns: u64,
-    /// Out of 1,000 operations, how many are much slower.
+    /// Out of 1,000 disk operations, how many have tail latency.
     pub tail_permille: u64,
-    /// How much slower those are, at most.
+    /// The maximum additional latency of an operation that has tail latency.
     pub tail_ns: u64,
-    /// What a crash leaves.
+    /// What a crash does to unsynced writes.
     pub crash: CrashOdds,
-    /// How many members' disks may be damaged.
+    /// The maximum number of members whose disks may be corrupted.
     pub damaged_members_max: u64,
 }
 
 /// Everything that a seed decides before the run starts.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The configuration of each node: of the founders, and of those that may join them.
+    /// The configuration of each node: first the initial members, then those that may join later.
     pub nodes: PerMachine<NodeConfig>,
-    /// How many of them found the cluster.
+    /// The number of initial members.
     pub founders: usize,
-    /// How members come and go, if they do.
+    /// The parameters of membership changes, if the run has any.
     pub members: Option<MemberSpec>,
-    /// Who the users are, if there are any.
+    /// The users and roles, if the run uses authentication.
     pub users: Option<Users>,
-    /// The rate of each node's clock; a million is right.
+    /// The rate of each node's clock, in parts per million. An exact clock has 1,000,000.
     pub clock_ppm: PerMachine<u64>,
     /// The links between members.
     pub links: LinkOdds,
@@ -57,31 +58,31 @@ pub struct Plan {
     pub client_links: LinkOdds,
     /// The disks.
     pub disk: DiskOdds,
-    /// What goes wrong, sorted by start.
+    /// The scheduled faults, sorted by start time.
     pub faults: Vec<Episode>,
-    /// The templates of these.
+    /// The templates from which the faults were drawn.
     pub templates: Vec<FaultSpec>,
     /// The names of the machines in each rack.
     pub racks: BTreeMap<String, Vec<String>>,
-    /// What clients do, sorted by start.
+    /// The client operations, sorted by start time.
     pub ops: Vec<PlannedOp>,
-    /// How the clients are.
+    /// The parameters of the clients.
     pub workload: Workload,
-    /// When all faults have ended and all operations have started.
+    /// The time by which all faults have ended and all operations are due.
     pub heal_at: u64,
-    /// How long the core may take from then on.
+    /// How long the connected majority may take to converge after `heal_at`.
     pub converge_within_ns: u64,
-    /// Who has to converge; the others stay cut off.
+    /// Whether each member belongs to the connected majority, which must converge. The others stay partitioned.
     pub core: PerMachine<bool>,
 }
 
 impl Plan {
-    /// Whether a member has a quota that can be reached in a run.
+    /// Returns whether any member has a storage quota small enough to be reached in a run.
     pub fn has_quota(&self) -> bool {
         self.nodes.iter().any(|config| (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes))
     }
 
-    /// How many members a fault strikes at most.
+    /// Returns the maximum number of members that `fault` can affect.
     pub fn blows_max(&self, fault: &Episode) -> u64 {
         if self.templates[fault.list()].place.count == Count::One { 1 } else { self.nodes.count() as u64 }
     }

@@ -1,4 +1,4 @@
-//! What will happen, in order of time; what is to happen at the same time happens in the order in which it was planned.
+//! The event queue. Events are ordered by virtual time, and simultaneous events by the order in which they were pushed.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,8 +14,8 @@ const STRETCHES: u64 = 4_096;
 /// earlier.
 type Planned = u128;
 
-/// The events to come. Those of the present stretch of time are in order, and those far ahead; what is between, most
-/// of all, is only kept apart by stretches.
+/// A calendar queue of future events. Events in the current time bucket are sorted, and those in the far future are in
+/// a heap. Most events are in between, and are only grouped by bucket.
 #[derive(Debug)]
 pub struct Queue<E> {
     /// Those of the present stretch, the last one first: the next one is taken from the end.
@@ -49,10 +49,10 @@ impl<E> Default for Queue<E> {
 }
 
 impl<E> Queue<E> {
-    /// Plans an event for the time `at`, in nanoseconds. What is planned for a time that is over comes next.
+    /// Schedules an event at time `at`, in nanoseconds. An event whose time has already passed comes next.
     ///
     /// # Panics
-    /// Some 16 million events are planned, or a million million were.
+    /// If about 16 million events are pending at once, or about 10^12 have been pushed in total.
     pub fn push(&mut self, at: u64, event: E) {
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -70,7 +70,7 @@ impl<E> Queue<E> {
         self.put(u128::from(at) << 64 | u128::from(place));
     }
 
-    /// The next event and its time.
+    /// Removes the earliest event, and returns it with its time.
     pub fn pop(&mut self) -> Option<(u64, E)> {
         while self.now.is_empty() {
             self.advance()?;
@@ -82,7 +82,7 @@ impl<E> Queue<E> {
         Some((time(planned), self.slots[slot as usize].take().expect("every slot in order has its event")))
     }
 
-    /// How many events were ever planned, and which of them was taken last, counted from 1.
+    /// Returns the number of events ever pushed, and the one-based sequence number of the event that was popped last.
     pub fn counts(&self) -> (u64, u64) {
         (self.sequence, self.taken)
     }

@@ -1,4 +1,4 @@
-//! What a run gives: its verdict, what it reached, and its digests.
+//! The result of a run: its verdict, statistics, coverage and digests.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use crate::machine::MachineId;
 use crate::options::Moment;
 use crate::trail::DigestTrail;
 
-/// How a run ended.
+/// Whether a run passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every promise was kept.
+    /// No checker found a violation.
     Ok,
-    /// A promise was broken.
+    /// A checker found this violation.
     Broken(Violation),
 }
 
 impl Verdict {
-    /// Its word in reports: `ok`, `safety`, `liveness` or `crash`.
+    /// Returns the name of the verdict in reports: `ok`, `safety`, `liveness` or `crash`.
     pub fn name(&self) -> &'static str {
         match self {
             Verdict::Ok => "ok",
@@ -32,7 +32,7 @@ impl Verdict {
         }
     }
 
-    /// The violation, if there is one.
+    /// Returns the violation, if there is one.
     pub fn violation(&self) -> Option<&Violation> {
         match self {
             Verdict::Ok => None,
@@ -41,50 +41,50 @@ impl Verdict {
     }
 }
 
-/// Where a run left the trail that it was to follow.
+/// The point at which a run diverged from the expected digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parting {
-    /// The first event, counted from 1, after which the digests differ; the events differ there or up to one stride
-    /// of the trail before it.
+    /// The first sampled event, counted from 1, whose digest differs. The actual divergence is at this event or up to
+    /// one [`DigestTrail::stride`] before it.
     pub event: u64,
     /// The virtual time of that event, in milliseconds.
     pub at_ms: u64,
 }
 
-/// What happened to one message between members.
+/// What the network did to one peer message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageFate {
-    /// Whether it was lost at once.
+    /// Whether the message was dropped when it was sent.
     pub lost: bool,
-    /// Whether it was doubled.
+    /// Whether the message was duplicated.
     pub doubled: bool,
-    /// How long it travelled.
+    /// The latency of the message.
     pub delay_ns: u64,
 }
 
-/// What a message is, as far as its fate is concerned.
+/// Identifies a peer message by the values from which its [`MessageFate`] is drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageKey {
-    /// Who sent it.
+    /// The sender.
     pub from: MachineId,
-    /// To whom.
+    /// The recipient.
     pub to: MachineId,
-    /// In which millisecond.
+    /// The millisecond of virtual time in which it was sent.
     pub ms: u64,
-    /// After how many others on this link in this millisecond.
+    /// The number of earlier messages on this link in the same millisecond.
     pub position: u64,
 }
 
-/// What a run gives.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct RunReport {
     /// The scenario's name.
     pub scenario: String,
     /// The seed.
     pub seed: u64,
-    /// The digest rolled over every event.
+    /// The rolling digest over all events. Two runs with the same digest are identical.
     pub digest: Digest,
-    /// The digest after some of the events.
+    /// Samples of the rolling digest, for locating where two runs diverge.
     pub trail: DigestTrail,
     /// How many events there were.
     pub events: u64,
@@ -94,50 +94,52 @@ pub struct RunReport {
     pub ops: u64,
     /// How many operations were planned.
     pub ops_planned: u64,
-    /// How many faults of each kind struck.
+    /// The number of faults of each kind that had an effect.
     pub faults: BTreeMap<&'static str, u64>,
-    /// How often another member became leader.
+    /// The number of leader elections after the first.
     pub leader_changes: u64,
     /// How many frames the members sent each other.
     pub messages: u64,
-    /// How often each rare place was reached.
+    /// How often each coverage mark was hit.
     pub marks: BTreeMap<&'static str, u64>,
-    /// Whether the run reached what its scenario expects of one run; an empty list says yes.
+    /// The `[expect]` conditions of the scenario that the run did not meet.
     pub shortfalls: Vec<String>,
-    /// Why the run ended without converging although no promise was broken: a correct system could not have gone on.
+    /// Set, with the reason, if the run ended without converging because quorum was permanently lost. That is not a
+    /// violation, as no correct system could have made progress.
     pub entitled: Option<String>,
-    /// The judgement.
+    /// Whether the run passed.
     pub verdict: Verdict,
-    /// Where the run left the trail that it was to follow, if it did.
+    /// Where the run diverged from [`crate::RunOptions::expected`], if it did.
     pub parting: Option<Parting>,
-    /// The fates of all messages, if they were asked for.
+    /// What the network did to each peer message, if [`crate::RunOptions::record_fates`] was set.
     pub fates: BTreeMap<MessageKey, MessageFate>,
-    /// The moments for a crash that were asked for; or the one at which the crash came that was asked for.
+    /// The crash points that [`crate::run::run_scouting`] found, or the one at which [`crate::RunOptions::crash`] was
+    /// injected.
     pub moments: Vec<Moment>,
 }
 
 impl RunReport {
-    /// How many faults struck in all.
+    /// Returns the total number of faults that had an effect.
     pub fn fault_count(&self) -> u64 {
         self.faults.values().sum()
     }
 }
 
-/// One event of a run.
+/// One event in the trace of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceLine {
     /// The number of the event, counted from 1.
     pub event: u64,
-    /// When, in nanoseconds of virtual time.
+    /// The virtual time, in nanoseconds.
     pub at: u64,
-    /// At which machine, if at one.
+    /// The machine on which the event happened, if any.
     pub machine: Option<MachineId>,
-    /// The same, counted from 0.
+    /// The zero-based index of that machine.
     pub node: Option<usize>,
-    /// What happened and what came of it, in one line.
+    /// A one-line description of the event and its consequences.
     pub text: String,
-    /// The same as data.
+    /// The event and its consequences as structured data.
     pub facts: Facts,
-    /// The rolling digest after it.
+    /// The rolling digest after the event.
     pub digest: Digest,
 }

@@ -1,4 +1,4 @@
-//! One run: a scenario, a seed, a verdict.
+//! The entry points of the simulator. Each runs one scenario with one seed and returns a report.
 
 use std::ops::Range;
 
@@ -9,19 +9,19 @@ use crate::report::{RunReport, TraceLine};
 use crate::scenario::Scenario;
 use crate::world::World;
 
-/// Runs `scenario` with `seed`.
+/// Runs `scenario` with `seed`, under all checkers.
 ///
-/// The same arguments give the same report, on every machine and in every build.
+/// The run is deterministic: the same arguments give the same report, on every machine and in every build.
 pub fn run(scenario: &Scenario, seed: u64, options: &RunOptions) -> RunReport {
     World::new(scenario, seed, options, None).run()
 }
 
-/// Runs `scenario` with `seed` and gives `sink` a line for every event.
+/// Like [`run`], but also calls `sink` with a trace line for every event.
 pub fn run_traced(scenario: &Scenario, seed: u64, options: &RunOptions, sink: &mut dyn FnMut(&TraceLine)) -> RunReport {
     World::new(scenario, seed, options, Some(sink)).run()
 }
 
-/// As [`run_observed`], and gives `sink` a line for every event.
+/// Like [`run_observed`], but also calls `sink` with a trace line for every event.
 pub fn run_observed_traced<'a>(
     scenario: &Scenario,
     seed: u64,
@@ -34,23 +34,23 @@ pub fn run_observed_traced<'a>(
     world.run()
 }
 
-/// Runs `scenario` with `seed` and lets no checker look: for benchmarks, to tell what the checkers cost. Only what the
-/// kernel sees by itself is judged.
+/// Runs `scenario` with `seed` without the checkers of [`crate::check`], so that benchmarks can measure their cost. The
+/// checks that are built into the kernel, such as those for panics and convergence, still apply.
 pub fn run_unjudged(scenario: &Scenario, seed: u64, options: &RunOptions) -> RunReport {
     let mut world = World::new(scenario, seed, options, None);
     world.dismiss_checkers();
     world.run()
 }
 
-/// Runs `scenario` with `seed`; the report lists the moments for a crash of the member on `machine` in a window of
-/// virtual time, in nanoseconds.
+/// Runs `scenario` with `seed`, and lists in [`RunReport::moments`] every point at which the member on `machine` could
+/// be crashed during `window`, in nanoseconds of virtual time.
 pub fn run_scouting(scenario: &Scenario, seed: u64, machine: MachineId, window: Range<u64>) -> RunReport {
     let mut world = World::new(scenario, seed, &RunOptions::default(), None);
     world.scout(machine, window.start, window.end);
     world.run()
 }
 
-/// Runs `scenario` with `seed` under the eyes of one checker more, which is made from what checkers have to know.
+/// Like [`run`], but with one additional checker, which `observer` creates from the run's [`CheckConfig`].
 pub fn run_observed<'a>(
     scenario: &Scenario,
     seed: u64,

@@ -1,4 +1,4 @@
-//! The debug form of a message without what goes without saying: defaults, and the names of its types.
+//! Shortens the `Debug` output of a message by omitting default values and type names.
 
 use std::fmt::Debug;
 
@@ -13,12 +13,12 @@ const STRING_MAX: usize = 24;
 const NAMES: [&str; 4] = ["key", "keys", "range_end", "name"];
 const TEXT_MAX: usize = 400;
 
-/// `Put(PutRequest { key: b"a", lease: 0 })` becomes `Put {key="a"}`.
+/// Formats `what` compactly: `Put(PutRequest { key: b"a", lease: 0 })` becomes `Put {key="a"}`.
 pub(crate) fn terse(what: &impl Debug) -> String {
     cut(&value(&mut format!("{what:?}").as_str(), STRING_MAX), TEXT_MAX)
 }
 
-/// A key by itself.
+/// Formats a key as a quoted string.
 pub(crate) fn key(key: &Bytes) -> String {
     value(&mut format!("{key:?}").as_str(), TEXT_MAX)
 }

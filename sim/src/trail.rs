@@ -1,15 +1,15 @@
-//! The digests of a run: one rolled over every event, and a thinned trail of it to find where two runs part.
+//! Samples of the rolling digest of a run, which locate the point at which two runs diverge.
 
 use detcd_core::digest::Digest;
 use serde::{Deserialize, Serialize};
 
-/// A trail has at most this many points.
+/// The maximum number of samples in a trail.
 pub const TRAIL_POINTS_MAX: usize = 4_096;
 
-/// The rolling digest after some of the events of a run, evenly spaced.
+/// Evenly spaced samples of the rolling digest of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct DigestTrail {
-    /// A point stands for this many events.
+    /// The number of events between two samples.
     pub stride: u64,
     /// The upper and lower half of the digest after `stride`, `2 * stride`, … events.
     pub points: Vec<(u64, u64)>,
@@ -22,7 +22,8 @@ impl Default for DigestTrail {
 }
 
 impl DigestTrail {
-    /// Takes the digest after event number `event`, counted from 1.
+    /// Records the digest after event number `event`, counted from 1, if a sample is due. When the trail is full, it
+    /// drops every other sample and doubles the stride.
     pub fn push(&mut self, event: u64, digest: Digest) {
         // A stride has only ever been doubled, so that no division is needed at each event.
         if event & (self.stride - 1) != 0 {
@@ -36,7 +37,8 @@ impl DigestTrail {
         }
     }
 
-    /// Whether the digest after event number `event` is the one that this trail has there; true if it has none.
+    /// Returns whether `digest` matches the sample for event number `event`. Returns true if that event was not
+    /// sampled.
     pub fn agrees(&self, event: u64, digest: Digest) -> bool {
         if event == 0 || !event.is_multiple_of(self.stride) {
             return true;

@@ -1,103 +1,106 @@
-//! Randomness is weather: every draw is a function of the seed and of what it is drawn for, where and when. Nothing
-//! here counts draws, so leaving one operation out of a run changes no fate but that of what it caused.
+//! The simulator's stateless PRNG, also available as `detcd_sim::prng`.
+//!
+//! Every random number (a *draw*) is a hash of the seed and of a key that says what it is for, where and when. No draw
+//! depends on earlier draws, so removing one operation from a run changes only what that operation caused.
 
 use detcd_core::seed;
 
-/// What a draw is for. Two domains never share a draw.
+/// A PRNG stream: the purpose of a draw. Different streams are independent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Domain {
-    /// The shape of a run: sizes, rates, configurations.
+    /// The parameters of a run: sizes, rates and configurations.
     Plan = 1,
-    /// Which faults strike, when, and how long.
+    /// Which faults are injected, when, and for how long.
     Fault = 2,
-    /// What clients do, and when.
+    /// Which operations clients invoke, and when.
     Operation = 3,
-    /// The fate of a message between members.
+    /// The loss, duplication and latency of a peer message.
     Message = 4,
     /// The delay between a client and a member.
     ClientLink = 5,
     /// How long a disk operation takes.
     Disk = 6,
-    /// What a crash leaves of a write that was not synced.
+    /// Which unsynced writes survive a crash.
     Crash = 7,
-    /// How long a confirmed read waits for its thread.
+    /// How long a read waits for a reader thread after its ReadIndex has been confirmed.
     Read = 8,
-    /// Choices of a client that depend on what it saw.
+    /// Decisions that clients make at run time.
     Client = 9,
     /// The seeds of the nodes.
     Node = 10,
 }
 
-/// What a plan draws, by its number. Numbers have to stay, or each seed is another run; the compiler refuses two that
-/// are equal.
+/// A parameter of the plan that is drawn from the seed. The discriminants are PRNG keys: changing one changes the run
+/// of every seed. The compiler rejects duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Choice {
-    /// How many members there are.
+    /// The number of members.
     Members = 1,
-    /// How long the warm-up is.
+    /// The duration of the warm-up.
     Warmup = 2,
-    /// How long there are faults.
+    /// The duration of the fault phase.
     FaultTime = 3,
-    /// How links behave.
+    /// The parameters of the network links.
     Links = 10,
-    /// How disks behave.
+    /// The parameters of the disks.
     Disks = 11,
     /// The rate of a member's clock.
     ClockRate = 12,
-    /// Who is left behind.
+    /// Which members stay partitioned after the faults have ended.
     LeftBehind = 13,
     /// A knob of the whole cluster.
     ClusterKnob = 14,
     /// A knob of one member.
     OwnKnob = 15,
-    /// How clients are.
+    /// The parameters of the clients.
     Clients = 16,
-    /// How lock workers are.
+    /// The parameters of the lock workers.
     LockWorkers = 17,
-    /// When members come and go, and how they are.
+    /// The times and parameters of membership changes.
     Changes = 18,
-    /// Who the users are, and when they change.
+    /// The users and roles, and the times at which they are edited.
     Users = 19,
-    /// Whether a swarm's run has users.
+    /// Whether a swarm run uses authentication.
     SwarmUsers = 27,
-    /// Whether members come and go in a swarm's run.
+    /// Whether a swarm run has membership changes.
     SwarmMembers = 26,
-    /// The network of a swarm's run.
+    /// The network of a swarm run.
     SwarmNetwork = 20,
-    /// The disks of a swarm's run.
+    /// The disks of a swarm run.
     SwarmDisks = 21,
-    /// The clocks of a swarm's run.
+    /// The clocks of a swarm run.
     SwarmClocks = 22,
-    /// The knobs of a swarm's run.
+    /// The knobs of a swarm run.
     SwarmKnobs = 23,
-    /// The clients of a swarm's run.
+    /// The workload of a swarm run.
     SwarmClients = 24,
-    /// Whether a swarm's run has alarms.
+    /// Whether a swarm run has alarms.
     SwarmAlarms = 25,
-    /// The faults of a swarm's run.
+    /// The faults of a swarm run.
     SwarmFaults = u64::MAX,
 }
 
-/// The weather of one run.
+/// The stateless PRNG of one run. It maps a key to a random number, and holds nothing but the seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
     seed: u64,
 }
 
 impl Weather {
-    /// The weather of the run with this seed.
+    /// Creates the PRNG for `seed`.
     pub fn new(seed: u64) -> Weather {
         Weather { seed }
     }
 
-    /// One of the others that it might turn into.
+    /// Reseeds: returns an independent PRNG that is derived from this one and `number`.
     pub fn other(self, number: u64) -> Weather {
         Weather { seed: seed::draw(self.seed, &[0, number]) }
     }
 
-    /// The draw of this domain for the place and time that `words`, at most seven, name.
+    /// Returns the random number of the stream `domain` for the key `words`. The key has at most seven numbers, which
+    /// usually identify a machine and a time.
     pub fn draw<const N: usize>(self, domain: Domain, words: &[u64; N]) -> u64 {
         let mut place = [0u64; 8];
         place[0] = domain as u64;
@@ -105,7 +108,8 @@ impl Weather {
         seed::draw(self.seed, &place[..=N])
     }
 
-    /// The draw for a choice of the plan, of which `words`, at most six, say more.
+    /// Returns the random number for the plan parameter `choice`. Up to six `words` distinguish several draws for one
+    /// parameter.
     pub fn choose<const N: usize>(self, choice: Choice, words: [u64; N]) -> u64 {
         let mut place = [0u64; 8];
         place[..2].copy_from_slice(&[Domain::Plan as u64, choice as u64]);
@@ -114,7 +118,7 @@ impl Weather {
     }
 }
 
-/// The `nth` of many independent numbers that one draw stands for.
+/// Derives the `nth` independent random number from `draw`.
 pub fn nth(draw: u64, nth: u64) -> u64 {
     let mut z = draw.wrapping_add((nth + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -122,18 +126,19 @@ pub fn nth(draw: u64, nth: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The number below `bound` that a draw stands for; 0 if `bound` is 0.
+/// Maps the random number `draw` uniformly to `0..bound`. Returns 0 if `bound` is 0.
 pub fn below(draw: u64, bound: u64) -> u64 {
     let wide = u128::from(draw) * u128::from(bound);
     u64::try_from(wide >> 64).expect("a product of two u64, shifted, is a u64")
 }
 
-/// Whether a draw is among `permille` of 1,000.
+/// Returns true for `permille` out of 1,000 values of the random number `draw`.
 pub fn permille(draw: u64, permille: u64) -> bool {
     below(draw, 1_000) < permille
 }
 
-/// Counts what happens at one place within one millisecond of virtual time.
+/// Numbers the events of one link, disk or client within a millisecond of virtual time, so that each has its own PRNG
+/// key.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Position {
     ms: u64,
@@ -141,7 +146,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// The position, counted from 0, of what happens now.
+    /// Returns the zero-based index of the next event in the millisecond `ms`.
     pub fn next(&mut self, ms: u64) -> u64 {
         if self.ms != ms {
             *self = Position { ms, count: 0 };

@@ -1,8 +1,8 @@
-//! What belongs to the term of a leader.
+//! A small map from Raft terms to values.
 
 use detcd_core::types::Term;
 
-/// Values by terms that come in order, and are few.
+/// A map from terms to values, for a few terms that are inserted in increasing order.
 #[derive(Debug)]
 pub(super) struct ByTerm<V> {
     terms: Vec<(Term, V)>,
@@ -15,7 +15,7 @@ impl<V> Default for ByTerm<V> {
 }
 
 impl<V> ByTerm<V> {
-    /// The value of `term`, which is `now` if it had none. No term is older than those before.
+    /// Returns the value of `term`, and inserts `now` if it has none. `term` must not be older than any earlier term.
     pub(super) fn get_or_insert(&mut self, term: Term, now: V) -> &mut V {
         if self.terms.last().is_none_or(|(newest, _)| *newest < term) {
             self.terms.push((term, now));
@@ -23,7 +23,7 @@ impl<V> ByTerm<V> {
         self.terms.last_mut().map(|(_, value)| value).expect("one was there, or was added")
     }
 
-    /// The value of the newest term before `term`.
+    /// Returns the value of the newest term before `term`.
     pub(super) fn before(&self, term: Term) -> Option<&V> {
         self.terms.iter().rev().find(|(of, _)| *of < term).map(|(_, value)| value)
     }

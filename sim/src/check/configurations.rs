@@ -1,27 +1,27 @@
-//! Who votes from which entry on, as members tell it.
+//! The history of Raft configurations (voters and learners) by log index, as the members report it.
 
 use std::collections::BTreeMap;
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId};
 
-/// The configurations of a cluster, each from the entry on that brought it about.
+/// The configurations of a cluster, each with the index of the entry that created it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Configurations {
     since: BTreeMap<LogIndex, ConfState>,
 }
 
 impl Configurations {
-    /// Of a cluster whose members never change.
+    /// Creates the history of a cluster with these voters and no changes so far.
     pub fn fixed(members: impl Iterator<Item = NodeId>) -> Configurations {
         let conf = ConfState { voters: members.collect(), ..ConfState::default() };
         Configurations { since: BTreeMap::from([(LogIndex(0), conf)]) }
     }
 
-    /// A member has this configuration when it has applied the entry at `index`.
+    /// Records that a member has the configuration `conf` after applying the entry at `index`.
     ///
     /// # Errors
-    /// Another one has another.
+    /// Another member reported a different configuration.
     pub fn learn(&mut self, index: LogIndex, conf: &ConfState) -> Result<(), String> {
         if conf.voters.is_empty() {
             // It has just been added, and knows nothing yet.
@@ -39,20 +39,20 @@ impl Configurations {
         }
     }
 
-    /// The configuration after the entry at `index`, and since when it has been that.
+    /// Returns the configuration after the entry at `index`, and the index at which it took effect.
     pub fn at(&self, index: LogIndex) -> Option<(LogIndex, &ConfState)> {
         self.since.range(..=index).next_back().map(|(since, conf)| (*since, conf))
     }
 
-    /// Those in which entries from `first` to `last` may have been committed: an entry counts when it is applied, which
-    /// may be after the one behind it was committed.
+    /// Returns the configurations under which the entries from `first` to `last` may have been committed. A change
+    /// takes effect when it is applied, which may be after the next entry was committed.
     pub fn committing(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = &ConfState> {
         let before = self.since.range(..first).rev().take(2);
         before.chain(self.since.range(first..=last)).map(|(_, conf)| conf)
     }
 }
 
-/// A configuration in a few words.
+/// Formats a configuration for a violation message.
 pub(super) fn show(conf: &ConfState) -> String {
     let ids = |ids: &[NodeId]| ids.iter().map(|id| format!("m{}", id.0)).collect::<Vec<_>>().join(" ");
     if conf.learners.is_empty() {

@@ -1,17 +1,20 @@
-//! Acknowledged writes survive (DUR).
+//! The `durability` checker: acknowledged writes survive (DUR).
 //!
-//! Rules and their sources:
-//! * A write is acknowledged only once its entry is durable on a majority: before the acknowledgement reaches a client,
-//!   a majority of members know their log to be durable up to it (thesis 3.8 and 10.2.1; contract, section 7: followers
-//!   reply after fsync, a single member does not acknowledge before its own).
-//! * A leader that has applied an entry of its own term has applied everything that was acknowledged under earlier
-//!   leaders (Raft, figure 3, "Leader Completeness"), so its store is at least at the newest revision acknowledged by
-//!   then. This judges every recovery as soon as somebody leads again. A leader that is already deposed without knowing
-//!   it need not have what a newer one acknowledged.
-//! * A member that has applied as far as the first member that had an acknowledged revision has it too, in every life.
+//! Rules and their sources, each checked by the function of the same name:
+//! * **Durable on a majority.** Before a client receives the acknowledgement of a write, a majority of the members
+//!   report their log as durable up to its entry (thesis 3.8 and 10.2.1; contract, section 7: followers reply after
+//!   fsync, and a single member does not acknowledge before its own fsync). The majority is taken in any configuration
+//!   under which the entry may have been committed.
+//! * **Leader completeness.** A leader that has applied an entry of its own term has applied everything that was
+//!   acknowledged under earlier leaders (Raft, figure 3), so its store is at least at the newest revision acknowledged
+//!   by then. This checks every recovery as soon as there is a leader again. A leader that has been deposed without
+//!   knowing it need not have what a newer leader acknowledged.
+//! * **Applied has acknowledged.** A member that has applied up to the index at which an acknowledged revision first
+//!   appeared has that revision, in every incarnation.
 //!
-//! That the revision still has the same contents is judged by [`super::revisions`] and [`super::replicas_agree`].
-//! The majority is one of the configuration in which the entry can have been committed.
+//! This checker trusts the durable index that members report. [`super::log_matching`] holds that claim against the
+//! disk: after a crash, a member's log must still contain everything that it reported as durable. [`super::revisions`]
+//! and [`super::replicas_agree`] check that a revision keeps its contents.
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Revision, Term};
@@ -34,14 +37,14 @@ pub const NAME: &str = "durability";
 /// How many revisions and acknowledgements stay known.
 const WINDOW: usize = 50_000;
 
-/// The step in which a revision was first reached: it lies at one of these indices.
+/// The log indexes applied in the step in which a revision first appeared. The revision's entry is one of them.
 #[derive(Clone, Copy, Debug)]
 struct Reached {
     first: LogIndex,
     last: LogIndex,
 }
 
-/// Keeps the ledger of acknowledgements.
+/// Checks that acknowledged writes are durable on a majority and are never lost.
 #[derive(Debug)]
 pub struct Durability {
     members: Members,
@@ -66,7 +69,7 @@ pub struct Durability {
 }
 
 impl Durability {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Durability {
         let machines = config.members.count();
         Durability {

@@ -1,20 +1,20 @@
-//! Election safety (ELEC).
+//! The `elections` checker: election safety and durable votes (ELEC).
 //!
 //! Rules and their sources:
-//! * At most one leader can be elected in a term (Raft, figure 3, "Election Safety"; thesis 3.4).
+//! * At most one leader is elected in a term (Raft, figure 3, "Election Safety"; thesis 3.4).
 //! * A member votes for at most one candidate in a term, however often it crashes (thesis 3.4 and 3.8: term and vote
 //!   are persistent).
-//! * A term never goes back on a member; across a crash not below the term that it reported durable, and a vote that it
-//!   reported durable is still its vote in that term (Raft, figure 2, "Persistent state").
-//! * Whoever leads a term was voted for by a majority whose votes are durable: a vote leaves only once it is (thesis
-//!   3.8), and a candidate's own is durable before it asks anybody (only a cluster of one, which asks nobody, may be
-//!   early: it lets nothing out before). A member whose durable term is already newer may have made its vote durable
-//!   together with that term, so it counts, unless its vote in the older term is known to be another's.
-//! * A member whose disk came back empty does not know how it voted: it neither votes nor leads any more, and what it
-//!   says of its term means nothing.
-//! * The majority is one of the configuration that the leader has applied by then (thesis 4.1, where a change counts
-//!   from the moment at which it is applied).
-//! * A leader whose election is noticed late, after a newer term has begun elsewhere, is legal.
+//! * A member's term never decreases. After a crash it is at least the term that the member reported as durable, and a
+//!   vote that it reported as durable is still its vote in that term (Raft, figure 2, "Persistent state").
+//! * A leader has durable votes from a majority. A vote is sent only after it is durable (thesis 3.8), and a
+//!   candidate's own vote is durable before it requests votes. Only a single-member cluster may lead earlier, and it
+//!   sends nothing until then. A member whose durable term is already newer may have synced its vote together with that
+//!   term, so it counts as a vote unless it is known to have voted for another candidate.
+//! * A member whose disk was wiped does not know how it voted. It must neither vote nor lead again, and the terms that
+//!   it reports are ignored.
+//! * The majority is taken in the configuration that the leader has applied by then (thesis 4.1, in the variant where a
+//!   change takes effect when it is applied).
+//! * It is legal for a candidate to learn of its victory late, after a newer term has begun elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ impl Member {
     }
 }
 
-/// Judges terms, votes and leaders.
+/// Checks terms, votes and leaders.
 #[derive(Debug)]
 pub struct Elections {
     cluster: Members,
@@ -66,7 +66,7 @@ pub struct Elections {
 }
 
 impl Elections {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Elections {
         Elections {
             cluster: config.members.clone(),

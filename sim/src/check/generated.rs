@@ -1,5 +1,5 @@
-//! Histories that are right by construction: a few clients talk to one of the core's state machines, which takes their
-//! requests one at a time, somewhere between invocation and return.
+//! Generates test histories that are correct by construction. A few clients share one of the core's state machines,
+//! which executes each request atomically at some point between its invocation and its return.
 
 use detcd_core::StoreView;
 use detcd_core::api::validate::{self, Limits, Proposal};
@@ -13,7 +13,7 @@ use pb::request_op::Request as Op;
 use super::observations::bytes;
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome};
 
-/// What clients of a generated history ask for.
+/// The kinds of requests in a generated history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kinds {
     /// Only puts, single gets and single deletes of few values.
@@ -26,13 +26,13 @@ pub(crate) enum Kinds {
     All,
 }
 
-/// What a generated history is like.
+/// The parameters of a generated history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) seed: u64,
     pub(crate) clients: usize,
     pub(crate) operations: u64,
-    /// Of 100 operations, how many end with nobody knowing how.
+    /// The percentage of operations whose outcome is indeterminate.
     pub(crate) unknown_percent: u64,
     pub(crate) kinds: Kinds,
     pub(crate) keys: u64,
@@ -64,7 +64,7 @@ pub(crate) fn generate(shape: Shape) -> Vec<HistoryEvent> {
     history
 }
 
-/// Hands each line to `take` as it comes.
+/// Generates a history, and passes each event to `take`.
 pub(crate) fn generate_into(shape: Shape, mut take: impl FnMut(HistoryEvent)) {
     let mut generator = Generator {
         shape,

@@ -1,5 +1,5 @@
-//! Hashes of keys: the same history has the same hash, on every member, in every life, however far the sweep of its
-//! compaction is (HASH; contract, section 1.5 `HashKV`).
+//! The `hashes` checker: the same MVCC history has the same `HashKV` result on every member and in every incarnation,
+//! however far the deletion of compacted records has progressed (HASH; contract, section 1.5 `HashKV`).
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub const NAME: &str = "hashes";
 /// How many hashes are remembered: of the newest revisions, since members that lag are not far behind.
 const KNOWN_MAX: usize = 10_000;
 
-/// Compares the hashes that clients are told.
+/// Compares the hashes that members return to clients.
 #[derive(Debug)]
 pub struct Hashes {
     /// By revision, and the compacted revision at that time.
@@ -25,7 +25,7 @@ pub struct Hashes {
 }
 
 impl Hashes {
-    /// A checker for a run.
+    /// Creates the checker.
     pub fn new(_config: &CheckConfig) -> Hashes {
         Hashes { known: BTreeMap::new() }
     }

@@ -1,4 +1,4 @@
-//! What a checker has to be told of.
+//! Lets a checker subscribe to only the kinds of observations that it needs.
 
 use detcd_core::api::{Request, Response};
 
@@ -10,32 +10,32 @@ use crate::observe::{Novelty, Observation};
 pub enum Kind {
     /// A step of a member that changed nothing.
     IdleStep,
-    /// A step of which there is nothing rare to note.
+    /// A step of a member that has no rare notes. See [`Novelty::Plain`].
     PlainStep,
     /// Any other step.
     RareStep,
-    /// A member is opened, crashes or is damaged, or all are healed.
+    /// A member starts or crashes, its disk is corrupted, or all faults end.
     Fate,
-    /// A client begins an operation that is no compaction.
+    /// A client invokes an operation other than a compaction.
     Invoke,
-    /// A client asks for a compaction.
+    /// A client invokes a compaction.
     InvokeCompaction,
-    /// A client's read or write of keys is answered.
+    /// A Range, Put, DeleteRange or Txn succeeds.
     KvAnswer,
-    /// A client's operation ends otherwise.
+    /// Any other operation returns, or an operation fails.
     Return,
     /// The store reaches a revision.
     Revision,
-    /// Whatever else stands in a history.
+    /// Any other history event: those of watchers, and compactions.
     OtherHistory,
-    /// A client says who it is.
+    /// A client presents its credentials.
     Caller,
-    /// A lock worker does something that no request shows.
+    /// A lock worker does something that is not visible in its requests.
     Lock,
 }
 
 impl Kind {
-    /// All of them, in order.
+    /// All kinds, in order.
     pub const ALL: [Kind; Kind::COUNT] = [
         Kind::IdleStep,
         Kind::PlainStep,
@@ -51,10 +51,10 @@ impl Kind {
         Kind::Lock,
     ];
 
-    /// How many there are.
+    /// The number of kinds.
     pub const COUNT: usize = Kind::Lock as usize + 1;
 
-    /// The kind of `what`.
+    /// Returns the kind of `what`.
     pub fn of(what: &Observation<'_>) -> Kind {
         match what {
             Observation::Stepped { notes, .. } => match notes.novelty() {
@@ -85,36 +85,35 @@ fn is_of_kv(response: &Response) -> bool {
     matches!(response, Response::Range(_) | Response::Put(_) | Response::DeleteRange(_) | Response::Txn(_))
 }
 
-/// Which kinds of observations mean something to a checker. It may be told of others, and then says nothing.
+/// The set of observation kinds that a checker needs. A checker must ignore other kinds if it receives them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interest(u16);
 
 impl Interest {
-    /// What becomes of members.
+    /// Starts, crashes and disk corruption of members, and the end of all faults.
     pub const FATES: Interest = Interest::in_kinds(&[Kind::Fate]);
-    /// Steps in which something rare happened.
+    /// Steps that have a rare note.
     pub const RARE_STEPS: Interest = Interest::in_kinds(&[Kind::RareStep]);
-    /// Steps that changed something, and what becomes of members.
+    /// [`Interest::FATES`], and all steps that changed something.
     pub const CHANGES: Interest = Interest::in_kinds(&[Kind::PlainStep]).and(Interest::RARE_STEPS).and(Interest::FATES);
-    /// What members do, and what becomes of them.
+    /// [`Interest::FATES`], and all steps.
     pub const MEMBERS: Interest = Interest::in_kinds(&[Kind::IdleStep]).and(Interest::CHANGES);
-    /// How clients' operations began and ended.
+    /// The invocations and returns of client operations.
     pub const OPERATIONS: Interest = Interest::in_kinds(&[Kind::Invoke, Kind::InvokeCompaction]).and(Interest::RETURNS);
-    /// How clients' operations ended.
+    /// The returns of client operations.
     pub const RETURNS: Interest = Interest::in_kinds(&[Kind::KvAnswer]).and(Interest::RETURNS_BUT_KV);
-    /// The same without the answers to reads and writes of keys.
+    /// The returns of client operations, except for successful KV reads and writes.
     pub const RETURNS_BUT_KV: Interest = Interest::in_kinds(&[Kind::Return]);
-    /// What clients did and saw, and the revisions of the store, but neither how operations began that are no
-    /// compactions, nor the answers to reads and writes of keys.
+    /// The client history, except for successful KV reads and writes and for invocations other than compactions.
     pub const CLIENTS_BUT_KV: Interest =
         Interest::in_kinds(&[Kind::InvokeCompaction, Kind::Revision, Kind::OtherHistory]).and(Interest::RETURNS_BUT_KV);
-    /// What clients did and saw, and the revisions of the store.
+    /// The whole client history, including the revisions of the store.
     pub const HISTORY: Interest = Interest::CLIENTS_BUT_KV.and(Interest::OPERATIONS);
-    /// What clients did and saw, and what becomes of members.
+    /// [`Interest::HISTORY`], [`Interest::FATES`], and the events of lock workers.
     pub const CLIENTS: Interest = Interest::in_kinds(&[Kind::Lock]).and(Interest::HISTORY).and(Interest::FATES);
-    /// Who clients say they are.
+    /// The credentials of clients.
     pub const CALLERS: Interest = Interest::in_kinds(&[Kind::Caller]);
-    /// Everything.
+    /// All observations.
     pub const ALL: Interest = Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS);
 
     const fn in_kinds(kinds: &[Kind]) -> Interest {
@@ -126,23 +125,23 @@ impl Interest {
         Interest(bits)
     }
 
-    /// This, and `more`.
+    /// Returns the union of this set and `more`.
     #[must_use]
     pub const fn and(self, more: Interest) -> Interest {
         Interest(self.0 | more.0)
     }
 
-    /// Whether observations of this kind are among it.
+    /// Returns whether the set contains `kind`.
     pub fn includes(self, kind: Kind) -> bool {
         self.0 & 1 << kind as u16 != 0
     }
 
-    /// Whether `what` is among it.
+    /// Returns whether the set contains the kind of `what`.
     pub fn covers(self, what: &Observation<'_>) -> bool {
         self.includes(Kind::of(what))
     }
 
-    /// Whether what clients did and saw is among it, or some of that.
+    /// Returns whether the checker needs any part of the client history.
     pub fn needs_clients(self) -> bool {
         self.0 & Interest::HISTORY.0 != 0
     }

@@ -1,26 +1,26 @@
-//! Leases are never early, end whole, and end in time (LEASE).
+//! The `leases` checker: a lease never expires early, takes its keys with it, and expires in time (LEASE).
 //!
 //! Rules and their sources:
-//! * A lease that nobody asked to revoke is not gone before its TTL has passed since the invocation of its last
-//!   acknowledged renewal (or of its grant): expiry goes through the log, so it is never early and may be late
-//!   (contract, section 1.3). The TTL is measured by the fastest clock that is legal. A keepalive is acknowledged like
-//!   a read, by a leader that has applied everything committed before; so one that was acknowledged with a TTL found
-//!   the lease alive, and any expiry after it has to wait the whole TTL, whoever leads.
-//! * A revocation that was asked for excuses it from its invocation on; unknown outcomes excuse for ever, and one that
-//!   failed excuses nothing. Restarting the TTL in full on a change of leader is allowed (etcd 9395, 13294).
-//! * To a client a lease that is not found, or whose id is granted again, or that is answered with TTL 0, is gone.
-//!   `LeaseTimeToLive` is not used for that: nothing says that a deposed leader may not answer it.
-//! * A lease that is gone is not renewed: its keepalives are answered with TTL 0, except the one that was on its way
-//!   (etcd 21638), that is, invoked before it was gone.
-//! * The keys of a lease are gone with it (contract, section 1.3 Revoke). That they are deleted all together, in one
-//!   revision and in byte order, is judged by [`super::serializability`].
-//! * Once faults have ended, a lease that is not renewed is gone within its TTL by the slowest legal clock, counted
-//!   from the last renewal, the moment at which the last leader's clock began, or the end of faults, whichever is
-//!   latest; and the time to settle. A late or doubled message may renew it once more, as long as messages live; and
-//!   a leader that could not propose the end tries again after 3 s (contract, section 1.3 Expiry). A leader's clock
-//!   begins when it applies the first entry of its term, which may be long after its election, if a member without
-//!   which there is no quorum has much to catch up with; that this comes to pass is for the kernel. A lease with a
-//!   checkpoint is given no more than that says in the leader's own state then.
+//! * Unless it is revoked, a lease lives for at least its TTL after the invocation of its grant or of its last
+//!   acknowledged renewal. Expiry goes through the log, so it is never early and may be late (contract, section 1.3).
+//!   The TTL is measured by the fastest legal clock. A keepalive is acknowledged like a linearizable read, by a leader
+//!   that has applied everything committed before. So a keepalive that returned a TTL found the lease alive, and any
+//!   later expiry must wait the whole TTL, under any leader.
+//! * A revocation allows the lease to end from its invocation on: indefinitely if its outcome is indeterminate, and not
+//!   at all if it failed. A leader change may restart the full TTL (etcd 9395, 13294).
+//! * A client knows that a lease is gone if it is not found, if its ID is granted again, or if a keepalive returns
+//!   TTL 0. `LeaseTimeToLive` is not used as evidence, because a deposed leader is allowed to answer it.
+//! * A lease that is gone cannot be renewed. Keepalives return TTL 0, except for those that were invoked before it was
+//!   gone (etcd 21638).
+//! * The keys of a lease are deleted with it (contract, section 1.3 Revoke). [`super::serializability`] checks that
+//!   they are deleted in one revision and in byte order.
+//! * After the faults have ended, a lease that is not renewed is gone within its TTL, by the slowest legal clock, plus
+//!   [`CheckConfig::settle`]. The TTL counts from the last renewal, the start of the last leader's lease clock or the
+//!   end of the faults, whichever is latest. A delayed or duplicated message may renew the lease once more while it can
+//!   be in flight, and a leader that could not propose the expiry retries after 3 s (contract, section 1.3 Expiry). A
+//!   leader's lease clock starts when it applies the first entry of its term. That may be long after its election if
+//!   the quorum needs a member that is far behind; the kernel checks that it happens. A lease with a checkpoint gets no
+//!   more than the remaining TTL in the leader's own state at that time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -94,7 +94,7 @@ struct Gone {
     index: LogIndex,
 }
 
-/// Judges leases.
+/// Checks when leases end and what happens to their keys.
 #[derive(Debug)]
 pub struct Leases {
     skew_ppm: u64,
@@ -120,7 +120,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Leases {
         Leases {
             skew_ppm: config.clock_skew_ppm_max,
@@ -415,7 +415,8 @@ impl Leases {
     }
 }
 
-/// The TTL by the fastest legal clock, if that makes all its jumps meanwhile.
+/// Returns the shortest true time that a lease of `ttl_s` may last: its TTL as measured by a clock that runs `skew_ppm`
+/// fast and also jumps ahead by `clock_steps`.
 pub fn shortest_life(ttl_s: i64, skew_ppm: u64, clock_steps: Nanos) -> Nanos {
     scale(ttl_s, PPM, PPM + skew_ppm).saturating_sub(clock_steps)
 }

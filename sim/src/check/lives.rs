@@ -1,8 +1,8 @@
-//! A member shows no less than it did in an earlier life (LIVES).
+//! The `lives` checker: reads from one member are monotonic across its restarts (LIVES).
 //!
-//! Rule and its source: a client that read from a member, and reads from it again, finds at least the revision that it
-//! found before, whatever happened to the member meanwhile. etcd's members serve nobody before they have applied what
-//! they had (contract, section 2); a member here says in its status when it has.
+//! A client that reads from the same member twice sees at least the revision that it saw before, even if the member
+//! restarted in between. An etcd member serves no client until it has re-applied what it had applied before (contract,
+//! section 1, "Ready"). A detcd member reports in its status when it has caught up.
 
 use detcd_core::types::Revision;
 use detcd_core::{NodeStatus, Readiness};
@@ -14,14 +14,14 @@ use crate::observe::{Observation, Observed};
 /// The checker's name.
 pub const NAME: &str = "lives";
 
-/// Keeps what each member showed.
+/// Checks that a restarted member never serves an older revision than it served before.
 #[derive(Debug)]
 pub struct Lives {
     shown: PerMachine<Revision>,
 }
 
 impl Lives {
-    /// A checker for a run.
+    /// Creates the checker.
     pub fn new(config: &CheckConfig) -> Lives {
         Lives { shown: PerMachine::new(config.members.count(), |_| 0) }
     }

@@ -1,26 +1,25 @@
-//! Log matching, leader append-only and leader completeness (LOGM, LC).
+//! The `log-matching` checker: Raft's Log Matching, Leader Append-Only and Leader Completeness (LOGM, LC).
 //!
 //! Rules and their sources:
-//! * Two entries with the same index and term are the same, and so are their predecessors (Raft, figure 3, "Log
-//!   Matching"): checked one step back each time, which gives the whole by induction.
-//! * A leader only appends to its log (figure 3, "Leader Append-Only"). Notes of one step do not tell whether it
-//!   stepped down before it took a newer leader's entries, so what counts is a step after which it still leads the same
-//!   term.
+//! * Two entries with the same index and term are identical, and so are their predecessors (Raft, figure 3, "Log
+//!   Matching"). Each entry is checked against its direct predecessor, and the rest follows by induction.
+//! * A leader only appends to its log (figure 3, "Leader Append-Only"). The notes of a step do not show whether a
+//!   member stepped down before it accepted a newer leader's entries, so the rule applies only to steps after which it
+//!   still leads the same term.
 //! * An entry committed in a term is in the logs of the leaders of all later terms (figure 3, "Leader Completeness").
-//!   What some member applied is committed, in a term not newer than that of the newest leader so far. So a leader of a
-//!   newer term has to have it; a stale candidate of an older term that wins late need not, and is legal.
-//! * What a member applies is what stands in its log there.
-//! * What a member says is durable is its log as it stands (figure 2, "log[]"): never more than there is of it. An
-//!   older write that is done later makes nothing durable of what has been overwritten meanwhile.
-//! * After a crash the log may have lost what was not durable, and nothing else (figure 2, "Persistent state"). A
-//!   member whose disk was damaged may have lost more, if it is in repair ([`detcd_core::Phase::Repairing`]); one whose
-//!   disk came back empty has lost everything. A member that is alone leads before its term is durable. If a crash
-//!   takes that term, nobody has seen it, and it may begin again.
-//! * A snapshot takes the place of a log that contradicts it (Raft, section 7). A crash before it is durable that it
-//!   does leaves either.
+//!   An entry that any member has applied was committed in a term no newer than that of the newest leader so far, so
+//!   every leader of a newer term must have it. A stale candidate that wins an older term late need not.
+//! * The entry that a member applies is the entry at that index in its log.
+//! * The durable index that a member reports refers to its current log, and never exceeds it (figure 2, "log[]"). An
+//!   old write that completes late does not make entries durable that have been overwritten since.
+//! * A crash loses only entries that were not durable (figure 2, "Persistent state"). A member whose disk was corrupted
+//!   may lose more if it is in repair ([`detcd_core::Phase::Repairing`]), and a wiped member loses everything. A single
+//!   member leads before its term is durable. If a crash loses that term, no one has seen it, and it may be used again.
+//! * A snapshot replaces a log that conflicts with it (Raft, section 7). A crash before the replacement is durable may
+//!   leave either.
 //!
-//! Each member's log is shadowed from what it says about appending. After a crash the part that was not durable is
-//! unknown until it is appended again, or until a check can do without it.
+//! The checker keeps a shadow copy of each member's log, built from the appends that the member reports. After a crash,
+//! the part that was not durable is unknown until it is appended again or a check no longer needs it.
 
 use detcd_core::digest::Digest;
 use detcd_core::types::{LogIndex, Term};
@@ -84,7 +83,7 @@ impl Shadow {
     }
 }
 
-/// Judges logs.
+/// Checks the Raft logs of all members against each other.
 #[derive(Debug)]
 pub struct LogMatching {
     logs: PerMachine<Shadow>,
@@ -98,7 +97,7 @@ pub struct LogMatching {
 }
 
 impl LogMatching {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> LogMatching {
         LogMatching {
             logs: PerMachine::new(config.members.count(), |_| Shadow {

@@ -1,4 +1,4 @@
-//! The terms of a log's entries.
+//! A run-length encoding of the terms of the entries in a Raft log.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use detcd_core::types::Term;
 /// The entries of a log of one term, or those whose term is unknown, from this index on up to the next stretch.
 type Stretch = (u64, Option<Term>);
 
-/// The term of each entry of a log, where it is known. Kept by stretches, of which a log has few however long it is.
+/// The term of each log entry, where it is known. Runs of entries with the same term are stored once.
 #[derive(Debug, Default)]
 pub(super) struct LogTerms {
     /// The index before the first entry that is kept.
@@ -20,17 +20,17 @@ pub(super) struct LogTerms {
 }
 
 impl LogTerms {
-    /// A log of which one entry is known, and nothing before it.
+    /// Creates a log in which only the entry at `index` is known.
     pub(super) fn beginning_with(index: u64, term: Term) -> LogTerms {
         LogTerms { base: index - 1, last: index, newest: (index, Some(term)), older: VecDeque::new() }
     }
 
-    /// Where the log ends.
+    /// Returns the index of the last entry.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
 
-    /// The term of the entry at `index`, if it is kept and known.
+    /// Returns the term of the entry at `index`, if it is retained and known.
     pub(super) fn get(&self, index: u64) -> Option<Term> {
         if index <= self.base || index > self.last {
             None
@@ -41,8 +41,8 @@ impl LogTerms {
         }
     }
 
-    /// The log ends with `index` from now on. Entries that nobody spoke of are unknown; after more than `limit` of them
-    /// nothing is kept.
+    /// Truncates or extends the log so that it ends at `index`. Added entries have an unknown term. If there are more
+    /// than `limit` of them, nothing is retained.
     pub(super) fn end_at(&mut self, index: u64, limit: u64) {
         if index < self.base || index.saturating_sub(self.last) > limit {
             *self = LogTerms { base: index, last: index, newest: (index + 1, None), older: VecDeque::new() };
@@ -58,7 +58,7 @@ impl LogTerms {
         }
     }
 
-    /// One more entry. If there are more than `limit`, the first one is forgotten.
+    /// Appends an entry. Drops the oldest entry if there are then more than `limit`.
     pub(super) fn push(&mut self, term: Term, limit: u64) {
         self.append(Some(term), self.last + 1);
         if self.last - self.base > limit {

@@ -1,12 +1,12 @@
-//! Members come and go one at a time, and everybody agrees on who they are (MEMB).
+//! The `members` checker: membership changes one member at a time, and all members agree on it (MEMB).
 //!
 //! Rules and their sources:
-//! * The configuration is a function of the log (Raft thesis, section 4.1): after the same entry, it is the same on all
-//!   members.
-//! * It changes by one member at a time, so that a quorum of one configuration and one of the next have a member in
-//!   common (section 4.1; contract, section 1.4). It always has a voter.
-//! * A member that was removed never comes back (contract, section 1.4: ids are not used again).
-//! * The members that clients are told of are those that vote and learn.
+//! * The configuration is a function of the log (Raft thesis, section 4.1): all members have the same configuration
+//!   after the same entry.
+//! * It changes by one member at a time, so the quorums of consecutive configurations overlap (section 4.1; contract,
+//!   section 1.4). It always has at least one voter.
+//! * A removed member never returns (contract, section 1.4: IDs are not reused).
+//! * The member list that clients see consists of exactly the voters and learners.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use crate::observe::{Observation, Observed};
 /// The checker's name.
 pub const NAME: &str = "members";
 
-/// Keeps all configurations.
+/// Checks the sequence of cluster configurations.
 #[derive(Debug, Default)]
 pub struct MembersAgree {
     known: Configurations,
@@ -31,7 +31,7 @@ pub struct MembersAgree {
 }
 
 impl MembersAgree {
-    /// A checker for a run.
+    /// Creates the checker.
     pub fn new(_: &CheckConfig) -> MembersAgree {
         MembersAgree::default()
     }

@@ -1,5 +1,10 @@
-//! The oracle: one checker a file. A checker judges each event as it comes, at a cost of what changed, and forgets
-//! what is settled.
+//! The checkers, which verify the invariants of a run. Each has its own module. A checker processes every observation
+//! as it happens, at a cost proportional to what changed, and discards state that it no longer needs.
+//!
+//! Four checkers need the kernel's own state, so they are in `world/` and do not implement [`Checker`]:
+//! * `progress` and `convergence`, the liveness checkers, are in `world/liveness/`.
+//! * `no-panic` is in `world/cluster/`, around every call into a node.
+//! * `no-halt` is in `world/cluster/` (`start_stop.rs`, `step.rs`) and `world/faults/disk_damage.rs`.
 
 pub mod alarms;
 mod by_term;
@@ -40,64 +45,66 @@ pub use interest::{Interest, Kind};
 pub use model::{KeyRange, has_effect};
 pub use serializability::{header_revision, is_linearizable};
 
-/// Judges a run.
+/// Verifies an invariant over the observations of a run.
 pub trait Checker {
-    /// Its name in verdicts and failure files: lower case, words joined by hyphens.
+    /// Returns the checker's name in verdicts and failure files: lowercase words joined by hyphens.
     fn name(&self) -> &'static str;
 
-    /// What it has to be told of.
+    /// Returns the kinds of observations that the checker needs.
     fn interest(&self) -> Interest;
 
-    /// Takes one observation.
+    /// Processes one observation.
     ///
     /// # Errors
-    /// The violation that this observation proves.
+    /// Returns the violation that this observation reveals.
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation>;
 
-    /// The run is over; whatever had to happen has had its time.
+    /// Runs the end-of-run checks. Everything that must happen eventually has had time to happen.
     ///
     /// # Errors
-    /// The violation that the end proves.
+    /// Returns the violation that the final state reveals.
     fn finish(&mut self, _at: Nanos) -> Result<(), Violation> {
         Ok(())
     }
 
-    /// What it could not judge so far, and how many of them.
+    /// Returns a description and the count of the cases that the checker has had to skip so far.
     fn passed_over(&self) -> Option<(&'static str, u64)> {
         None
     }
 }
 
-/// What the checkers have to know of a run beforehand.
+/// The parameters of a run that the checkers need in advance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckConfig {
-    /// The members of the cluster. Of a simulated one all that may ever belong to it: members say who does.
+    /// The members of the cluster. In a simulation these are all potential members, and the checkers learn the actual
+    /// configuration from the members' notes.
     pub members: Members,
-    /// How far the rate of a member's clock may be off, either way, in parts per million.
+    /// The maximum drift of a member's clock, fast or slow, in parts per million.
     pub clock_skew_ppm_max: u64,
-    /// How far members' clocks may jump ahead during the run, all jumps taken together.
+    /// The maximum sum of all forward jumps of the members' clocks during the run.
     pub clock_steps: Nanos,
-    /// Whether a member has a quota that can be reached, so that it raises an alarm by itself.
+    /// Whether a member's storage quota can be reached, so that it may raise a NOSPACE alarm by itself.
     pub has_quota: bool,
     /// Whether a member's disk may be full.
     pub has_full_disks: bool,
-    /// How long a simple token counts without being used, if the run has users.
+    /// How long an unused simple token stays valid, or `None` if the run has no users.
     pub token_ttl: Option<Nanos>,
-    /// When each member compacts without being asked; `None` if nobody knows.
+    /// The auto-compaction mode of each member, or `None` if it is unknown.
     pub auto_compactions: Option<PerMachine<AutoCompaction>>,
     /// The smallest `--max-txn-ops` of the members.
     pub txn_ops_max: usize,
-    /// How long after the end of faults, or after the last thing that restarts a wait, something that has to happen may
-    /// take.
+    /// The deadline of the liveness checks: how long something that must happen may take, counted from the end of the
+    /// faults or from the last event that restarts the wait.
     pub settle: Nanos,
-    /// How long after it was sent a message between members, or a second copy of it, may still arrive.
+    /// The longest time that a peer message or its duplicate can be in flight.
     pub message_life: Nanos,
-    /// Where the revisions of the history come from.
+    /// The source of the `Revision` events in the history.
     pub witness: Witness,
 }
 
 impl CheckConfig {
-    /// For a simulated cluster of so many machines, with etcd's limits, perfect clocks and 30 s to settle.
+    /// Returns the configuration for a simulated cluster of `machines` members, with etcd's limits, exact clocks and a
+    /// liveness deadline of 30 s.
     pub fn new(machines: usize) -> CheckConfig {
         CheckConfig {
             members: Members::simulated(machines),
@@ -115,19 +122,20 @@ impl CheckConfig {
     }
 }
 
-/// Who tells the revisions of a history, and when.
+/// The kind of reference watcher: the trusted source that reports each revision in a history. It has nothing to do with
+/// a Raft witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Witness {
-    /// The first replica that applies one, at that moment: nobody can know a revision before the witness does.
+    /// The first replica to apply a revision reports it immediately, so no client can see the revision earlier.
     Live,
-    /// A watcher of a real cluster: it may tell of a revision after a client has learnt of it.
+    /// A watcher on a real cluster reports the revisions, possibly after a client has already seen them.
     Recorded,
 }
 
-/// Every checker, for a run that starts with an empty cluster.
+/// Creates all checkers, for a run that starts with an empty cluster.
 ///
-/// All of them have to see every observation of the run, in order; none of them says anything about progress as a
-/// whole.
+/// Each checker must receive all observations of the run that it is interested in, in order. None of them checks that
+/// the cluster as a whole makes progress.
 pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
     let mut all: Vec<Box<dyn Checker>> = vec![
         Box::new(elections::Elections::new(config)),
@@ -149,37 +157,38 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
     all
 }
 
-/// Which promise was broken.
+/// The kind of property that was violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ViolationKind {
-    /// Something wrong happened.
+    /// A safety property: something happened that must never happen.
     Safety,
-    /// Something right did not happen in time.
+    /// A liveness property: something that must happen did not happen in time.
     Liveness,
-    /// A node panicked.
+    /// A node panicked, or halted without a valid reason.
     Crash,
 }
 
-/// A broken promise.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which kind of promise.
+    /// The kind of property that was violated.
     pub kind: ViolationKind,
-    /// Who noticed.
+    /// The name of the checker that found it.
     pub checker: &'static str,
-    /// When, in virtual time.
+    /// The virtual time at which it was found.
     pub at: Nanos,
-    /// What happened, in one line; the same in every replay.
+    /// A one-line description, which is the same in every replay. Failure signatures are derived from it, so rewording
+    /// it changes how failures are grouped.
     pub detail: String,
 }
 
 impl Violation {
-    /// Something wrong happened.
+    /// Creates a safety violation.
     pub fn safety(checker: &'static str, at: Nanos, detail: String) -> Violation {
         Violation { kind: ViolationKind::Safety, checker, at, detail }
     }
 
-    /// Something right did not happen in time.
+    /// Creates a liveness violation.
     pub fn liveness(checker: &'static str, at: Nanos, detail: String) -> Violation {
         Violation { kind: ViolationKind::Liveness, checker, at, detail }
     }

@@ -1,4 +1,4 @@
-//! Observations written by hand, and stores and histories to put into them, for the checkers' own tests.
+//! Test fixtures for the checkers: scripted observations, and the stores and histories that they contain.
 
 use detcd_core::types::Term;
 use detcd_core::{NodeStatus, Note, Phase, Role, StoreView};
@@ -14,14 +14,14 @@ use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Notes, Observation, Observed};
 
-/// What a checker says of a run.
+/// Runs a script against `checker`, and returns its verdict.
 pub(crate) fn judge(checker: impl Checker + 'static, run: impl FnOnce(&mut Script)) -> Result<(), Violation> {
     let mut script = Script::new(Box::new(checker));
     run(&mut script);
     script.verdict()
 }
 
-/// Tells one checker a run, and stops at the first violation.
+/// Feeds scripted observations to one checker, and stops at the first violation.
 pub(crate) struct Script {
     checker: Box<dyn Checker>,
     at: Nanos,
@@ -138,7 +138,7 @@ impl Replica {
         self.0.view()
     }
 
-    /// What a witness tells of the revisions from `first` on.
+    /// Returns the events that the reference watcher would report for the revisions from `first` on.
     pub(crate) fn witness(&self, first: Revision) -> Vec<HistoryEvent> {
         let mut told: Vec<HistoryEvent> = Vec::new();
         for event in self.view().events_since(first) {

@@ -1,9 +1,9 @@
-//! A map of which mostly the newest part is asked for.
+//! An ordered map that is optimized for access to its largest keys.
 
 use std::collections::VecDeque;
 
-/// Values by keys that come about in order. What is asked for is looked for from the newest on: the cost grows with the
-/// logarithm of its distance from there. Adding something far from the newest costs as much as there is behind it.
+/// A map whose keys are mostly inserted in increasing order. A lookup searches from the largest key, at a cost
+/// logarithmic in the distance from it. An insertion costs time linear in that distance.
 #[derive(Debug)]
 pub(super) struct Recent<K, V> {
     limit: usize,
@@ -22,7 +22,7 @@ impl<K: Copy + Ord, V> Recent<K, V> {
         self.known.back()
     }
 
-    /// The value of `key`, which is `now` if it had none. `None` if there is no room for a key so old.
+    /// Returns the value of `key`, and inserts `now` if it has none. Returns `None` if the key is too old to be kept.
     pub(super) fn get_or_insert(&mut self, key: K, now: V) -> Option<&mut V> {
         if self.newest().is_none_or(|(newest, _)| *newest < key) {
             if self.known.len() == self.limit {
@@ -42,7 +42,7 @@ impl<K: Copy + Ord, V> Recent<K, V> {
         self.known.get_mut(place).map(|(_, value)| value)
     }
 
-    /// The same, with a guess how many keys are larger: if it is right, nothing is looked for.
+    /// Like `get_or_insert`, with a hint of how many keys are `larger`. If the hint is right, no search is needed.
     pub(super) fn get_or_insert_near(&mut self, key: K, larger: u64, now: V) -> Option<&mut V> {
         let place =
             usize::try_from(larger).ok().and_then(|larger| self.known.len().checked_sub(larger)?.checked_sub(1));
@@ -66,7 +66,7 @@ impl<K: Copy + Ord, V> Recent<K, V> {
         self.known.get(self.place(key)).map(|(_, value)| value)
     }
 
-    /// Forgets the keys that are not as asked for.
+    /// Removes the keys for which `is_kept` returns false.
     pub(super) fn retain(&mut self, mut is_kept: impl FnMut(K) -> bool) {
         self.known.retain(|(key, _)| is_kept(*key));
     }

@@ -1,13 +1,16 @@
-//! Replicas agree at every applied index (HASH, and state-machine safety SMS).
+//! The `replicas-agree` checker: all replicas have the same state at every applied index (HASH, and State Machine
+//! Safety, SMS).
 //!
 //! Rules and their sources:
-//! * If a member has applied an entry at an index, no other applies a different one there (Raft, figure 3, "State
-//!   Machine Safety"); the replicated state is a function of the entries applied. So at the same applied index the
-//!   state digests are equal, and so are the terms of the entries: at every index, on every member, when applied, when
-//!   installed from a snapshot, and when applied again after a restart.
-//! * Their histories have the same hashes, so that a leader that compares them finds no difference.
-//! * Within one life a member applies each index once, in order, and leaps only by installing a snapshot.
-//! * After a restart a member may be anywhere behind: its last checkpoint is older than what it had applied.
+//! * If a member has applied an entry at an index, no other member applies a different entry there (Raft, figure 3,
+//!   "State Machine Safety"), and the replicated state is a function of the applied entries. So the state digest and
+//!   the entry's term are equal on all members at every index, whether the entry was applied, installed from a snapshot
+//!   or replayed after a restart.
+//! * The members' MVCC histories have the same hashes, so a leader's corruption check finds no difference.
+//! * Within one incarnation a member applies each index once, in order, and skips indexes only by installing a
+//!   snapshot.
+//! * After a restart a member may be arbitrarily far behind, because its last checkpoint is older than its applied
+//!   index.
 
 use detcd_core::digest::Digest;
 use detcd_core::types::{LogIndex, Term};
@@ -33,7 +36,7 @@ struct Point {
     first: MachineId,
 }
 
-/// Compares state digests.
+/// Compares the state digests of all replicas at each applied index.
 #[derive(Debug)]
 pub struct ReplicasAgree {
     points: Window<Point>,
@@ -42,7 +45,7 @@ pub struct ReplicasAgree {
 }
 
 impl ReplicasAgree {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> ReplicasAgree {
         ReplicasAgree {
             points: Window::new(WINDOW_INDICES),

@@ -1,17 +1,17 @@
-//! Revisions never go back, and are never used again (REV).
+//! The `revisions` checker: revisions never decrease and are never reused (REV).
 //!
 //! Rules and their sources:
-//! * What one member tells one client in the headers of its responses never goes back while the member lives: its store
-//!   only grows, and a client has one operation open at a time (contract, section 6: per connection). A restarted
-//!   member may be behind, for how far the log was committed is not durable (Raft, figure 2); an answer to an operation
-//!   that began before the restart may come from the earlier life, so it binds nothing.
-//! * In one life, a member's applied index, revision and compacted revision never go back.
-//! * A revision has the same events on every member and in every life as when it first existed (contract 1.1: one
-//!   revision is one transaction; State Machine Safety). A member is compared with each step that it makes; after a
-//!   restart or a snapshot the newest 256 revisions are. What is compacted has no events any more, but the compacted
-//!   revision's own are still there.
+//! * The header revisions that one client receives from one incarnation of a member never decrease, because the store
+//!   only grows and the client has one operation in flight at a time (contract, section 6: per connection). A restarted
+//!   member may be behind, because the commit index is not durable (Raft, figure 2). The response to an operation that
+//!   began before the restart may come from the earlier incarnation, so it sets no lower bound.
+//! * Within one incarnation, a member's applied index, revision and compaction revision never decrease.
+//! * A revision has the same events on every member and in every incarnation as when it was created (contract 1.1: one
+//!   revision is one transaction; State Machine Safety). A member is compared after each of its steps. After a restart
+//!   or a snapshot, its newest 256 revisions are compared. Compacted revisions have no events any more, except for the
+//!   compaction revision itself.
 //!
-//! Harnesses of real clusters tell kills of members as `Observation::Crashed`.
+//! Harnesses for real clusters report a killed member as `Observation::Crashed`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ const WINDOW_REVISIONS: usize = 50_000;
 /// How many revisions are compared after a leap.
 const LEAP_REVISIONS: Revision = 256;
 
-/// Where a member stands in this life.
+/// A member's applied index and revisions in its current incarnation.
 #[derive(Clone, Copy, Debug)]
 struct Standing {
     applied: LogIndex,
@@ -55,7 +55,7 @@ struct Session {
     seq: u64,
 }
 
-/// A revision as it was first told.
+/// The events of a revision, as they were first reported.
 #[derive(Debug)]
 struct Told {
     events: Arc<[Event]>,
@@ -93,7 +93,7 @@ impl Told {
     }
 }
 
-/// Judges revisions.
+/// Checks that revisions are monotonic and keep their contents.
 #[derive(Debug)]
 pub struct Revisions {
     is_recorded: bool,
@@ -111,7 +111,7 @@ pub struct Revisions {
 }
 
 impl Revisions {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Revisions {
         Revisions {
             is_recorded: config.witness == super::Witness::Recorded,

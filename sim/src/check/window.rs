@@ -1,8 +1,8 @@
-//! The newest of a long row of numbered things.
+//! A sliding window over a long sequence of numbered values.
 
 use std::collections::VecDeque;
 
-/// What is known of the newest `limit` numbers. Numbers come about in order; gaps are allowed.
+/// The values of the newest `limit` numbers. Numbers are inserted in increasing order, and gaps are allowed.
 #[derive(Debug)]
 pub(super) struct Window<T> {
     limit: usize,
@@ -17,19 +17,20 @@ impl<T> Window<T> {
         Window { limit, first: 0, known: VecDeque::new() }
     }
 
-    /// What is known of `number`.
+    /// Returns the value of `number`.
     pub(super) fn get(&self, number: u64) -> Option<&T> {
         let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
         self.known.get(place)?.as_ref()
     }
 
-    /// The same, to learn more of it.
+    /// Returns the value of `number` mutably.
     pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut T> {
         let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
         self.known.get_mut(place)?.as_mut()
     }
 
-    /// What is known of `number`, which is `now` if nothing was known before. `None` if it lies before the window.
+    /// Returns the value of `number`, and inserts `now` if it has none. Returns `None` if `number` is before the
+    /// window.
     pub(super) fn get_or_insert(&mut self, number: u64, now: T) -> Option<&T> {
         if !(self.first..self.end()).contains(&number) {
             self.make_room(number);

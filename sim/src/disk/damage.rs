@@ -1,11 +1,11 @@
-//! What a disk does to what it had promised to keep: flipped bits, lost sectors, writes that went elsewhere.
+//! Corruption of data that was already durable: bit flips, lost sectors and misdirected writes.
 //!
-//! Raft promises nothing to a member that forgets, so what is damaged here has to be such that the member can tell. The
-//! rule is the log's own (`detcd_core::wal`), judged here once more and from the bytes alone:
-//! * What a durable mark covers was durable: anything that is wrong there can be noticed.
-//! * Behind the mark a flipped bit can be told from a torn write only if of no piece of its record, as sectors divide
-//!   it, nothing but zeros is left; lost sectors there cannot be told from ones that never arrived.
-//! * A chunk of a checkpoint, and a mark, carry checksums of their own.
+//! Raft guarantees nothing if a member silently loses data, so all corruption that is injected here must be detectable
+//! by the member. The rules are those of `detcd_core::wal`, implemented again here from the raw bytes:
+//! * Data below a durability watermark is known to have been durable, so any corruption there is detectable.
+//! * Beyond the watermark, a bit flip is distinguishable from a torn write only if no sector-aligned piece of its
+//!   record is all zeros. Lost sectors there are indistinguishable from sectors that were never written.
+//! * Checkpoint chunks and watermarks have their own checksums.
 
 use bytes::{Bytes, BytesMut};
 use detcd_core::effect::FileName;
@@ -16,7 +16,8 @@ use crate::weather::{below, nth, permille};
 
 const WAL_DIR: &str = "member/wal/";
 const SNAP_DIR: &str = "member/snap/";
-/// The file with the durable marks. They tell of segments, so damage in it may show there.
+/// The file with the durability watermarks. They refer to WAL segments, so corruption in this file may be reported for
+/// a segment.
 pub(crate) const MARKS_FILE: &str = "member/wal/durable.marks";
 /// The two marks stand at multiples of this; each is eleven numbers and the checksum of their bytes.
 const MARK_STRIDE_BYTES: u64 = 4_096;
@@ -28,25 +29,25 @@ const LENGTH_BYTES: usize = 8;
 /// Its length, kind and checksum, and the length of its data take no more than this.
 const FIELDS_BYTES_MAX: usize = 32;
 
-/// What happens to a disk.
+/// A kind of disk corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// A bit flips in one of the last records of the log, or its last sectors that a mark covers are gone.
+    /// A bit flips in one of the last WAL records, or the last sectors below the durability watermark are lost.
     LogEnd,
-    /// A bit flips in older records of the log, in a checkpoint, or in a mark.
+    /// A bit flips in an older WAL record, in a checkpoint or in a durability watermark.
     Older,
-    /// Some sectors of the log, or of a checkpoint, turn out to have been written elsewhere.
+    /// Some sectors of the WAL or of a checkpoint were written to the wrong location.
     Misdirected,
-    /// Nothing is left of it.
+    /// All files are lost.
     Everything,
 }
 
-/// What was damaged.
+/// Describes the corruption that was injected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damaged {
-    /// The files that are not as they were.
+    /// The files that were changed.
     pub files: Vec<FileName>,
-    /// What is wrong, for a human.
+    /// A human-readable description of the corruption.
     pub what: String,
 }
 
@@ -77,8 +78,8 @@ impl Stretch {
 }
 
 impl Disk {
-    /// Damages what is durable, after a crash, in a way that the member can notice. Nothing if there is nothing to
-    /// damage so.
+    /// Corrupts durable data, after a crash, in a way that the member can detect. `draw` selects the location. Returns
+    /// `None`, and changes nothing, if it finds no suitable data.
     pub fn damage(&mut self, damage: Damage, draw: u64) -> Option<Damaged> {
         match damage {
             Damage::LogEnd if permille(nth(draw, 0), 600) => self.flip_at_the_end(self.proven()?, draw),

@@ -1,4 +1,4 @@
-//! Damage is always such that a member can notice it.
+//! Tests that injected disk corruption is always detectable by the member.
 
 use detcd_core::DiskAction;
 

@@ -1,7 +1,7 @@
-//! A simulated disk: what the running node reads, and what a crash would leave.
+//! A simulated disk. It tracks both what the running node reads and what would survive a power loss.
 //!
-//! The contract is [`DiskAction`]'s, to the letter: what is not synced may survive in any subset, in whole or in
-//! sectors; directory changes without a sync of their directory may each be undone.
+//! It guarantees exactly what [`DiskAction`] specifies. Any subset of the unsynced writes may survive a crash, whole or
+//! torn at sector boundaries. Each directory change may be undone until its directory has been synced.
 
 mod damage;
 mod outcome;
@@ -20,66 +20,67 @@ pub use damage::{Damage, Damaged};
 pub use outcome::{Image, images};
 use rope::Rope;
 
-/// A disk keeps or loses at least this many bytes together.
+/// The sector size: the smallest unit that a crash keeps or loses atomically.
 pub const SECTOR_BYTES: u64 = 512;
 
-/// Some disks keep or lose this many bytes together.
+/// The page size, which some simulated disks use as their atomic unit instead of the sector.
 pub const PAGE_BYTES: u64 = 4_096;
 
-/// What a crash leaves, out of 1,000 unsynced changes.
+/// The probabilities that decide what a crash does to unsynced writes.
 #[derive(Clone, Copy, Debug)]
 pub struct CrashOdds {
-    /// This many are there nevertheless.
+    /// Out of 1,000 unsynced changes, how many survive completely.
     pub keeps_permille: u64,
-    /// This many writes are there in part.
+    /// Out of 1,000 of the remaining writes, how many are torn and survive in part.
     pub tears_permille: u64,
-    /// In part means: some of the pieces of this many bytes, each as a whole, beginning at multiples of it.
+    /// The size of the aligned blocks that a torn write keeps or loses atomically.
     pub grain_bytes: u64,
 }
 
-/// What a completed sync makes durable.
+/// The change in durability that takes place when a disk operation completes.
 #[derive(Clone, Debug)]
 pub enum Durable {
-    /// The changes of a file that were issued before a sync.
+    /// The changes to a file that were issued before the fsync become durable.
     File {
-        /// The file, whatever its name is by now.
+        /// The inode of the file, which is not affected by renames.
         inode: u64,
-        /// The number of the sync.
+        /// The sequence number of the fsync.
         issue: u64,
     },
-    /// The changes of a directory that were issued before a sync.
+    /// The changes to a directory that were issued before its fsync become durable.
     Dir {
         /// The directory.
         dir: FileName,
-        /// The number of the sync.
+        /// The sequence number of the fsync.
         issue: u64,
     },
-    /// Nothing: the operation failed, and what was written to a file before it and is not durable by then is lost.
+    /// The operation failed. Earlier writes to the file that are not durable yet are lost.
     Dropped {
-        /// The file, whatever its name is by now.
+        /// The inode of the file, which is not affected by renames.
         inode: u64,
-        /// The number of the operation.
+        /// The sequence number of the failed operation.
         issue: u64,
-        /// Whether the running system reads again what was there before, or goes on reading what it wrote.
+        /// If true, reads return the old data again. If false, they keep returning the lost writes, as if from the page
+        /// cache.
         reverts: bool,
     },
 }
 
-/// The next operation of a kind fails.
+/// An I/O error to inject into the next write or fsync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failing {
-    /// It is a sync of a file; otherwise it is a write.
+    /// If true, the next fsync of a file fails. If false, the next write fails.
     pub is_sync: bool,
-    /// What becomes of what the system remembers of the file; see [`Durable::Dropped`].
+    /// Whether reads return the old data after the failure. See [`Durable::Dropped`].
     pub reverts: bool,
 }
 
-/// What an action will have given when it completes.
+/// The result of a disk action, which the simulator delivers when the action completes.
 #[derive(Debug)]
 pub struct Completion {
-    /// What the node is told.
+    /// The reply to the node.
     pub reply: Result<DiskReply, DiskError>,
-    /// What is durable from then on.
+    /// The change in durability to pass to [`Disk::complete`].
     pub durable: Option<Durable>,
 }
 
@@ -123,7 +124,7 @@ enum Entry {
     Rename(FileName, FileName, u64),
 }
 
-/// One member's disk.
+/// The simulated disk of one member.
 #[derive(Debug, Default)]
 pub struct Disk {
     issued: u64,
@@ -137,7 +138,8 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Others fill the disk. What its member frees is theirs, too, or it `reuses` that.
+    /// Simulates other programs filling the disk. If `reuses` is true, the member can allocate again the space that it
+    /// frees. Otherwise that space is taken, too. The limit applies to actions that are issued with `has_room` false.
     pub fn fill(&mut self, reuses: bool) {
         self.quota_bytes = if reuses { self.used_bytes() } else { 0 };
     }
@@ -152,12 +154,13 @@ impl Disk {
         self.used_bytes() + size_bytes.saturating_sub(had_bytes) <= self.quota_bytes
     }
 
-    /// The next operation of this kind fails, or, with `None`, none does any more.
+    /// Makes the next write or fsync fail. `None` cancels a pending failure.
     pub fn fail_next(&mut self, failing: Option<Failing>) {
         self.failing = failing;
     }
 
-    /// Takes an action. Its effect on what the node reads is immediate; [`Disk::complete`] makes a sync's effect real.
+    /// Starts an action. Reads see its effect immediately, but an fsync makes data durable only when [`Disk::complete`]
+    /// is called. If `has_room` is false, the disk is full and an allocation may fail.
     pub fn issue(&mut self, action: DiskAction, has_room: bool) -> Completion {
         self.issued += 1;
         if let Some(failed) = self.fail(&action) {
@@ -196,7 +199,7 @@ impl Disk {
         Completion { reply, durable }
     }
 
-    /// A sync has completed.
+    /// Applies the change in durability of an fsync that has completed, or of an operation that has failed.
     pub fn complete(&mut self, durable: &Durable) {
         match durable {
             Durable::File { inode, issue } => {
@@ -238,7 +241,7 @@ impl Disk {
         Some(Completion { reply: Err(DiskError::Io(format!("{file}: input/output error"))), durable })
     }
 
-    /// The machine loses power. `draw` decides about the changes that were not synced.
+    /// Simulates a power loss. The random number `draw` and `odds` decide which unsynced changes survive.
     pub fn crash(&mut self, odds: CrashOdds, draw: u64) {
         let mut position = 0;
         let mut next = || {
@@ -265,7 +268,7 @@ impl Disk {
         }
     }
 
-    /// Names and sizes of the files, as a node is told when it is opened.
+    /// Returns the names and sizes of all files, which a node receives at startup.
     pub fn listing(&self) -> Listing {
         let size = |inode: &u64| self.inodes[inode].live.len();
         Listing { files: self.names.iter().map(|(name, inode)| (name.to_string(), size(inode))).collect() }

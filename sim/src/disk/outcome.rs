@@ -1,23 +1,25 @@
-//! A crash whose outcome is chosen, and not drawn: for sweeps over everything that a crash may leave.
+//! Crashes with an explicitly chosen outcome, for sweeps over all disk states that a crash can leave.
 
 use super::{Change, Disk, apply, pieces};
 use crate::weather::nth;
 
-/// What a crash leaves, for each change that is not synced, in the order of [`Disk::unsynced`]: a bit for each of its
-/// pieces, set if it is there. Of more than 64 pieces every 64th shares a bit.
+/// The outcome of a crash: one bit mask for each unsynced change, in the order of [`Disk::unsynced`]. A set bit means
+/// that the corresponding block survives. If a change has more than 64 blocks, every 64th block shares a bit.
 pub type Image = Vec<u64>;
 
-/// A disk's changes that are not synced.
+/// Enumeration of the unsynced changes of a disk.
 impl Disk {
-    /// Of how many pieces each of them is that a crash keeps or loses as a whole: 1, or, for a write, as many as it
-    /// touches of `grain_bytes` bytes. First changes of names, then those of each file, in the order of their issue.
+    /// Returns, for each unsynced change, the number of blocks that a crash keeps or loses independently. For a write
+    /// that is the number of `grain_bytes` blocks that it touches, and otherwise 1. Directory changes come first, then
+    /// the changes of each file in the order in which they were issued.
     pub fn unsynced(&self, grain_bytes: u64) -> Vec<u64> {
         let names = self.unsynced_names.iter().map(|_| 1);
         let changes = self.inodes.values().flat_map(|inode| &inode.unsynced);
         names.chain(changes.map(|(_, change)| count_pieces(change, grain_bytes))).collect()
     }
 
-    /// The machine loses power, and `image` tells what is left. What it says nothing about is lost.
+    /// Simulates a power loss in which exactly the blocks in `image` survive. Changes that `image` does not cover are
+    /// lost.
     pub fn crash_to(&mut self, image: &[u64], grain_bytes: u64) {
         let mut left = image.iter().copied();
         for (_, _, entry) in std::mem::take(&mut self.unsynced_names) {
@@ -58,8 +60,9 @@ fn all_of(pieces: u64) -> u64 {
     if pieces >= 64 { u64::MAX } else { (1 << pieces) - 1 }
 }
 
-/// The outcomes of a crash with these changes, as [`Disk::unsynced`] counts them: all of them if there are at most
-/// `images_max`, else those that are most likely to matter and some that are drawn; and how many there are in all.
+/// Returns possible outcomes of a crash, and the total number of outcomes. `unsynced` is the result of
+/// [`Disk::unsynced`]. If there are more than `images_max` outcomes, it returns those most likely to expose a bug,
+/// followed by random ones.
 pub fn images(unsynced: &[u64], images_max: usize, draw: u64) -> (Vec<Image>, u128) {
     let outcomes = |pieces: &u64| 1_u128.checked_shl(u32::try_from(*pieces).unwrap_or(u32::MAX)).unwrap_or(u128::MAX);
     let total = unsynced.iter().map(outcomes).fold(1_u128, u128::saturating_mul);

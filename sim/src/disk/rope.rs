@@ -1,10 +1,10 @@
-//! The content of a file as a sparse rope of shared bytes; what nobody wrote reads as zero and costs nothing.
+//! File contents as a sparse rope of shared byte buffers. Unwritten ranges read as zeros and use no memory.
 
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 
-/// A sparse file content.
+/// The contents of a sparse file.
 #[derive(Clone, Debug, Default)]
 pub struct Rope {
     len: u64,
@@ -12,17 +12,17 @@ pub struct Rope {
 }
 
 impl Rope {
-    /// Its length in bytes.
+    /// Returns the length in bytes.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Makes it at least `len` bytes long, with zeros.
+    /// Extends the file with zeros to at least `len` bytes.
     pub fn grow(&mut self, len: u64) {
         self.len = self.len.max(len);
     }
 
-    /// Puts `bytes` at `offset` over whatever is there.
+    /// Writes `bytes` at `offset`, overwriting existing data.
     pub fn write(&mut self, offset: u64, bytes: Bytes) {
         if bytes.is_empty() {
             return;
@@ -59,7 +59,7 @@ impl Rope {
         }
     }
 
-    /// Up to `len` bytes from `offset` on; fewer only at the end.
+    /// Reads `len` bytes at `offset`, or fewer if the file ends earlier.
     pub fn read(&self, offset: u64, len: u64) -> Bytes {
         let end = offset.saturating_add(len).min(self.len);
         if offset >= end {

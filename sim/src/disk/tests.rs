@@ -1,4 +1,4 @@
-//! What the simulated disk promises, and what it does not.
+//! Tests of what the simulated disk does and does not guarantee.
 
 use super::*;
 

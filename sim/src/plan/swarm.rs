@@ -1,4 +1,4 @@
-//! The sections that a swarm draws for each seed.
+//! Swarm testing: draws the sections that a scenario omits, separately for each seed.
 
 use crate::faults;
 use crate::scenario::{
@@ -8,7 +8,8 @@ use crate::scenario::{
 use crate::weather::{Choice, Weather, below, nth, permille};
 
 impl Scenario {
-    /// A scenario that is no swarm, has one size, and gives the same run with this seed.
+    /// Returns a scenario that gives the same run for `seed`, but has a fixed cluster size and all sections that the
+    /// swarm would draw filled in.
     pub fn settled(&self, seed: u64) -> Scenario {
         let weather = Weather::new(self.only.as_ref().map_or(seed, |only| only.seed));
         let nodes = self.nodes.pick(weather.choose(Choice::Members, []));

@@ -1,4 +1,4 @@
-//! What a plan promises.
+//! Tests of the invariants of a drawn plan.
 
 use std::time::Duration;
 

@@ -1,13 +1,12 @@
-//! The rules of a scenario that its types do not express: what each number may be, and what goes together. A number
-//! that is let through here lets a run come to its end, so that whatever goes wrong in it is not the scenario's
-//! mistake.
+//! Validates what the types of a scenario cannot express: the range of each number, and which fields may be combined.
+//! Every accepted value lets a run terminate, so a failing run is never the scenario's fault.
 
 use super::section::check;
 use super::{
     ClockSpec, DiskSpec, Group, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
 };
 
-/// The field that breaks a rule, and what is allowed.
+/// A validation error: the name of the offending field, and the message.
 pub(super) type Broken = (&'static str, String);
 
 pub(super) const MINUTE_MS: u64 = 60_000;

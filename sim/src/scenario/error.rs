@@ -1,27 +1,27 @@
-//! What is wrong with a scenario file, in one line.
+//! The one-line error for an invalid scenario file.
 
 use std::fmt;
 
-/// What is wrong with a scenario: file, line, and what is allowed there.
+/// An error in a scenario file. It is displayed as `file:line: message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScenarioError {
-    /// The file, as it was named.
+    /// The file name, as it was passed to the parser.
     pub file: String,
-    /// The line, counted from 1.
+    /// The line number, counted from 1.
     pub line: u64,
-    /// What is wrong and what is allowed, without line breaks.
+    /// The message: what is wrong and what is allowed. It has no line breaks.
     pub what: String,
 }
 
 impl ScenarioError {
-    /// What the TOML reader found.
+    /// Converts an error of the TOML parser.
     pub(super) fn of_toml(file: &str, text: &str, error: &toml::de::Error) -> ScenarioError {
         let offset = error.span().map_or(0, |span| span.start);
         let words: Vec<&str> = error.message().split_whitespace().collect();
         ScenarioError { file: file.into(), line: line_at(text, offset), what: words.join(" ") }
     }
 
-    /// A rule that the field named `field` breaks.
+    /// Creates the error for an invalid value of `field`, and finds the line of that field in `text`.
     pub(super) fn of_field(file: &str, text: &str, field: &str, what: String) -> ScenarioError {
         let names_field = |line: &str| {
             let rest = line.trim_start_matches([' ', '\t', '[']).strip_prefix(field).unwrap_or("x");

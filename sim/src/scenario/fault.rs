@@ -1,4 +1,4 @@
-//! What can go wrong, and templates of it.
+//! The kinds of faults, and the `[[faults]]` templates from which the faults of a run are drawn.
 
 use std::ops::RangeInclusive;
 
@@ -16,31 +16,31 @@ const DURATION_MS_MAX: u64 = 86_400_000;
 /// it takes, if it has one.
 macro_rules! kinds {
     ($($(#[doc = $means:literal])+ $Kind:ident = $name:literal $(, strength $strengths:expr)?;)+) => {
-        /// What can go wrong.
+        /// A kind of fault that the simulator can inject.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
         pub enum FaultKind {
             $($(#[doc = $means])+ #[serde(rename = $name)] $Kind,)+
         }
 
         impl FaultKind {
-            /// All of them.
+            /// All kinds of faults.
             pub const ALL: &'static [FaultKind] = &[$(FaultKind::$Kind),+];
 
-            /// Its name in scenarios and reports.
+            /// Returns the name of this kind in scenarios and reports.
             pub fn name(self) -> &'static str {
                 match self {
                     $(FaultKind::$Kind => $name,)+
                 }
             }
 
-            /// What it does, in sentences.
+            /// Returns the description of this kind, which is its doc comment.
             pub fn means(self) -> &'static str {
                 match self {
                     $(FaultKind::$Kind => concat!($($means),+).trim_ascii(),)+
                 }
             }
 
-            /// The strengths that it takes, if it has one.
+            /// Returns the valid range of `strength`, or `None` if this kind has no strength.
             pub fn strengths(self) -> Option<RangeInclusive<u64>> {
                 match self {
                     $(FaultKind::$Kind => None$(.or(Some($strengths)))?,)+
@@ -51,67 +51,68 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// The member can reach no other member, nor they it.
+    /// Partitions the member from all other members, in both directions.
     Isolate = "isolate";
-    /// The members fall into two groups that cannot reach each other.
+    /// Partitions the members into two groups that cannot reach each other.
     Split = "split";
-    /// Two groups, and one member that reaches both.
+    /// Partitions the members into two groups, except for one member that reaches both.
     Bridge = "bridge";
-    /// The members stand in a ring, and each reaches only its two neighbours.
+    /// Arranges the members in a ring in which each reaches only its two neighbours.
     Ring = "ring";
-    /// The member's messages to the others are lost, or theirs to it, not both.
+    /// Drops either the member's outgoing or its incoming peer messages, but not both.
     OneWayCut = "one-way-cut";
-    /// The member loses its memory, and its disk what was not synced; it starts again when the fault ends. One whose
-    /// time is drawn may wait up to five seconds for a moment that hurts: a write, a new name, a snapshot.
+    /// Crashes the member: it loses its memory, and its disk may lose unsynced writes. It restarts when the fault ends.
+    /// A crash whose time is drawn at random may be delayed by up to five seconds so that it hits a critical moment: a
+    /// WAL write, a directory change or a snapshot.
     Crash = "crash";
-    /// All members crash at once, and start again when the fault ends. It may wait like a crash.
+    /// Crashes all members at once. They restart when the fault ends. It may be delayed like a `crash`.
     PowerLoss = "power-loss";
-    /// The member is stopped as an operator stops it, and started when the fault ends.
+    /// Shuts the member down gracefully, and starts it again when the fault ends.
     Restart = "restart";
-    /// The member stands still.
+    /// Freezes the member's process, as SIGSTOP would.
     Pause = "pause";
-    /// The member is woken only every `strength` ms, for everything that is due by then at once.
+    /// The member's timers fire only every `strength` ms, and all that are due by then fire together.
     LateWakeups = "late-wakeups", strength 1..=60_000;
     /// The member's disk is `strength` times slower.
     SlowDisk = "slow-disk", strength 2..=10_000;
-    /// Nothing on the member's disk completes.
+    /// No operation on the member's disk completes.
     DiskStall = "disk-stall";
-    /// The next sync on the member's disk completes only when the fault ends; everything else goes on.
+    /// The next fsync on the member's disk completes only when the fault ends. Other operations are not affected.
     SyncStall = "sync-stall";
-    /// The member's disk has no room. Every other time, it can use again what it frees.
+    /// The member's disk is full. In half of these faults, the member can reuse the space that it frees.
     NoSpace = "no-space";
-    /// The next write on the member's disk fails, and what was not yet synced in that file is lost. The member, which
-    /// has to halt, starts again when the fault ends.
+    /// The next write to the member's disk fails, and the unsynced data of that file is lost. The member must halt. It
+    /// restarts when the fault ends.
     WriteError = "write-error";
-    /// The next sync of a file on the member's disk fails, and what it was to make durable is lost. The member, which
-    /// has to halt, starts again when the fault ends.
+    /// The next fsync of a file on the member's disk fails, and the data that it covered is lost. The member must halt.
+    /// It restarts when the fault ends.
     SyncError = "sync-error";
-    /// The member loses power, and the end of its log rots: a bit flips, or sectors are gone that a mark covers. When
-    /// the fault ends it starts again, and may refuse. Strikes no more members than `damaged_members_max` says.
+    /// The member loses power and the tail of its WAL is corrupted: a bit flips, or sectors below the durability
+    /// watermark are lost. The member restarts when the fault ends, and may refuse to start. At most
+    /// `damaged_members_max` members are affected.
     RotTail = "rot-tail";
-    /// The member loses power, and something older rots: a bit in its log, in a checkpoint or in a mark. Otherwise as
-    /// `rot-tail`.
+    /// Like `rot-tail`, but flips a bit in older data: in the WAL, in a checkpoint or in a durability watermark.
     Rot = "rot";
-    /// The member loses power, and sectors of its log or of a checkpoint stand elsewhere. Otherwise as `rot-tail`.
+    /// Like `rot-tail`, but moves sectors of the WAL or of a checkpoint to the wrong location.
     MisdirectedWrite = "misdirected-write";
-    /// The member loses power, and its disk comes back empty. When the fault ends it starts again, and has to refuse,
-    /// because the others know it with another disk. Strikes a minority at most, and no member whose disk some other
-    /// one does not know yet.
+    /// The member loses power, and its disk comes back empty. It restarts when the fault ends and must halt, because
+    /// its peers know it with a different data directory. At most a minority is wiped, and only members whose data
+    /// directory all other members already know.
     Wipe = "wipe";
     /// The member's clock runs `strength` permille fast or slow.
     ClockSkew = "clock-skew", strength 1..=500;
     /// The member's clock jumps ahead by `strength` ms, at once. It never goes back.
     ClockStep = "clock-step", strength 1..=3_600_000;
-    /// `strength` permille of all messages between members are lost.
+    /// Drops `strength` permille of all messages between members.
     Loss = "loss", strength 1..=1_000;
-    /// Messages between members take up to `strength` ms longer.
+    /// Delays messages between members by up to `strength` ms.
     Delay = "delay", strength 1..=60_000;
     /// Clients cannot reach the member.
     ClientCut = "client-cut";
 }
 
 impl FaultKind {
-    /// What it does to the disk beyond what a crash does, if anything.
+    /// Returns how this kind corrupts the disk, beyond the loss of unsynced writes, or `None` if it does not.
     pub fn damage(self) -> Option<Damage> {
         match self {
             FaultKind::RotTail => Some(Damage::LogEnd),
@@ -122,70 +123,71 @@ impl FaultKind {
         }
     }
 
-    /// Whether it cuts links between members.
+    /// Returns whether this kind is a network partition, which cuts links between members.
     pub fn cuts_links(self) -> bool {
         use FaultKind::{Bridge, Isolate, OneWayCut, Ring, Split};
         matches!(self, Isolate | Split | Bridge | Ring | OneWayCut)
     }
 
-    /// Whether it is over as soon as it has struck, so that it has no duration.
+    /// Returns whether this kind takes effect instantly and so has no duration.
     pub fn is_instant(self) -> bool {
         self == FaultKind::ClockStep
     }
 }
 
-/// A template of faults.
+/// One `[[faults]]` entry of a scenario: a template from which each seed draws concrete faults.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultSpec {
-    /// What goes wrong.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// Where.
+    /// The members that the fault targets.
     #[serde(default)]
     pub place: Place,
-    /// For kinds that cut links: the other side.
+    /// For partitions: the members on the other side.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Place>,
-    /// For a bridge: who reaches both sides.
+    /// For a `bridge`: the members that reach both sides.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub via: Option<Place>,
-    /// What later faults call it, and those whom it chose.
+    /// A name by which later faults refer to this fault, and to the members that it chose.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// It comes each time that an earlier one has this moment; `at_ms` counts from there.
+    /// Triggers this fault each time the named earlier fault starts, ends or is recovered from. `at_ms` is then
+    /// relative to that event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<After>,
-    /// How many a minute, on average. Not together with `at_ms`.
+    /// The average number of faults per minute. It cannot be combined with `at_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_minute: Option<Span>,
-    /// When exactly, counted from the end of the warm-up. Not together with `per_minute`.
+    /// Exact start times, counted from the end of the warm-up. They cannot be combined with `per_minute`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<Vec<u64>>,
-    /// How long. A kind that strikes at once takes none.
+    /// How long the fault lasts. Instant kinds have no duration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<Span>,
-    /// How strong; see the kind.
+    /// The intensity of the fault. Its unit depends on the [`FaultKind`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strength: Option<Span>,
-    /// For kinds that cut links: they open and close while the fault lasts, each time after about this long. Left out,
-    /// they stay cut.
+    /// For partitions: makes the partition flap, alternating between cut and healed at about this interval. By default
+    /// the links stay cut.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flap_ms: Option<Span>,
 }
 
 impl FaultSpec {
-    /// One that says nothing else yet.
+    /// Creates a template with only a kind and a target.
     pub fn new(kind: FaultKind, place: Place) -> FaultSpec {
         let (to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms) = Default::default();
         FaultSpec { kind, place, to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms }
     }
 
-    /// Whether it says exactly who is on which side, if it cuts links.
+    /// Returns whether this is a partition that states exactly which members are on each side.
     pub(crate) fn names_sides(&self) -> bool {
         self.kind.cuts_links() && (self.place.count == Count::All || self.to.is_some() || self.via.is_some())
     }
 
-    /// Whether it has to do with other faults, or with more than one member.
+    /// Returns whether this fault refers to other faults or targets more than one member.
     pub(crate) fn is_scripted(&self) -> bool {
         self.names_sides() || self.place.count != Count::One || self.name.is_some() || self.after.is_some()
     }
@@ -208,7 +210,7 @@ impl FaultSpec {
         Ok(())
     }
 
-    /// The rules that the types do not express: the field that breaks one, and what is allowed.
+    /// Validates what the types cannot express. The error has the offending field and the message.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let name = self.kind.name();
         self.check_places()?;

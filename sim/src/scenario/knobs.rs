@@ -1,4 +1,5 @@
-//! The knobs of a member's configuration: one table has what each is, what it takes, and what the swarm makes of it.
+//! Knobs: the member settings that a scenario can override. One table defines the meaning of each knob, its valid
+//! range, and how swarm testing randomizes it.
 
 use std::time::Duration;
 
@@ -19,8 +20,9 @@ macro_rules! knobs {
         $knob:ident $(in $field:ident $(as $Part:ident)?)?: $takes:expr, $Whose:ident($number:literal), $swarm:expr;
     )+) => {
         section! {
-            /// The configuration of the members: each draws its own values, but for the two intervals, which are the
-            /// cluster's. A knob that is left out has etcd's default.
+            /// The `[knobs]` section: the configuration of the members. Each member draws its own values, except for
+            /// the heartbeat interval and the election timeout, which the cluster shares. An omitted knob has etcd's
+            /// default.
             pub struct KnobSpec {
                 $($(#[doc = $means])+ $knob: Option<Span> = None, $takes;)+
             }
@@ -30,12 +32,12 @@ macro_rules! knobs {
         const _: () = assert!(all_differ(&[$($swarm.number()),+]), "two knobs of the swarm have one number");
 
         impl KnobSpec {
-            /// The knobs of a run of the swarm.
+            /// Draws the knobs of a swarm run.
             pub(crate) fn of_swarm(weather: Weather) -> KnobSpec {
                 KnobSpec { $($knob: $swarm.draw(weather),)+ }
             }
 
-            /// Turns the knobs of a member, which are counted from 1.
+            /// Applies the knobs to the configuration of `member`, which is counted from 1.
             pub(crate) fn turn(&self, weather: Weather, member: u64, config: &mut NodeConfig) {
                 $(if let Some(span) = self.$knob {
                     let number = span.pick(Whose::$Whose($number).draw(weather, member));
@@ -43,7 +45,7 @@ macro_rules! knobs {
                 })+
             }
 
-            /// How the knobs of a configuration stand; what is off is left out.
+            /// Returns the knob values of `config`. Features that are disabled are `None`.
             pub fn of(mut config: NodeConfig) -> KnobSpec {
                 KnobSpec { $($knob: knobs!(@setting config $knob $($field $($Part)?)?).stands_at().map(Span::fixed),)+ }
             }
@@ -55,66 +57,67 @@ macro_rules! knobs {
 }
 
 knobs! {
-    /// The time between two heartbeats of a leader, which is also the length of a Raft tick.
+    /// The interval between a leader's heartbeats, which is also the length of a Raft tick.
     heartbeat_interval_ms in heartbeat_interval: 1..=MINUTE_MS, Cluster(0), By(HEARTBEAT, heartbeat);
-    /// How long a follower waits for a leader before it campaigns, at least; at most twice that.
+    /// The election timeout. A follower waits between one and two times this long for a leader before it campaigns.
     election_timeout_ms in election_timeout: 2..=10 * MINUTE_MS, Cluster(1), By(1, election_timeout);
-    /// How large a segment of the log gets.
+    /// The size of a WAL segment.
     wal_segment_bytes: 1_024..=GIB, Own(2), Small(2, [1_024, 8 << 10], [1_024, 64 << 10]);
-    /// How many writes of the log may be on their way to the disk at once.
+    /// The maximum number of WAL writes in flight.
     wal_writes_in_flight_max: 1..=64, Own(3), Always([1, 4]);
-    /// How much one write of the log carries, about.
+    /// The approximate maximum size of one WAL write.
     wal_write_bytes_max: 1..=GIB, Own(4), Small(3, [256, 2 << 10], [256, 64 << 10]);
-    /// After how much more of the log its member writes down how far it is durable.
+    /// How many bytes a member appends to the WAL before it updates the durability watermark.
     wal_mark_interval_bytes: 1..=u64::MAX, Own(20), Small(20, [64, 1 << 10], [256, 64 << 10]);
-    /// How much the entries in memory hold before those that are applied go.
+    /// The size of the in-memory Raft log above which applied entries are evicted.
     log_bytes_max: 1..=u64::MAX, Own(21), Small(21, [1 << 10, 8 << 10], [4 << 10, 256 << 10]);
-    /// After how many entries a checkpoint is due, if they are large enough, too.
+    /// The number of entries after which a checkpoint is due, provided that the WAL has also grown enough.
     checkpoint_entries: 1..=u64::MAX, Own(5), Small(4, [3, 50], [3, 400]);
-    /// How much the log has to grow for a checkpoint, in percent of the state.
+    /// How much the WAL must grow before a checkpoint is due, in percent of the size of the state.
     checkpoint_growth_percent: 0..=10_000, Own(12), Always([0, 100]);
-    /// How large the chunks are in which a checkpoint is written and sent.
+    /// The size of the chunks in which a checkpoint is written and a snapshot is sent.
     checkpoint_chunk_bytes: 1..=GIB, Own(6), Small(5, [CHUNK_BYTES_MIN, 1 << 10], [CHUNK_BYTES_MIN, 16 << 10]);
     /// How many applied entries stay in memory for followers that lag behind.
     catchup_entries: 0..=u64::MAX, Own(7), Small(6, [0, 20], [0, 100]);
-    /// How much one append to a follower carries, about.
+    /// The approximate maximum size of one append message to a follower.
     append_bytes_max: 1..=GIB, Own(8), Small(7, [64, 1 << 10], [64, 16 << 10]);
-    /// How many appends to one follower may be unanswered.
+    /// The maximum number of unacknowledged append messages to one follower.
     appends_in_flight_max: 1..=1_000_000, Own(9), Small(8, [1, 2], [1, 8]);
-    /// How many messages with proposals may be unanswered before a follower gathers what else it has.
+    /// The maximum number of unanswered messages with forwarded proposals. Beyond it, a follower batches new proposals.
     forwards_in_flight_max: 1..=1_000_000, Own(13), Small(11, [1, 2], [1, 8]);
-    /// How many calls may wait in a member; further ones get "too many requests".
+    /// The maximum number of pending requests on a member. Further requests fail with "too many requests".
     calls_waiting_max: 1..=1_000_000, Own(25), Small(16, [3, 8], [3, 50]);
-    /// How many entries may be committed and not applied before proposals are refused.
+    /// The number of committed but unapplied entries above which proposals are rejected.
     apply_lag_max: 1..=u64::MAX, Own(26), Small(17, [3, 20], [3, 200]);
-    /// How much may be proposed and not committed before proposals are refused.
+    /// The size of uncommitted proposals above which further proposals are rejected.
     uncommitted_bytes_max: 1..=u64::MAX, Own(27), Small(18, [128, 2 << 10], [128, 64 << 10]);
-    /// How long a lease that is not renewed goes without a checkpoint of its remaining time.
+    /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.
     // Leases of the workload are short: what is usual would be never.
     lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Own(24), Sometimes(32, 500, [1_000, 3_000]);
-    /// How many records a leader proposes to sweep at once after a compaction.
+    /// How many MVCC records a leader proposes to delete in one batch after a compaction.
     sweep_records: 1..=u32::MAX as u64, Own(14), Small(12, [1, 4], [1, 64]);
-    /// How large the store may get before writes are refused and an alarm is raised.
+    /// The storage quota. When the store exceeds it, writes are rejected and the NOSPACE alarm is raised.
     quota_bytes: 0..=u64::MAX, Own(16), By(30, quota);
-    /// How long a leader waits between two such sweeps, at least.
+    /// The minimum interval between two batches of `sweep_records`.
     sweep_interval_ms in sweep_interval: 1..=HOUR_MS, Own(15), Small(13, [1, 5], [1, 1_000]);
-    /// Compact without being asked: what is older than this, or with `auto_compaction_revisions` so often.
+    /// Enables periodic auto-compaction with this retention. With `auto_compaction_revisions`, it is instead the
+    /// interval between compactions.
     auto_compaction_ms in auto_compaction: 1..=DAY_MS, Own(22), Sometimes(31, 250, [500, 10_000]);
-    /// Compact without being asked all but so many of the newest revisions; needs `auto_compaction_ms`.
+    /// Enables auto-compaction by revision, and sets how many revisions are retained. Requires `auto_compaction_ms`.
     auto_compaction_revisions in auto_compaction as Kept: 0..=u64::MAX, Own(23), Among(31, 125, [1, 300]);
-    /// Whether a member that starts compares its data with that of the others first: 1 if it does.
+    /// If 1, a starting member compares its data with that of its peers before it serves clients.
     initial_corrupt_check in compares_itself: 0..=1, Own(30), Sometimes(35, 300, [0, 1]);
-    /// How often a leader compares the histories of all members; left out, never.
+    /// The interval at which the leader compares the KV hashes of all members. Disabled if omitted.
     corrupt_check_ms in history_check_interval: 1..=DAY_MS, Own(28), Sometimes(33, 700, [200, 5_000]);
-    /// How often it compares what the last compaction left behind of them; left out, never.
+    /// The interval at which the leader compares the members' hashes of the last compaction. Disabled if omitted.
     compact_hash_check_ms in compaction_check_interval: 1..=DAY_MS, Own(29), Sometimes(34, 700, [200, 5_000]);
-    /// How much one message of a watch stream carries, about.
+    /// The approximate maximum size of one batch of responses on a watch stream.
     watch_batch_bytes: 1..=GIB, Own(10), Small(9, [16, 300], [16, 2 << 10]);
-    /// How much one response to a watcher that allows fragments carries, about.
+    /// The approximate maximum size of one response to a watcher that allows fragments.
     watch_fragment_bytes: 1..=GIB, Own(17), Small(14, [32, 400], [32, 4 << 10]);
-    /// How many events and watchers are looked at before other work has its turn.
+    /// How many events and watchers a member processes before it yields to other work.
     watch_slice_events: 1..=1_000_000, Own(18), Small(15, [1, 4], [1, 64]);
-    /// How often a watcher that asked for it, and had nothing to tell, is told the current revision.
+    /// The interval between progress notifications to an idle watcher that requested them.
     watch_progress_interval_ms in watch_progress_interval: 1..=DAY_MS, Own(11), Small(10, [100, 500], [100, 5_000]);
 }
 
@@ -224,8 +227,8 @@ fn quota(weather: Weather, draw: u64) -> Option<Span> {
     (has_alarms(weather) && permille(draw, 500)).then(|| Span::new(40_000, 400_000))
 }
 
-/// Whether a run of the swarm has alarms and quotas. Without room there are no locks to be had, so that these runs have
-/// none.
+/// Returns whether a swarm run has alarms and quotas. Such runs have no lock workers, because no lock can be acquired
+/// while the quota is exceeded.
 pub(crate) fn has_alarms(weather: Weather) -> bool {
     permille(weather.choose(Choice::SwarmAlarms, []), 200)
 }

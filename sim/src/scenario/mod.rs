@@ -1,4 +1,5 @@
-//! A scenario: what kind of world a seed is drawn for. Strict TOML; see [`Scenario::parse`].
+//! Scenarios: TOML files that describe the cluster, the workload and the faults from which each seed draws one run.
+//! Unknown fields are rejected. See [`Scenario::parse`].
 
 mod bounds;
 mod error;
@@ -27,35 +28,35 @@ use serde::{Deserialize, Serialize};
 use bounds::{DAY_MS, HOUR_MS, MINUTE_US};
 use section::section;
 
-/// How many members a simulated cluster may have.
+/// The maximum number of members of a simulated cluster.
 pub const NODES_MAX: u64 = 7;
 
 /// How many members may join in a run.
 const JOINS_MAX: u64 = 12;
 
-/// A scenario as its file gives it.
+/// A parsed scenario file.
 ///
-/// A section that the file leaves out has its calm default, or, with `swarm = true`, is drawn anew for every seed.
-/// Every number may be given as one value or as `{ min = A, max = B }`, from which each seed draws (both included).
+/// An omitted section has a benign default. With `swarm = true` it is instead drawn at random for every seed. A number
+/// is either one value or an inclusive range `{ min = A, max = B }`, from which each seed draws a value.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// Its name: lower case, words joined by hyphens.
+    /// The name of the scenario: lowercase words joined by hyphens.
     pub name: String,
-    /// Which promise it puts to the test, in a sentence.
+    /// One sentence that states which guarantee the scenario tests.
     pub why: String,
-    /// How many members the cluster has, 1 to 7.
+    /// The initial number of members, 1 to 7.
     pub nodes: Span,
-    /// Whether every section that is left out is drawn from the seed.
+    /// Enables swarm testing: every omitted section is drawn from the seed.
     #[serde(default)]
     pub swarm: bool,
-    /// How long the parts of a run take.
+    /// The durations of the phases of a run.
     #[serde(default)]
     pub phases: Phases,
-    /// Members that come and go.
+    /// Membership changes during the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberSpec>,
-    /// Users and roles.
+    /// Authentication: users and roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UserSpec>,
     /// The network between members, and between clients and members.
@@ -67,87 +68,90 @@ pub struct Scenario {
     /// The clocks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockSpec>,
-    /// The configuration of the nodes.
+    /// The configuration of the members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub knobs: Option<KnobSpec>,
-    /// What clients do.
+    /// The client workload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload: Option<WorkloadSpec>,
-    /// Machines that belong together, by a name for faults.
+    /// Named groups of machines that faults can target.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub racks: BTreeMap<String, Vec<String>>,
-    /// What goes wrong.
+    /// The templates of the faults to inject.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub faults: Option<Vec<FaultSpec>>,
-    /// What a run must have reached to count.
+    /// The minimum activity and coverage that a run must reach.
     #[serde(default)]
     pub expect: Expect,
-    /// Only a part of what one seed plans.
+    /// Restricts the run to some of the operations and faults of one seed. The shrinker writes this section.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only: Option<Only>,
 }
 
 section! {
-    /// How long the parts of a run take, in virtual time.
+    /// The `[phases]` section: the durations of the phases of a run, in virtual time.
     pub struct Phases {
-        /// Before the first fault.
+        /// The duration of the warm-up, before the first fault.
         warmup_ms: Span = Span::fixed(2_000), 0..=HOUR_MS;
-        /// With faults and load.
+        /// The duration of the phase with faults and client load.
         faults_ms: Span = Span::fixed(30_000), 1..=DAY_MS;
-        /// How long the healed core may take to converge.
+        /// How long the connected majority may take to converge after the last fault has ended.
         converge_within_ms: u64 = 60_000, 1..=HOUR_MS;
-        /// Out of 1,000 runs, in how many some members beyond a quorum stay cut off or down for good.
+        /// Out of 1,000 runs, how many leave a minority of the members partitioned or down after the faults have ended.
         minority_left_behind_permille: u32 = 0, 0..=1_000;
     }
 }
 
 section! {
-    /// Members that come and go, while clients work and things go wrong. Each that joins has a machine of its own.
+    /// The `[members]` section: membership changes, concurrent with the workload and the faults. Each member that joins
+    /// gets a new machine.
     pub struct MemberSpec {
-        /// How many changes clients ask for in a minute, on average.
+        /// The average number of membership changes that clients request per minute.
         changes_per_minute: Span = Span::fixed(20), 0..=600;
-        /// How many members may join in a run.
+        /// The maximum number of members that join during a run.
         joins: Span = Span::fixed(6), 0..=JOINS_MAX;
-        /// How many members the cluster is to have, drawn anew for each change.
+        /// The target size of the cluster, which is drawn again for each change.
         size: Span = Span::new(1, 7), 1..=NODES_MAX;
-        /// Out of 1,000 members that join, how many begin as learners.
+        /// Out of 1,000 members that join, how many are added as learners.
         learners_permille: u32 = 500, 0..=1_000;
-        /// Out of 1,000 of these, how many ask for their promotion themselves.
+        /// Out of 1,000 learners, how many request their own promotion. Alias: `auto_promote_permille`.
         seeking_permille: u32 = 300, 0..=1_000;
-        /// How long members have to be connected to count when a change is judged.
+        /// How long a member must have been connected for the leader to consider it healthy when it checks a membership
+        /// change.
         healthy_after_ms: Span = Span::new(0, 5_000), 0..=HOUR_MS;
     }
 }
 
 section! {
-    /// Users and roles, which are set up and switched on first, and edited while clients work.
+    /// The `[users]` section. Users and roles are created and authentication is enabled at the start of the run. They
+    /// are then edited concurrently with the workload.
     pub struct UserSpec {
-        /// How many users there are beside root.
+        /// The number of users other than root.
         users: Span = Span::new(1, 3), 1..=20;
-        /// How many roles there are beside root.
+        /// The number of roles other than root.
         roles: Span = Span::new(1, 3), 1..=20;
-        /// How many edits of users and roles clients ask for in a minute, on average.
+        /// The average number of changes to users and roles that clients request per minute.
         edits_per_minute: Span = Span::new(60, 400), 0..=6_000;
-        /// How many logins.
+        /// The average number of logins per minute.
         logins_per_minute: Span = Span::new(30, 200), 0..=6_000;
-        /// Out of 1,000 operations, how many are not root's: they come with a token or a certificate that may be good,
-        /// stale or forged, or with nothing.
+        /// Out of 1,000 operations, how many are not sent as root. They carry a token or certificate that is valid,
+        /// stale or forged, or no credentials. Alias: `non_root_permille`.
         guests_permille: Span = Span::new(200, 700), 0..=1_000;
-        /// How long a simple token counts without being used.
+        /// How long an unused simple token stays valid.
         token_ttl_ms: Span = Span::new(1_000, 12_000), 1..=DAY_MS;
     }
 }
 
 section! {
-    /// The links between members and between clients and members.
+    /// The `[network]` section: the links between members, and between clients and members.
     pub struct NetworkSpec {
-        /// The shortest delay of a message.
+        /// The minimum latency of a message.
         delay_min_us: Span = Span::fixed(200), 0..=MINUTE_US;
-        /// How much longer most messages take, at most.
+        /// The maximum random latency that is added to every message.
         delay_spread_us: Span = Span::fixed(800), 0..=MINUTE_US;
-        /// Out of 1,000 messages, how many are much slower.
+        /// Out of 1,000 messages, how many have tail latency.
         tail_permille: Span = Span::fixed(5), 0..=1_000;
-        /// How much slower those are, at most.
+        /// The maximum additional latency of a message that has tail latency.
         tail_us: Span = Span::fixed(10_000), 0..=MINUTE_US;
         /// Out of 1,000 messages between members, how many are lost.
         loss_permille: Span = Span::fixed(0), 0..=1_000;
@@ -157,87 +161,88 @@ section! {
 }
 
 section! {
-    /// The disks of the members.
+    /// The `[disk]` section: the latency and crash behaviour of the members' disks.
     pub struct DiskSpec {
-        /// How long a write or a read takes, at most.
+        /// The maximum normal latency of a read or write.
         access_us: Span = Span::fixed(100), 0..=MINUTE_US;
-        /// How long a sync takes, at most.
+        /// The maximum normal latency of an fsync.
         sync_us: Span = Span::fixed(1_000), 0..=MINUTE_US;
-        /// Out of 1,000 operations, how many are much slower.
+        /// Out of 1,000 disk operations, how many have tail latency.
         tail_permille: Span = Span::fixed(5), 0..=1_000;
-        /// How much slower those are, at most.
+        /// The maximum additional latency of an operation that has tail latency.
         tail_us: Span = Span::fixed(20_000), 0..=MINUTE_US;
-        /// When a member crashes: out of 1,000 writes that were not synced, how many are there nevertheless.
+        /// Out of 1,000 unsynced writes, how many survive a crash completely.
         crash_keeps_permille: Span = Span::fixed(400), 0..=1_000;
-        /// When a member crashes: out of 1,000 writes that were not synced, how many are there in part.
+        /// Out of 1,000 unsynced writes that do not survive a crash completely, how many are torn and survive in part.
         crash_tears_permille: Span = Span::fixed(300), 0..=1_000;
-        /// Out of 1,000 runs, in how many a crash keeps or loses whole pages of 4 KiB, and not sectors of 512 bytes.
+        /// Out of 1,000 runs, how many tear writes at 4 KiB pages instead of 512-byte sectors.
         pages_permille: u32 = 250, 0..=1_000;
-        /// How many members' disks may be damaged in a run, by `rot`, `rot-tail` and `misdirected-write`. Left out, as
-        /// many as can be missing from a quorum; a swarm that draws its disks has any number in some runs.
+        /// The maximum number of members whose disks `rot`, `rot-tail` and `misdirected-write` may corrupt in one run.
+        /// The default is the largest minority. A swarm that draws this section allows any number in some runs.
         damaged_members_max: Option<Span> = None, 0..=NODES_MAX;
     }
 }
 
 section! {
-    /// The clocks of the members.
+    /// The `[clock]` section: the clocks of the members.
     pub struct ClockSpec {
-        /// How far a clock's rate may be from the true rate, in parts per million, fast or slow.
+        /// The maximum drift of a clock, fast or slow, in parts per million.
         skew_ppm: Span = Span::fixed(100), 0..=500_000;
     }
 }
 
 section! {
-    /// What clients do.
+    /// The `[workload]` section: the clients and their operations.
     pub struct WorkloadSpec {
-        /// How many clients there are.
+        /// The number of clients.
         clients: Span = Span::fixed(10), 1..=1_000;
-        /// How many operations all of them together start in a second, on average.
+        /// The average number of operations that all clients together start per second.
         ops_per_second: Span = Span::fixed(60), 0..=1_000_000;
-        /// How many hot keys there are.
+        /// The number of hot keys, which most operations use.
         keys: Span = Span::fixed(6), 1..=1_000;
-        /// How long a value is, at least; a few bytes name its operation.
+        /// The minimum size of a value. Its first bytes identify the operation that wrote it.
         value_bytes: Span = Span::fixed(16), 0..=1 << 20;
-        /// Out of 1,000 values, how many are some sectors longer than that, so that a crash can tear their records.
+        /// Out of 1,000 values, how many are several sectors longer, so that a crash can tear their WAL records.
         long_values_permille: u32 = 40, 0..=1_000;
-        /// How long a client waits for an answer.
+        /// How long a client waits for a response.
         timeout_ms: Span = Span::fixed(3_000), 1..=HOUR_MS;
-        /// How long each lease of the mix lives. Left out, 1 to 10, and mostly the shorter half.
+        /// The TTL of the leases that `lease` operations grant. The default is 1 to 10, and mostly 5 or less.
         lease_ttl_s: Option<Span> = None, 1..=86_400;
-        /// How many keys each `multi_txn` writes, with reads between them. Left out, two or three.
+        /// How many keys each `multi_txn` writes, with reads in between. The default is two or three.
         txn_writes: Option<Span> = None, 1..=1_000;
-        /// How long the reader of each watch stream takes for a batch, which it gets one at a time. Left out, half of
-        /// them are quick, and the others take up to 100 or 3000.
+        /// How long a watch client takes to consume one batch of responses; it then receives one batch at a time. By
+        /// default half of the clients are fast, and the others take up to 100 or 3000 ms.
         watch_read_ms: Option<Span> = None, 0..=HOUR_MS;
-        /// How often each kind of operation occurs, relative to the others.
+        /// The relative weights of the kinds of operations.
         mix: Mix = Mix::default();
-        /// Workers that take locks, beside the clients; left out, there are none.
+        /// Lock workers that run in addition to the clients. There are none by default.
         locks: Option<LockSpec> = None;
     }
 }
 
 section! {
-    /// Workers that take locks, as etcd's own client library does or by the lock service: each has one session after
-    /// the other, a lease that is kept alive, and in it one lock after the other.
+    /// The `[workload.locks]` section: workers that acquire locks, either as etcd's client library does or through the
+    /// Lock service. Each worker runs one session (a lease that it keeps alive) after another, and acquires one lock at
+    /// a time.
     pub struct LockSpec {
-        /// How many workers there are.
+        /// The number of lock workers.
         workers: Span = Span::fixed(4), 0..=100;
-        /// How many locks they take turns at.
+        /// The number of locks that the workers contend for.
         locks: Span = Span::fixed(2), 1..=100;
         /// How long a session lasts.
         session_ms: Span = Span::new(1_000, 8_000), 1..=HOUR_MS;
-        /// How long an owner keeps a lock, at most.
+        /// The maximum time for which a worker holds a lock.
         hold_ms: Span = Span::fixed(800), 1..=HOUR_MS;
-        /// How often, out of 1,000, a worker's process pauses while it waits for a lock, and again after it got one.
-        /// It pauses for about as long as its lease lives.
+        /// The probability, out of 1,000, that a worker's process pauses while it waits for a lock, and again after it
+        /// has acquired one. A pause lasts about as long as the TTL of its lease.
         pause_permille: u32 = 150, 0..=1_000;
-        /// Out of 1,000 locks, how many are asked of a member's lock service, and given back there.
+        /// Out of 1,000 locks, how many are acquired and released through a member's Lock or Election service.
         service_permille: u32 = 0, 0..=1_000;
     }
 }
 
 section! {
-    /// How often each kind of operation occurs, relative to the others.
+    /// The `[workload.mix]` section: the relative weight of each kind of operation.
     pub struct Mix {
         /// Write one key.
         put: u32 = 24;
@@ -247,7 +252,7 @@ section! {
         range: u32 = 8;
         /// Read at an older revision.
         history: u32 = 6;
-        /// Read whatever the member has.
+        /// Read serializably, from the member's local state.
         serializable: u32 = 6;
         /// Delete one key.
         delete: u32 = 8;
@@ -257,49 +262,49 @@ section! {
         compare_and_swap: u32 = 10;
         /// Write and read several keys at once.
         multi_txn: u32 = 6;
-        /// Read several keys at once, if conditions hold.
+        /// Read several keys in a transaction with conditions.
         read_txn: u32 = 3;
-        /// A transaction in a transaction.
+        /// Run a nested transaction.
         nested_txn: u32 = 2;
-        /// Compact the history.
+        /// Compact the MVCC history.
         compact: u32 = 1;
-        /// Ask for a hash of the keys.
+        /// Request a hash of the keys (`HashKV`).
         hash: u32 = 1;
-        /// Put an alarm on and off again, or list the alarms.
+        /// Activate an alarm and deactivate it again, or list the alarms.
         alarm: u32 = 0;
-        /// Grant a lease, attach keys, keep it alive for a while, ask about it, then revoke it or let it end; now and
-        /// then list leases or members.
+        /// Grant a lease, attach keys, keep it alive for a while, query its TTL, then revoke it or let it expire.
+        /// Occasionally list the leases or the members.
         lease: u32 = 3;
-        /// Open a watch for a while, resuming elsewhere when it breaks.
+        /// Watch for a while, and resume on another member if the stream breaks.
         watch: u32 = 3;
-        /// Each kind that is left out, in the place of its default.
+        /// The weight of every kind that is omitted, instead of its default weight.
         others: Option<u32> = None;
     }
 }
 
 section! {
-    /// What a run must have reached to count.
+    /// The `[expect]` section: the minimum activity and coverage that a run must reach to be a meaningful test.
     pub struct Expect {
-        /// Acknowledged operations, at least.
+        /// The minimum number of acknowledged operations.
         ops: u64 = 0;
-        /// Faults, at least.
+        /// The minimum number of faults that had an effect.
         faults: u64 = 0;
-        /// Kinds of faults, at least.
+        /// The minimum number of different kinds of faults.
         fault_kinds: u64 = 0;
-        /// Changes of leader, at least.
+        /// The minimum number of leader changes.
         leader_changes: u64 = 0;
-        /// Virtual time, at least.
+        /// The minimum virtual duration of the run.
         sim_ms: u64 = 0;
-        /// Marks, each at least once.
+        /// Coverage marks that must each be hit at least once.
         marks: Vec<String> = Vec::new();
     }
 }
 
 impl Scenario {
-    /// Reads a scenario from the text of the file `file_name`.
+    /// Parses and validates a scenario. `file_name` is only used in error messages.
     ///
     /// # Errors
-    /// The first thing that is wrong, with its line and what is allowed there.
+    /// Returns the first error in `text`, with its line number and the values that are allowed.
     pub fn parse(file_name: &str, text: &str) -> Result<Scenario, ScenarioError> {
         let mut scenario: Scenario =
             toml::from_str(text).map_err(|error| ScenarioError::of_toml(file_name, text, &error))?;
@@ -316,7 +321,8 @@ impl Scenario {
 }
 
 impl Mix {
-    /// What the mix in a scenario's text has without saying so, such as `get = 20`.
+    /// Returns the nonzero default weights, such as `get = 20`, that apply because the mix in the scenario `text` omits
+    /// them. The list is empty if the scenario has no mix or sets `others`.
     pub fn added_to(text: &str) -> Vec<String> {
         let Some(named) = mix_in(text).filter(|named| !named.contains_key("others")) else { return Vec::new() };
         let unnamed = Mix::default().fields().into_iter().filter(|field| !named.contains_key(field.name));

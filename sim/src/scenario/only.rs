@@ -1,23 +1,24 @@
-//! A part of what one seed plans: what is left of a failing run that was shrunk.
+//! The `[only]` section, with which a shrunk scenario selects part of the plan of one seed.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Some operations and faults of one seed. The seed of a run then decides its luck alone: delays, losses, elections.
+/// Selects some of the operations and faults that one seed plans. The seed of the run then decides only the run-time
+/// randomness: delays, message losses and election timeouts.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Only {
-    /// The seed that draws everything else. In quotes: TOML has no room for all seeds.
+    /// The seed from which the plan is drawn. It is written in quotes because a TOML integer cannot hold every `u64`.
     #[serde(serialize_with = "quote", deserialize_with = "unquote")]
     pub seed: u64,
-    /// The operations that stay, by their numbers.
+    /// The IDs of the operations to keep.
     pub operations: BTreeSet<u64>,
-    /// The faults that stay, by their numbers.
+    /// The IDs of the faults to keep.
     pub faults: BTreeSet<u64>,
-    /// So much of the beginning is cut out; what was planned in it comes at once.
+    /// How much time is cut from the start of the plan. Whatever was planned earlier starts immediately.
     pub from_ms: u64,
-    /// Faults end here at the latest, and nothing starts later.
+    /// The time at which all faults end at the latest. No operation or fault starts after it.
     pub until_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The words for whom a fault strikes, and after what.
+//! The syntax of fault targets (the fields `place`, `to` and `via`) and of fault triggers (the field `after`).
 //!
 //! ```text
 //! place := ["all" | "each"] groups ["but" groups]        without "all" or "each": one of them
@@ -11,46 +11,46 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::MachineId;
 
-/// Some members; which ones is found out when a fault starts.
+/// A set of members, which is resolved when a fault starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// All of them.
+    /// All members.
     Any,
     /// The leader of the newest term, if there is one.
     Leader,
-    /// Those that do not lead.
+    /// All members except the leader.
     Follower,
-    /// The one on this machine.
+    /// The member on this machine.
     Machine(MachineId),
-    /// Those of a rack, or those whom a fault chose last.
+    /// The members in the rack with this name, or those that the fault with this name chose last.
     Named(String),
 }
 
-/// How many of some members are meant.
+/// How many of the selected members a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
-    /// One, which is drawn.
+    /// One member, chosen at random.
     One,
-    /// All at once.
+    /// All of them at once.
     All,
-    /// One after the other, each when the last is back.
+    /// One after another, each as soon as the previous one has recovered.
     Each,
 }
 
-/// Whom a fault strikes.
+/// The members that a fault targets, such as `leader` or `all followers but m1`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Place {
-    /// How many.
+    /// How many of the selected members are affected.
     pub count: Count,
-    /// Of whom.
+    /// The groups from which members are selected.
     pub of: Vec<Group>,
-    /// Without whom.
+    /// The groups that are excluded.
     pub but: Vec<Group>,
 }
 
 impl Place {
-    /// One member of a group.
+    /// Returns the target that selects one random member of `group`.
     pub fn one_of(group: Group) -> Place {
         Place { count: Count::One, of: vec![group], but: Vec::new() }
     }
@@ -114,26 +114,27 @@ impl From<Place> for String {
     }
 }
 
-/// A moment of a fault.
+/// An event in the course of a fault that can trigger another fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cue {
-    /// It strikes.
+    /// The fault starts.
     Starts,
-    /// It is over.
+    /// The fault ends.
     Ends,
-    /// Whom it struck follows a leader again, and has applied what was committed when it ended.
+    /// The affected members have recovered: they know a leader again, and have applied everything that was committed
+    /// when the fault ended.
     IsBack,
 }
 
 const CUES: [(Cue, &str); 3] = [(Cue::Starts, "starts"), (Cue::Ends, "ends"), (Cue::IsBack, "is back")];
 
-/// What a fault waits for.
+/// The trigger of a fault: an event of an earlier fault.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct After {
-    /// The name of another one.
+    /// The name of the earlier fault.
     pub fault: String,
-    /// Its moment.
+    /// The event of that fault to wait for.
     pub cue: Cue,
 }
 

@@ -1,24 +1,24 @@
-//! Sections of a scenario as tables: a line has a field, what it is when it is left out, and what it takes.
+//! The `section!` macro, which defines a scenario section from a table of fields, defaults and valid ranges.
 
 use std::ops::RangeInclusive;
 
 use super::bounds::Broken;
 use super::{LockSpec, Mix, Span};
 
-/// A field of a section, as the table has it.
+/// Describes one field of a scenario section, for validation and for the generated reference tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its name.
+    /// The name of the field.
     pub name: &'static str,
-    /// What it means, in sentences.
+    /// The description of the field, which is its doc comment.
     pub means: &'static str,
-    /// The numbers that it has; none if it is left out, or has a section of its own.
+    /// The current value, or `None` if the field is unset or not numeric.
     pub span: Option<Span>,
-    /// The numbers that it takes; none if it has a section of its own.
+    /// The valid range, or `None` if the field declares none.
     pub takes: Option<RangeInclusive<u64>>,
 }
 
-/// Whether all of `fields` have numbers that they take.
+/// Checks that the value of each field is within its valid range.
 pub(super) fn check(fields: impl IntoIterator<Item = Field>) -> Result<(), Broken> {
     for Field { name, span, takes, .. } in fields {
         if let (Some(span), Some(takes)) = (span, &takes)
@@ -30,7 +30,7 @@ pub(super) fn check(fields: impl IntoIterator<Item = Field>) -> Result<(), Broke
     Ok(())
 }
 
-/// What a field can be.
+/// A type that a field of a section can have.
 pub(super) trait Value {
     /// Its numbers, if it has some.
     fn span(&self) -> Option<Span>;
@@ -106,7 +106,7 @@ macro_rules! section {
         }
 
         impl $Section {
-            /// The fields with their numbers, in the order of the table.
+            /// Returns a description and the value of each field, in declaration order.
             pub fn fields(&self) -> Vec<Field> {
                 use $crate::scenario::section::Value as _;
                 vec![$(Field {

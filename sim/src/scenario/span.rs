@@ -1,4 +1,4 @@
-//! A number that a scenario fixes, or that each seed draws from a range.
+//! A scenario value that is either fixed or drawn from a range for each seed.
 
 use std::fmt;
 
@@ -6,22 +6,22 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A whole number from `min` to `max`, both included.
+/// An inclusive range of integers from which each seed draws one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
-    /// The least.
+    /// The smallest value.
     pub min: u64,
-    /// The greatest.
+    /// The largest value.
     pub max: u64,
 }
 
 impl Span {
-    /// Always `value`.
+    /// Returns the span that contains only `value`.
     pub const fn fixed(value: u64) -> Span {
         Span { min: value, max: value }
     }
 
-    /// From `min` to `max`, both included.
+    /// Returns the span from `min` to `max`, inclusive.
     ///
     /// # Panics
     /// If `min` is greater than `max`.
@@ -30,7 +30,7 @@ impl Span {
         Span { min, max }
     }
 
-    /// The number of this span that `draw`, any u64, stands for.
+    /// Maps the random number `draw`, which may be any `u64`, uniformly to a value in this span.
     pub fn pick(self, draw: u64) -> u64 {
         let width = u128::from(self.max - self.min) + 1;
         let offset = (u128::from(draw) * width) >> 64;

@@ -1,4 +1,5 @@
-//! Bad scenarios end in one line that names file, line and what is allowed.
+//! Tests of the scenario parser. An invalid scenario must give a one-line error with the file, the line and the allowed
+//! values.
 
 use super::*;
 

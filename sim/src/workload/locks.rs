@@ -1,11 +1,11 @@
-//! Locks as etcd's own client library takes them, without a lock service (its session and mutex): what is asked, and
-//! what follows from the answers. Who asks a lock service has the same sessions, and the same keys.
+//! The client-side lock recipe of etcd's `concurrency` package (session and mutex): the requests, and how to interpret
+//! their responses. Workers that use the Lock service have the same sessions and keys.
 //!
-//! A session is a lease that is kept alive. Whoever wants a lock creates a key of its own below the lock's prefix, with
-//! that lease; the key that was created first owns the lock, and the others wait until all that were created before
-//! their own are gone. Before it takes itself for the owner, who has waited looks whether its own key is still there,
-//! for its lease may have ended meanwhile (etcd 11456). What an owner does elsewhere it does under the condition that
-//! its key is still the one that it created, so that it does nothing once the lock has gone to somebody else.
+//! A session is a lease that is kept alive. A contender creates its own key under the lock's prefix, attached to that
+//! lease. The key with the lowest create revision owns the lock, and the other contenders wait until all older keys are
+//! deleted. After waiting, a contender checks that its own key still exists, because its lease may have expired in the
+//! meantime (etcd 11456). The owner fences its writes with a comparison of its key's create revision, so they fail once
+//! it has lost the lock.
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
@@ -22,31 +22,32 @@ use crate::scenario::{LockSpec, Span};
 use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 
 const MS: u64 = 1_000_000;
-/// Sessions are numbered from here on, and have so many numbers each for what is done in them.
+/// The operation ID of the first lock session. Each session reserves [`STEPS_MAX`] IDs for its operations.
 pub const FIRST_SESSION: u64 = 1 << 41;
-/// How many operations a session has at most.
+/// The maximum number of operations in a session.
 pub const STEPS_MAX: u64 = 1 << 12;
 const SESSIONS_MAX: u64 = 1 << 10;
 
-/// How the lock workers of a run are.
+/// The parameters of the lock workers in a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Locks {
-    /// How many workers there are, each with one session at a time.
+    /// The number of workers. Each has one session at a time.
     pub workers: u32,
-    /// How many locks there are.
+    /// The number of locks.
     pub locks: u64,
-    /// Out of 1,000 moments at which a worker waits for a lock or has just got it, at how many its process pauses.
+    /// The probability, out of 1,000, that a worker's process pauses while it waits for a lock or just after it has
+    /// acquired one.
     pub pause_permille: u64,
-    /// Out of 1,000 locks, how many are asked of the lock service.
+    /// Out of 1,000 locks, how many are requested through the Lock or Election service.
     pub service_permille: u64,
-    /// How long an owner keeps a lock, at most.
+    /// The maximum time for which a worker holds a lock.
     pub hold_ns: u64,
-    /// How far a worker's clock may be off, in parts per million.
+    /// The maximum drift of a worker's clock, in parts per million.
     pub skew_ppm: u64,
 }
 
 impl Locks {
-    /// Draws the lock workers of a run in which members' clocks are off by so much at most.
+    /// Draws the parameters of the lock workers. `skew_ppm` is the largest drift of any member's clock.
     pub fn draw(weather: Weather, spec: &LockSpec, skew_ppm: u64) -> Locks {
         let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::LockWorkers, [number]));
         Locks {
@@ -60,7 +61,7 @@ impl Locks {
     }
 }
 
-/// Draws the sessions that start between `from` and `until`, one worker's after the other's.
+/// Draws the sessions that start between `from` and `until`, grouped by worker.
 pub fn draw_sessions(weather: Weather, spec: &LockSpec, locks: &Locks, from: u64, until: u64) -> Vec<PlannedOp> {
     let mut sessions = Vec::new();
     for worker in 0..u64::from(locks.workers) {
@@ -85,35 +86,35 @@ pub fn draw_sessions(weather: Weather, spec: &LockSpec, locks: &Locks, from: u64
     sessions
 }
 
-/// One session's names: what it writes, where, and under which lease.
+/// The keys and the lease with which one session contends for one lock.
 #[derive(Clone, Debug)]
 pub struct Mutex {
-    /// Everything below this belongs to the lock.
+    /// The prefix under which all contenders create their keys.
     pub prefix: Bytes,
     /// The session's own key.
     pub key: Bytes,
     /// The session's lease.
     pub lease: i64,
-    /// What the lock protects.
+    /// The key that the lock protects.
     pub guarded: Bytes,
 }
 
-/// What an attempt to get a lock came to.
+/// The result of an attempt to acquire a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tried {
-    /// The session's key, created at this revision, is the first one.
+    /// The session's key, which has this create revision, is the oldest, so the session owns the lock.
     Owns(Revision),
-    /// The session's key was created at this revision, and others before it.
+    /// The session's key has this create revision, and older keys exist.
     Waits(Revision),
-    /// Neither was written nor found what had to be there: to be tried again.
+    /// The response lacks the expected keys, so the attempt must be repeated.
     Again,
 }
 
 impl Mutex {
-    /// The lock of this number for the session with this lease.
+    /// Returns the mutex for lock `number` and the session with `lease`.
     ///
-    /// Both names are before all other keys that clients use, so that nobody deletes them as part of a range. The lease
-    /// is written as Go prints a signed number in hexadecimal digits.
+    /// Its keys sort before all other keys of the workload, so no range deletion removes them. The lease is formatted
+    /// as Go formats a signed hexadecimal number.
     pub fn new(number: u64, lease: i64) -> Mutex {
         let prefix = format!("held/{number:02}/");
         let sign = if lease < 0 { "-" } else { "" };
@@ -121,19 +122,20 @@ impl Mutex {
         Mutex { prefix: Bytes::from(prefix), key, lease, guarded: Bytes::from(format!("guarded/{number:02}")) }
     }
 
-    /// The same lock for whom this key owns it. A key ends with its lease, which a member may have made for it.
+    /// Returns this mutex with the owner key that a Lock or Election service returned. The lease is parsed from the end
+    /// of the key, because the member may have granted a new one.
     pub fn with_key(self, key: Bytes) -> Mutex {
         let digits = key.strip_prefix(&self.prefix[..]).and_then(|digits| std::str::from_utf8(digits).ok());
         let lease = digits.and_then(|digits| i64::from_str_radix(digits, 16).ok());
         Mutex { lease: lease.unwrap_or(self.lease), key, ..self }
     }
 
-    /// What a lock service calls the lock.
+    /// Returns the name of the lock for the Lock and Election services: the prefix without its final slash.
     pub fn name(&self) -> Bytes {
         self.prefix.slice(..self.prefix.len() - 1)
     }
 
-    /// Creates the session's key unless it is there, and tells whose key was created first.
+    /// Returns the transaction that creates the session's key if it is missing, and reads the oldest key of the lock.
     pub fn acquire(&self, value: Bytes) -> Request {
         let put = pb::PutRequest { key: self.key.clone(), value, lease: self.lease, ..Default::default() };
         let first = op_of(Op::RequestRange(self.first()));
@@ -144,7 +146,7 @@ impl Mutex {
         })
     }
 
-    /// What the answer to [`Mutex::acquire`] means.
+    /// Interprets the response to [`Mutex::acquire`].
     pub fn acquired(response: &Response) -> Tried {
         let Response::Txn(done) = response else { return Tried::Again };
         let found = |place: usize| match done.responses.get(place).map(|response| &response.response) {
@@ -163,28 +165,29 @@ impl Mutex {
         }
     }
 
-    /// Asks for the newest of the keys that were created before the session's own.
+    /// Returns the request that reads the newest contender key created before revision `own`.
     pub fn before(&self, own: Revision) -> Request {
         let ask = pb::RangeRequest { max_create_revision: own - 1, ..self.first() };
         Request::Range(pb::RangeRequest { sort_order: SortOrder::Descend as i32, ..ask })
     }
 
-    /// Asks for the session's own key.
+    /// Returns the request that reads the session's own key.
     pub fn own(&self) -> Request {
         Request::Range(self.own_range())
     }
 
-    /// Whether the answer to [`Mutex::own`] says that the key is still the one that was created then.
+    /// Returns whether the response to [`Mutex::own`] shows that the key still exists with create revision `own`.
     pub fn is_alive(response: &Response, own: Revision) -> bool {
         found(response).is_some_and(|kv| kv.create_revision == own)
     }
 
-    /// Whether the answer to [`Mutex::before`] says that nobody is before the session any more.
+    /// Returns whether the response to [`Mutex::before`] shows that no older contender is left.
     pub fn is_first(response: &Response) -> bool {
         matches!(response, Response::Range(_)) && found(response).is_none()
     }
 
-    /// Writes to what the lock protects, if the session's key is still the one that was created then.
+    /// Returns the fenced write: a transaction that puts `value` into the protected key only if the session's key still
+    /// has create revision `own`.
     pub fn write(&self, own: Revision, value: Bytes) -> Request {
         let put = pb::PutRequest { key: self.guarded.clone(), value, ..Default::default() };
         Request::Txn(pb::TxnRequest {
@@ -194,7 +197,7 @@ impl Mutex {
         })
     }
 
-    /// Gives the lock back, or no longer waits for it.
+    /// Returns the request that deletes the session's key, which releases the lock or leaves the queue.
     pub fn unlock(&self) -> Request {
         Request::DeleteRange(pb::DeleteRangeRequest { key: self.key.clone(), ..Default::default() })
     }
@@ -237,92 +240,96 @@ fn op_of(op: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(op) }
 }
 
-/// Begins a session: its lease lives one to three seconds, or as long as the server lets it at least.
+/// Returns a random lease ID and the `LeaseGrant` request that starts a session. It asks for a TTL of one to three
+/// seconds, which the server may raise to its minimum.
 pub fn grant(draw: u64) -> (i64, Request) {
     let lease = lease_id(nth(draw, 1));
     let ttl = 1 + below_i64(nth(draw, 2), 3);
     (lease, Request::LeaseGrant(pb::LeaseGrantRequest { id: lease, ttl }))
 }
 
-/// How a worker looks on who owns a lock.
+/// How a worker finds out who leads an election, without campaigning itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LooksOn {
-    /// It asks once.
+    /// It calls `Leader` once.
     Asks,
-    /// It is told of each owner, and of what that proclaims.
+    /// It calls `Observe`, which streams each leader and the values that it proclaims.
     Observes,
 }
 
-/// What a worker draws for its `round`th lock of a session.
+/// The random decisions of a worker for one lock acquisition within a session.
 #[derive(Clone, Copy, Debug)]
 pub struct Round {
     draw: u64,
 }
 
 impl Round {
-    /// The round of a session.
+    /// Returns the decisions for acquisition number `round` of the session whose random number is `draw`.
     pub fn new(draw: u64, round: u64) -> Round {
         Round { draw: nth(draw, 1_000 + round) }
     }
 
-    /// Which lock it is about.
+    /// Returns the number of the lock to contend for.
     pub fn lock(self, locks: &Locks) -> u64 {
         below(nth(self.draw, 0), locks.locks)
     }
 
-    /// How long the owner keeps it.
+    /// Returns how long the worker holds the lock.
     pub fn hold_ns(self, locks: &Locks) -> u64 {
         below(nth(self.draw, 1), locks.hold_ns)
     }
 
-    /// Whether the lock is asked of a lock service.
+    /// Returns whether the worker uses the Lock or Election service instead of the client-side recipe.
     pub fn by_service(self, locks: &Locks) -> bool {
         permille(nth(self.draw, 5), locks.service_permille)
     }
 
-    /// Whether it is asked for by a campaign: the key that leads an election is the one that owns the lock of its name.
+    /// Returns whether the worker calls `Campaign` instead of `Lock`. The leader of an election is the owner of the
+    /// lock with the same name.
     pub fn by_election(self) -> bool {
         permille(nth(self.draw, 7), 500)
     }
 
-    /// Whether a member is to make a lease for the lock that is asked of it.
+    /// Returns whether the worker passes no lease, so that the member grants one for the lock.
     pub fn by_own_lease(self) -> bool {
         permille(nth(self.draw, 11), 40)
     }
 
-    /// Whether the worker does not ask for the lock, but who owns it: once, or to be told all the time.
+    /// Returns how the worker queries the leader if it does so instead of contending for the lock, and otherwise
+    /// `None`.
     pub fn looks_on(self, locks: &Locks) -> Option<LooksOn> {
         let looks = self.by_service(locks) && permille(nth(self.draw, 12), 350);
         looks.then(|| if permille(nth(self.draw, 13), 700) { LooksOn::Observes } else { LooksOn::Asks })
     }
 
-    /// Whether who was elected writes so many times more by proclaiming something.
+    /// Returns whether an elected worker that has `writes` writes left makes the next one with `Proclaim`.
     pub fn proclaims(self, writes: u64) -> bool {
         self.by_election() && permille(nth(nth(self.draw, 14), writes), 600)
     }
 
-    /// For how long somebody who asks a lock service at `now` waits for its answer.
+    /// Returns the timeout of a Lock or Election call that starts at `now`.
     pub fn patience_ns(self, now: u64) -> u64 {
         200 * MS + below(nth(nth(self.draw, 6), now), 5_000 * MS)
     }
 
-    /// For how long somebody observes.
+    /// Returns how long the worker keeps an `Observe` stream open.
     pub fn observes_ns(self) -> u64 {
         200 * MS + below(nth(self.draw, 15), 12_000 * MS)
     }
 
-    /// How many times the owner writes to what is protected.
+    /// Returns how many times the owner writes to the protected key.
     pub fn writes(self) -> u64 {
         below(nth(self.draw, 2), 4)
     }
 
-    /// For how long the process stands still while it waits, or once it owns the lock; mostly not at all.
+    /// Returns how long the worker's process pauses while it waits, or after it has acquired the lock if `owns` is
+    /// true. This is usually 0.
     pub fn pause_ns(self, locks: &Locks, owns: bool, ttl_ns: u64) -> u64 {
         let draw = nth(self.draw, if owns { 3 } else { 4 });
         if permille(draw, locks.pause_permille) { ttl_ns / 4 + below(nth(draw, 0), ttl_ns * 5 / 2) } else { 0 }
     }
 
-    /// How long the worker waits from `now` until it looks again.
+    /// Returns how long the worker waits from `now` before it polls again.
     pub fn wait_ns(self, now: u64) -> u64 {
         20 * MS + below(nth(nth(self.draw, 10), now), 200 * MS)
     }

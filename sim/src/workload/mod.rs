@@ -1,4 +1,4 @@
-//! What clients will do: every operation with its number, its client, its planned start and its own draw.
+//! Plans the client workload: the ID, client, start time and kind of every operation.
 
 pub mod locks;
 mod request;
@@ -17,7 +17,7 @@ const MS: u64 = 1_000_000;
 /// An operation of the mix has up to so many numbers: a lease is granted, attached, renewed, revoked.
 const STEPS: u64 = 64;
 
-/// What an operation does.
+/// The kind of a planned operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "named like the weights of `Mix`")]
 pub enum OpKind {
@@ -51,21 +51,21 @@ pub enum OpKind {
     },
     LeaseLeases,
     MemberList,
-    /// A member is added, promoted or removed; which one depends on those that there are then.
+    /// Adds, promotes or removes a member, depending on the membership at that time.
     ChangeMembers,
-    /// Users or roles are set up, changed or looked at; how depends on those that there are then.
+    /// Creates, changes or reads a user or role, depending on those that exist at that time.
     EditUsers,
-    /// A user whose password was right asks for a simple token.
+    /// Requests a simple token for a user whose password has been verified.
     LogIn,
     HashKv,
-    /// An alarm is put on or listed.
+    /// Activates an alarm, or lists the alarms.
     Alarm {
-        /// Whose.
+        /// The ID of the member that the alarm is for.
         member: u64,
     },
-    /// An alarm is put off.
+    /// Deactivates an alarm.
     AlarmOff {
-        /// Whose.
+        /// The ID of the member that the alarm is for.
         member: u64,
     },
     /// A watch that lasts until the given virtual time.
@@ -79,52 +79,52 @@ pub enum OpKind {
     },
 }
 
-/// One operation of a run.
+/// One planned client operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedOp {
-    /// Its number, which no other operation of the run has.
+    /// An ID that is unique within the run.
     pub id: u64,
-    /// Who does it.
+    /// The index of the client that invokes it.
     pub client: u32,
-    /// When it is to start, in virtual time; later if its client is busy.
+    /// The planned start, in virtual time. The operation starts later if its client is busy.
     pub at: u64,
-    /// Decides what is left open.
+    /// A random number from which the details of the request are derived.
     pub draw: u64,
-    /// What it does.
+    /// The kind of operation.
     pub kind: OpKind,
 }
 
-/// How the clients of a run are.
+/// The parameters of the clients in a run.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// How many there are.
+    /// The number of clients.
     pub clients: u32,
-    /// How many operations of the mix start in a second.
+    /// The number of operations that all clients together start per second.
     pub ops_per_second: u64,
-    /// How many hot keys there are.
+    /// The number of hot keys.
     pub keys: u64,
-    /// How long a value is, at least.
+    /// The minimum size of a value.
     pub value_bytes: u64,
-    /// Out of 1,000 values, how many are some sectors longer.
+    /// Out of 1,000 values, how many are several sectors longer.
     pub long_values_permille: u64,
-    /// How long a client waits for an answer.
+    /// How long a client waits for a response.
     pub timeout_ns: u64,
-    /// How long each lease lives, if the scenario says.
+    /// The TTL of leases, if the scenario sets it.
     pub lease_ttl_s: Option<Span>,
-    /// How many keys each larger transaction writes, if it says.
+    /// The number of keys that a multi-key transaction writes, if the scenario sets it.
     pub txn_writes: Option<Span>,
-    /// How long each watch stream takes for a batch, if it says.
+    /// How long a watch client takes to consume a batch, if the scenario sets it.
     pub watch_read_ms: Option<Span>,
-    /// The mix.
+    /// The relative weights of the kinds of operations.
     pub mix: Mix,
-    /// How many members there are: the alarms of each are put on and off.
+    /// The number of initial members. Alarm operations choose one of them.
     pub nodes: u64,
     /// The lock workers.
     pub locks: locks::Locks,
 }
 
 impl Workload {
-    /// Draws the workload of a run in which the members' clocks are off by so much at most.
+    /// Draws the parameters of the clients. `skew_ppm` is the largest drift of any member's clock.
     pub fn draw(weather: Weather, spec: &WorkloadSpec, config: &NodeConfig, skew_ppm: u64) -> Workload {
         let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::Clients, [number]));
         let request_timeout_ns = detcd_core::time::nanos(config.request_timeout());
@@ -151,7 +151,7 @@ impl Workload {
 /// Changes of members are numbered from here on.
 const FIRST_CHANGE: u64 = 1 << 38;
 
-/// Draws changes of the members that are asked for between `from` and `until`.
+/// Draws the membership changes that clients request between `from` and `until`.
 pub fn draw_changes(weather: Weather, spec: &MemberSpec, clients: u32, from: u64, until: u64) -> Vec<PlannedOp> {
     let per_minute = spec.changes_per_minute.pick(weather.choose(Choice::Changes, [0]));
     let count = per_minute * (until - from) / 60_000 / MS;

@@ -1,4 +1,5 @@
-//! From a planned operation to a request: what is left open depends on what the client has seen.
+//! Builds the request for a planned operation. Details such as revisions depend on the responses that the client has
+//! seen.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_core::api::Request;
@@ -17,10 +18,10 @@ const DIGITS_MAX: usize = 20;
 /// How many keys there are that few operations touch.
 const WIDE_KEYS: u64 = 400;
 
-/// The request of an operation.
+/// Builds the request for `op`.
 ///
 /// # Panics
-/// If the operation is a watch or a session: these are no calls.
+/// If `op` is a watch, a lock session, a membership change, a user edit or a login. Those are built elsewhere.
 pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
     let key = || key(nth(op.draw, 0), load);
     match op.kind {
@@ -83,19 +84,20 @@ fn hash_kv(draw: u64, seen: &Seen) -> pb::HashKvRequest {
     pb::HashKvRequest { revision }
 }
 
-/// The write that proves that the cluster makes progress again where alarms may be on: it puts one off.
+/// Returns the write that tests whether the cluster makes progress again, for runs in which alarms may block puts. It
+/// deactivates the member's NOSPACE alarm.
 pub fn probe_alarm(member_id: u64) -> Request {
     let action = pb::alarm_request::AlarmAction::Deactivate.into();
     Request::Alarm(pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Nospace.into() })
 }
 
-/// The write that proves that the cluster makes progress again.
+/// Returns the put that tests whether the cluster makes progress again after the faults.
 pub fn probe_put(id: u64) -> Request {
     let key = Bytes::from_static(b"probe");
     Request::Put(pb::PutRequest { key, value: padded(id, 0, 0), ..Default::default() })
 }
 
-/// What a watch asks for first.
+/// Builds the initial create request of a watch.
 pub fn watch_create(draw: u64, load: &Workload, seen: &Seen) -> pb::WatchCreateRequest {
     let (key, range_end) = match below(nth(draw, 0), 4) {
         0 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
@@ -125,7 +127,7 @@ pub fn watch_create(draw: u64, load: &Workload, seen: &Seen) -> pb::WatchCreateR
     }
 }
 
-/// Mostly a hot key, sometimes one of many.
+/// Draws a key: usually a hot key, and sometimes one from a larger set.
 pub(super) fn key(draw: u64, load: &Workload) -> Bytes {
     let mut key = Vec::with_capacity(8);
     write_key(draw, load, &mut key);
@@ -169,7 +171,7 @@ fn write_digits(number: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// A range of keys, in each of etcd's ways to say one.
+/// Draws a `key` and `range_end`, in any of the forms that etcd supports.
 pub(super) fn span(draw: u64, load: &Workload) -> (Bytes, Bytes) {
     let hot = |n: u64| hot_key(below(nth(draw, n), load.keys));
     match below(nth(draw, 0), 5) {
@@ -197,7 +199,7 @@ fn value_bytes(id: u64, place: u64, load: &Workload) -> u64 {
     load.value_bytes + if is_long { 500 + below(nth(draw, 0), 4_000) } else { 0 }
 }
 
-/// A value of at least so many bytes that no other operation or place in it has.
+/// Returns a value of at least `bytes` bytes that is unique to write number `place` of operation `id`.
 pub fn padded(id: u64, place: u64, bytes: u64) -> Bytes {
     let mut text = Vec::new();
     write_padded(id, place, bytes, &mut text);

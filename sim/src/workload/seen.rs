@@ -1,4 +1,4 @@
-//! What a client remembers of the answers that it got.
+//! The revisions that a client has seen in responses, on which it bases later requests.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::index_key::IndexKey;
 /// So much news waits to be put in order, at most.
 const NEWS_MAX: usize = 256;
 
-/// What a client remembers of the answers that it got.
+/// The revisions that one client has seen in responses.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// The newest revision.
+    /// The newest store revision that the client has seen.
     pub revision: Revision,
     /// The newest revision of each key, before the news.
     modified: BTreeMap<IndexKey, Revision>,
@@ -22,17 +22,17 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// A client that knows of a revision and of no key.
+    /// Creates the state of a client that has seen `revision` and no keys.
     pub fn of_revision(revision: Revision) -> Seen {
         Seen { revision, ..Seen::default() }
     }
 
-    /// The client learns of a revision.
+    /// Records that the client has seen `revision`.
     pub fn revision(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
     }
 
-    /// The client learns of the newest revision of a key; `None` if it is deleted.
+    /// Records the mod revision of a key, or `None` if the key was deleted.
     pub(crate) fn key(&mut self, key: &[u8], modified: Option<Revision>) {
         self.news.push((IndexKey::from(key), modified));
         if self.news.len() >= NEWS_MAX {
@@ -40,7 +40,7 @@ impl Seen {
         }
     }
 
-    /// The same for who asks for the revisions of keys.
+    /// Merges the buffered updates into the index. It must be called before `modified`.
     pub(super) fn in_order(&mut self) -> &Seen {
         for (key, modified) in self.news.drain(..) {
             match modified {
@@ -51,13 +51,13 @@ impl Seen {
         self
     }
 
-    /// The newest revision of a key, 0 if there is none.
+    /// Returns the last mod revision that was seen for `key`, or 0 if there is none.
     pub(super) fn modified(&self, key: &[u8]) -> Revision {
         assert!(self.news.is_empty(), "who asks for keys puts the news in order before");
         self.modified.get(&IndexKey::from(key)).copied().unwrap_or(0)
     }
 
-    /// A revision up to `back` ago, 1 at least.
+    /// Draws one of the last `back` revisions that the client has seen. The result is at least 1.
     pub(super) fn older(&self, draw: u64, back: u64) -> Revision {
         (self.revision - below_i64(draw, back)).max(1)
     }

@@ -1,4 +1,4 @@
-//! What the planned operations promise.
+//! Tests of the invariants of the planned operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

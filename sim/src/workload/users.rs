@@ -1,6 +1,7 @@
-//! Who clients say they are, and what they do to users and roles.
+//! The authentication workload: the credentials of each request, and edits of users and roles.
 //!
-//! Passwords, signatures and certificates are checked outside the core. Here is what such a check may hand in.
+//! The server verifies passwords, signatures and certificates outside the core. This module generates the identities
+//! that such a verification could pass to the core.
 
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ const FIRST_EDIT: u64 = 1 << 37;
 const FIRST_EDITS: u64 = 40;
 const ROOT: &str = "root";
 
-/// Who may do everything, by a certificate.
+/// Returns the root user, authenticated by a client certificate.
 pub fn root() -> Caller {
     Caller::certified(ROOT)
 }
 
-/// The users of a run.
+/// The parameters of the authentication workload in a run.
 #[derive(Clone, Debug)]
 pub struct Users {
     users: u64,
@@ -33,12 +34,12 @@ pub struct Users {
     edits_per_minute: u64,
     logins_per_minute: u64,
     guests_permille: u64,
-    /// How long a simple token counts without being used.
+    /// How long an unused simple token stays valid.
     pub token_ttl: Duration,
 }
 
 impl Users {
-    /// Draws them.
+    /// Draws the parameters from `spec`.
     pub fn draw(weather: Weather, spec: &UserSpec) -> Users {
         let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::Users, [0, number]));
         Users {
@@ -51,7 +52,7 @@ impl Users {
         }
     }
 
-    /// Draws the edits and logins between `from` and `until`.
+    /// Draws the logins, and the edits of users and roles, between `from` and `until`.
     pub fn draw_ops(&self, weather: Weather, clients: u32, from: u64, until: u64) -> Vec<PlannedOp> {
         let count = |per_minute: u64| per_minute * ((until - from) / MS) / 60_000;
         let edits = FIRST_EDITS + count(self.edits_per_minute);
@@ -71,7 +72,8 @@ impl Users {
         if permille(nth(draw, 0), 40) { ROOT.into() } else { format!("u{}", below(nth(draw, 1), self.users)) }
     }
 
-    /// Who asks for an operation, when users and roles are at this revision and these tokens were given out.
+    /// Draws the credentials for `op`. `revision` is the current auth revision, and `tokens` are the simple tokens that
+    /// have been issued, oldest first.
     pub fn caller(&self, op: &PlannedOp, revision: u64, tokens: &[Bytes]) -> Caller {
         let draw = nth(op.draw, 900);
         let name = self.user(nth(draw, 0));
@@ -100,7 +102,8 @@ impl Users {
         }
     }
 
-    /// What an operator does next who sees these users: what is missing first, and then anything.
+    /// Returns the next auth request of an administrator who sees the state `auth`. It first creates the root user and
+    /// enables authentication, and then makes random edits and queries.
     pub fn edit(&self, draw: u64, load: &Workload, auth: &Auth) -> Request {
         let add = |name: String| Request::UserAdd(pb::AuthUserAddRequest { name, ..Default::default() });
         let grant = |user: String, role: String| Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role });
@@ -141,7 +144,7 @@ impl Users {
     }
 }
 
-/// A login, with a token that no other has.
+/// Returns a login request with a token that is unique within the run.
 pub fn login(op: &PlannedOp) -> Request {
     Request::Login(pb::LoginRequest { token_hash: format!("t{}", op.id - FIRST_EDIT).into() })
 }

@@ -1,4 +1,4 @@
-//! Rare places that no member can know of by itself: they take what several members did, or what a client saw.
+//! Counts coverage marks, and detects those that involve several members or a client's view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use super::cluster::host::Caller;
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::mark::Mark;
 
-/// The rare places that were reached, and what has to be remembered to tell more of them.
+/// The hit counts of the coverage marks, and the state needed to detect the simulator's own marks.
 #[derive(Debug, Default)]
 pub(super) struct RarePlaces {
     /// How often each was reached.

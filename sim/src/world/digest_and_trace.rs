@@ -1,4 +1,4 @@
-//! Rolls every event, what came of it, and the state after it into one digest; and tells a human about it on demand.
+//! Hashes every event, its effects and the resulting state into the rolling digest, and optionally emits trace lines.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ use crate::options::RunOptions;
 use crate::report::{Parting, TraceLine};
 use crate::trail::DigestTrail;
 
-/// Where the lines of a trace go.
+/// The callback that receives trace lines.
 pub(super) type Sink<'a> = &'a mut dyn FnMut(&TraceLine);
 
 pub(super) struct Record<'a> {

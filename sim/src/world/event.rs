@@ -1,4 +1,4 @@
-//! What can happen in the world.
+//! The events that the kernel schedules, and their payloads.
 
 use bytes::Bytes;
 use detcd_core::api::{Caller, ReadRequest, Request, Response, Status};
@@ -16,7 +16,7 @@ use crate::disk::Durable;
 use crate::history::OpId;
 use crate::machine::MachineId;
 
-/// When an event's cause left its member, and in which of the member's lives: a crash before that undoes it.
+/// The time and the incarnation in which a message left its member. A crash before that time drops the message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Departure {
     pub machine: MachineId,
@@ -24,7 +24,7 @@ pub(super) struct Departure {
     pub at: u64,
 }
 
-/// A read that is confirmed and waits for its thread.
+/// A read that the node has confirmed, and that waits for a reader thread.
 #[derive(Debug)]
 pub(super) struct PendingRead {
     pub request: ReadRequest,
@@ -32,7 +32,7 @@ pub(super) struct PendingRead {
     pub header: ResponseHeader,
 }
 
-/// What a client gets for an attempt.
+/// The result of one attempt of a client operation.
 #[derive(Debug)]
 pub(super) enum Answer {
     /// The member's answer.
@@ -43,7 +43,7 @@ pub(super) enum Answer {
     Reset,
 }
 
-/// What a watching client says.
+/// A message from a client on a watch stream.
 #[derive(Debug)]
 pub(super) enum StreamIn {
     Open(Box<WatchRequest>),
@@ -52,7 +52,7 @@ pub(super) enum StreamIn {
     Close(StreamId, u32),
 }
 
-/// What a watching client waits for.
+/// A timer of a watch client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchTimer {
     /// To try again.
@@ -69,7 +69,7 @@ pub(super) enum WatchTimer {
     Enough,
 }
 
-/// What a lock worker waits for.
+/// A timer of a lock worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LockTimer {
     /// To do the next thing; the number tells whether it was planned anew since.
@@ -78,7 +78,7 @@ pub(super) enum LockTimer {
     Keep,
 }
 
-/// What a client asks a member's lock service for.
+/// A request to a member's Lock or Election service.
 #[derive(Debug)]
 pub(super) enum LockAsked {
     Lock(LockRequest),
@@ -94,7 +94,7 @@ pub(super) enum LockAsked {
     Observe(LeaderRequest),
 }
 
-/// What it gets for that.
+/// The reply to a Lock or Election request.
 #[derive(Debug)]
 pub(super) enum LockTold {
     /// It owns the lock by this key. Others were before it, or not. That it was created at this revision a lock service
@@ -112,7 +112,7 @@ pub(super) enum LockTold {
     Reset,
 }
 
-/// What happens to a conversation that a member holds for a client of its lock service.
+/// An event of a Lock or Election call that a member is serving.
 #[derive(Debug)]
 pub(super) enum Word {
     /// The client of this lock worker asks for it. Boxed, since every event has room for the largest.
@@ -131,7 +131,7 @@ pub(super) enum Word {
     Undo,
 }
 
-/// How a disk answers.
+/// The result of a disk operation.
 pub(super) type DiskAnswer = Result<DiskReply, DiskError>;
 
 #[derive(Debug)]

@@ -1,8 +1,14 @@
-//! One simulated world: pops the earliest event, lets it happen, and tells the observers.
+//! The simulation kernel. Its event loop pops the earliest event, executes it, and notifies the checkers.
 //!
-//! It has a few parts, and a function gets those that it may touch. What clients do is in `impl ClientSide`, which sees
-//! the machines and changes none. `impl World` has everything, for a node that steps or dies: it answers its clients,
-//! speaks to its peers and uses its disk, and the cluster may have to make progress without it.
+//! * `cluster/`: the machines and their members, and how inputs and effects reach them.
+//! * `clients/`: the clients that send requests and watch.
+//! * `locks/`: the lock workers, and the server side of the Lock and Election services.
+//! * `faults/`: the nemesis, which injects faults.
+//! * `liveness/`: the checkers `progress` and `convergence`.
+//!
+//! A function takes only the parts that it may modify. Client logic is in `impl ClientSide`, which can read the
+//! machines but not change them. `impl World` has access to everything, because a node that steps or crashes affects
+//! its clients, its peers, its disk and the liveness checks.
 
 mod clients;
 mod cluster;
@@ -44,7 +50,7 @@ use timeline::Timeline;
 /// A run that needs more events than this will not end.
 const EVENTS_MAX: u64 = 50_000_000;
 
-/// A world of one scenario and seed.
+/// The complete state of one simulation run.
 pub(crate) struct World<'a> {
     scenario: String,
     expect: Expect,
@@ -72,7 +78,7 @@ pub(crate) struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    /// A world before its first event.
+    /// Draws the plan and creates the world, ready for its first event.
     pub(crate) fn new(scenario: &Scenario, seed: u64, options: &RunOptions, sink: Option<Sink<'a>>) -> World<'a> {
         let plan = Plan::draw(scenario, seed, options);
         let weather = Weather::new(seed);
@@ -105,22 +111,22 @@ impl<'a> World<'a> {
         world
     }
 
-    /// One more that is told what it has an interest in.
+    /// Adds a checker, which receives the observations that it is interested in.
     pub(crate) fn add_checker(&mut self, checker: Box<dyn Checker + 'a>) {
         self.run.checkers.add(checker);
     }
 
-    /// Nobody is told anything.
+    /// Removes all checkers.
     pub(crate) fn dismiss_checkers(&mut self) {
         self.run.checkers = Checkers::default();
     }
 
-    /// Notes the moments of a member in a window of virtual time, in nanoseconds.
+    /// Collects the crash points of a member in a window of virtual time, in nanoseconds.
     pub(crate) fn scout(&mut self, machine: MachineId, from: u64, to: u64) {
         self.sweep = Some(Sweep::scout(machine, from, to));
     }
 
-    /// What checkers have to know of this world beforehand.
+    /// Returns the configuration for the checkers of this run.
     pub(crate) fn check_config(&self) -> CheckConfig {
         check_config(&self.run.plan)
     }
@@ -135,7 +141,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Runs to the end.
+    /// Runs the event loop until the cluster has converged or a violation is found.
     pub(crate) fn run(mut self) -> RunReport {
         self.run.at(self.run.plan.heal_at, Event::Heal);
         while self.run.checkers.violation.is_none() && !self.convergence.is_over {

@@ -1,10 +1,10 @@
-//! Who is told of what happens, and the first violation that is found.
+//! Dispatches observations to the checkers, and keeps the first violation.
 
 use crate::check::{Checker, Kind, Violation};
 use crate::history::Nanos;
 use crate::observe::Observed;
 
-/// The checkers of a run, in the order in which they are told.
+/// The checkers of a run, in the order in which they are notified.
 #[derive(Default)]
 pub(super) struct Checkers<'a> {
     all: Vec<Box<dyn Checker + 'a>>,
@@ -15,7 +15,7 @@ pub(super) struct Checkers<'a> {
 }
 
 impl<'a> Checkers<'a> {
-    /// One more that is told what it has an interest in.
+    /// Adds a checker, which receives the observations that it is interested in.
     pub fn add(&mut self, checker: Box<dyn Checker + 'a>) {
         for kind in Kind::ALL.into_iter().filter(|kind| checker.interest().includes(*kind)) {
             self.interested[kind as usize].push(self.all.len());
@@ -23,7 +23,7 @@ impl<'a> Checkers<'a> {
         self.all.push(checker);
     }
 
-    /// Tells those whom it concerns, and keeps the first violation.
+    /// Passes an observation to the interested checkers, and keeps the first violation.
     pub fn tell(&mut self, seen: &Observed<'_>) {
         for place in &self.interested[Kind::of(&seen.what) as usize] {
             if let Err(found) = self.all[*place].observe(seen) {
@@ -32,7 +32,7 @@ impl<'a> Checkers<'a> {
         }
     }
 
-    /// The run is over. Keeps the first violation that this proves, of those that count; every checker ends.
+    /// Runs the end-of-run check of every checker, and keeps the first violation for which `counts` returns true.
     pub fn finish(&mut self, at: Nanos, counts: impl Fn(&Violation) -> bool) {
         for found in self.all.iter_mut().filter_map(|checker| checker.finish(at).err()).filter(counts) {
             self.violation.get_or_insert(found);

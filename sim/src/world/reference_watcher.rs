@@ -1,4 +1,5 @@
-//! The witness of the store: the first replica that reaches a revision, or applies a compaction, tells of it.
+//! The reference watcher of a simulation. The first replica to apply a revision or a compaction reports it to the
+//! history, and the checkers take that as the truth.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::check::ViolationKind;
 use crate::history::HistoryEvent;
 use crate::machine::MachineId;
 
-/// What has been told.
+/// What has been reported to the history so far.
 #[derive(Debug)]
 pub(super) struct Witness {
     /// Every revision up to here.
@@ -31,7 +32,7 @@ impl Default for Witness {
 }
 
 impl Run<'_> {
-    /// The first replica that applies a compaction tells of it.
+    /// Reports the compactions that this replica is the first to apply.
     pub fn witness_compactions(&mut self, notes: &[Note]) {
         for note in notes {
             if let Note::Compacted { revision, .. } = *note
@@ -43,14 +44,14 @@ impl Run<'_> {
         }
     }
 
-    /// The first replica that applies a change of users shows them.
+    /// Copies the users and roles from a replica that is the first to apply a change to them.
     pub fn witness_users(&mut self, notes: &[Note], view: &StoreView) {
         if notes.iter().any(|note| matches!(note, Note::Judged { index, .. } if *index > self.witness.auth_since)) {
             (self.witness.auth, self.witness.auth_since) = (view.auth().clone(), view.applied());
         }
     }
 
-    /// The first replica that reaches a revision tells what happened there.
+    /// Reports the events of the revisions that this replica is the first to reach.
     pub fn witness_revisions(&mut self, machine: MachineId, view: &StoreView) {
         let newest = view.revision();
         if newest <= self.witness.told {

@@ -1,5 +1,4 @@
-//! What every part of a world works with: what the seed decided, the time, who is told of what happens, and what is
-//! counted for the report.
+//! The context that all parts of the kernel share: the plan, the PRNG, virtual time, the checkers and the statistics.
 
 use super::digest_and_trace::Record;
 use super::event::Event;
@@ -15,7 +14,7 @@ use crate::observe::{Observation, Observed};
 use crate::plan::Plan;
 use crate::weather::{Domain, Weather};
 
-/// A run, whoever takes part in it.
+/// The state of a run that belongs to no machine or client.
 pub(super) struct Run<'a> {
     pub plan: Plan,
     pub weather: Weather,
@@ -32,22 +31,22 @@ impl Run<'_> {
         self.time.now()
     }
 
-    /// Something is to happen at a time.
+    /// Schedules `event` at the time `at`.
     pub fn at(&mut self, at: u64, event: Event) {
         self.time.plan(at, event);
     }
 
-    /// Something is to happen after a while.
+    /// Schedules `event` after a delay of `wait_ns`.
     pub fn after(&mut self, wait_ns: u64, event: Event) {
         self.time.plan(self.time.now() + wait_ns, event);
     }
 
-    /// An event begins to be recorded. `tag` tells its kind.
+    /// Starts recording an event in the digest. `tag` identifies its kind.
     pub fn begin(&mut self, tag: u8, machine: Option<MachineId>) {
         self.record.begin(self.time.now(), tag, machine);
     }
 
-    /// Tells the observers.
+    /// Passes an observation to the checkers.
     pub fn observe(&mut self, what: Observation<'_>) {
         if let Observation::Crashed { machine } = what {
             self.record.fact(|facts| facts.died.push(machine));
@@ -55,7 +54,7 @@ impl Run<'_> {
         self.checkers.tell(&Observed { at: self.time.now(), what });
     }
 
-    /// Tells the observers what a client did or saw, or what became of the store.
+    /// Appends an event to the client history, and passes it to the checkers.
     pub fn history(&mut self, event: &HistoryEvent) {
         self.tally.rare.learn_history(event);
         self.record.fact(|facts| facts.history.push(event.clone()));
@@ -65,12 +64,12 @@ impl Run<'_> {
         self.observe(Observation::History(event));
     }
 
-    /// A rare place was reached.
+    /// Records a hit of a coverage mark.
     pub fn mark(&mut self, mark: Mark) {
         self.tally.rare.mark(mark);
     }
 
-    /// The run is broken.
+    /// Fails the run with a violation, unless it already has one.
     #[cold]
     pub fn fail(&mut self, kind: ViolationKind, checker: &'static str, detail: String) {
         let at = self.time.now();
@@ -78,14 +77,14 @@ impl Run<'_> {
         self.checkers.violation.get_or_insert(Violation { kind, checker, at, detail });
     }
 
-    /// Plans the operation at this place of the plan's list; each one plans the next, so that few wait in the queue.
+    /// Schedules the operation at `index` in the plan. Each operation schedules the next, which keeps the queue short.
     pub fn plan_op(&mut self, index: usize) {
         if let Some(op) = self.plan.ops.get(index) {
             self.time.plan(op.at, Event::OpDue { index });
         }
     }
 
-    /// How long something travels between a client that waits for a member's word, and the member.
+    /// Returns the latency between a member and a client of a watch stream or of the Lock service.
     pub fn watch_delay_ns(&self, client: u32, machine: MachineId, direction: u64) -> u64 {
         let words = [u64::from(client), machine.word(), direction, self.now()];
         self.plan.client_links.delay_ns(self.weather.draw(Domain::ClientLink, &words))

@@ -1,4 +1,4 @@
-//! What is counted of a run for its report.
+//! The statistics that a run collects for its report.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use detcd_core::{NodeStatus, Role};
 use super::coverage_marks::RarePlaces;
 use crate::report::{MessageFate, MessageKey};
 
-/// The counts so far.
+/// The counters of a run.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     newest_term: Term,

@@ -1,9 +1,9 @@
-//! The virtual time, and what is to happen.
+//! Virtual time and the queue of scheduled events.
 
 use super::event::Event;
 use crate::queue::Queue;
 
-/// Time passes from one event to the next.
+/// The virtual clock, which jumps from one event to the next.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     now: u64,
@@ -15,7 +15,7 @@ impl Timeline {
         self.now
     }
 
-    /// Plans something for a time; for a time that is over, it comes next.
+    /// Schedules `event` at the time `at`. If that time has passed, the event comes next.
     pub fn plan(&mut self, at: u64, event: Event) {
         self.queue.push(at, event);
     }
@@ -25,7 +25,7 @@ impl Timeline {
         self.queue.counts()
     }
 
-    /// Lets the time pass until something is to happen.
+    /// Advances the time to the next event, and returns that event.
     pub fn pass(&mut self) -> Option<Event> {
         let (at, event) = self.queue.pop()?;
         self.now = at;

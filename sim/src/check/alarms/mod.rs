@@ -1,14 +1,15 @@
-//! Alarms: what they forbid does not happen while they are on, and is not refused while they are off.
+//! The `alarms` checker: requests that an alarm forbids fail while it is active, and only then.
 //!
-//! Rules and their sources (contract, section 1.5 Alarm, NOSPACE, CORRUPT). An alarm is a kind and a member.
-//! * It is on from somewhere within an operation that puts it on to somewhere within one that puts it off. An operation
-//!   of unknown outcome may have its effect at any time later.
-//! * While any `NOSPACE` is on, nothing that puts or grants succeeds, whichever branch a transaction takes; while any
-//!   `CORRUPT` is on, no write of a client's does at all.
-//! * Nothing is refused for either reason while no alarm of that kind can be on, nor for a full disk where none is.
-//! * Who is refused finds an alarm of that kind in a list, unless somebody may have put it off since.
-//! * A list has every alarm of its kind that is on, and no other. Members whose quota is reached put theirs on
-//!   themselves.
+//! An alarm is a pair of a type and a member. Rules (contract, section 1.5 Alarm, NOSPACE, CORRUPT):
+//! * An alarm is active from some point during an operation that activates it until some point during one that
+//!   deactivates it. An operation with an indeterminate outcome may take effect at any later time.
+//! * While any `NOSPACE` alarm is active, no request that contains a put or a lease grant succeeds, whichever branch a
+//!   transaction takes. While any `CORRUPT` alarm is active, no client write succeeds.
+//! * No request is rejected because of an alarm while no alarm of that type can be active, or because of a full disk in
+//!   a run without full disks.
+//! * After such a rejection, the alarm list contains an alarm of that type, unless it may have been deactivated since.
+//! * The alarm list contains exactly the active alarms of the requested type. A member that reaches its quota activates
+//!   its own alarm.
 
 use std::collections::BTreeMap;
 
@@ -104,7 +105,7 @@ impl Open {
     }
 }
 
-/// Judges alarms and what they forbid.
+/// Checks alarms and the requests that they forbid.
 #[derive(Debug)]
 pub struct Alarms {
     /// Members may put their alarm NOSPACE on by themselves.
@@ -119,7 +120,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Alarms {
         Alarms {
             has_quota: config.has_quota,

@@ -1,21 +1,21 @@
-//! Compactions: what is compacted was asked for by a client, or is what the member that proposed it may compact by
-//! itself.
+//! The `compactions` checker: every compaction was either requested by a client or is a legal auto-compaction.
 //!
 //! Rules and their sources:
-//! * An entry that compacts has the id that its proposer gave it. Either that member proposed it by itself, or a client
-//!   asked for that revision, by a request that did not fail (contract, section 1.1 `Compact`).
-//! * What a member proposes by itself is judged when it is proposed, by the mode of that member (contract, section 4,
-//!   `--auto-compaction-mode`) and by what it knew then. What becomes of the proposal is not its doing: it may be
-//!   committed much later, under another leader, when its proposer is down, and while others are in flight.
-//! * Only a member that leads proposes: the others take samples.
-//! * Periodic compaction names a revision that was the member's newest one the period before, in this life: its samples
-//!   die with the process. So in this life it had reached that revision that long ago, by its own clock.
-//! * Compaction by revisions leaves as many as it has to keep of those that the member has applied.
-//! * It looks every so often, and proposes once a look: at its interval by revisions; by period, at a tenth of the time
-//!   after which it compacts again, which is an hour at most.
-//! * Nothing is compacted that does not exist yet (contract, section 1.1 `Compact`).
+//! * A compaction entry carries the ID that its proposer assigned. Either that member proposed it as an
+//!   auto-compaction, or a client requested that revision in a request that did not fail (contract, section 1.1
+//!   `Compact`).
+//! * An auto-compaction is checked when it is proposed, against that member's mode (contract, section 4,
+//!   `--auto-compaction-mode`) and its state at that time. The member does not control what happens next: the proposal
+//!   may be committed much later, under another leader, while its proposer is down or others are in flight.
+//! * Only the leader proposes auto-compactions. Followers only sample their revision.
+//! * Periodic compaction uses the revision that the member had one period ago in the same incarnation, because a
+//!   restart loses the samples. So this incarnation reached that revision at least one period ago, by its own clock.
+//! * Compaction by revision retains the configured number of revisions, counted from the member's applied revision.
+//! * A member proposes at most once per check. In revision mode it checks at its configured interval. In periodic mode
+//!   it checks ten times per compaction interval, and that interval is at most an hour.
+//! * A future revision is never compacted (contract, section 1.1 `Compact`).
 //!
-//! The one tolerance is that of clocks: a period is as short as the fastest legal clock makes it.
+//! The only tolerance is for clocks: a period may be as short as the fastest legal clock makes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -131,7 +131,7 @@ impl Member {
     }
 }
 
-/// Judges what members propose by themselves, and what they say is compacted.
+/// Checks the auto-compactions that members propose, and the compactions that they apply.
 #[derive(Debug)]
 pub struct Compactions {
     /// The members by their places, `None` if nobody knows them.
@@ -147,7 +147,7 @@ pub struct Compactions {
 }
 
 impl Compactions {
-    /// A checker for a run from an empty store.
+    /// Creates the checker for a run that starts with an empty store.
     pub fn new(config: &CheckConfig) -> Compactions {
         let members_of = |modes: &PerMachine<AutoCompaction>| modes.iter().copied().map(Member::new).collect();
         Compactions {

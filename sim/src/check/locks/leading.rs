@@ -1,15 +1,15 @@
-//! What election services tell of leaders (contract, section 1.7), who are owners: the key that leads is the one that
-//! owns the lock.
+//! Checks what the Election service reports about leaders (contract, section 1.7). The leader of an election is the key
+//! that owns the lock with the same name.
 //!
 //! Rules:
-//! * **Leader.** The answer is the leader as it was at the revision of the answer's header, and that was not over
-//!   before somebody asked. That nobody leads was so at some time between question and answer.
-//! * **Observe.** Each leader that is told led, in this state, at some revision up to that of the header; what is told
-//!   first was not over before somebody asked. One leader is told after the other in the order of their elections, and
-//!   of each all that it proclaims after the first state that is told, in order. Leaders who came and went before their
-//!   predecessor's end was noticed may be left out (etcd's own observers leave them out), and so may what is proclaimed
-//!   when a compaction overtakes the observer's watcher, which then looks again.
-//! * When everything is quiet, who observes knows the leader.
+//! * **Leader.** The response is the leader as of the revision in its header, and that state was still current when the
+//!   call was invoked. If it reports no leader, there was none at some time between request and response.
+//! * **Observe.** Each reported leader led, with that value, at some revision up to the one in the header. The first
+//!   one was still current when the call was invoked. Leaders are reported in the order of their election, each with
+//!   all values that it proclaimed after the first reported one, in order. A leader may be skipped if it was gone
+//!   before its predecessor's end was noticed, as in etcd. Proclaimed values may be skipped if a compaction overtakes
+//!   the observer's watcher, which then reads the leader again.
+//! * Once the cluster has converged, every observer knows the current leader.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,7 +32,7 @@ struct State {
     leader: Option<KeyValue>,
 }
 
-/// Who led when, and who was told so.
+/// The history of an election's leaders, and what each client has received of it.
 #[derive(Debug, Default)]
 pub(super) struct Leading {
     /// The keys by their create revisions.
@@ -46,7 +46,7 @@ pub(super) struct Leading {
 }
 
 impl Leading {
-    /// A key below the lock was written or deleted.
+    /// Records a put or delete of a key under the lock's prefix.
     pub fn changes(&mut self, at: Nanos, revision: Revision, what: EventType, kv: &KeyValue) {
         match what {
             EventType::Put => drop(self.contenders.insert(kv.create_revision, kv.clone())),
@@ -63,15 +63,15 @@ impl Leading {
         }
     }
 
-    /// Somebody asks for the leader, or to be told of leaders.
+    /// Records that a client invoked `Leader` or `Observe`.
     pub fn asks(&mut self, at: Nanos, who: ClientId) {
         self.lookers.insert(who, (at, None));
     }
 
-    /// Who asked is told of the leader, or that there is none.
+    /// Checks the response to a `Leader` call. `leader` is `None` if it reported no leader.
     ///
     /// # Errors
-    /// Why that is wrong.
+    /// Describes the violation.
     pub fn answered(&mut self, at: Nanos, who: ClientId, leader: Option<&LeaderResponse>) -> Result<(), String> {
         let asked = self.lookers.remove(&who).map_or(at, |(asked, _)| asked);
         match leader {
@@ -80,10 +80,10 @@ impl Leading {
         }
     }
 
-    /// Who observes is told of a leader; `compacted` is what is compacted by now.
+    /// Checks a response on an `Observe` stream. `compacted` is the current compaction revision.
     ///
     /// # Errors
-    /// Why that is wrong.
+    /// Describes the violation.
     pub fn observed(&mut self, who: ClientId, leader: &LeaderResponse, compacted: Revision) -> Result<(), String> {
         let (revision, kv) = parts_of(leader)?;
         let state = self.states.iter().rposition(|state| state.leader.as_ref() == Some(kv));
@@ -160,10 +160,10 @@ impl Leading {
         Err(format!("it is told that {} leads at revision {revision}, where {leader} does", describe(kv)))
     }
 
-    /// Everything is quiet, and it still observes: what is older than `settle` it has to know.
+    /// Checks that an observer has received every change that is older than `settle` at the end of the run.
     ///
     /// # Errors
-    /// What it does not know.
+    /// Describes what the observer has missed.
     pub fn knows(&self, at: Nanos, who: ClientId, settle: Nanos) -> Result<(), String> {
         let Some(State { leader: Some(kv), at: since, .. }) = self.states.back() else { return Ok(()) };
         let told = self.lookers.get(&who).and_then(|(_, told)| *told);

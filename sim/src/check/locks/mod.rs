@@ -1,31 +1,31 @@
-//! Locks: who is told to own one owns it, alone and in its turn, and cannot act on it for ever (LOCK).
+//! The `locks` checker: mutual exclusion, FIFO order and fencing of distributed locks (LOCK).
 //!
-//! Rules and their sources. A lock is a prefix; whoever wants it creates a key below it, with a lease of its own; the
-//! owner is the key with the smallest create revision (contract, section 1.7).
-//! * **Dead leases.** Nobody comes to own a lock by a request that was made after its lease had ended, or after its key
-//!   was gone (etcd 11456). What ends while the answer is on its way is not that: nobody can know of it.
-//! * **Order.** When a worker is told that it owns a lock, no key that was created before its own is left. Keys get
-//!   their create revisions in order, so one that is first stays first, and nobody overtakes.
-//! * **Exclusion.** Between the answer that gives somebody the lock and the moment at which that owner's lease may have
-//!   ended by the fastest legal clock (counted from the invocation of its last acknowledged renewal, as in
-//!   [`super::leases`]), or at which the owner itself asks to give it back (the deletion of its key, or of the key that
-//!   was created when its own was), nobody else is told that it owns it. Two
-//!   keys that one revision creates below one prefix would both be first. Etcd promises no more: an owner that stands
-//!   still for longer than its lease lives goes on as if it owned the lock, while another one does. So whoever is told
-//!   late, when its own lease may have ended, takes nothing from the one who came after it.
-//! * **Fencing.** What an owner does under the condition that its key still has its create revision is done while that
-//!   key is the first below the prefix, or not at all: a former owner's writes do not succeed once another one owns the
-//!   lock, whatever it believes.
+//! A lock is a key prefix. Each contender creates a key under it, attached to its own lease, and the key with the
+//! lowest create revision owns the lock (contract, section 1.7). Rules:
+//! * **Dead leases.** No worker acquires a lock through a request that was made after its lease had ended or its key
+//!   was deleted (etcd 11456). A lease that ends while the response is in flight is no violation, as that is
+//!   undetectable.
+//! * **Order.** When a worker acquires a lock, no key that was created before its own is left. Create revisions only
+//!   grow, so the oldest key stays the oldest, and no contender overtakes another.
+//! * **Exclusion.** After a worker has acquired a lock, no other worker acquires it until the owner's lease may have
+//!   expired or the owner has requested its release. Expiry is measured by the fastest legal clock from the invocation
+//!   of the last acknowledged renewal, as in [`super::leases`]. A release is a deletion of the owner's key, or of a key
+//!   with its create revision. Two keys that one revision creates under one prefix would both be the oldest. etcd
+//!   guarantees no more than this: an owner that is paused for longer than its TTL continues as if it held the lock
+//!   while another worker does. So a worker that learns of its ownership late, when its lease may have expired, does
+//!   not conflict with its successor.
+//! * **Fencing.** A write that is conditional on the create revision of the owner's key succeeds only while that key is
+//!   the oldest under the prefix. A former owner's writes fail once another worker owns the lock.
 //!
-//! Who asks a member's lock service owns a lock by what the member asked for it. So it is judged by the requests of the
-//! conversation, which is a client of its own in the history, and not by when it began to wait for the service.
+//! A worker that uses the Lock service acquires the lock through the requests that the member makes for it. These
+//! appear in the history under their own client ID, and the rules apply to them and not to the start of the worker's
+//! call.
 //!
-//! Who looks on is judged by `leading.rs`: what an election service tells of the owner was so, and nothing that an
-//! observer has to know is left out. What an owner proclaims changes the key that it owns by, and no later one of the
-//! same name.
+//! `leading.rs` checks `Leader` and `Observe`: every reported leader is correct, and an observer misses nothing that it
+//! must see. `Proclaim` must change the owner's own key, and never a later key with the same name.
 //!
-//! A key below a lock's prefix is a session's until its lease ends; that it goes with the lease and not before is for
-//! [`super::leases`] and [`super::serializability`].
+//! [`super::leases`] and [`super::serializability`] check that a contender's key is deleted with its lease and not
+//! before.
 
 mod leading;
 mod resigning;
@@ -96,7 +96,7 @@ struct Asked {
     lease: i64,
 }
 
-/// Judges locks.
+/// Checks mutual exclusion, order and fencing of locks.
 #[derive(Debug)]
 pub struct Locks {
     skew_ppm: u64,
@@ -121,7 +121,7 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// A checker for a cluster that starts empty.
+    /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Locks {
         Locks {
             skew_ppm: config.clock_skew_ppm_max,

@@ -1,4 +1,4 @@
-//! Giving a lock back by a transaction: the call `Resign` of the Election service.
+//! Recognizes the transaction with which the Election service's `Resign` releases a lock.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
@@ -6,7 +6,8 @@ use detcd_core::proto::etcdserverpb::compare::{CompareResult, CompareTarget, Tar
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::types::Revision;
 
-/// The key that a transaction deletes if, and only if, it is still the one that was created at the revision.
+/// If `txn` deletes a key on the sole condition that it has a certain create revision, returns the key and that
+/// revision.
 pub(super) fn resigned(txn: &pb::TxnRequest) -> Option<(&Bytes, Revision)> {
     let ([compare], [delete]) = (&txn.compare[..], &txn.success[..]) else { return None };
     let Some(TargetUnion::CreateRevision(created)) = compare.target_union else { return None };

@@ -1,4 +1,4 @@
-//! Both sides of each rule, by hand.
+//! Example histories that satisfy and that violate each rule of the `locks` checker.
 
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,5 @@
-//! Executing one request on the state of one revision (contract, section 1.1), and comparing what a client was told.
+//! Executes one request on the model at a given revision (contract, section 1.1), and compares the result with the
+//! response that the client received.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use pb::response_op::Response as Answer;
 
 use super::{KeyRange, Store, show, show_kv, tombstone};
 
-/// Why an operation cannot have happened at a place.
+/// The reason why an operation cannot have been executed at a given revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
     /// etcd would have answered this there, and done nothing.
@@ -23,16 +24,17 @@ pub(crate) enum Refused {
     Otherwise(String),
 }
 
-/// What an operation did.
+/// The effects of an operation.
 #[derive(Debug, Default)]
 pub(crate) struct Done {
     /// Its events, in order.
     pub(crate) events: Vec<Event>,
-    /// The leases that had to exist for it, in order.
+    /// The leases that must have existed for it to succeed, in order.
     pub(crate) leases: Vec<i64>,
 }
 
-/// Executes a KV request (not a compaction) on the state of `base` and compares what the client was told with it.
+/// Executes a KV request other than a compaction on the state at revision `base`, and compares the result with
+/// `response`.
 ///
 /// Without a `response` only the effects matter. `compacted` is the compacted revision, or
 /// [`super::NEVER_COMPACTED`].
@@ -59,7 +61,7 @@ pub(crate) fn execute(
     Ok(run.done)
 }
 
-/// Whether a response says that something was written, and so that a revision was made.
+/// Returns whether `response` shows that the request modified the store and so created a revision.
 pub fn has_effect(response: &Response) -> bool {
     match response {
         Response::Put(_) => true,

@@ -1,4 +1,4 @@
-//! Which keys a request names (contract, section 1.1 `range_end`).
+//! The key range that the `key` and `range_end` of a request select (contract, section 1.1 `range_end`).
 
 use std::ops::Bound;
 
@@ -22,7 +22,7 @@ enum End {
 }
 
 impl KeyRange {
-    /// What `key` and `range_end` of a request name.
+    /// Creates the range that a request's `key` and `range_end` select.
     pub fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
         let end = match range_end.as_ref() {
             [] => End::Point,
@@ -32,17 +32,17 @@ impl KeyRange {
         KeyRange { start: key.clone(), end }
     }
 
-    /// The key itself, if the request names a single one.
+    /// Returns the key if the request selects a single key.
     pub fn point(&self) -> Option<&Bytes> {
         (self.end == End::Point).then_some(&self.start)
     }
 
-    /// Whether no key can be in it.
+    /// Returns whether the range can contain no key.
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, End::Before(end) if *end <= self.start)
     }
 
-    /// Whether `key` is in it.
+    /// Returns whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Point => key == self.start,
@@ -51,7 +51,7 @@ impl KeyRange {
         }
     }
 
-    /// The same for an ordered map. An empty range gives bounds that no map refuses.
+    /// Returns the range as bounds for `BTreeMap::range`. An empty range gives bounds that do not make it panic.
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let start = Bound::Included(&self.start[..]);
         match &self.end {

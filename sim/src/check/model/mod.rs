@@ -1,5 +1,6 @@
-//! A sequential etcd, written from the contract alone and sharing no code with the core: what the store held at each
-//! revision, as the witness told, and what a request would have done there.
+//! A sequential reference model of etcd's MVCC store. It is written from the contract alone and shares no code with the
+//! core. It holds the state at each revision, as the reference watcher reported it, and computes what a request would
+//! have done there.
 //!
 //! Sources: etcd contract, sections 1.1 (KV) and 1.2 (fields of events).
 
@@ -66,7 +67,7 @@ impl Change {
     }
 }
 
-/// Every revision that may still be asked for.
+/// The state of the model at every revision that a check may still need.
 #[derive(Debug)]
 pub(crate) struct Store {
     head: Revision,
@@ -144,10 +145,10 @@ impl Store {
         self.attached.get(&lease).filter(|keys| !keys.is_empty())
     }
 
-    /// Takes the next revision from the witness.
+    /// Appends the next revision that the reference watcher reported.
     ///
     /// # Errors
-    /// Why no etcd could have made this revision, whoever asked for it.
+    /// Describes why no request could have made etcd produce these events.
     pub(crate) fn append(&mut self, revision: Revision, events: &Arc<[Event]>) -> Result<(), String> {
         if revision != self.head + 1 {
             return Err(format!("revision {revision} came after revision {}", self.head));
@@ -201,7 +202,7 @@ impl Store {
         }
     }
 
-    /// Gives up every state older than that of `revision`.
+    /// Discards the states before `revision`.
     pub(crate) fn forget_below(&mut self, revision: Revision) {
         while self.floor < revision.min(self.head) {
             self.floor += 1;
@@ -280,14 +281,14 @@ fn version_at(versions: &VecDeque<Version>, revision: Revision) -> Option<&KeyVa
     versions.get(after.checked_sub(1)?)?.kv()
 }
 
-/// Bytes for a human, cut at 40.
+/// Formats bytes for a violation message, truncated to 40.
 pub(crate) fn show(bytes: &[u8]) -> String {
     let cut = &bytes[..bytes.len().min(40)];
     let more = if cut.len() < bytes.len() { "…" } else { "" };
     format!("\"{}\"{more}", cut.escape_ascii())
 }
 
-/// A key and its fields for a human.
+/// Formats a key and its fields for a violation message.
 pub(crate) fn show_kv(kv: &KeyValue) -> String {
     format!(
         "{}={} (create {}, mod {}, version {}, lease {:x})",

@@ -1,4 +1,4 @@
-//! What is wrong with a request by itself, whatever the store holds (contract, sections 1.1 and 1.3).
+//! The model's validation of requests, which does not depend on the store (contract, sections 1.1 and 1.3).
 
 use std::collections::BTreeSet;
 

@@ -1,17 +1,20 @@
-//! Nobody gets more than the roles allow at that moment, nor less (AUTHZ; contract, section 1.6).
+//! The `permissions` checker: a request is allowed exactly if the caller's roles permit it at that time (AUTHZ;
+//! contract, section 1.6).
 //!
-//! The first member that applies an edit tells its place in the log. What it does there is the model's to say, so the
-//! run falls into epochs, each with its users, roles and tokens. An operation may have met the epochs from its
-//! beginning to its end; one that a member answers alone, those from where that member stood. The revision in an answer
-//! narrows that down.
+//! The first member to apply an auth change reports its log index, and the reference model computes its effect. This
+//! divides the run into epochs, each with its own users, roles and tokens. An operation may have been authorized in any
+//! epoch between its invocation and its return. If a member answers it from local state, the range starts at that
+//! member's applied index. The revision in a response narrows the range further.
 //!
-//! * An answer, and an error that tells of the store, needs an epoch in which the caller was allowed it.
-//! * A refusal needs one in which the caller had to be refused with just that.
-//! * A watcher is judged so when it is created, and its events are of keys that its caller could read then. It gets
-//!   nothing that was written after an edit which took its permission before it was asked for.
-//! * A token stands for the user that the member found who was asked, at the revision of users that this one had.
-//! * Edits, and revocations of leases, end in the log as the model says, and members have its revision of users.
-//! * No token ends before it was idle for its time.
+//! * A successful response, or an error that reveals something about the store, requires an epoch in which the caller
+//!   had permission.
+//! * An auth error requires an epoch in which the caller had to be rejected with exactly that error.
+//! * A watcher is checked in the same way when it is created, and only receives events for keys that its caller could
+//!   read then. It receives nothing written after a change that revoked its permission before it was requested.
+//! * A token stands for the user that the receiving member resolved it to, at that member's auth revision.
+//! * Auth changes and lease revocations have the result that the model predicts, and members have the model's auth
+//!   revision.
+//! * No token expires before it has been idle for its TTL.
 
 mod model;
 #[cfg(test)]
@@ -70,7 +73,7 @@ struct Watcher {
     allowed_in: Option<usize>,
 }
 
-/// Judges callers.
+/// Checks the authorization of requests against a reference model.
 pub struct Permissions {
     config: CheckConfig,
     epochs: Vec<Epoch>,
@@ -84,7 +87,7 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// A checker for a run from an empty store, if that has users.
+    /// Creates the checker for a run that starts with an empty store. Returns `None` if the run has no users.
     pub fn new(config: &CheckConfig) -> Option<Permissions> {
         config.token_ttl.map(|_| Permissions {
             config: config.clone(),

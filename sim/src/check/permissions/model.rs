@@ -1,4 +1,4 @@
-//! Users, roles and tokens as the contract has them (section 1.6), written for plainness and apart from the core's.
+//! A simple reference model of users, roles and tokens (contract, section 1.6), independent of the core's.
 
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Response, Status};
@@ -14,7 +14,7 @@ pub(super) const READ: i32 = 0;
 const WRITE: i32 = 1;
 const BOTH: i32 = 2;
 
-/// One thing that a request needs.
+/// One permission that a request requires.
 #[derive(Clone, Debug)]
 pub(super) enum Need {
     Somebody,
@@ -27,7 +27,7 @@ pub(super) enum Need {
     Lease(i32, Option<i64>),
 }
 
-/// All that a request needs.
+/// Returns all permissions that `request` requires.
 pub(super) fn needs(request: &Request) -> Vec<Need> {
     let keys = |kind, key: &Bytes, end: &Bytes| Need::Keys(kind, key.clone(), end.clone());
     let change =
@@ -72,10 +72,10 @@ struct User {
     since: u64,
 }
 
-/// Whose a token is, and where and when the log last told of it.
+/// The user of a token, and the log index and time of the last entry that mentioned it.
 pub(super) type Token = (String, LogIndex, Nanos);
 
-/// Users and roles between two edits.
+/// The users and roles during one epoch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub is_enabled: bool,

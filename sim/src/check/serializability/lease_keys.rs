@@ -1,4 +1,4 @@
-//! The keys of a lease, as answers tell of them.
+//! Checks what `LeaseRevoke` and `LeaseTimeToLive` responses imply about the keys attached to a lease.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Whether a lease can have existed, from what clients did. Expiry is always possible here: whether it came too early
-//! is for `check::leases`.
+//! Decides from the client history whether a lease can have existed at a given time. Expiry is always considered
+//! possible here, and `check::leases` checks that it is not early.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,34 +1,36 @@
-//! Strict serializability of everything that clients did (LIN).
+//! The `serializability` checker: all client operations are strictly serializable (LIN).
 //!
-//! etcd names the place of every operation in the one order itself: the revision in its response's header. So nothing
-//! is searched: the witness tells what each revision did, a sequential model ([`super::model`]) replays each operation
-//! at the place that its header names, and real time is compared with that order. Work per operation is that of the
-//! operation itself; only revisions that nobody acknowledged need a (small, incremental) matching with the operations
-//! of unknown outcome.
+//! etcd states the position of every operation in the total order: it is the revision in the response header. So no
+//! search is needed. The reference watcher reports the events of each revision, a sequential model ([`super::model`])
+//! replays each operation at its header revision, and that order is compared with real time. Checking an operation
+//! costs as much as executing it. Only unacknowledged revisions need a small, incremental matching against the
+//! operations whose outcome is indeterminate.
 //!
 //! Rules and their sources:
-//! * Revisions come one by one; each event is what an etcd can do to the state before (contract 1.1 Put, DeleteRange).
-//! * An acknowledged write has a revision of its own, and did there, as a whole, exactly what the witness told; its
-//!   response is that of a sequential execution on the state before (contract 1.1 Put, Txn, DeleteRange).
-//! * A write that changed nothing, a linearizable read and a read of an old revision equal the state at their header's
-//!   revision (contract 1.1: the header always has the current revision, also for historic reads).
-//! * Real time: an operation's place is not before any revision that was returned to anybody, or (witness told live)
-//!   applied anywhere, before it was invoked: what one replica applied is committed, and a linearizable read that
-//!   starts later sees it (Raft thesis 6.4). It is not after what existed when it returned.
-//! * Serializable reads, and transactions whose reads all are, may be stale: any revision that exists will do (contract
-//!   1.1). A transaction without operations counts as serializable.
-//! * Every revision belongs to exactly one operation. One that nobody acknowledged needs an operation of unknown
-//!   outcome that would have done exactly that there, or is the end of a lease: all its keys, in byte order, and
-//!   nothing else (contract 1.3). Unknown stays possible for ever; an operation that failed never owns a revision.
-//! * Refusals are judged too: a validation error needs the defect, and a defect forbids success; "compacted" needs a
-//!   compaction that may have happened, "future" a place where the revision did not exist yet, "key not found" a place
-//!   without the key, "lease already exists" another grant; "lease not found" needs a lease in the request (whether it
-//!   comes too early is for [`super::leases`]).
-//! * Errors of availability claim only that nothing was done.
+//! * Revisions are consecutive, and each event is a legal change of the previous state (contract 1.1 Put, DeleteRange).
+//! * An acknowledged write has its own revision, whose events are exactly its effects. Its response is that of a
+//!   sequential execution on the previous state (contract 1.1 Put, Txn, DeleteRange).
+//! * A write that changed nothing, a linearizable read and a historical read are consistent with the state at their
+//!   header revision (contract 1.1: the header always has the current revision, also for historical reads).
+//! * Real time: an operation is not ordered before any revision that was returned to any client before its invocation.
+//!   With a live reference watcher, this extends to revisions that any replica had applied, because those are committed
+//!   and a later linearizable read sees them (Raft thesis 6.4). It is not ordered after the newest revision that
+//!   existed when it returned.
+//! * Serializable reads, and transactions with only serializable reads, may be stale, so any existing revision is
+//!   accepted (contract 1.1). A transaction without operations counts as serializable.
+//! * Every revision belongs to exactly one operation. An unacknowledged revision needs an indeterminate operation that
+//!   would have had exactly its effects. Otherwise it must be the end of a lease: the deletion of all its keys, in byte
+//!   order, and nothing else (contract 1.3). An indeterminate operation stays a candidate indefinitely, and a failed
+//!   one never owns a revision.
+//! * Errors are checked too. A validation error requires an invalid request, and an invalid request must not succeed.
+//!   "compacted" requires a compaction that may have happened, "future revision" a position at which the revision did
+//!   not exist yet, "key not found" a position without the key, and "lease already exists" another grant. "lease not
+//!   found" requires a lease in the request, and [`super::leases`] checks that it is not early.
+//! * Availability errors only claim that the request had no effect.
 //!
-//! A verdict names the smallest set of operations that cannot be ordered, given what the witness told: one whose answer
-//! fits no place; two that claim one revision, or of which the one that was over before the other began has to come
-//! after it; or, for a revision that nobody acknowledged, those that could have made it and are needed elsewhere.
+//! A violation names the smallest set of operations that cannot be ordered, given the reported revisions. That is one
+//! operation whose response fits no position; or two that claim the same revision, or whose order contradicts real
+//! time; or, for an unacknowledged revision, the operations that could have made it but are needed for other revisions.
 
 mod lease_keys;
 mod leases;
@@ -64,7 +66,7 @@ pub const NAME: &str = "serializability";
 /// How many revisions before the newest one are kept for stale reads once a compaction has passed them.
 const WINDOW_REVISIONS: Revision = 20_000;
 
-/// An answer that names a revision of which the witness has not told yet (recorded histories only).
+/// A response whose revision the reference watcher has not reported yet (recorded histories only).
 #[derive(Debug)]
 struct Early {
     op: OpId,
@@ -72,7 +74,7 @@ struct Early {
     response: Response,
 }
 
-/// A refusal that nothing known so far allows (recorded histories only, where the witness may lag).
+/// An error that nothing known so far justifies (recorded histories only, where the reference watcher may lag).
 #[derive(Debug)]
 struct Suspect {
     op: OpId,
@@ -80,7 +82,7 @@ struct Suspect {
     status: Status,
 }
 
-/// Judges a history.
+/// Checks a client history for strict serializability.
 #[derive(Debug)]
 pub struct Serializability {
     witness: Witness,
@@ -110,7 +112,7 @@ pub struct Serializability {
 }
 
 impl Serializability {
-    /// A checker for a run from an empty store.
+    /// Creates the checker for a run that starts with an empty store.
     pub fn new(config: &CheckConfig) -> Serializability {
         Serializability {
             witness: config.witness,
@@ -133,20 +135,21 @@ impl Serializability {
         }
     }
 
-    /// Work done so far, in executions of an operation on a state.
+    /// Returns the work done so far, as the number of times that an operation was executed on the model.
     pub fn steps(&self) -> u64 {
         self.steps
     }
 
-    /// What could not be judged: answers staler than what is kept, and revisions whose ownership hangs on what is not.
+    /// Returns the number of cases that could not be checked: responses older than the retained states, and revisions
+    /// whose owner depends on state that was discarded.
     pub fn unjudged(&self) -> u64 {
         self.unjudged + self.ownership.unjudged()
     }
 
-    /// Judges one line of a history.
+    /// Checks the next event of the history.
     ///
     /// # Errors
-    /// What this line proves to be wrong, in one line.
+    /// Returns a one-line description of the violation that this event reveals.
     pub fn take(&mut self, event: &HistoryEvent) -> Result<(), String> {
         self.seq += 1;
         match event {
@@ -167,10 +170,10 @@ impl Serializability {
         }
     }
 
-    /// The history is over.
+    /// Runs the final checks at the end of the history.
     ///
     /// # Errors
-    /// What its end proves to be wrong, in one line.
+    /// Returns a one-line description of the violation that they reveal.
     pub fn close(&mut self) -> Result<(), String> {
         if let Some((revision, early)) = self.early.first_key_value() {
             let ops: Vec<String> = early.iter().map(|early| early.op.0.to_string()).collect();

@@ -1,4 +1,4 @@
-//! What is remembered of an operation, and what kind of operation it is.
+//! The state that the checker keeps for each operation, and the classification of requests and responses.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
@@ -9,7 +9,7 @@ use crate::check::model::show;
 use crate::history::OpId;
 use crate::members::Members;
 
-/// An operation from its invocation until it is judged.
+/// An operation from its invocation until it has been checked.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) request: Request,
@@ -114,8 +114,9 @@ fn is_serializable(txn: &pb::TxnRequest) -> bool {
     })
 }
 
-/// Whether its header has to be new enough for real time. A keepalive's header is that of the member that was asked,
-/// taken before the renewal (contract, section 1.3); lists of leases, status and hashes are local.
+/// Returns whether the header revision in the response to `request` must respect real-time order. That is not so for a
+/// keepalive, whose header is taken on the receiving member before the renewal (contract, section 1.3), or for lease
+/// lists, status and hashes, which are local.
 pub fn is_linearizable(request: &Request) -> bool {
     match request {
         Request::Range(range) => !range.serializable,
@@ -124,7 +125,8 @@ pub fn is_linearizable(request: &Request) -> bool {
     }
 }
 
-/// The revision in a response's header; `None` for the calls that leave it unset. A missing header counts as 0.
+/// Returns the revision in the header of `response`, or `None` for calls that do not set it. A missing header counts as
+/// 0.
 pub fn header_revision(response: &Response) -> Option<Revision> {
     header(response).map(|header| header.map_or(0, |header| header.revision))
 }

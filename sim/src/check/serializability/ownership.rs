@@ -1,10 +1,10 @@
-//! To whom each revision belongs.
+//! Assigns each revision to the operation that created it.
 //!
-//! A revision waits until no operation is open that was there when it came. If nobody acknowledged it by then, it needs
-//! an operation of unknown outcome that would have done exactly that. Each of those can own one revision only, so the
-//! assignment is a matching: the first free operation that fits gets the revision, those that can do least are asked
-//! first, and only where none is free others are moved to their alternatives (an augmenting path). An operation that is
-//! the only possible owner of a revision is settled with it and forgotten.
+//! A revision is pending until all operations that were in flight when it appeared have returned. If none of them
+//! acknowledged it, it needs an indeterminate operation that would have had exactly its effects. Each such operation
+//! can own only one revision, so the assignment is a bipartite matching. The first free operation that fits gets the
+//! revision, and the most constrained operations are tried first. Only if none is free are others reassigned along an
+//! augmenting path. An operation that is the only possible owner of a revision is assigned for good and discarded.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,7 +28,7 @@ struct Unsettled {
     ends_lease: bool,
 }
 
-/// Where an operation of unknown outcome is found: by something that it would write.
+/// The key under which an indeterminate operation is indexed: one write that it would make.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Mark {
     /// It puts this value under this key, and does nothing else.

@@ -1,4 +1,4 @@
-//! Whether a refusal can be true at some place between an operation's invocation and its return.
+//! Checks that an error response is justified at some point between the operation's invocation and its return.
 
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
@@ -10,7 +10,7 @@ use super::operation::{Operation, is_linearizable};
 use crate::check::model::{NEVER_COMPACTED, Refused, Store, defects, execute};
 use crate::history::OpId;
 
-/// Where a refusal is judged.
+/// The state against which an error response is checked.
 pub(super) struct Place<'a> {
     pub(super) store: &'a Store,
     pub(super) leases: &'a LeaseLives,

@@ -1,4 +1,4 @@
-//! What the checker accepts and what it refuses.
+//! Tests of which histories the `serializability` checker accepts and rejects.
 
 mod brute_force;
 mod by_hand;

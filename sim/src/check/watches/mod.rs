@@ -1,22 +1,24 @@
-//! Watchers see what they asked for: everything, once, in order (W-ord, W-comp, W-uniq, W-atom, W-book, W-res, W-fld).
+//! The `watches` checker: a watcher receives every event that it asked for, exactly once and in order (W-ord, W-comp,
+//! W-uniq, W-atom, W-book, W-res, W-fld).
 //!
-//! Rules and their sources (contract, section 1.2, unless another is named):
-//! * A watcher starts at its start revision, or, with 0, after the revision of its created response's header. Nothing
-//!   comes before that response, and it comes once.
-//! * From there it gets every event of its range that its filters let through, in order of (revision, sub-revision),
-//!   each once, with the fields that the witness told. A watcher that resumes is a new one, under the same rule.
-//! * A revision is never split over two responses, unless the watcher asked for fragments and the response says it is
-//!   one.
-//! * A response without events, neither created nor canceled, is a bookmark: nothing up to its header's revision comes
-//!   any more, and bookmarks do not go back. The headers of other responses are no bookmarks; they are not older than
-//!   the events they come with. No header names a revision that does not exist.
-//! * `prev_kv` is there only if it was asked for; then it is the key as it was one revision before, and absent for a
-//!   key that did not exist or when a compaction may have taken it.
-//! * The server cancels a watcher only with the revision of a compaction that may have happened, newer than the first
-//!   revision the watcher had still to look at; or in its created response, for an empty range or a negative start.
-//!   Nothing comes after that.
-//! * Once faults have ended, a watcher that is still open has got everything that is older than the time to settle. So
-//!   the kernel ends every watcher whose stream broke (`WatchEnd`), and gives credit to those that stay open.
+//! Rules (contract, section 1.2, unless another source is named):
+//! * A watcher starts at its start revision or, if that is 0, after the header revision of its `created` response. That
+//!   response comes first, and only once.
+//! * From there it receives every event in its range that passes its filters, exactly once, in (revision, sub-revision)
+//!   order, and with the fields that the reference watcher reported. A resumed watch is a new watcher under the same
+//!   rule.
+//! * A revision is never split across responses, unless the watcher allows fragments and the response is marked as one.
+//! * A response without events that is neither `created` nor `canceled` is a progress notification (a bookmark). No
+//!   event up to its header revision may follow, and bookmarks never decrease. The headers of other responses are not
+//!   bookmarks, but are at least as new as their events. No header has a revision that does not exist.
+//! * `prev_kv` is present only if it was requested, and is then the key as of the previous revision. It is absent if
+//!   the key did not exist, and may be absent if a compaction may have removed it.
+//! * The server cancels a watcher only with the revision of a compaction that may have happened and that is newer than
+//!   the next revision that the watcher needed; or in the `created` response, for an empty range or a negative start
+//!   revision. No response follows a cancellation.
+//! * After the faults have ended, an open watcher must have received all events that are older than
+//!   [`CheckConfig::settle`]. For this the kernel ends every watcher whose stream broke (`WatchEnd`), and gives
+//!   flow-control credit to those that stay open.
 
 #[cfg(test)]
 mod tests;
@@ -46,7 +48,7 @@ const WINDOW_REVISIONS: Revision = 20_000;
 /// How often forgetting is worth a look at all watchers.
 const FORGET_EVERY: Revision = 1_024;
 
-/// What the store did, and which compactions may have happened.
+/// The revisions that the reference watcher reported, and the compactions that may have happened.
 #[derive(Debug)]
 struct Told {
     /// What watchers are compared with.
@@ -117,7 +119,7 @@ impl Told {
     }
 }
 
-/// Judges watchers.
+/// Checks the responses that watchers receive.
 #[derive(Debug)]
 pub struct Watches {
     told: Told,
@@ -138,7 +140,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// A checker for a run from an empty store.
+    /// Creates the checker for a run that starts with an empty store.
     pub fn new(config: &CheckConfig) -> Watches {
         Watches {
             told: Told { has_users: config.token_ttl.is_some(), ..Told::new(config.witness) },
@@ -155,15 +157,15 @@ impl Watches {
         }
     }
 
-    /// Watchers that started before what is kept, and so were not judged.
+    /// Returns the number of watchers that were not checked because they started before the retained revisions.
     pub fn unjudged(&self) -> u64 {
         self.unjudged
     }
 
-    /// Judges one line of a history, at the time it was written.
+    /// Checks the next event of the history, which happened at the time `at`.
     ///
     /// # Errors
-    /// What this line proves to be wrong, in one line.
+    /// Returns a one-line description of the violation that this event reveals.
     pub fn take(&mut self, at: Nanos, event: &HistoryEvent) -> Result<(), String> {
         match event {
             HistoryEvent::Invoke { op, request: Request::Compact(compact), .. } => {

@@ -1,4 +1,4 @@
-//! What a watcher may get and what not.
+//! Tests of which watch responses the `watches` checker accepts and rejects.
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! One watcher: what it still has to get, and whether what it gets is that.
+//! Tracks the events that one watcher must still receive, and checks its responses against them.
 
 use std::collections::VecDeque;
 
@@ -44,7 +44,7 @@ pub(super) struct Watcher {
     next: Revision,
     /// The newest revision that it got an event or a bookmark of.
     seen: Revision,
-    /// Responses that name revisions of which the witness has not told yet.
+    /// Responses with revisions that the reference watcher has not reported yet.
     pub(super) early: VecDeque<WatchResponse>,
 }
 
@@ -110,7 +110,7 @@ impl Watcher {
         events.max(response.header.as_ref().map_or(0, |header| header.revision))
     }
 
-    /// The witness told of an event in its range or, for ranges, perhaps in it.
+    /// Queues an event from the reference watcher that is in this watcher's range, or that may be for a range watcher.
     pub(super) fn expect(&mut self, revision: Revision, event: &Event) {
         if self.judged
             && revision >= self.next.max(self.start)
@@ -129,7 +129,7 @@ impl Watcher {
         !filtered && event.kv.as_ref().is_some_and(|kv| self.range.contains(&kv.key))
     }
 
-    /// Judges a response, which names no revision that the witness has not told.
+    /// Checks a response. The reference watcher must already have reported all revisions in it.
     pub(super) fn receive(&mut self, response: &WatchResponse, told: &Told) -> Result<(), String> {
         if self.state == State::Canceled {
             return Err("it received something after it was canceled".into());

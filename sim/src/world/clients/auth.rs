@@ -1,4 +1,4 @@
-//! Clients as users: who each says it is.
+//! The credentials that clients send, and the tokens that they obtain by logging in.
 
 use detcd_core::api::{Caller, Request, Status};
 

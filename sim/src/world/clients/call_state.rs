@@ -1,4 +1,4 @@
-//! One client: a session bound to one member, at most one operation open, the others waiting.
+//! The state of a client that makes unary calls: its current member, its one operation in flight, and its backlog.
 
 use std::collections::VecDeque;
 
@@ -13,10 +13,10 @@ use crate::plan::Plan;
 use crate::weather::Position;
 use crate::workload::Seen;
 
-/// How often a client tries one operation, at most.
+/// The maximum number of attempts for one operation.
 pub(in crate::world) const ATTEMPTS_MAX: u32 = 4;
 
-/// The operation that a client waits for.
+/// A client's operation in flight.
 #[derive(Debug)]
 pub(in crate::world) struct Open {
     pub op: OpId,
@@ -29,7 +29,7 @@ pub(in crate::world) struct Open {
     pub may_have_happened: bool,
 }
 
-/// What a client is there for.
+/// The purpose of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) enum Role {
     /// The operations of the mix.

@@ -1,4 +1,5 @@
-//! Clients that ask for one thing at a time: they send it to a member, wait, and try another one.
+//! How clients make unary calls: they send a request to a member, time out, and retry on another member if that is
+//! safe.
 
 use detcd_core::api::{Caller, Request, Status};
 
@@ -142,7 +143,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// The client's timer rings: it waited too long for an attempt, or began another one since.
+    /// Handles the client's timer: either the current attempt has timed out, or a later one needs the timer again.
     pub(in crate::world) fn patience_ends(&mut self, client: u32) {
         let state = &mut self.clients.all[client as usize];
         if state.gives_up_at > self.run.now() {

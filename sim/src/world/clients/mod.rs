@@ -1,4 +1,4 @@
-//! The clients' side of a world: who asks, who watches, who takes locks. It sees the machines, and changes none.
+//! The simulated clients: unary calls, watches and credentials. They can read the machines but not change them.
 
 mod auth;
 pub(super) mod call_state;
@@ -15,7 +15,7 @@ use crate::world::run::Run;
 use call_state::Client;
 use watch_state::Session;
 
-/// All clients.
+/// The state of all clients.
 #[derive(Debug)]
 pub(super) struct Clients {
     /// Those that ask for one thing at a time; lock workers have two each of them.
@@ -53,7 +53,7 @@ impl Clients {
     }
 }
 
-/// The clients at work.
+/// The parts of the world that client logic may use. The cluster is read-only.
 pub(super) struct ClientSide<'w, 'a> {
     pub clients: &'w mut Clients,
     pub cluster: &'w Cluster,

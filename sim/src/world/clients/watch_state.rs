@@ -1,4 +1,4 @@
-//! What a client that watches remembers: its stream, and the watchers that share it.
+//! The state of a watch client: its stream, and the watchers that share the stream.
 
 use detcd_core::api::Caller;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -16,7 +16,7 @@ const WATCHERS_MAX: u64 = 1 << 12;
 /// The id of responses that are about all of a stream.
 const NO_WATCH_ID: i64 = -1;
 
-/// One client that watches, with a stream at a time.
+/// A watch client, which has one stream at a time.
 #[derive(Debug)]
 pub(in crate::world) struct Session {
     pub client: u32,
@@ -45,7 +45,7 @@ pub(in crate::world) struct Session {
     pub last_arrival: u64,
 }
 
-/// One thing that a client wants to watch, over all the watchers that it needs for that.
+/// One key range that a client watches. It outlives the watchers that are created to resume it.
 #[derive(Debug)]
 pub(in crate::world) struct Watch {
     request: WatchCreateRequest,

@@ -1,5 +1,5 @@
-//! Clients that watch: a stream to one member, and one or some watchers on it; when it breaks, another one elsewhere,
-//! from where the last one ended.
+//! How clients watch: they open a stream to one member and create watchers on it. When the stream breaks, they resume
+//! on another member from the next revision.
 
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::proto::etcdserverpb::{WatchProgressRequest, WatchRequest, WatchResponse};

@@ -1,4 +1,4 @@
-//! Clients' operations at the door of a member: they arrive, are answered, or break off with its process.
+//! The server side of unary calls: requests arrive at a member, and are answered, canceled or lost in a crash.
 
 use detcd_core::api::validate::{Limits, validate};
 use detcd_core::api::{self, ReadRequest, Request};

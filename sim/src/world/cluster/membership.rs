@@ -1,7 +1,7 @@
-//! Who belongs to the cluster, and on which machines members live: they come and go.
+//! Tracks the current members of the cluster, and which machines are in use.
 //!
-//! Each member has a machine of its own for life. A machine is free until the cluster has a member for it, and is left
-//! for good when that member was removed.
+//! Each member has its own machine. A machine is free until a member is added for it, and is never reused after that
+//! member has been removed.
 
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{NodeStatus, StoreView};
@@ -9,7 +9,7 @@ use detcd_core::{NodeStatus, StoreView};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 
-/// What a machine is to the cluster.
+/// Whether a machine hosts a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) enum Seat {
     /// Nobody has lived there yet.
@@ -22,7 +22,7 @@ pub(in crate::world) enum Seat {
     Left,
 }
 
-/// The members, as that one knows them that has applied most.
+/// The membership according to the member that has applied the most entries.
 #[derive(Debug)]
 pub(in crate::world) struct Roster {
     pub seats: PerMachine<Seat>,

@@ -1,4 +1,4 @@
-//! The machines, the members that live on them, and the links between them: who leads, and who reaches whom.
+//! The simulated cluster: its machines, members and links, and queries about the leader and connectivity.
 
 mod client_requests;
 pub(super) mod host;

@@ -1,4 +1,4 @@
-//! Reads are executed beside the node, on the view that it gave.
+//! Executes reads and hash requests outside the node, on the store view that the node provided.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,4 @@
-//! Members are added, started, promoted and removed, by clients and whoever runs the machines.
+//! Membership changes: clients add, promote and remove members, and a simulated operator starts and stops them.
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Members start on what their disks hold, and go down: by a fault, when asked to, or by themselves.
+//! Starts members from their disks, and handles crashes, graceful shutdowns and halts.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

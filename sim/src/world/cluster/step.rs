@@ -1,4 +1,4 @@
-//! Stepping a node through its door and performing what comes out.
+//! Calls `Node::step` and performs the resulting effects: peer messages, disk I/O, reads and replies.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

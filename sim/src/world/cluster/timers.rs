@@ -1,5 +1,5 @@
-//! When things happen to the members of a cluster: their wake-ups, by their own clocks; hints of their links; and what
-//! has to wait while they stand still.
+//! Schedules members' wake-ups by their own clocks and link up/down notifications, and defers the events of paused
+//! members.
 
 use std::collections::VecDeque;
 

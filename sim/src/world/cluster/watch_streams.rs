@@ -1,4 +1,4 @@
-//! Watch streams at their member: what clients say on them, and what the member pushes.
+//! The server side of watch streams: passes client messages to the member, and its responses back to the clients.
 
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::WatchRequest;

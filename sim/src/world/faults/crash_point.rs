@@ -1,8 +1,9 @@
-//! One crash at a chosen moment with a chosen outcome, beside the faults of the plan; and the moments that there are.
+//! Crash-point sweeps: lists the points at which a member could crash, or injects one crash at a chosen point with a
+//! chosen outcome on disk, in addition to the planned faults.
 //!
-//! A moment is before or after an effect of the member, within the step that gave it. The member has done everything
-//! before the moment: messages have left, even if their journey had not begun, and the disk has what was issued. Up to
-//! there the run is the one without the crash.
+//! A crash point is before or after one effect of a step. All earlier effects have been performed: their messages are
+//! sent, even those that had not left the machine yet, and their disk actions are issued. Up to that point the run is
+//! identical to the run without the crash.
 
 use detcd_core::{Effect, Outputs};
 
@@ -16,7 +17,7 @@ use crate::world::event::Event;
 /// How long a member stays down after such a crash.
 const DOWN_NS: u64 = 150_000_000;
 
-/// The moments of one member, looked at one by one.
+/// Counts the crash points of one member, to list them or to crash at one of them.
 #[derive(Debug)]
 pub(in crate::world) struct Sweep {
     machine: MachineId,

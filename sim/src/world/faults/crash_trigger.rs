@@ -1,5 +1,5 @@
-//! Crashes that wait for a moment that hurts: the victim is in the middle of a write, of what makes names durable, or
-//! of a snapshot. Such moments are short, and a crash at any time would seldom meet one.
+//! Delays a crash until its target is in the middle of a WAL write, a directory change or a snapshot. These windows are
+//! short, so a crash at a random time would rarely hit one.
 
 use detcd_core::DiskAction;
 
@@ -11,10 +11,10 @@ use crate::world::World;
 use crate::world::event::Event;
 
 const MS: u64 = 1_000_000;
-/// A crash waits no longer than this for its moment.
+/// The longest time that a crash waits for its trigger.
 const PATIENCE_NS: u64 = 5_000 * MS;
 
-/// A crash that lies in wait for one member.
+/// A crash that waits for one member to start a certain kind of disk operation.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::world) struct Ambush {
     /// The place of the fault among those of the run.
@@ -25,7 +25,7 @@ pub(in crate::world) struct Ambush {
     draw: u64,
 }
 
-/// What the victim has to begin.
+/// The kind of disk operation that triggers the crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
     /// A write or a sync of the log.
@@ -36,7 +36,7 @@ enum Moment {
     Snapshot,
 }
 
-/// Where a fault that lies in wait is.
+/// The state of a crash that was delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) enum Lurking {
     /// It waits for this member.
@@ -64,8 +64,8 @@ impl Moment {
 }
 
 impl World<'_> {
-    /// Whether the fault, which was to strike `machine` now, waits for a better moment. The same fault comes a second
-    /// time when that is there, or when it has waited for too long.
+    /// Decides whether to delay a crash of `machine`, and returns true if so. The fault is started again when its
+    /// trigger fires or times out.
     pub(in crate::world) fn lies_in_wait(&mut self, machine: MachineId, index: usize) -> bool {
         let fault = self.run.plan.faults[index];
         let is_crash = matches!(fault.kind, FaultKind::Crash | FaultKind::PowerLoss);
@@ -83,7 +83,7 @@ impl World<'_> {
         true
     }
 
-    /// The member begins something on its disk that takes so long; a crash may have waited for that.
+    /// Schedules the delayed crash if `action` is the disk operation that it waits for.
     pub(in crate::world) fn spring_ambush(&mut self, machine: MachineId, action: &DiskAction) {
         let Some(ambush) =
             self.cluster[machine].trouble.ambush.as_mut().filter(|ambush| ambush.moment.has_come(action))

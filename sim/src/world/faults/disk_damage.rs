@@ -1,4 +1,4 @@
-//! Disks that do not keep what they promised, and members that refuse to start on them.
+//! Injects disk corruption, and checks that a member refuses to start or enters repair only if its disk was corrupted.
 
 use detcd_core::HaltReason;
 

@@ -1,4 +1,4 @@
-//! A fault counts if it has met something: a message, an operation of a disk, a member that was up.
+//! Decides whether a fault had an effect. It is counted only if it hit a message, a disk operation or a running member.
 
 use super::nemesis::Struck;
 use crate::machine::MachineId;

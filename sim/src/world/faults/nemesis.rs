@@ -1,4 +1,4 @@
-//! Faults strike, and end.
+//! The nemesis: applies each fault when it starts, and reverts it when it ends.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::world::event::Event;
 
 const MS: u64 = 1_000_000;
 
-/// What a fault does while it lasts, to be undone when it ends.
+/// The effect of an active fault, which is reverted when the fault ends.
 #[derive(Debug)]
 pub(in crate::world) enum Struck {
     Links(Partition),
@@ -37,7 +37,7 @@ pub(in crate::world) enum Struck {
     Clients(MachineId),
 }
 
-/// The faults that are on.
+/// The state of all active faults.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Nemesis {
     /// What each fault of the plan does at present.

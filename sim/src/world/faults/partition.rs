@@ -1,4 +1,4 @@
-//! Which links a partition cuts, and how it opens and closes when it flaps.
+//! Network partitions: which links each kind cuts, and flapping.
 
 use super::nemesis::Struck;
 use crate::faults::Episode;
@@ -9,7 +9,7 @@ use crate::weather::{below, nth, permille};
 use crate::world::World;
 use crate::world::event::Event;
 
-/// What a partition does while it lasts.
+/// The state of an active partition.
 #[derive(Debug)]
 pub(in crate::world) struct Partition {
     links: Vec<(MachineId, MachineId)>,

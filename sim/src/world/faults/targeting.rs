@@ -1,8 +1,8 @@
-//! Whom faults strike, and those that wait for each other.
+//! Resolves the targets of faults, and sequences faults that are triggered by other faults.
 //!
-//! A planned fault that has to do with others, or with several members, is a *round*. When it starts it chooses its
-//! members, and deals them blows: faults of their own, which are added to the plan. A round that finds nobody has all
-//! its moments at once, and one whose forerunner was taken out of the run comes at its earliest time.
+//! A planned fault that refers to other faults, or targets several members, is a *round*. When a round starts, it
+//! chooses its members and appends one concrete fault for each of them to the plan. A round that finds no target
+//! starts, ends and recovers at once. A round whose trigger was removed from the run starts at its earliest time.
 
 use std::collections::BTreeMap;
 

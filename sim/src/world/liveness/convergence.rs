@@ -1,4 +1,5 @@
-//! After the faults: a core of the cluster has to converge, and everything that was begun has to end.
+//! The `convergence` checker: after all faults have ended, the connected majority must converge, and every client
+//! operation must complete.
 
 use std::collections::VecDeque;
 

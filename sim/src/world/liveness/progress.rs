@@ -1,16 +1,18 @@
-//! While a core of the cluster holds, something is committed: liveness before all faults have ended.
+//! The `progress` checker: liveness while faults are active. As long as a connected majority exists, entries must keep
+//! being committed.
 //!
-//! What Raft with pre-vote and check-quorum promises of a network that is cut, but stays as it is (Raft thesis,
-//! sections 6.2 and 9.6; Howard and Abraham, "Raft does not guarantee liveness in the face of network faults", 2020):
-//! * A quorum of members each of which reaches each other elects a leader, or follows one outside it. Whoever cannot
-//!   hear that leader cannot disturb it: members that hear it ignore pre-votes, and nobody raises a term without a
-//!   quorum of them. A leader that reaches no quorum steps down.
-//! * Without such a quorum nothing is promised in general: the one member that reaches a quorum may lack entries that
-//!   others have, and then nobody can be elected ("constrained election" in Ng and others, "Omni-Paxos", EuroSys 2023).
-//!   But if every member reaches a quorum, the one with the newest log does, and can be elected: a ring of five.
+//! Raft with PreVote and CheckQuorum guarantees the following under a stable partition (Raft thesis, sections 6.2 and
+//! 9.6; Howard and Abraham, "Raft does not guarantee liveness in the face of network faults", 2020):
+//! * A fully connected quorum elects a leader, or follows a leader outside of it. A member that cannot hear that leader
+//!   cannot disrupt it, because members that do hear it ignore pre-votes, and no member raises its term without a
+//!   quorum of pre-votes. A leader that cannot reach a quorum steps down.
+//! * Without such a quorum there is no guarantee in general. The only member that reaches a quorum may lack entries
+//!   that others have, and then no member can be elected ("constrained election" in Ng and others, "Omni-Paxos",
+//!   EuroSys 2023). But if every member reaches a quorum, as in a ring of five, then the member with the newest log
+//!   does, and it can be elected.
 //!
-//! So progress is judged while the members that are up form one of these two, no other fault is at work, and clients
-//! reach all of them. Links with one direction count as cut.
+//! So progress is checked only while the running members form one of these two topologies, no other fault is active,
+//! and clients can reach all of them. A link that works in only one direction counts as cut.
 
 use detcd_core::types::LogIndex;
 
@@ -27,7 +29,7 @@ const MS: u64 = 1_000_000;
 /// Below this many operations a second, among them puts, there may be nothing to commit.
 const OPS_PER_SECOND_MIN: u64 = 20;
 
-/// What has been committed, and since when something has to be.
+/// The newest commit index, and since when progress has been required.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Progress {
     pub newest: LogIndex,
@@ -71,7 +73,8 @@ impl Progress {
     }
 }
 
-/// A leader steps down and another one is elected, in several attempts; and clients go elsewhere.
+/// Returns how long commits may stall: long enough for a leader to step down, for several election attempts, and for
+/// clients to fail over.
 fn patience_ns(plan: &Plan) -> u64 {
     let election_ns = detcd_core::time::nanos(plan.nodes[MachineId::at(0)].election_timeout);
     5_000 * MS + 10 * election_ns + 2 * plan.workload.timeout_ns

@@ -1,7 +1,7 @@
-//! Lock workers that look on: they ask an election service who owns a lock, once or to be told all the time.
+//! Lock workers that only query the leader of an election, with `Leader` or `Observe`.
 //!
-//! That changes nothing, so who gets no answer just goes on. Who observes when everything has its end, stays until the
-//! run is over: it has to know the owner then.
+//! These calls change nothing, so a worker that gets no response simply continues. A worker that is observing when the
+//! faults end keeps its stream open until the run is over, and must know the current leader by then.
 
 use detcd_core::api::Status;
 use detcd_core::proto::v3electionpb::{LeaderRequest, LeaderResponse};

@@ -1,5 +1,5 @@
-//! The member's side of the lock service: it holds conversations over calls and watches of its own, as a server does
-//! beside its node, and takes back what those leave behind who go away.
+//! The server side of the Lock and Election services. Like the real server, it serves each call (a *conversation*) with
+//! requests and watches on its own node, and deletes the keys of clients that have disconnected.
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::locks::{Ask, Conversation, Left, undo_may_succeed_later};

@@ -1,4 +1,4 @@
-//! What a member remembers of the conversations that it holds for the clients of its Lock and Election services.
+//! The state that a member keeps for each Lock or Election call (a *conversation*) that it is serving.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,7 +26,7 @@ pub(in crate::world) fn client_of(number: u64) -> ClientId {
     ClientId(FIRST_CLIENT + u32::try_from(number - FIRST_SESSION).expect("a number of a session"))
 }
 
-/// All that a member holds, by number, and whose its calls and its watches are. They die with its process.
+/// A member's conversations by ID, and the node calls and watch streams that belong to them. A crash loses them.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Conversations {
     pub held: BTreeMap<u64, Talk>,
@@ -41,7 +41,7 @@ impl Conversations {
     }
 }
 
-/// One conversation.
+/// The state of one conversation.
 #[derive(Debug)]
 pub(in crate::world) struct Talk {
     pub worker: u32,

@@ -1,8 +1,7 @@
-//! Lock workers that ask a member's Lock service for a lock, or its Election service for the same key, and what they
-//! make of its answer, if there is one.
+//! Lock workers that acquire locks through a member's Lock or Election service, and how they handle the reply.
 //!
-//! Who gets none does not know whether it owns the lock, nor what the member still does for it. So it never asks for a
-//! lock with the same lease again: it ends its session.
+//! A worker that gets no reply knows neither whether it owns the lock nor whether the member is still working on the
+//! call. So it ends its session instead of requesting a lock with the same lease again.
 
 use bytes::Bytes;
 use detcd_core::api::Status;
@@ -74,7 +73,7 @@ impl ClientSide<'_, '_> {
         self.ask_lock_service(worker, number, asked, patience_ns);
     }
 
-    /// The worker asks some member's service for something, and is impatient after a while.
+    /// Sends a request to the Lock or Election service of a random member, and starts the timeout.
     pub(in crate::world) fn ask_lock_service(&mut self, worker: u32, number: u64, asked: LockAsked, patience_ns: u64) {
         let (client, _) = self.clients_of(worker);
         let now = self.run.now();

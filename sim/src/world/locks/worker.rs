@@ -1,4 +1,4 @@
-//! Lock workers at work: what a process does with the answers that it gets, when it stands still, and how it ends.
+//! The state machine of a lock worker: sessions, keepalives, the client-side lock recipe, fenced writes and pauses.
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! What a lock worker knows: its session, and how far it is with a lock.
+//! The state of a lock worker: its session, and its progress in acquiring or releasing a lock.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::machine::MachineId;
 use crate::workload::locks::{LooksOn, Mutex, Round, STEPS_MAX};
 use crate::workload::padded;
 
-/// One process that takes locks. It has two connections: one for its requests, one that keeps its session alive.
+/// A process that acquires locks. It has one connection for its requests and one for keepalives.
 #[derive(Debug, Default)]
 pub(in crate::world) struct LockWorker {
     /// Sessions that are due, by their places in the plan's list of operations.
@@ -32,7 +32,7 @@ impl LockWorker {
     }
 }
 
-/// A session, from the request for its lease to the end of the process that has it.
+/// A session, from the request for its lease until the worker's process ends.
 #[derive(Debug)]
 pub(in crate::world) struct LockSession {
     /// The number of its operation; those that it does are numbered from there on.
@@ -67,7 +67,7 @@ pub(in crate::world) struct LockSession {
     pub lock_lease: Option<i64>,
 }
 
-/// How far a session is.
+/// The step that a session is in.
 #[derive(Clone, Debug)]
 pub(in crate::world) enum Stage {
     /// It waits for its lease.
@@ -98,7 +98,7 @@ pub(in crate::world) enum Stage {
     Revoking,
 }
 
-/// One lock of a session.
+/// One attempt of a session to acquire or observe a lock.
 #[derive(Clone, Debug)]
 pub(in crate::world) struct Turn {
     pub mutex: Mutex,
@@ -109,7 +109,7 @@ pub(in crate::world) struct Turn {
     pub elected: Option<Box<LeaderKey>>,
 }
 
-/// A request to a lock service that is under way.
+/// A Lock or Election request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::world) struct Asked {
     /// The conversation's number.
@@ -123,7 +123,7 @@ pub(in crate::world) struct Asked {
     pub is_broken: bool,
 }
 
-/// What an owner still does.
+/// How long the owner still holds the lock, and how many writes it has left.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::world) struct Keeps {
     pub until: u64,

@@ -1,6 +1,6 @@
-//! The same question answered by search: is there an order of the operations that explains everything?
+//! A brute-force oracle for the checker: it searches for an order of the operations that explains all responses.
 //!
-//! Shares nothing with the checker but the history. Only for few operations.
+//! It shares only the history format with the checker, and is feasible only for a few operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

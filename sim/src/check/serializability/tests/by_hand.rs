@@ -1,4 +1,4 @@
-//! Small histories, each about one rule.
+//! Small example histories, each of which tests one rule.
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response, Status};

@@ -1,5 +1,5 @@
-//! An etcd as naive as it gets: every state is kept whole, every rule is the contract's (sections 1.1 and 1.3), and
-//! nothing is shared with the checker or the core. Sorts are by key only.
+//! A naive model of etcd for the brute-force oracle. It keeps a full copy of every state, follows the contract
+//! (sections 1.1 and 1.3), and shares no code with the checker or the core. It only sorts by key.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,11 @@
-//! What faults do to a machine at present: they keep it down, or let it stand still.
+//! The faults that currently keep a machine's member down or paused.
 
 use std::collections::VecDeque;
 
 use crate::world::event::Event;
 use crate::world::faults::crash_trigger::Ambush;
 
-/// The faults on a machine, by what they do.
+/// The active crash and pause faults of one machine.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Trouble {
     /// How many keep its member paused.

@@ -1,4 +1,4 @@
-//! A machine's disk with its weather: how long it takes for what it does, and how faults have damaged it.
+//! The timing of a machine's disk, and the faults and corruption that affect it.
 
 use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError};
@@ -8,7 +8,7 @@ use crate::machine::MachineId;
 use crate::plan::DiskOdds;
 use crate::weather::{Domain, Position, Weather, below, nth, permille};
 
-/// A disk in a machine.
+/// A simulated disk together with its latency model and fault state.
 #[derive(Debug)]
 pub(in crate::world) struct Drive {
     pub disk: Disk,
@@ -26,7 +26,7 @@ pub(in crate::world) struct Drive {
     pub met: Met,
 }
 
-/// How much there was for faults to meet.
+/// Counters of disk activity, which show whether a disk fault had any effect.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Met {
     pub actions: u64,
@@ -36,7 +36,7 @@ pub(in crate::world) struct Met {
     pub errors: u64,
 }
 
-/// What a disk lost of what it had promised to keep, and what came of that.
+/// The corruption that was injected into a disk, and how the member reacted to it.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Damages {
     /// The files that are damaged beyond what a crash does.

@@ -1,4 +1,4 @@
-//! One machine, in groups: its clock, its disk, the member that runs on it, whom that serves, and what faults do to it.
+//! One simulated machine: its clock, disk, member process, client connections and active faults.
 
 mod active_faults;
 mod disk;

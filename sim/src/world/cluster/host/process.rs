@@ -1,4 +1,4 @@
-//! A member's process: its lives, and how the member stands in the present one.
+//! A member's process: its incarnations, and its status in the current one.
 
 use detcd_core::types::Revision;
 use detcd_core::{Node, NodeStatus, Phase, StoreView};

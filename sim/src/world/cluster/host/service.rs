@@ -1,4 +1,4 @@
-//! What a member does for its clients: their calls, their streams, and the conversations about locks.
+//! A member's client connections: pending calls, watch streams, and Lock and Election calls.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use detcd_core::types::{CallId, StreamId};
 
 use crate::world::locks::server_state::Conversations;
 
-/// Who waits for the answer to a call.
+/// The client that waits for the response to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) struct Caller {
     pub client: u32,
@@ -17,7 +17,7 @@ pub(in crate::world) struct Caller {
     pub arrived_at: u64,
 }
 
-/// The clients' business with the member on a machine, in its present life.
+/// The client connections of a member's current incarnation.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Service {
     /// Those that it has not answered yet.

@@ -1,6 +1,6 @@
-//! When a member is woken: as early as it asked for, unless faults make its machine late.
+//! A member's wake-up timer. It fires when the node asked for it, unless a `late-wakeups` fault delays it.
 
-/// The wake-ups of a member. Planned ones cannot be taken back, so that only the newest counts.
+/// The wake-up timer of a member. Scheduled events cannot be canceled, so a token identifies the valid one.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Wakeups {
     /// When one is planned, and which of the planned ones counts.
