@@ -92,7 +92,7 @@ pub struct NoMachine;
 
 impl fmt::Display for NoMachine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("machines are m1, m2 and so on")
+        f.write_str("expected a machine name such as m1 or m2")
     }
 }
 

@@ -22,13 +22,16 @@ impl Scenario {
     pub(super) fn check(&self) -> Result<(), Broken> {
         let name_ok = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if self.name.is_empty() || !self.name.chars().all(name_ok) {
-            return Err(("name", "`name` takes lower case letters, digits and hyphens".into()));
+            return Err(("name", "`name` must consist of lowercase letters, digits and hyphens".into()));
         }
         if self.nodes.min < 1 || self.nodes.max > NODES_MAX {
-            return Err(("nodes", format!("`nodes` takes 1 to {NODES_MAX}")));
+            return Err(("nodes", format!("`nodes` must be between 1 and {NODES_MAX}")));
         }
         if self.only.as_ref().is_some_and(|only| only.until_ms <= only.from_ms || only.until_ms > HOUR_MS + DAY_MS) {
-            return Err(("until_ms", format!("`until_ms` takes more than `from_ms`, up to {}", HOUR_MS + DAY_MS)));
+            return Err((
+                "until_ms",
+                format!("`until_ms` must be greater than `from_ms` and at most {}", HOUR_MS + DAY_MS),
+            ));
         }
         check(self.phases.fields())?;
         check(self.users.iter().flat_map(UserSpec::fields))?;
@@ -44,13 +47,16 @@ impl Scenario {
         let (begins, ends) = (self.phases.warmup_ms.max, self.phases.faults_ms.max);
         let rate = self.workload.as_ref().map_or(0, |workload| workload.ops_per_second.max);
         if rate.saturating_mul(begins + ends) / 1_000 > OPS_MAX {
-            return Err(("ops_per_second", format!("`ops_per_second` takes at most {OPS_MAX} operations in all")));
+            return Err((
+                "ops_per_second",
+                format!("`ops_per_second` is too high: a run has at most {OPS_MAX} operations"),
+            ));
         }
         for fault in self.faults.iter().flatten() {
             fault.check()?;
             let end_ms = self.phases.faults_ms.max;
             if fault.at_ms.iter().flatten().any(|at_ms| *at_ms >= end_ms) {
-                return Err(("at_ms", format!("`at_ms` takes times before the end of faults, at {end_ms}")));
+                return Err(("at_ms", format!("`at_ms` must be before the end of the fault phase ({end_ms} ms)")));
             }
         }
         self.check_names()
@@ -63,19 +69,22 @@ impl Scenario {
         let exists = |group: &Group| matches!(group, Group::Machine(machine) if machine.number() <= machines);
         for (name, rack) in &self.racks {
             if !is_name(name) || !rack.iter().all(|word| Group::parse(word).as_ref().is_some_and(exists)) {
-                return Err(("racks", format!("rack `{name}` takes a name of its own, and some of m1 to m{machines}")));
+                return Err((
+                    "racks",
+                    format!("rack `{name}` must have a valid, unreserved name and list only m1 to m{machines}"),
+                ));
             }
         }
         let mut names: Vec<&str> = self.racks.keys().map(String::as_str).collect();
         for fault in self.faults.iter().flatten() {
             if let Some(after) = fault.after.as_ref().filter(|it| !names[self.racks.len()..].contains(&&*it.fault)) {
-                return Err(("after", format!("no fault above this one has the name `{}`", after.fault)));
+                return Err(("after", format!("no fault above this one is named `{}`", after.fault)));
             }
             match fault.name.as_deref() {
                 Some(name) if !is_name(name) || names.contains(&name) => {
                     return Err((
                         "name",
-                        format!("`{name}` is taken, or not of lower case letters, digits and hyphens"),
+                        format!("name `{name}` is taken, or is not made of lowercase letters, digits and hyphens"),
                     ));
                 }
                 name => names.extend(name),
@@ -105,13 +114,13 @@ impl KnobSpec {
         let heartbeat = self.heartbeat_interval_ms.unwrap_or(Span::fixed(100));
         if self.election_timeout_ms.unwrap_or(Span::fixed(1_000)).min <= heartbeat.max {
             let (field, what) = match self.election_timeout_ms {
-                Some(_) => ("election_timeout_ms", "more than the heartbeat interval"),
+                Some(_) => ("election_timeout_ms", "greater than the heartbeat interval"),
                 None => ("heartbeat_interval_ms", "less than the election timeout"),
             };
-            return Err((field, format!("`{field}` takes {what}")));
+            return Err((field, format!("`{field}` must be {what}")));
         }
         if self.auto_compaction_revisions.is_some() && self.auto_compaction_ms.is_none() {
-            let what = "`auto_compaction_revisions` takes effect with `auto_compaction_ms`, which says how often";
+            let what = "`auto_compaction_revisions` requires `auto_compaction_ms`, which sets the interval";
             return Err(("auto_compaction_revisions", what.into()));
         }
         Ok(())

@@ -197,13 +197,15 @@ impl FaultSpec {
         let name = self.kind.name();
         let is_of_all = matches!(self.kind, Ring | PowerLoss | Loss | Delay);
         if is_of_all && ![Group::Any, Group::Leader, Group::Follower].map(Place::one_of).contains(&self.place) {
-            return Err(("place", format!("fault `{name}` befalls all members, and takes no `place`")));
+            return Err(("place", format!("fault `{name}` affects all members, so it takes no `place`")));
         }
         let takes_to = self.kind.cuts_links() && !is_of_all;
         for (field, place, takes) in [("to", &self.to, takes_to), ("via", &self.via, self.kind == Bridge)] {
             match place {
                 Some(_) if !takes => return Err((field, format!("fault `{name}` takes no `{field}`"))),
-                Some(place) if place.count == Count::Each => return Err((field, "only `place` takes `each`".into())),
+                Some(place) if place.count == Count::Each => {
+                    return Err((field, "`each` is only allowed in `place`".into()));
+                }
                 _ => {}
             }
         }
@@ -217,15 +219,15 @@ impl FaultSpec {
         if self.after.is_some() && (self.per_minute.is_some() || self.at_ms.as_ref().is_some_and(|at| at.len() != 1)) {
             return Err((
                 "after",
-                "with `after`, a fault takes no `per_minute`, and one time in `at_ms` at most".into(),
+                "a fault with `after` cannot have `per_minute`, and `at_ms` must be one delay if it is set".into(),
             ));
         }
         if self.after.is_none() && self.per_minute.is_some() == self.at_ms.is_some() {
-            return Err(("kind", format!("fault `{name}` takes either `per_minute` or `at_ms`")));
+            return Err(("kind", format!("fault `{name}` requires exactly one of `per_minute` and `at_ms`")));
         }
         match (self.kind.is_instant(), &self.duration_ms) {
             (true, Some(_)) => return Err(("duration_ms", format!("fault `{name}` takes no `duration_ms`"))),
-            (false, None) => return Err(("kind", format!("fault `{name}` takes a `duration_ms`"))),
+            (false, None) => return Err(("kind", format!("fault `{name}` requires `duration_ms`"))),
             _ => {}
         }
         if let Some(flap_ms) = &self.flap_ms {
@@ -233,14 +235,14 @@ impl FaultSpec {
                 return Err(("flap_ms", format!("fault `{name}` takes no `flap_ms`")));
             }
             if flap_ms.min < 1 {
-                return Err(("flap_ms", "`flap_ms` takes 1 or more".into()));
+                return Err(("flap_ms", "`flap_ms` must be at least 1".into()));
             }
         }
         if self.per_minute.is_some_and(|span| span.max > PER_MINUTE_MAX) {
-            return Err(("per_minute", format!("`per_minute` takes 0 to {PER_MINUTE_MAX}")));
+            return Err(("per_minute", format!("`per_minute` must be between 0 and {PER_MINUTE_MAX}")));
         }
         if self.duration_ms.is_some_and(|span| span.max > DURATION_MS_MAX) {
-            return Err(("duration_ms", format!("`duration_ms` takes 0 to {DURATION_MS_MAX}")));
+            return Err(("duration_ms", format!("`duration_ms` must be between 0 and {DURATION_MS_MAX}")));
         }
         match (self.kind.strengths(), &self.strength) {
             (None, None) => Ok(()),
@@ -248,7 +250,7 @@ impl FaultSpec {
             (Some(takes), Some(span)) if takes.contains(&span.min) && takes.contains(&span.max) => Ok(()),
             (Some(takes), _) => {
                 let (least, most) = takes.into_inner();
-                Err(("strength", format!("fault `{name}` takes a `strength` of {least} to {most}")))
+                Err(("strength", format!("fault `{name}` requires a `strength` between {least} and {most}")))
             }
         }
     }

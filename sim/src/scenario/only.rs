@@ -27,5 +27,7 @@ fn quote<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, S::Error> {
 }
 
 fn unquote<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    String::deserialize(deserializer)?.parse().map_err(|_| serde::de::Error::custom("a seed is a number in quotes"))
+    String::deserialize(deserializer)?
+        .parse()
+        .map_err(|_| serde::de::Error::custom("`seed` must be an unsigned integer in quotes"))
 }

@@ -91,7 +91,8 @@ impl TryFrom<String> for Place {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Place, Self::Error> {
-        const FORM: &str = "a place is like `leader`, `m2`, `any but m1, m3`, `all followers` or `each member`";
+        const FORM: &str =
+            "expected a target such as `leader`, `m2`, `any but m1, m3`, `all followers` or `each member`";
         let words: Vec<&str> = text.split([' ', ',']).filter(|word| !word.is_empty()).collect();
         let (count, words) = match &words[..] {
             ["all", rest @ ..] => (Count::All, rest),
@@ -144,7 +145,10 @@ impl TryFrom<String> for After {
     fn try_from(text: String) -> Result<After, Self::Error> {
         let (fault, words) = text.split_once(' ').unwrap_or_default();
         let cue = CUES.iter().find(|(_, said)| *said == words.trim()).map(|(cue, _)| *cue);
-        Ok(After { fault: fault.into(), cue: cue.ok_or("`after` takes `NAME starts`, `NAME ends` or `NAME is back`")? })
+        Ok(After {
+            fault: fault.into(),
+            cue: cue.ok_or("`after` must be `NAME starts`, `NAME ends` or `NAME is back`")?,
+        })
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) fn check(fields: impl IntoIterator<Item = Field>) -> Result<(), Broke
         if let (Some(span), Some(takes)) = (span, &takes)
             && !(takes.contains(&span.min) && takes.contains(&span.max))
         {
-            return Err((name, format!("`{name}` takes {} to {}", takes.start(), takes.end())));
+            return Err((name, format!("`{name}` must be between {} and {}", takes.start(), takes.end())));
         }
     }
     Ok(())

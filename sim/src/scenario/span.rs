@@ -26,7 +26,7 @@ impl Span {
     /// # Panics
     /// If `min` is greater than `max`.
     pub const fn new(min: u64, max: u64) -> Span {
-        assert!(min <= max, "a span goes upwards");
+        assert!(min <= max, "min must not be greater than max");
         Span { min, max }
     }
 
@@ -70,7 +70,7 @@ impl<'de> Visitor<'de> for SpanVisitor {
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<Span, E> {
-        u64::try_from(value).map(Span::fixed).map_err(|_| E::custom("a number takes 0 or more"))
+        u64::try_from(value).map(Span::fixed).map_err(|_| E::custom("the number must not be negative"))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Span, A::Error> {
@@ -85,7 +85,7 @@ impl<'de> Visitor<'de> for SpanVisitor {
         let min = min.ok_or_else(|| A::Error::missing_field("min"))?;
         let max = max.ok_or_else(|| A::Error::missing_field("max"))?;
         if min > max {
-            return Err(A::Error::custom("`min` takes at most what `max` has"));
+            return Err(A::Error::custom("`min` must not be greater than `max`"));
         }
         Ok(Span { min, max })
     }

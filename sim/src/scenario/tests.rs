@@ -76,15 +76,15 @@ fn an_unknown_fault_is_refused_with_line_and_choices() {
 #[test]
 fn numbers_out_of_range_are_refused_with_their_range() {
     let nodes = |what: &str| error(&GOOD.replace("{ min = 3, max = 5 }", what));
-    assert_eq!(nodes("0"), "bad.toml:4: `nodes` takes 1 to 7");
-    assert_eq!(nodes("8"), "bad.toml:4: `nodes` takes 1 to 7");
-    assert_eq!(nodes("-1"), "bad.toml:4: a number takes 0 or more");
-    assert_eq!(nodes("{ min = 5, max = 3 }"), "bad.toml:4: `min` takes at most what `max` has");
+    assert_eq!(nodes("0"), "bad.toml:4: `nodes` must be between 1 and 7");
+    assert_eq!(nodes("8"), "bad.toml:4: `nodes` must be between 1 and 7");
+    assert_eq!(nodes("-1"), "bad.toml:4: the number must not be negative");
+    assert_eq!(nodes("{ min = 5, max = 3 }"), "bad.toml:4: `min` must not be greater than `max`");
     let text = nodes("\"three\"");
     assert!(text.ends_with("expected a whole number, or { min = A, max = B }"), "{text}");
     assert_eq!(
         error(&GOOD.replace("strength = 300", "strength = 3000")),
-        "bad.toml:26: fault `loss` takes a `strength` of 1 to 1000"
+        "bad.toml:26: fault `loss` requires a `strength` between 1 and 1000"
     );
 }
 
@@ -94,33 +94,36 @@ fn numbers_that_no_run_comes_to_its_end_with_are_refused() {
         let line = error(&format!("name = \"a\"\nwhy = \"b\"\nnodes = 3\n{lines}\n"));
         assert_eq!(line, format!("bad.toml:{}: {what}", 3 + lines.lines().count()));
     };
-    wrong("[knobs]\nheartbeat_interval_ms = 0", "`heartbeat_interval_ms` takes 1 to 60000");
-    wrong("[knobs]\nheartbeat_interval_ms = 60000", "`heartbeat_interval_ms` takes less than the election timeout");
+    wrong("[knobs]\nheartbeat_interval_ms = 0", "`heartbeat_interval_ms` must be between 1 and 60000");
+    wrong("[knobs]\nheartbeat_interval_ms = 60000", "`heartbeat_interval_ms` must be less than the election timeout");
     wrong(
         "[phases]\nfaults_ms = 3600000\n[workload]\nops_per_second = 100000",
-        "`ops_per_second` takes at most 10000000 operations in all",
+        "`ops_per_second` is too high: a run has at most 10000000 operations",
     );
-    wrong("[knobs]\nappends_in_flight_max = 0", "`appends_in_flight_max` takes 1 to 1000000");
-    wrong("[knobs]\nlog_bytes_max = 0", "`log_bytes_max` takes 1 to 18446744073709551615");
+    wrong("[knobs]\nappends_in_flight_max = 0", "`appends_in_flight_max` must be between 1 and 1000000");
+    wrong("[knobs]\nlog_bytes_max = 0", "`log_bytes_max` must be between 1 and 18446744073709551615");
     wrong(
         "[knobs]\nheartbeat_interval_ms = 100\nelection_timeout_ms = 100",
-        "`election_timeout_ms` takes more than the heartbeat interval",
+        "`election_timeout_ms` must be greater than the heartbeat interval",
     );
-    wrong("[phases]\nfaults_ms = 18446744073709551615", "`faults_ms` takes 1 to 86400000");
-    wrong("[network]\nloss_permille = 2000", "`loss_permille` takes 0 to 1000");
-    wrong("[workload]\nvalue_bytes = 9223372036854775807", "`value_bytes` takes 0 to 1048576");
-    wrong("[workload]\nops_per_second = 9223372036854775807", "`ops_per_second` takes 0 to 1000000");
-    wrong("[[faults]]\nkind = \"pause\"\nduration_ms = 1\nper_minute = 5000000", "`per_minute` takes 0 to 6000");
+    wrong("[phases]\nfaults_ms = 18446744073709551615", "`faults_ms` must be between 1 and 86400000");
+    wrong("[network]\nloss_permille = 2000", "`loss_permille` must be between 0 and 1000");
+    wrong("[workload]\nvalue_bytes = 9223372036854775807", "`value_bytes` must be between 0 and 1048576");
+    wrong("[workload]\nops_per_second = 9223372036854775807", "`ops_per_second` must be between 0 and 1000000");
+    wrong(
+        "[[faults]]\nkind = \"pause\"\nduration_ms = 1\nper_minute = 5000000",
+        "`per_minute` must be between 0 and 6000",
+    );
     wrong(
         "[[faults]]\nkind = \"pause\"\nduration_ms = 1\nat_ms = [30000]",
-        "`at_ms` takes times before the end of faults, at 30000",
+        "`at_ms` must be before the end of the fault phase (30000 ms)",
     );
 }
 
 #[test]
 fn a_fault_needs_a_rate_or_times_and_not_both() {
     let line = error(&GOOD.replace("per_minute = 12\n", ""));
-    assert!(line.ends_with("fault `isolate` takes either `per_minute` or `at_ms`"), "{line}");
+    assert!(line.ends_with("fault `isolate` requires exactly one of `per_minute` and `at_ms`"), "{line}");
 }
 
 #[test]
@@ -132,10 +135,10 @@ fn a_fault_takes_a_duration_unless_it_is_over_at_once_and_flaps_only_if_it_cuts_
         let line = error(&fault(lines));
         assert!(line.ends_with(what), "{line}");
     };
-    wrong("kind = \"pause\"", "fault `pause` takes a `duration_ms`");
+    wrong("kind = \"pause\"", "fault `pause` requires `duration_ms`");
     wrong("kind = \"clock-step\"\nstrength = 1\nduration_ms = 1", "fault `clock-step` takes no `duration_ms`");
     wrong("kind = \"pause\"\nduration_ms = 9\nflap_ms = 3", "fault `pause` takes no `flap_ms`");
-    wrong("kind = \"split\"\nduration_ms = 9\nflap_ms = 0", "`flap_ms` takes 1 or more");
+    wrong("kind = \"split\"\nduration_ms = 9\nflap_ms = 0", "`flap_ms` must be at least 1");
 }
 
 #[test]
@@ -157,9 +160,9 @@ fn lock_workers_are_left_out_unless_they_are_asked_for_and_their_numbers_have_ra
     let workers = read("[workload.locks]\nworkers = { min = 1, max = 9 }").expect("asked for").workers;
     assert_eq!(workers, Span::new(1, 9));
     let wrong = |locks: &str| error(&text(&format!("[workload.locks]\n{locks}")));
-    assert!(wrong("workers = 101").ends_with("`workers` takes 0 to 100"));
-    assert!(wrong("locks = 0").ends_with("`locks` takes 1 to 100"));
-    assert!(wrong("pause_permille = 1001").ends_with("`pause_permille` takes 0 to 1000"));
-    assert!(wrong("service_permille = 1001").ends_with("`service_permille` takes 0 to 1000"));
+    assert!(wrong("workers = 101").ends_with("`workers` must be between 0 and 100"));
+    assert!(wrong("locks = 0").ends_with("`locks` must be between 1 and 100"));
+    assert!(wrong("pause_permille = 1001").ends_with("`pause_permille` must be between 0 and 1000"));
+    assert!(wrong("service_permille = 1001").ends_with("`service_permille` must be between 0 and 1000"));
     assert!(wrong("ttl = 3").contains("unknown field `ttl`"));
 }
