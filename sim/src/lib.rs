@@ -40,3 +40,4 @@ mod world;
 pub use report::{RunReport, TraceLine, Verdict};
 pub use run::{RunOptions, run, run_observed, run_traced, run_unjudged};
 pub use scenario::Scenario;
+pub use weather as prng;

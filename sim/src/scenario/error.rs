@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+/// The fields that a scenario may spell differently, each with its alias.
+const ALIASES: [(&str, &str); 2] =
+    [("guests_permille", "non_root_permille"), ("seeking_permille", "auto_promote_permille")];
+
 /// An error in a scenario file. It is displayed as `file:line: message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScenarioError {
@@ -23,13 +27,19 @@ impl ScenarioError {
 
     /// Creates the error for an invalid value of `field`, and finds the line of that field in `text`.
     pub(super) fn of_field(file: &str, text: &str, field: &str, what: String) -> ScenarioError {
-        let names_field = |line: &str| {
+        let names_field = |line: &str, field: &str| {
             let rest = line.trim_start_matches([' ', '\t', '[']).strip_prefix(field).unwrap_or("x");
             rest.trim_start().starts_with(['=', ']'])
         };
+        // If the file uses an alias, so does the error.
+        let is_used = |alias: &str| text.lines().any(|line| names_field(line, alias));
+        let (field, what) = match ALIASES.into_iter().find(|(name, alias)| *name == field && is_used(alias)) {
+            Some((name, alias)) => (alias, what.replace(name, alias)),
+            None => (field, what),
+        };
         // Each fault may have the field: it is rather the one with the word that is quoted.
         let quoted = what.split('`').nth(1).unwrap_or_default();
-        let lines = text.lines().zip(1..).filter(|(line, _)| names_field(line));
+        let lines = text.lines().zip(1..).filter(|(line, _)| names_field(line, field));
         let line = lines.min_by_key(|(line, _)| !line.contains(quoted)).map_or(1, |(_, number)| number);
         ScenarioError { file: file.into(), line, what }
     }

@@ -115,7 +115,7 @@ section! {
         /// Out of 1,000 members that join, how many are added as learners.
         learners_permille: u32 = 500, 0..=1_000;
         /// Out of 1,000 learners, how many request their own promotion. Alias: `auto_promote_permille`.
-        seeking_permille: u32 = 300, 0..=1_000;
+        seeking_permille or "auto_promote_permille": u32 = 300, 0..=1_000;
         /// How long a member must have been connected for the leader to consider it healthy when it checks a membership
         /// change.
         healthy_after_ms: Span = Span::new(0, 5_000), 0..=HOUR_MS;
@@ -136,7 +136,7 @@ section! {
         logins_per_minute: Span = Span::new(30, 200), 0..=6_000;
         /// Out of 1,000 operations, how many are not sent as root. They carry a token or certificate that is valid,
         /// stale or forged, or no credentials. Alias: `non_root_permille`.
-        guests_permille: Span = Span::new(200, 700), 0..=1_000;
+        guests_permille or "non_root_permille": Span = Span::new(200, 700), 0..=1_000;
         /// How long an unused simple token stays valid.
         token_ttl_ms: Span = Span::new(1_000, 12_000), 1..=DAY_MS;
     }

@@ -84,19 +84,24 @@ impl Value for Option<LockSpec> {
     }
 }
 
-/// Makes the type of a section from its table: `field: its type = what it is when it is left out, what it takes;`.
+/// Defines the struct of a section from a table whose lines are `field: Type = default, valid range;`.
+///
+/// `field or "alias": ...` lets the parser accept a second name. List it in `ALIASES` in `error.rs`, too.
 macro_rules! section {
     (
         $(#[$about:meta])*
         pub struct $Section:ident {
-            $($(#[doc = $means:literal])+ $field:ident: $Type:ty = $usual:expr $(, $takes:expr)?;)+
+            $(
+                $(#[doc = $means:literal])+
+                $field:ident $(or $alias:literal)?: $Type:ty = $usual:expr $(, $takes:expr)?;
+            )+
         }
     ) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
         #[serde(deny_unknown_fields, default)]
         pub struct $Section {
-            $($(#[doc = $means])+ pub $field: $Type,)+
+            $($(#[doc = $means])+ $(#[serde(alias = $alias)])? pub $field: $Type,)+
         }
 
         impl Default for $Section {

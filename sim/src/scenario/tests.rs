@@ -166,3 +166,22 @@ fn lock_workers_are_left_out_unless_they_are_asked_for_and_their_numbers_have_ra
     assert!(wrong("service_permille = 1001").ends_with("`service_permille` must be between 0 and 1000"));
     assert!(wrong("ttl = 3").contains("unknown field `ttl`"));
 }
+
+#[test]
+fn an_alias_is_read_like_its_field_and_written_under_the_released_name() {
+    for (section, name, alias) in
+        [("users", "guests_permille", "non_root_permille"), ("members", "seeking_permille", "auto_promote_permille")]
+    {
+        let text = |lines: String| format!("name = \"a\"\nwhy = \"b\"\nnodes = 3\n[{section}]\n{lines}\n");
+        let read = |field: &str| Scenario::parse("good.toml", &text(format!("{field} = 123"))).expect("good");
+        assert_eq!(read(alias), read(name));
+        let written = toml::to_string(&read(alias)).expect("writable");
+        assert!(written.contains(&format!("{name} = 123")) && !written.contains(alias), "{written}");
+        for field in [name, alias] {
+            let line = error(&text(format!("{field} = 1001")));
+            assert_eq!(line, format!("bad.toml:5: `{field}` must be between 0 and 1000"));
+        }
+        let both = error(&text(format!("{name} = 1\n{alias} = 1")));
+        assert!(both.contains("duplicate field"), "{both}");
+    }
+}
