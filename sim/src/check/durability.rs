@@ -49,23 +49,23 @@ struct Reached {
 pub struct Durability {
     members: Members,
     configurations: Configurations,
-    /// The log of each member is durable up to here, as it says.
+    /// The durable index that each member has reported.
     durable: PerMachine<LogIndex>,
-    /// Whose disks were damaged: what they said before counts nevertheless.
+    /// Whether each member's disk was corrupted. What it reported as durable before still counts.
     damaged: PerMachine<bool>,
-    /// The term of the last entry that each member applied in this life.
+    /// The term of the last entry that each member applied in its current incarnation.
     applied_term: PerMachine<Option<Term>>,
-    /// Where each member stood after its last step.
+    /// The applied index of each member after its last step.
     applied: PerMachine<LogIndex>,
-    /// By the revision after the step.
+    /// The steps in which revisions first appeared, keyed by the store's revision after the step.
     reached: Recent<Revision, Reached>,
-    /// By index: whoever has applied it is at least at this revision.
-    acknowledged: Recent<LogIndex, Revision>,
+    /// For a log index, the acknowledged revision that a member must have once it has applied that index.
+    required_revision: Recent<LogIndex, Revision>,
     newest_leader: Term,
-    /// By the newest leader's term at the time: the newest revision acknowledged by then.
-    acknowledged_under: ByTerm<(Revision, OpId)>,
-    /// The newest revision in `acknowledged`; who has reached it lacks nothing.
-    acknowledged_max: Revision,
+    /// For a term, the newest write that was acknowledged while no later term had a leader.
+    newest_ack_by_term: ByTerm<(Revision, OpId)>,
+    /// The largest value in `required_revision`. A member that has reached it needs no lookup.
+    required_revision_max: Revision,
 }
 
 impl Durability {
@@ -80,10 +80,10 @@ impl Durability {
             applied_term: PerMachine::new(machines, |_| None),
             applied: PerMachine::new(machines, |_| LogIndex(0)),
             reached: Recent::new(WINDOW),
-            acknowledged: Recent::new(WINDOW),
+            required_revision: Recent::new(WINDOW),
             newest_leader: Term(0),
-            acknowledged_under: ByTerm::default(),
-            acknowledged_max: 0,
+            newest_ack_by_term: ByTerm::default(),
+            required_revision_max: 0,
         }
     }
 
@@ -97,7 +97,7 @@ impl Durability {
         for note in notes {
             match note {
                 Note::Applied { term, .. } | Note::Installed { term, .. } => self.applied_term[machine] = Some(*term),
-                Note::Durable { index, .. } => self.holds(machine, *index),
+                Note::Durable { index, .. } => self.record_durable(machine, *index),
                 // Where they differ, another checker says so.
                 Note::Configured { index, conf } => drop(self.configurations.learn(*index, conf)),
                 Note::Role { role: Role::Leader, term, .. } => self.newest_leader = self.newest_leader.max(*term),
@@ -107,25 +107,30 @@ impl Durability {
         if !status.phase.takes_part() {
             return Ok(());
         }
-        self.holds(machine, status.durable);
+        self.record_durable(machine, status.durable);
         let before = self.applied[machine];
         self.applied[machine] = status.applied;
         if self.reached.newest().is_none_or(|(newest, _)| *newest < revision) && revision > 1 {
             self.reached.get_or_insert(revision, Reached { first: before.next(), last: status.applied });
         }
-        self.judge_replica(machine, status, revision)
+        self.check_applied_has_acknowledged(machine, status.applied, revision)?;
+        self.check_leader_completeness(machine, status, revision)
     }
 
-    /// The member's log is durable up to here.
-    fn holds(&mut self, machine: MachineId, durable: LogIndex) {
+    /// Records the durable index that a member reports.
+    fn record_durable(&mut self, machine: MachineId, durable: LogIndex) {
         let before = if self.damaged[machine] { self.durable[machine] } else { LogIndex(0) };
         self.durable[machine] = durable.max(before);
     }
 
-    fn judge_replica(&self, machine: MachineId, status: &NodeStatus, revision: Revision) -> Result<(), String> {
-        let applied = status.applied;
-        if revision < self.acknowledged_max
-            && let Some(needed) = self.acknowledged.at_or_before(applied)
+    fn check_applied_has_acknowledged(
+        &self,
+        machine: MachineId,
+        applied: LogIndex,
+        revision: Revision,
+    ) -> Result<(), String> {
+        if revision < self.required_revision_max
+            && let Some(needed) = self.required_revision.at_or_before(applied)
             && revision < *needed
         {
             return Err(format!(
@@ -133,9 +138,18 @@ impl Durability {
                  but revision {needed} was acknowledged and lies before that index"
             ));
         }
+        Ok(())
+    }
+
+    fn check_leader_completeness(
+        &self,
+        machine: MachineId,
+        status: &NodeStatus,
+        revision: Revision,
+    ) -> Result<(), String> {
         if status.role == Role::Leader
             && self.applied_term[machine] == Some(status.term)
-            && let Some((needed, op)) = self.acknowledged_under.before(status.term)
+            && let Some((needed, op)) = self.newest_ack_by_term.before(status.term)
             && revision < *needed
         {
             return Err(format!(
@@ -147,19 +161,30 @@ impl Durability {
         Ok(())
     }
 
-    fn acknowledged(&mut self, op: OpId, revision: Revision) -> Result<(), String> {
-        // Under a newer leader everything acknowledged under older ones counts too.
-        let older = self.acknowledged_under.before(self.newest_leader).copied();
-        let newest = self.acknowledged_under.get_or_insert(self.newest_leader, (revision, op));
-        *newest = (*newest).max((revision, op)).max(older.unwrap_or((revision, op)));
+    /// Records that a client received the acknowledgement of a write, and checks that the write is durable.
+    fn record_ack(&mut self, op: OpId, revision: Revision) -> Result<(), String> {
+        let ack = (revision, op);
+        let of_older_terms = self.newest_ack_by_term.before(self.newest_leader).copied();
+        let newest = self.newest_ack_by_term.get_or_insert(self.newest_leader, ack);
+        *newest = ack.max(*newest);
+        // The value of a term also covers all older terms, so that a leader needs only one lookup.
+        if let Some(older) = of_older_terms {
+            *newest = older.max(*newest);
+        }
+        // The other two rules need the log index of the write. It is unknown, and they are skipped, if no member was
+        // seen to reach the revision, as in a recorded history, which has no steps of members.
         let Some(reached) = self.reached.at_or_after(revision).copied() else { return Ok(()) };
-        if let Some(at_least) = self.acknowledged.get_or_insert(reached.last, revision) {
+        if let Some(at_least) = self.required_revision.get_or_insert(reached.last, revision) {
             *at_least = (*at_least).max(revision);
         }
-        self.acknowledged_max = self.acknowledged_max.max(revision);
-        let holds =
+        self.required_revision_max = self.required_revision_max.max(revision);
+        self.check_durable_on_a_majority(op, revision, reached)
+    }
+
+    fn check_durable_on_a_majority(&self, op: OpId, revision: Revision, reached: Reached) -> Result<(), String> {
+        let is_durable_on =
             |id: &&NodeId| self.members.machine_of(**id).is_some_and(|machine| self.durable[machine] >= reached.first);
-        let holders = |conf: &ConfState| (conf.voters.iter().filter(holds).count(), conf.voters.len());
+        let holders = |conf: &ConfState| (conf.voters.iter().filter(is_durable_on).count(), conf.voters.len());
         let counts: Vec<_> = self.configurations.committing(reached.first, reached.last).map(holders).collect();
         if counts.iter().any(|(holders, voters)| *holders > voters / 2) {
             return Ok(());
@@ -183,7 +208,7 @@ impl Checker for Durability {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let judged = match seen.what {
+        let result = match seen.what {
             Observation::Stepped { machine, notes, status, view } => {
                 self.stepped(machine, notes.all(), status, view.revision())
             }
@@ -199,11 +224,11 @@ impl Checker for Durability {
             Observation::History(HistoryEvent::Return { op, outcome: Outcome::Ok(response) })
                 if has_effect(response) =>
             {
-                self.acknowledged(*op, header_revision(response).unwrap_or(0))
+                self.record_ack(*op, header_revision(response).unwrap_or(0))
             }
             _ => Ok(()),
         };
-        judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        result.map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }
 }
 
