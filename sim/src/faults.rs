@@ -1,6 +1,6 @@
 //! Draws the fault schedule before a run starts: the kind, start, end and strength of each fault.
 
-use crate::scenario::{Cue, FaultKind, FaultSpec, Group, Place, Span};
+use crate::scenario::{Cue, FaultKind, FaultSpec, FaultTarget, Group, Span};
 use crate::weather::{Choice, Domain, Weather, below, nth};
 
 /// One scheduled fault of a run.
@@ -121,7 +121,7 @@ fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     let at = |kind: FaultKind, place: Group, at_ms: &[u64], duration_ms: Span| FaultSpec {
         at_ms: Some(at_ms.to_vec()),
         duration_ms: Some(duration_ms),
-        ..FaultSpec::new(kind, Place::one_of(place))
+        ..FaultSpec::new(kind, FaultTarget::one_of(place))
     };
     vec![
         at(FaultKind::Crash, Group::Leader, &[200, 28_500], Span::new(100, 1_500)),
@@ -138,7 +138,7 @@ fn certain_blow(draw: u64, nodes: u64) -> FaultSpec {
     FaultSpec {
         at_ms: Some(vec![1_000 + below(nth(draw, 0), 4_000), 12_000 + below(nth(draw, 1), 4_000)]),
         duration_ms: Some(Span::new(3_000, 6_000)),
-        ..FaultSpec::new(kind, Place::one_of(Group::Leader))
+        ..FaultSpec::new(kind, FaultTarget::one_of(Group::Leader))
     }
 }
 
@@ -167,7 +167,7 @@ fn template(kind: FaultKind, draw: u64) -> FaultSpec {
         duration_ms: (!kind.is_instant()).then_some(duration_ms),
         strength,
         flap_ms,
-        ..FaultSpec::new(kind, Place::one_of(place))
+        ..FaultSpec::new(kind, FaultTarget::one_of(place))
     }
 }
 

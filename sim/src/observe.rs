@@ -48,7 +48,7 @@ pub enum Observation<'a> {
         /// The credentials.
         caller: &'a Caller,
         /// The operation or watcher that uses them.
-        what: Asked,
+        what: CallerRequest,
     },
     /// A lock worker did something that is not visible in its requests.
     Lock(LockEvent<'a>),
@@ -58,7 +58,7 @@ pub enum Observation<'a> {
 
 /// The operation or watcher that a caller's credentials belong to.
 #[derive(Clone, Copy, Debug)]
-pub enum Asked {
+pub enum CallerRequest {
     /// One attempt of an operation, at the moment when it arrives at a member.
     Call {
         /// The operation.
@@ -69,6 +69,9 @@ pub enum Asked {
     /// The creation of a watcher.
     Watcher(WatcherId),
 }
+
+/// The former name of [`CallerRequest`].
+pub type Asked = CallerRequest;
 
 /// Classifies a step by how much it changed, so that checkers can skip uninteresting steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,10 @@ use std::collections::BinaryHeap;
 
 /// How many events may be planned at once, as a power of two.
 const SLOT_BITS: u32 = 24;
-/// How long a stretch of time is whose events are put in order together, as a power of two of nanoseconds: 65 µs.
-const STRETCH_BITS: u32 = 16;
-/// For how many stretches ahead events are kept apart: a quarter of a second.
-const STRETCHES: u64 = 4_096;
+/// How long a bucket of time is whose events are put in order together, as a power of two of nanoseconds: 65 µs.
+const BUCKET_BITS: u32 = 16;
+/// For how many buckets ahead events are kept apart: a quarter of a second.
+const BUCKETS: u64 = 4_096;
 
 /// The time, the number of the plan, and the slot, from the highest bit to the lowest: one comparison tells which is
 /// earlier.
@@ -18,10 +18,10 @@ type Planned = u128;
 /// a heap. Most events are in between, and are only grouped by bucket.
 #[derive(Debug)]
 pub struct Queue<E> {
-    /// Those of the present stretch, the last one first: the next one is taken from the end.
+    /// Those of the present bucket, the last one first: the next one is taken from the end.
     now: Vec<Planned>,
-    /// The present stretch: everything in `now` is not after it, everything else is.
-    stretch: u64,
+    /// The present bucket: everything in `now` is not after it, everything else is.
+    bucket: u64,
     soon: Vec<Vec<Planned>>,
     /// How many there are in `soon`.
     soon_len: usize,
@@ -36,8 +36,8 @@ impl<E> Default for Queue<E> {
     fn default() -> Queue<E> {
         Queue {
             now: Vec::new(),
-            stretch: 0,
-            soon: (0..STRETCHES).map(|_| Vec::new()).collect(),
+            bucket: 0,
+            soon: (0..BUCKETS).map(|_| Vec::new()).collect(),
             soon_len: 0,
             later: BinaryHeap::new(),
             sequence: 0,
@@ -88,33 +88,33 @@ impl<E> Queue<E> {
     }
 
     fn put(&mut self, planned: Planned) {
-        let stretch = time(planned) >> STRETCH_BITS;
-        if stretch <= self.stretch {
+        let bucket = time(planned) >> BUCKET_BITS;
+        if bucket <= self.bucket {
             // There are few of them, but for what a member that was paused takes up all at once.
             let place = self.now.partition_point(|other| *other > planned);
             self.now.insert(place, planned);
-        } else if stretch < self.stretch + STRETCHES {
-            self.soon[place_of(stretch)].push(planned);
+        } else if bucket < self.bucket + BUCKETS {
+            self.soon[bucket_index(bucket)].push(planned);
             self.soon_len += 1;
         } else {
             self.later.push(Reverse(planned));
         }
     }
 
-    /// Goes on to the next stretch, or to the next one in which something happens; none if nothing will ever.
+    /// Goes on to the next bucket, or to the next one in which something happens; none if nothing will ever.
     fn advance(&mut self) -> Option<()> {
-        let next = self.stretch + 1;
-        self.stretch = match self.soon_len {
-            0 => next.max(time(self.later.peek()?.0) >> STRETCH_BITS),
+        let next = self.bucket + 1;
+        self.bucket = match self.soon_len {
+            0 => next.max(time(self.later.peek()?.0) >> BUCKET_BITS),
             _ => next,
         };
         // What was the present is over, and empty; its room is used again.
-        let present = &mut self.soon[place_of(self.stretch)];
+        let present = &mut self.soon[bucket_index(self.bucket)];
         self.soon_len -= present.len();
         std::mem::swap(&mut self.now, present);
         self.now.sort_unstable_by(|one, other| other.cmp(one));
         while let Some(Reverse(planned)) = self.later.peek().copied()
-            && time(planned) >> STRETCH_BITS < self.stretch + STRETCHES
+            && time(planned) >> BUCKET_BITS < self.bucket + BUCKETS
         {
             self.later.pop();
             self.put(planned);
@@ -127,8 +127,8 @@ fn time(planned: Planned) -> u64 {
     u64::try_from(planned >> 64).expect("the upper half")
 }
 
-fn place_of(stretch: u64) -> usize {
-    usize::try_from(stretch % STRETCHES).expect("few stretches")
+fn bucket_index(bucket: u64) -> usize {
+    usize::try_from(bucket % BUCKETS).expect("few buckets")
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ struct Open {
 
 /// One life of a lease id, from the first grant that may have succeeded until it is gone.
 #[derive(Clone, Debug, Default)]
-struct Life {
+struct LeaseIncarnation {
     /// When a grant of it was invoked, if the id was the client's choice, and the TTL asked for.
     asked: Option<(Nanos, i64)>,
     /// It cannot end before this by any legal clock: known from acknowledgements.
@@ -76,10 +76,10 @@ struct Life {
     gone: Option<Gone>,
 }
 
-impl Life {
+impl LeaseIncarnation {
     /// The id may be granted anew: what may still revoke this life may as well revoke the next.
-    fn next(&self) -> Life {
-        Life { revocations: self.revocations.clone(), ..Life::default() }
+    fn next(&self) -> LeaseIncarnation {
+        LeaseIncarnation { revocations: self.revocations.clone(), ..LeaseIncarnation::default() }
     }
 
     fn excused(&self) -> bool {
@@ -102,7 +102,7 @@ pub struct Leases {
     settle: Nanos,
     message_life: Nanos,
     open: BTreeMap<OpId, Open>,
-    lives: BTreeMap<i64, Life>,
+    lives: BTreeMap<i64, LeaseIncarnation>,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
     /// Leases in the order of their ends, to be forgotten.
@@ -200,7 +200,7 @@ impl Leases {
                 let life = self.lives.entry(revoke.id).or_default();
                 life.revocations.remove(&op);
                 if let Some(gone) = life.gone {
-                    self.judge_gone(revoke.id, gone)?;
+                    self.check_gone(revoke.id, gone)?;
                 }
                 if *status == Status::LeaseNotFound {
                     return self.told_gone(op, revoke.id, open.at, at, "was refused");
@@ -243,7 +243,7 @@ impl Leases {
         life.earliest = life.earliest.max(earliest);
         life.renewed = Some(at);
         match life.gone {
-            Some(gone) => self.judge_gone(lease, gone),
+            Some(gone) => self.check_gone(lease, gone),
             None => Ok(()),
         }
     }
@@ -316,11 +316,11 @@ impl Leases {
         let gone = Gone { at, index };
         let life = self.lives.entry(lease.0).or_default();
         life.gone = Some(gone);
-        self.judge_gone(lease.0, gone)
+        self.check_gone(lease.0, gone)
     }
 
     /// Judges the end of a life by what is known now; called again when more becomes known.
-    fn judge_gone(&self, lease: i64, gone: Gone) -> Result<(), String> {
+    fn check_gone(&self, lease: i64, gone: Gone) -> Result<(), String> {
         let Some(life) = self.lives.get(&lease) else { return Ok(()) };
         if life.excused() {
             return Ok(());

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use detcd_core::types::Term;
 
-/// The entries of a log of one term, or those whose term is unknown, from this index on up to the next stretch.
-type Stretch = (u64, Option<Term>);
+/// A run of entries with the same term, or with an unknown term: its first index, and the term.
+type TermRun = (u64, Option<Term>);
 
 /// The term of each log entry, where it is known. Runs of entries with the same term are stored once.
 #[derive(Debug, Default)]
@@ -14,9 +14,9 @@ pub(super) struct LogTerms {
     base: u64,
     last: u64,
     /// Where the log ends, and where most questions end too.
-    newest: Stretch,
+    newest: TermRun,
     /// Those before, in order. The first one may begin at or before `base`.
-    older: VecDeque<Stretch>,
+    older: VecDeque<TermRun>,
 }
 
 impl LogTerms {

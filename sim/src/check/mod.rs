@@ -99,7 +99,7 @@ pub struct CheckConfig {
     /// The longest time that a peer message or its duplicate can be in flight.
     pub message_life: Nanos,
     /// The source of the `Revision` events in the history.
-    pub witness: Witness,
+    pub witness: RevisionSource,
 }
 
 impl CheckConfig {
@@ -117,20 +117,22 @@ impl CheckConfig {
             txn_ops_max: 128,
             settle: 30_000_000_000,
             message_life: 0,
-            witness: Witness::Live,
+            witness: RevisionSource::Live,
         }
     }
 }
 
-/// The kind of reference watcher: the trusted source that reports each revision in a history. It has nothing to do with
-/// a Raft witness.
+/// The kind of reference watcher: the trusted source that reports each revision in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Witness {
+pub enum RevisionSource {
     /// The first replica to apply a revision reports it immediately, so no client can see the revision earlier.
     Live,
     /// A watcher on a real cluster reports the revisions, possibly after a client has already seen them.
     Recorded,
 }
+
+/// The former name of [`RevisionSource`]. History files still call it `witness`.
+pub type Witness = RevisionSource;
 
 /// Creates all checkers, for a run that starts with an empty cluster.
 ///

@@ -41,7 +41,7 @@ const LEAP_REVISIONS: Revision = 256;
 
 /// A member's applied index and revisions in its current incarnation.
 #[derive(Clone, Copy, Debug)]
-struct Standing {
+struct ReplicaPosition {
     applied: LogIndex,
     revision: Revision,
     compacted: Revision,
@@ -57,16 +57,16 @@ struct Session {
 
 /// The events of a revision, as they were first reported.
 #[derive(Debug)]
-struct Told {
+struct ReportedRevision {
     events: Arc<[Event]>,
     /// If there is one event: the record in which some member was last seen to have it. Most members' are copies of
     /// it, which need not be compared with the event field by field.
     record: Option<Record>,
 }
 
-impl Told {
-    fn new(events: Arc<[Event]>) -> Told {
-        Told { events, record: None }
+impl ReportedRevision {
+    fn new(events: Arc<[Event]>) -> ReportedRevision {
+        ReportedRevision { events, record: None }
     }
 
     /// Takes a member's next record, if it is a copy of the record that shows all of the revision.
@@ -99,11 +99,11 @@ pub struct Revisions {
     is_recorded: bool,
     members: Members,
     seq: u64,
-    standing: PerMachine<Option<Standing>>,
+    positions: PerMachine<Option<ReplicaPosition>>,
     /// The position of each member's last end.
     crashed: PerMachine<u64>,
     /// The events of each revision as they were first told.
-    contents: Window<Told>,
+    contents: Window<ReportedRevision>,
     /// Whose each open operation is, and the position of its invocation.
     open: InOrder<(ClientId, u64), OpId>,
     /// What each client was told last, by each member that it spoke to.
@@ -114,10 +114,10 @@ impl Revisions {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Revisions {
         Revisions {
-            is_recorded: config.witness == super::Witness::Recorded,
+            is_recorded: config.witness == super::RevisionSource::Recorded,
             members: config.members.clone(),
             seq: 0,
-            standing: PerMachine::new(config.members.count(), |_| None),
+            positions: PerMachine::new(config.members.count(), |_| None),
             crashed: PerMachine::new(config.members.count(), |_| 0),
             contents: Window::new(WINDOW_REVISIONS),
             open: InOrder::default(),
@@ -129,8 +129,8 @@ impl Revisions {
         if !status.phase.takes_part() {
             return Ok(());
         }
-        let now = Standing { applied: status.applied, revision: view.revision(), compacted: view.compacted() };
-        let before = self.standing[machine].replace(now);
+        let now = ReplicaPosition { applied: status.applied, revision: view.revision(), compacted: view.compacted() };
+        let before = self.positions[machine].replace(now);
         if let Some(before) = before {
             let pairs = [
                 ("applied index", before.applied.0 as i64, now.applied.0 as i64),
@@ -159,7 +159,7 @@ impl Revisions {
             let Some(told) = self.contents.get_mut(number(revision)) else {
                 let events: Arc<[Event]> = view.events_between(revision, revision).collect();
                 records = &records[events.len().min(records.len())..];
-                self.contents.get_or_insert(number(revision), Told::new(events));
+                self.contents.get_or_insert(number(revision), ReportedRevision::new(events));
                 continue;
             };
             if !told.take_copy(&mut records)
@@ -190,7 +190,7 @@ impl Revisions {
                 }
             }
             HistoryEvent::Revision { revision, events } => {
-                let first = self.contents.get_or_insert(number(*revision), Told::new(events.clone()));
+                let first = self.contents.get_or_insert(number(*revision), ReportedRevision::new(events.clone()));
                 let first = first.map(|told| &told.events);
                 match first.is_none_or(|first| Arc::ptr_eq(first, events) || shown(first).eq(shown(events))) {
                     true => Ok(()),
@@ -275,7 +275,7 @@ impl Checker for Revisions {
             Observation::Stepped { machine, status, view, .. } => self.stepped(machine, status, view),
             Observation::Opened { machine } | Observation::Crashed { machine } => {
                 self.seq += 1;
-                self.standing[machine] = None;
+                self.positions[machine] = None;
                 self.crashed[machine] = self.seq;
                 Ok(())
             }

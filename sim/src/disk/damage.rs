@@ -61,13 +61,13 @@ struct Proven {
 
 /// A stretch of a file.
 #[derive(Clone, Debug)]
-struct Stretch {
+struct ByteRange {
     file: FileName,
     from: u64,
     until: u64,
 }
 
-impl Stretch {
+impl ByteRange {
     fn len(&self) -> u64 {
         self.until - self.from
     }
@@ -121,13 +121,13 @@ impl Disk {
     }
 
     /// The part of each segment that is proven durable.
-    fn proven_stretches(&self, proven: Proven) -> Vec<Stretch> {
+    fn proven_ranges(&self, proven: Proven) -> Vec<ByteRange> {
         let segments = self.segments(proven).into_iter().filter(|(number, _)| *number <= proven.segment);
-        let stretch = |(number, file): (u64, FileName)| {
+        let range = |(number, file): (u64, FileName)| {
             let until = if number == proven.segment { proven.offset } else { self.end_of_records(&file) };
-            Stretch { file, from: 0, until }
+            ByteRange { file, from: 0, until }
         };
-        segments.map(stretch).filter(|stretch| stretch.len() > 0).collect()
+        segments.map(range).filter(|range| range.len() > 0).collect()
     }
 
     fn end_of_records(&self, file: &FileName) -> u64 {
@@ -145,7 +145,7 @@ impl Disk {
         let at = start + usize::try_from(below(nth(draw, 2), (end - start) as u64)).expect("within a record");
         let flipped = bytes[at] ^ 1 << below(nth(draw, 3), 8);
         let is_covered = number < proven.segment || number == proven.segment && (start as u64) < proven.offset;
-        if !is_covered && !is_flip_told(&bytes[start..end], start, at - start, flipped) {
+        if !is_covered && !is_flip_detectable(&bytes[start..end], start, at - start, flipped) {
             return None;
         }
         self.overwrite(&file, at as u64, Bytes::copy_from_slice(&[flipped]));
@@ -155,7 +155,7 @@ impl Disk {
 
     /// The last sectors that a mark covers are gone.
     fn lose_the_end(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
-        let end = self.proven_stretches(proven).pop()?;
+        let end = self.proven_ranges(proven).pop()?;
         let sectors = 1 + below(nth(draw, 1), 8);
         let last = (end.until - 1) / SECTOR_BYTES;
         let from = (last + 1).saturating_sub(sectors) * SECTOR_BYTES;
@@ -170,30 +170,30 @@ impl Disk {
 
     /// A bit of something older flips.
     fn flip_older(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
-        let mut choice = self.proven_stretches(proven);
+        let mut choice = self.proven_ranges(proven);
         choice.extend(self.checkpoints());
-        let marks = [0, 1].map(|slot| Stretch {
+        let marks = [0, 1].map(|slot| ByteRange {
             file: MARKS_FILE.into(),
             from: slot * MARK_STRIDE_BYTES,
             until: slot * MARK_STRIDE_BYTES + MARK_BYTES as u64,
         });
         choice.extend(marks);
-        let stretch = pick(&choice, nth(draw, 1))?;
-        let at = stretch.pick(nth(draw, 2));
-        let byte = *self.durable_bytes(&stretch.file, at, 1)?.first()?;
+        let range = pick(&choice, nth(draw, 1))?;
+        let at = range.pick(nth(draw, 2));
+        let byte = *self.durable_bytes(&range.file, at, 1)?.first()?;
         let flipped = byte ^ 1 << below(nth(draw, 3), 8);
-        self.overwrite(&stretch.file, at, Bytes::copy_from_slice(&[flipped]));
-        Some(damaged(&stretch.file, format!("{}: a bit flips at offset {at}", stretch.file)))
+        self.overwrite(&range.file, at, Bytes::copy_from_slice(&[flipped]));
+        Some(damaged(&range.file, format!("{}: a bit flips at offset {at}", range.file)))
     }
 
     /// Some sectors are where others should be, and zeros where they should be.
     fn misdirect(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
-        let mut choice = self.proven_stretches(proven);
+        let mut choice = self.proven_ranges(proven);
         choice.extend(self.checkpoints());
         let source = pick(&choice, nth(draw, 1))?.clone();
         let target = pick(&choice, nth(draw, 2))?.clone();
         let len = SECTOR_BYTES * (1 + below(nth(draw, 3), 4));
-        let sector = |stretch: &Stretch, draw| stretch.pick(draw) / SECTOR_BYTES * SECTOR_BYTES;
+        let sector = |range: &ByteRange, draw| range.pick(draw) / SECTOR_BYTES * SECTOR_BYTES;
         let (from, to) = (sector(&source, nth(draw, 4)), sector(&target, nth(draw, 5)));
         let bytes = self.durable_bytes(&source.file, from, len.min(source.until - from))?;
         if bytes.iter().all(|byte| *byte == 0) || (&source.file, from) == (&target.file, to) {
@@ -206,11 +206,11 @@ impl Disk {
         Some(Damaged { files: vec![source.file, target.file], what })
     }
 
-    fn checkpoints(&self) -> Vec<Stretch> {
+    fn checkpoints(&self) -> Vec<ByteRange> {
         let whole = |(file, inode): (&FileName, &u64)| {
             let is_checkpoint = file.starts_with(SNAP_DIR) && file.ends_with(".ckpt");
             let until = self.inodes[inode].durable.len();
-            (is_checkpoint && until > 0).then(|| Stretch { file: file.clone(), from: 0, until })
+            (is_checkpoint && until > 0).then(|| ByteRange { file: file.clone(), from: 0, until })
         };
         self.durable_names.iter().filter_map(whole).collect()
     }
@@ -230,7 +230,7 @@ fn damaged(file: &FileName, what: String) -> Damaged {
     Damaged { files: vec![file.clone()], what }
 }
 
-fn pick(choice: &[Stretch], draw: u64) -> Option<&Stretch> {
+fn pick(choice: &[ByteRange], draw: u64) -> Option<&ByteRange> {
     choice.get(bounded(below(draw, choice.len() as u64)))
 }
 
@@ -256,7 +256,7 @@ fn frames(bytes: &[u8]) -> impl Iterator<Item = (usize, usize)> + '_ {
 
 /// Whether a flipped byte at `at` of a record that begins at `start` of its file can be told from what a crash leaves:
 /// in each piece of the record, as sectors divide it, something other than zeros is left.
-fn is_flip_told(record: &[u8], start: usize, at: usize, flipped: u8) -> bool {
+fn is_flip_detectable(record: &[u8], start: usize, at: usize, flipped: u8) -> bool {
     let mut record = record.to_vec();
     record[at] = flipped;
     let sector = bounded(SECTOR_BYTES);

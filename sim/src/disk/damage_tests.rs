@@ -90,11 +90,11 @@ fn at_the_end_a_bit_flips_in_one_of_the_last_records_or_sectors_go_that_a_mark_c
 fn a_flip_that_would_pass_for_a_torn_write_does_not_happen() {
     // The last byte of the record is alone in its sector, or the first ones are.
     let mut lonely = record(1_008, 0);
-    assert!(is_flip_told(&record(1_008, 7), 0, 600, 3));
+    assert!(is_flip_detectable(&record(1_008, 7), 0, 600, 3));
     lonely[..LENGTH_BYTES + 500].fill(7);
-    assert!(!is_flip_told(&lonely, 0, 20, 3), "its last sectors have only zeros");
-    assert!(!is_flip_told(&record(1_008, 7), 504, 2, 3), "its length stands alone in its sector");
-    assert!(is_flip_told(&record(1_008, 7), 100, 2, 3), "what follows its length gives it away");
+    assert!(!is_flip_detectable(&lonely, 0, 20, 3), "its last sectors have only zeros");
+    assert!(!is_flip_detectable(&record(1_008, 7), 504, 2, 3), "its length stands alone in its sector");
+    assert!(is_flip_detectable(&record(1_008, 7), 100, 2, 3), "what follows its length gives it away");
 }
 
 #[test]

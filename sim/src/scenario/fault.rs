@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{After, Count, Group, Place, Span};
+use super::{After, Count, FaultTarget, Group, Span};
 use crate::disk::Damage;
 
 /// One in a hundredth of a second.
@@ -143,13 +143,13 @@ pub struct FaultSpec {
     pub kind: FaultKind,
     /// The members that the fault targets.
     #[serde(default)]
-    pub place: Place,
+    pub place: FaultTarget,
     /// For partitions: the members on the other side.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<Place>,
+    pub to: Option<FaultTarget>,
     /// For a `bridge`: the members that reach both sides.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub via: Option<Place>,
+    pub via: Option<FaultTarget>,
     /// A name by which later faults refer to this fault, and to the members that it chose.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -177,7 +177,7 @@ pub struct FaultSpec {
 
 impl FaultSpec {
     /// Creates a template with only a kind and a target.
-    pub fn new(kind: FaultKind, place: Place) -> FaultSpec {
+    pub fn new(kind: FaultKind, place: FaultTarget) -> FaultSpec {
         let (to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms) = Default::default();
         FaultSpec { kind, place, to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms }
     }
@@ -196,7 +196,7 @@ impl FaultSpec {
         use FaultKind::{Bridge, Delay, Loss, PowerLoss, Ring};
         let name = self.kind.name();
         let is_of_all = matches!(self.kind, Ring | PowerLoss | Loss | Delay);
-        if is_of_all && ![Group::Any, Group::Leader, Group::Follower].map(Place::one_of).contains(&self.place) {
+        if is_of_all && ![Group::Any, Group::Leader, Group::Follower].map(FaultTarget::one_of).contains(&self.place) {
             return Err(("place", format!("fault `{name}` affects all members, so it takes no `place`")));
         }
         let takes_to = self.kind.cuts_links() && !is_of_all;

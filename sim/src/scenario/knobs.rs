@@ -17,7 +17,7 @@ use crate::weather::{Choice, Weather, below, nth, permille};
 macro_rules! knobs {
     ($(
         $(#[doc = $means:literal])+
-        $knob:ident $(in $field:ident $(as $Part:ident)?)?: $takes:expr, $Whose:ident($number:literal), $swarm:expr;
+        $knob:ident $(in $field:ident $(as $Part:ident)?)?: $takes:expr, $Scope:ident($number:literal), $swarm:expr;
     )+) => {
         section! {
             /// The `[knobs]` section: the configuration of the members. Each member draws its own values, except for
@@ -40,7 +40,7 @@ macro_rules! knobs {
             /// Applies the knobs to the configuration of `member`, which is counted from 1.
             pub(crate) fn turn(&self, weather: Weather, member: u64, config: &mut NodeConfig) {
                 $(if let Some(span) = self.$knob {
-                    let number = span.pick(Whose::$Whose($number).draw(weather, member));
+                    let number = span.pick(Scope::$Scope($number).draw(weather, member));
                     knobs!(@setting config $knob $($field $($Part)?)?).turn_to(number);
                 })+
             }
@@ -62,63 +62,64 @@ knobs! {
     /// The election timeout. A follower waits between one and two times this long for a leader before it campaigns.
     election_timeout_ms in election_timeout: 2..=10 * MINUTE_MS, Cluster(1), By(1, election_timeout);
     /// The size of a WAL segment.
-    wal_segment_bytes: 1_024..=GIB, Own(2), Small(2, [1_024, 8 << 10], [1_024, 64 << 10]);
+    wal_segment_bytes: 1_024..=GIB, Member(2), Small(2, [1_024, 8 << 10], [1_024, 64 << 10]);
     /// The maximum number of WAL writes in flight.
-    wal_writes_in_flight_max: 1..=64, Own(3), Always([1, 4]);
+    wal_writes_in_flight_max: 1..=64, Member(3), Always([1, 4]);
     /// The approximate maximum size of one WAL write.
-    wal_write_bytes_max: 1..=GIB, Own(4), Small(3, [256, 2 << 10], [256, 64 << 10]);
+    wal_write_bytes_max: 1..=GIB, Member(4), Small(3, [256, 2 << 10], [256, 64 << 10]);
     /// How many bytes a member appends to the WAL before it updates the durability watermark.
-    wal_mark_interval_bytes: 1..=u64::MAX, Own(20), Small(20, [64, 1 << 10], [256, 64 << 10]);
+    wal_mark_interval_bytes: 1..=u64::MAX, Member(20), Small(20, [64, 1 << 10], [256, 64 << 10]);
     /// The size of the in-memory Raft log above which applied entries are evicted.
-    log_bytes_max: 1..=u64::MAX, Own(21), Small(21, [1 << 10, 8 << 10], [4 << 10, 256 << 10]);
+    log_bytes_max: 1..=u64::MAX, Member(21), Small(21, [1 << 10, 8 << 10], [4 << 10, 256 << 10]);
     /// The number of entries after which a checkpoint is due, provided that the WAL has also grown enough.
-    checkpoint_entries: 1..=u64::MAX, Own(5), Small(4, [3, 50], [3, 400]);
+    checkpoint_entries: 1..=u64::MAX, Member(5), Small(4, [3, 50], [3, 400]);
     /// How much the WAL must grow before a checkpoint is due, in percent of the size of the state.
-    checkpoint_growth_percent: 0..=10_000, Own(12), Always([0, 100]);
+    checkpoint_growth_percent: 0..=10_000, Member(12), Always([0, 100]);
     /// The size of the chunks in which a checkpoint is written and a snapshot is sent.
-    checkpoint_chunk_bytes: 1..=GIB, Own(6), Small(5, [CHUNK_BYTES_MIN, 1 << 10], [CHUNK_BYTES_MIN, 16 << 10]);
+    checkpoint_chunk_bytes: 1..=GIB, Member(6), Small(5, [CHUNK_BYTES_MIN, 1 << 10], [CHUNK_BYTES_MIN, 16 << 10]);
     /// How many applied entries stay in memory for followers that lag behind.
-    catchup_entries: 0..=u64::MAX, Own(7), Small(6, [0, 20], [0, 100]);
+    catchup_entries: 0..=u64::MAX, Member(7), Small(6, [0, 20], [0, 100]);
     /// The approximate maximum size of one append message to a follower.
-    append_bytes_max: 1..=GIB, Own(8), Small(7, [64, 1 << 10], [64, 16 << 10]);
+    append_bytes_max: 1..=GIB, Member(8), Small(7, [64, 1 << 10], [64, 16 << 10]);
     /// The maximum number of unacknowledged append messages to one follower.
-    appends_in_flight_max: 1..=1_000_000, Own(9), Small(8, [1, 2], [1, 8]);
+    appends_in_flight_max: 1..=1_000_000, Member(9), Small(8, [1, 2], [1, 8]);
     /// The maximum number of unanswered messages with forwarded proposals. Beyond it, a follower batches new proposals.
-    forwards_in_flight_max: 1..=1_000_000, Own(13), Small(11, [1, 2], [1, 8]);
+    forwards_in_flight_max: 1..=1_000_000, Member(13), Small(11, [1, 2], [1, 8]);
     /// The maximum number of pending requests on a member. Further requests fail with "too many requests".
-    calls_waiting_max: 1..=1_000_000, Own(25), Small(16, [3, 8], [3, 50]);
+    calls_waiting_max: 1..=1_000_000, Member(25), Small(16, [3, 8], [3, 50]);
     /// The number of committed but unapplied entries above which proposals are rejected.
-    apply_lag_max: 1..=u64::MAX, Own(26), Small(17, [3, 20], [3, 200]);
+    apply_lag_max: 1..=u64::MAX, Member(26), Small(17, [3, 20], [3, 200]);
     /// The size of uncommitted proposals above which further proposals are rejected.
-    uncommitted_bytes_max: 1..=u64::MAX, Own(27), Small(18, [128, 2 << 10], [128, 64 << 10]);
+    uncommitted_bytes_max: 1..=u64::MAX, Member(27), Small(18, [128, 2 << 10], [128, 64 << 10]);
     /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.
     // Leases of the workload are short: what is usual would be never.
-    lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Own(24), Sometimes(32, 500, [1_000, 3_000]);
+    lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Member(24),
+        Sometimes(32, 500, [1_000, 3_000]);
     /// How many MVCC records a leader proposes to delete in one batch after a compaction.
-    sweep_records: 1..=u32::MAX as u64, Own(14), Small(12, [1, 4], [1, 64]);
+    sweep_records: 1..=u32::MAX as u64, Member(14), Small(12, [1, 4], [1, 64]);
     /// The storage quota. When the store exceeds it, writes are rejected and the NOSPACE alarm is raised.
-    quota_bytes: 0..=u64::MAX, Own(16), By(30, quota);
+    quota_bytes: 0..=u64::MAX, Member(16), By(30, quota);
     /// The minimum interval between two batches of `sweep_records`.
-    sweep_interval_ms in sweep_interval: 1..=HOUR_MS, Own(15), Small(13, [1, 5], [1, 1_000]);
+    sweep_interval_ms in sweep_interval: 1..=HOUR_MS, Member(15), Small(13, [1, 5], [1, 1_000]);
     /// Enables periodic auto-compaction with this retention. With `auto_compaction_revisions`, it is instead the
     /// interval between compactions.
-    auto_compaction_ms in auto_compaction: 1..=DAY_MS, Own(22), Sometimes(31, 250, [500, 10_000]);
+    auto_compaction_ms in auto_compaction: 1..=DAY_MS, Member(22), Sometimes(31, 250, [500, 10_000]);
     /// Enables auto-compaction by revision, and sets how many revisions are retained. Requires `auto_compaction_ms`.
-    auto_compaction_revisions in auto_compaction as Kept: 0..=u64::MAX, Own(23), Among(31, 125, [1, 300]);
+    auto_compaction_revisions in auto_compaction as Kept: 0..=u64::MAX, Member(23), Among(31, 125, [1, 300]);
     /// If 1, a starting member compares its data with that of its peers before it serves clients.
-    initial_corrupt_check in compares_itself: 0..=1, Own(30), Sometimes(35, 300, [0, 1]);
+    initial_corrupt_check in compares_itself: 0..=1, Member(30), Sometimes(35, 300, [0, 1]);
     /// The interval at which the leader compares the KV hashes of all members. Disabled if omitted.
-    corrupt_check_ms in history_check_interval: 1..=DAY_MS, Own(28), Sometimes(33, 700, [200, 5_000]);
+    corrupt_check_ms in history_check_interval: 1..=DAY_MS, Member(28), Sometimes(33, 700, [200, 5_000]);
     /// The interval at which the leader compares the members' hashes of the last compaction. Disabled if omitted.
-    compact_hash_check_ms in compaction_check_interval: 1..=DAY_MS, Own(29), Sometimes(34, 700, [200, 5_000]);
+    compact_hash_check_ms in compaction_check_interval: 1..=DAY_MS, Member(29), Sometimes(34, 700, [200, 5_000]);
     /// The approximate maximum size of one batch of responses on a watch stream.
-    watch_batch_bytes: 1..=GIB, Own(10), Small(9, [16, 300], [16, 2 << 10]);
+    watch_batch_bytes: 1..=GIB, Member(10), Small(9, [16, 300], [16, 2 << 10]);
     /// The approximate maximum size of one response to a watcher that allows fragments.
-    watch_fragment_bytes: 1..=GIB, Own(17), Small(14, [32, 400], [32, 4 << 10]);
+    watch_fragment_bytes: 1..=GIB, Member(17), Small(14, [32, 400], [32, 4 << 10]);
     /// How many events and watchers a member processes before it yields to other work.
-    watch_slice_events: 1..=1_000_000, Own(18), Small(15, [1, 4], [1, 64]);
+    watch_slice_events: 1..=1_000_000, Member(18), Small(15, [1, 4], [1, 64]);
     /// The interval between progress notifications to an idle watcher that requested them.
-    watch_progress_interval_ms in watch_progress_interval: 1..=DAY_MS, Own(11), Small(10, [100, 500], [100, 5_000]);
+    watch_progress_interval_ms in watch_progress_interval: 1..=DAY_MS, Member(11), Small(10, [100, 500], [100, 5_000]);
 }
 
 /// A snapshot is fetched a chunk a round trip. With smaller chunks than this, the state of a long run takes about as
@@ -126,18 +127,18 @@ knobs! {
 pub(crate) const CHUNK_BYTES_MIN: u64 = 512;
 
 /// Who draws a knob, and by which number, which has to stay: other draws are other runs.
-enum Whose {
+enum Scope {
     /// One value for the whole cluster.
     Cluster(u64),
     /// Each member its own.
-    Own(u64),
+    Member(u64),
 }
 
-impl Whose {
+impl Scope {
     fn draw(self, weather: Weather, member: u64) -> u64 {
         match self {
-            Whose::Cluster(number) => weather.choose(Choice::ClusterKnob, [number]),
-            Whose::Own(number) => weather.choose(Choice::OwnKnob, [number, member]),
+            Scope::Cluster(number) => weather.choose(Choice::ClusterKnob, [number]),
+            Scope::Member(number) => weather.choose(Choice::OwnKnob, [number, member]),
         }
     }
 }

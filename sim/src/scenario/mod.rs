@@ -17,7 +17,7 @@ pub(crate) use knobs::CHUNK_BYTES_MIN;
 pub use knobs::KnobSpec;
 pub(crate) use knobs::has_alarms;
 pub use only::Only;
-pub use place::{After, Count, Cue, Group, Place};
+pub use place::{After, Count, Cue, FaultTarget, Group};
 pub use section::Field;
 pub use span::Span;
 
@@ -27,6 +27,9 @@ use serde::{Deserialize, Serialize};
 
 use bounds::{DAY_MS, HOUR_MS, MINUTE_US};
 use section::section;
+
+/// The former name of [`FaultTarget`].
+pub type Place = FaultTarget;
 
 /// The maximum number of members of a simulated cluster.
 pub const NODES_MAX: u64 = 7;

@@ -40,7 +40,7 @@ pub enum Count {
 /// The members that a fault targets, such as `leader` or `all followers but m1`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Place {
+pub struct FaultTarget {
     /// How many of the selected members are affected.
     pub count: Count,
     /// The groups from which members are selected.
@@ -49,16 +49,16 @@ pub struct Place {
     pub but: Vec<Group>,
 }
 
-impl Place {
+impl FaultTarget {
     /// Returns the target that selects one random member of `group`.
-    pub fn one_of(group: Group) -> Place {
-        Place { count: Count::One, of: vec![group], but: Vec::new() }
+    pub fn one_of(group: Group) -> FaultTarget {
+        FaultTarget { count: Count::One, of: vec![group], but: Vec::new() }
     }
 }
 
-impl Default for Place {
-    fn default() -> Place {
-        Place::one_of(Group::Any)
+impl Default for FaultTarget {
+    fn default() -> FaultTarget {
+        FaultTarget::one_of(Group::Any)
     }
 }
 
@@ -87,10 +87,10 @@ impl Group {
     }
 }
 
-impl TryFrom<String> for Place {
+impl TryFrom<String> for FaultTarget {
     type Error = &'static str;
 
-    fn try_from(text: String) -> Result<Place, Self::Error> {
+    fn try_from(text: String) -> Result<FaultTarget, Self::Error> {
         const FORM: &str =
             "expected a target such as `leader`, `m2`, `any but m1, m3`, `all followers` or `each member`";
         let words: Vec<&str> = text.split([' ', ',']).filter(|word| !word.is_empty()).collect();
@@ -103,12 +103,12 @@ impl TryFrom<String> for Place {
         let mut lists = words.splitn(2, |word| *word == "but");
         let of = lists.next().map(|of| if of.is_empty() && count != Count::One { &["any"] } else { of });
         let [of, but] = [of, lists.next()].map(|list| list.map(|list| groups(list).filter(|all| !all.is_empty())));
-        Ok(Place { count, of: of.flatten().ok_or(FORM)?, but: but.unwrap_or(Some(Vec::new())).ok_or(FORM)? })
+        Ok(FaultTarget { count, of: of.flatten().ok_or(FORM)?, but: but.unwrap_or(Some(Vec::new())).ok_or(FORM)? })
     }
 }
 
-impl From<Place> for String {
-    fn from(Place { count, of, but }: Place) -> String {
+impl From<FaultTarget> for String {
+    fn from(FaultTarget { count, of, but }: FaultTarget) -> String {
         let [of, but] = [of, but].map(|groups| groups.iter().map(Group::word).collect::<Vec<_>>().join(", "));
         let count = ["", "all ", "each "][count as usize];
         format!("{count}{of}{}{but}", if but.is_empty() { "" } else { " but " })
@@ -165,11 +165,11 @@ mod tests {
     #[test]
     fn a_place_is_written_so_that_it_reads_the_same() {
         for text in ["leader", "m2,m3", "each", "all but leader, east", "each follower but first"] {
-            let place = Place::try_from(text.to_string()).expect(text);
-            assert_eq!(Place::try_from(String::from(place.clone())), Ok(place));
+            let place = FaultTarget::try_from(text.to_string()).expect(text);
+            assert_eq!(FaultTarget::try_from(String::from(place.clone())), Ok(place));
         }
         for text in ["", "but m1", "any but", "m1 all", "Leader", "any but m1 but m2"] {
-            assert!(Place::try_from(text.to_string()).is_err(), "{text}");
+            assert!(FaultTarget::try_from(text.to_string()).is_err(), "{text}");
         }
     }
 }

@@ -308,7 +308,7 @@ impl Round {
     }
 
     /// Returns the timeout of a Lock or Election call that starts at `now`.
-    pub fn patience_ns(self, now: u64) -> u64 {
+    pub fn timeout_ns(self, now: u64) -> u64 {
         200 * MS + below(nth(nth(self.draw, 6), now), 5_000 * MS)
     }
 

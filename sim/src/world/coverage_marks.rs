@@ -18,7 +18,7 @@ use crate::mark::Mark;
 
 /// The hit counts of the coverage marks, and the state needed to detect the simulator's own marks.
 #[derive(Debug, Default)]
-pub(super) struct RarePlaces {
+pub(super) struct CoverageMarks {
     /// How often each was reached.
     pub counts: BTreeMap<&'static str, u64>,
     leases: LeaseEnds,
@@ -27,7 +27,7 @@ pub(super) struct RarePlaces {
     elected: BTreeMap<Term, (u64, NodeId)>,
 }
 
-impl RarePlaces {
+impl CoverageMarks {
     /// One was reached.
     pub fn mark(&mut self, mark: Mark) {
         self.count_mark(mark.text());

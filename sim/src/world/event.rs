@@ -80,7 +80,7 @@ pub(super) enum LockTimer {
 
 /// A request to a member's Lock or Election service.
 #[derive(Debug)]
-pub(super) enum LockAsked {
+pub(super) enum LockServiceRequest {
     Lock(LockRequest),
     Unlock(UnlockRequest),
     /// To lead the election of the lock's name, which is the same as to own the lock.
@@ -96,7 +96,7 @@ pub(super) enum LockAsked {
 
 /// The reply to a Lock or Election request.
 #[derive(Debug)]
-pub(super) enum LockTold {
+pub(super) enum LockServiceReply {
     /// It owns the lock by this key. Others were before it, or not. That it was created at this revision a lock service
     /// does not say, and who needs that reads the key; an election service does, with the leader's other names.
     Locked { key: Bytes, created: Revision, waited: bool, elected: Option<Box<LeaderKey>> },
@@ -114,9 +114,9 @@ pub(super) enum LockTold {
 
 /// An event of a Lock or Election call that a member is serving.
 #[derive(Debug)]
-pub(super) enum Word {
+pub(super) enum ConversationEvent {
     /// The client of this lock worker asks for it. Boxed, since every event has room for the largest.
-    Begins { worker: u32, asked: Box<LockAsked> },
+    Begins { worker: u32, asked: Box<LockServiceRequest> },
     /// The member answers its call.
     Answered { call: CallId, result: Box<Result<Response, Status>> },
     /// Its watchers tell something.
@@ -153,8 +153,8 @@ pub(super) enum Event {
     StreamEnded { session: usize, generation: u64, from: Departure },
     Watch { session: usize, generation: u64, timer: WatchTimer },
     Lock { worker: u32, session: u64, timer: LockTimer },
-    Conversation { machine: MachineId, number: u64, word: Word },
-    LockTold { worker: u32, number: u64, from: Departure, told: LockTold },
+    Conversation { machine: MachineId, number: u64, word: ConversationEvent },
+    LockServiceReply { worker: u32, number: u64, from: Departure, told: LockServiceReply },
     FaultStart { index: usize },
     FaultEnd { index: usize },
     Round { index: usize },

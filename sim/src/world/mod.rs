@@ -42,9 +42,9 @@ use faults::nemesis::Nemesis;
 use liveness::convergence::Convergence;
 use liveness::progress::Progress;
 use observers::Checkers;
-use reference_watcher::Witness;
+use reference_watcher::ReferenceWatcher;
 use run::Run;
-use stats::Tally;
+use stats::Stats;
 use timeline::Timeline;
 
 /// A run that needs more events than this will not end.
@@ -102,8 +102,8 @@ impl<'a> World<'a> {
                 time: Timeline::default(),
                 record: Record::new(options, sink),
                 checkers: Checkers::default(),
-                witness: Witness::default(),
-                tally: Tally::new(options.record_fates),
+                reference: ReferenceWatcher::default(),
+                stats: Stats::new(options.record_fates),
             },
         };
         check::all(&world.check_config()).into_iter().for_each(|checker| world.add_checker(checker));
@@ -193,7 +193,7 @@ impl<'a> World<'a> {
             Event::Answer { client, attempt, from, answer } => {
                 self.client_side().answer_arrives(client, attempt, from, answer)
             }
-            Event::GiveUp { client } => self.client_side().patience_ends(client),
+            Event::GiveUp { client } => self.client_side().call_timer_fires(client),
             Event::Retry { client, attempt } => self.client_side().retry(client, attempt),
             Event::OpDue { index } => self.client_side().op_due(index),
             Event::StreamIn { session, generation, machine, what } => {
@@ -208,8 +208,8 @@ impl<'a> World<'a> {
             Event::Watch { session, generation, timer } => self.client_side().watch_timer(session, generation, timer),
             Event::Lock { worker, session, timer } => self.client_side().lock_timer(worker, session, timer),
             Event::Conversation { machine, number, word } => self.conversation(machine, number, word),
-            Event::LockTold { worker, number, from, told } => {
-                self.client_side().lock_service_told(worker, number, from, told)
+            Event::LockServiceReply { worker, number, from, told } => {
+                self.client_side().lock_service_replies(worker, number, from, told)
             }
             Event::FaultStart { index } => self.fault_starts(index),
             Event::FaultEnd { index } => self.fault_ends(index),
@@ -227,17 +227,17 @@ impl<'a> World<'a> {
 
     fn finish(&mut self) {
         if self.convergence.entitled.is_none() {
-            self.client_side().tell_who_follows();
+            self.client_side().report_open_observers();
         }
         // Who is entitled to be stuck has not kept anybody waiting too long.
-        let is_entitled = self.convergence.entitled.is_some();
-        let counts = |violation: &Violation| !is_entitled || violation.kind != ViolationKind::Liveness;
+        let is_quorum_lost = self.convergence.entitled.is_some();
+        let counts = |violation: &Violation| !is_quorum_lost || violation.kind != ViolationKind::Liveness;
         self.run.checkers.finish(self.run.time.now(), counts);
     }
 
     fn report(mut self) -> RunReport {
         (0..self.run.plan.faults.len()).for_each(|index| self.count_fault(index));
-        let Run { plan, time, record, checkers, tally, .. } = self.run;
+        let Run { plan, time, record, checkers, stats, .. } = self.run;
         let mut report = RunReport {
             scenario: self.scenario,
             seed: self.seed,
@@ -245,17 +245,17 @@ impl<'a> World<'a> {
             trail: record.trail,
             events: record.events,
             sim_ms: time.now() / 1_000_000,
-            ops: tally.ops_acknowledged,
+            ops: stats.ops_acknowledged,
             ops_planned: plan.ops.len() as u64,
-            faults: tally.faults,
-            leader_changes: tally.leader_changes,
-            messages: tally.messages,
-            marks: tally.rare.counts,
+            faults: stats.faults,
+            leader_changes: stats.leader_changes,
+            messages: stats.messages,
+            marks: stats.coverage.counts,
             shortfalls: Vec::new(),
             entitled: self.convergence.entitled,
             verdict: checkers.violation.map_or(Verdict::Ok, Verdict::Broken),
             parting: record.parting,
-            fates: tally.fates.unwrap_or_default(),
+            fates: stats.fates.unwrap_or_default(),
             moments: self.sweep.map(Sweep::into_moments).unwrap_or_default(),
         };
         report.shortfalls = shortfalls(&report, &self.expect);

@@ -24,7 +24,7 @@ impl<'a> Checkers<'a> {
     }
 
     /// Passes an observation to the interested checkers, and keeps the first violation.
-    pub fn tell(&mut self, seen: &Observed<'_>) {
+    pub fn dispatch(&mut self, seen: &Observed<'_>) {
         for place in &self.interested[Kind::of(&seen.what) as usize] {
             if let Err(found) = self.all[*place].observe(seen) {
                 self.violation.get_or_insert(found);

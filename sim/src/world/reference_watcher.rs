@@ -15,7 +15,7 @@ use crate::machine::MachineId;
 
 /// What has been reported to the history so far.
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(super) struct ReferenceWatcher {
     /// Every revision up to here.
     told: Revision,
     /// How far any member's store was compacted.
@@ -25,39 +25,39 @@ pub(super) struct Witness {
     auth_since: LogIndex,
 }
 
-impl Default for Witness {
-    fn default() -> Witness {
-        Witness { told: 1, compacted: 0, auth: Auth::default(), auth_since: LogIndex(0) }
+impl Default for ReferenceWatcher {
+    fn default() -> ReferenceWatcher {
+        ReferenceWatcher { told: 1, compacted: 0, auth: Auth::default(), auth_since: LogIndex(0) }
     }
 }
 
 impl Run<'_> {
     /// Reports the compactions that this replica is the first to apply.
-    pub fn witness_compactions(&mut self, notes: &[Note]) {
+    pub fn report_compactions(&mut self, notes: &[Note]) {
         for note in notes {
             if let Note::Compacted { revision, .. } = *note
-                && revision > self.witness.compacted
+                && revision > self.reference.compacted
             {
-                self.witness.compacted = revision;
+                self.reference.compacted = revision;
                 self.history(&HistoryEvent::Compaction { revision });
             }
         }
     }
 
     /// Copies the users and roles from a replica that is the first to apply a change to them.
-    pub fn witness_users(&mut self, notes: &[Note], view: &StoreView) {
-        if notes.iter().any(|note| matches!(note, Note::Judged { index, .. } if *index > self.witness.auth_since)) {
-            (self.witness.auth, self.witness.auth_since) = (view.auth().clone(), view.applied());
+    pub fn report_users(&mut self, notes: &[Note], view: &StoreView) {
+        if notes.iter().any(|note| matches!(note, Note::Judged { index, .. } if *index > self.reference.auth_since)) {
+            (self.reference.auth, self.reference.auth_since) = (view.auth().clone(), view.applied());
         }
     }
 
     /// Reports the events of the revisions that this replica is the first to reach.
-    pub fn witness_revisions(&mut self, machine: MachineId, view: &StoreView) {
+    pub fn report_revisions(&mut self, machine: MachineId, view: &StoreView) {
         let newest = view.revision();
-        if newest <= self.witness.told {
+        if newest <= self.reference.told {
             return;
         }
-        let first = self.witness.told + 1;
+        let first = self.reference.told + 1;
         if view.compacted() > first {
             // Clients, and members by themselves, only compact what they saw, so what they compact was witnessed.
             let detail = format!("{machine} compacted revision {first} before anybody saw it");
@@ -66,7 +66,7 @@ impl Run<'_> {
         }
         let told = view.records_between(first, newest);
         let mut told = &told[..];
-        self.witness.told = newest;
+        self.reference.told = newest;
         for revision in first..=newest {
             let records = told.iter().take_while(|record| record.at().revision <= revision).count();
             let (records, behind) = told.split_at(records);

@@ -3,8 +3,8 @@
 use super::digest_and_trace::Record;
 use super::event::Event;
 use super::observers::Checkers;
-use super::reference_watcher::Witness;
-use super::stats::Tally;
+use super::reference_watcher::ReferenceWatcher;
+use super::stats::Stats;
 use super::timeline::Timeline;
 use crate::check::{Violation, ViolationKind};
 use crate::history::HistoryEvent;
@@ -21,8 +21,8 @@ pub(super) struct Run<'a> {
     pub time: Timeline,
     pub record: Record<'a>,
     pub checkers: Checkers<'a>,
-    pub witness: Witness,
-    pub tally: Tally,
+    pub reference: ReferenceWatcher,
+    pub stats: Stats,
 }
 
 impl Run<'_> {
@@ -51,12 +51,12 @@ impl Run<'_> {
         if let Observation::Crashed { machine } = what {
             self.record.fact(|facts| facts.died.push(machine));
         }
-        self.checkers.tell(&Observed { at: self.time.now(), what });
+        self.checkers.dispatch(&Observed { at: self.time.now(), what });
     }
 
     /// Appends an event to the client history, and passes it to the checkers.
     pub fn history(&mut self, event: &HistoryEvent) {
-        self.tally.rare.learn_history(event);
+        self.stats.coverage.learn_history(event);
         self.record.fact(|facts| facts.history.push(event.clone()));
         if let HistoryEvent::Revision { revision, events } = event {
             self.record.say(|| format!("makes revision {revision}: {}", crate::describe::events(events)));
@@ -66,7 +66,7 @@ impl Run<'_> {
 
     /// Records a hit of a coverage mark.
     pub fn mark(&mut self, mark: Mark) {
-        self.tally.rare.mark(mark);
+        self.stats.coverage.mark(mark);
     }
 
     /// Fails the run with a violation, unless it already has one.

@@ -5,27 +5,27 @@ use std::collections::BTreeMap;
 use detcd_core::types::Term;
 use detcd_core::{NodeStatus, Role};
 
-use super::coverage_marks::RarePlaces;
+use super::coverage_marks::CoverageMarks;
 use crate::report::{MessageFate, MessageKey};
 
 /// The counters of a run.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct Stats {
     newest_term: Term,
     pub leader_changes: u64,
     pub ops_acknowledged: u64,
     pub messages: u64,
     /// How many faults of each kind struck.
     pub faults: BTreeMap<&'static str, u64>,
-    pub rare: RarePlaces,
+    pub coverage: CoverageMarks,
     /// The fate of each message, if that is wanted.
     pub fates: Option<BTreeMap<MessageKey, MessageFate>>,
 }
 
-impl Tally {
+impl Stats {
     /// Nothing is counted yet.
-    pub fn new(records_fates: bool) -> Tally {
-        Tally { fates: records_fates.then(BTreeMap::new), ..Tally::default() }
+    pub fn new(records_fates: bool) -> Stats {
+        Stats { fates: records_fates.then(BTreeMap::new), ..Stats::default() }
     }
 
     /// A member stands so: it may be a new leader.

@@ -190,7 +190,7 @@ impl Compactions {
                 }
                 Note::Compacted { revision, proposer, request } if revision > self.compacted => {
                     let own = self.proposed.get(&(proposer, request)).copied();
-                    judge_compacted(revision, own, &self.asked).map_err(|why| {
+                    check_compacted(revision, own, &self.asked).map_err(|why| {
                         let proposer = self.cluster.name(proposer);
                         format!("revision {revision} was compacted by request {request:x} of {proposer}, {why}")
                     })?;
@@ -229,7 +229,7 @@ impl Compactions {
 }
 
 /// Judges that `revision` is compacted, by a request by which its member proposed `own` by itself, if it did.
-fn judge_compacted(revision: Revision, own: Option<Revision>, asked: &BTreeMap<OpId, Revision>) -> Result<(), String> {
+fn check_compacted(revision: Revision, own: Option<Revision>, asked: &BTreeMap<OpId, Revision>) -> Result<(), String> {
     match own {
         Some(own) if own == revision => Ok(()),
         Some(own) => Err(format!("which is for revision {own}")),

@@ -75,8 +75,8 @@ impl Leading {
     pub fn answered(&mut self, at: Nanos, who: ClientId, leader: Option<&LeaderResponse>) -> Result<(), String> {
         let asked = self.lookers.remove(&who).map_or(at, |(asked, _)| asked);
         match leader {
-            Some(response) => self.judge_answer(asked, response),
-            None => self.judge_vacancy(asked),
+            Some(response) => self.check_answer(asked, response),
+            None => self.check_vacancy(asked),
         }
     }
 
@@ -96,13 +96,13 @@ impl Leading {
         }
         let Some((asked, last)) = self.lookers.get_mut(&who) else { return Ok(()) };
         match (last.replace((kv.create_revision, kv.mod_revision)), *asked) {
-            (Some(before), _) => self.judge_missed(before, kv, compacted),
-            (None, asked) => self.judge_age(state, asked, kv),
+            (Some(before), _) => self.check_missed(before, kv, compacted),
+            (None, asked) => self.check_age(state, asked, kv),
         }
     }
 
     /// Of what one leader proclaims after what is told, nothing is left out.
-    fn judge_missed(&self, before: (Revision, Revision), kv: &KeyValue, compacted: Revision) -> Result<(), String> {
+    fn check_missed(&self, before: (Revision, Revision), kv: &KeyValue, compacted: Revision) -> Result<(), String> {
         let this = (kv.create_revision, kv.mod_revision);
         if before >= this {
             return Err(format!("it is told of {} after {} {}", describe(kv), before.0, before.1));
@@ -120,7 +120,7 @@ impl Leading {
 
     /// The state at this place did not end before somebody asked: everything that was told to anybody by then is known
     /// to whoever answers.
-    fn judge_age(&self, place: Option<usize>, asked: Nanos, kv: &KeyValue) -> Result<(), String> {
+    fn check_age(&self, place: Option<usize>, asked: Nanos, kv: &KeyValue) -> Result<(), String> {
         match place.and_then(|place| self.states.get(place + 1)) {
             Some(next) if next.at < asked => {
                 let ms = (asked - next.at) / 1_000_000;
@@ -130,7 +130,7 @@ impl Leading {
         }
     }
 
-    fn judge_vacancy(&self, asked: Nanos) -> Result<(), String> {
+    fn check_vacancy(&self, asked: Nanos) -> Result<(), String> {
         // A state lasts until the next one begins; before the first one, nobody leads.
         let mut until_now = self.states.iter().rev();
         let mut was_vacant = self.states.front().is_none_or(|first| first.at >= asked);
@@ -149,12 +149,12 @@ impl Leading {
         }
     }
 
-    fn judge_answer(&self, asked: Nanos, response: &LeaderResponse) -> Result<(), String> {
+    fn check_answer(&self, asked: Nanos, response: &LeaderResponse) -> Result<(), String> {
         let (revision, kv) = parts_of(response)?;
         let place = self.states.iter().rposition(|state| state.from <= revision);
         let leader = place.and_then(|place| self.states[place].leader.as_ref());
         if leader == Some(kv) || (place.is_none() && self.is_cut) {
-            return self.judge_age(place, asked, kv);
+            return self.check_age(place, asked, kv);
         }
         let leader = leader.map_or("nobody".into(), describe);
         Err(format!("it is told that {} leads at revision {revision}, where {leader} does", describe(kv)))

@@ -91,7 +91,7 @@ struct Lease {
 
 /// A request about a lease that is under way.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingRenewal {
     at: Nanos,
     lease: i64,
 }
@@ -110,7 +110,7 @@ pub struct Locks {
     ended_leases: VecDeque<i64>,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
-    renewals: BTreeMap<OpId, Asked>,
+    renewals: BTreeMap<OpId, PendingRenewal>,
     /// What the next request writes to what a lock protects: the lock, and the value.
     next_write: Option<(Bytes, Bytes)>,
     writing: BTreeMap<OpId, (Bytes, Bytes)>,
@@ -173,7 +173,7 @@ impl Locks {
             }
             Observation::Lock(LockEvent::Proclaimed { mutex, value }) => {
                 let lock = self.locks.entry(mutex.prefix.clone()).or_default();
-                lock.judge_done(value).map_err(|why| format!("{} {why}", show(&mutex.key)))
+                lock.check_done(value).map_err(|why| format!("{} {why}", show(&mutex.key)))
             }
             Observation::Lock(LockEvent::LooksOn { mutex, worker }) => {
                 self.locks.entry(mutex.prefix.clone()).or_default().leading.asks(seen.at, *worker);
@@ -192,7 +192,7 @@ impl Locks {
     }
 
     /// Everything is quiet, and somebody still observes.
-    fn judge_observer(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+    fn check_observer(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let Observation::Lock(LockEvent::StillObserves { mutex, worker }) = &seen.what else { return Ok(()) };
         let lock = self.locks.entry(mutex.prefix.clone()).or_default();
         lock.leading.knows(seen.at, *worker, self.settle).map_err(|why| {
@@ -234,11 +234,11 @@ impl Locks {
         // Whoever asks for it: etcd lets anybody delete a key or revoke a lease.
         let (lease, key) = match request {
             Request::LeaseGrant(grant) => {
-                self.renewals.insert(op, Asked { at, lease: grant.id });
+                self.renewals.insert(op, PendingRenewal { at, lease: grant.id });
                 return;
             }
             Request::LeaseKeepAlive(keep) => {
-                self.renewals.insert(op, Asked { at, lease: keep.id });
+                self.renewals.insert(op, PendingRenewal { at, lease: keep.id });
                 return;
             }
             Request::LeaseRevoke(revoke) => (Some(revoke.id), None),
@@ -293,12 +293,12 @@ impl Locks {
             if event.r#type() == EventType::Put
                 && let Some(prefix) = self.guarded.get(&kv.key)
             {
-                self.locks[prefix].judge_write(revision, kv)?;
+                self.locks[prefix].check_write(revision, kv)?;
             }
             let Some(lock) = prefix_of(&kv.key).and_then(|prefix| self.locks.get_mut(prefix)) else { continue };
             match event.r#type() {
                 EventType::Put => {
-                    lock.judge_proclaimed(kv)?;
+                    lock.check_proclaimed(kv)?;
                     if kv.create_revision == revision {
                         lock.begins(revision, &kv.key)?;
                     }
@@ -324,7 +324,7 @@ impl Locks {
                 mutex.lease
             ));
         }
-        lock.judge_key(&owner, asked).map_err(|why| format!("{told}, {why}"))?;
+        lock.check_key(&owner, asked).map_err(|why| format!("{told}, {why}"))?;
         if let Some((first, key)) = lock.keys.range(..created).next() {
             let key = show(key);
             return Err(format!("{told} by revision {created}, while {key} has been there since revision {first}"));
@@ -369,7 +369,7 @@ impl Lock {
     }
 
     /// The key of an owner is there, or was when its owner asked for the answer that it has got.
-    fn judge_key(&self, owner: &Owner, asked: Nanos) -> Result<(), String> {
+    fn check_key(&self, owner: &Owner, asked: Nanos) -> Result<(), String> {
         if self.keys.get(&owner.created) == Some(&owner.key) {
             return Ok(());
         }
@@ -385,7 +385,7 @@ impl Lock {
     }
 
     /// A key below the lock was written.
-    fn judge_proclaimed(&mut self, kv: &KeyValue) -> Result<(), String> {
+    fn check_proclaimed(&mut self, kv: &KeyValue) -> Result<(), String> {
         let Some(created) = self.proclaimed.remove(&kv.value) else { return Ok(()) };
         if created == kv.create_revision {
             return Ok(());
@@ -395,7 +395,7 @@ impl Lock {
     }
 
     /// An owner was told that it has proclaimed this.
-    fn judge_done(&self, value: &Bytes) -> Result<(), String> {
+    fn check_done(&self, value: &Bytes) -> Result<(), String> {
         match self.proclaimed.get(value) {
             Some(created) => Err(format!(
                 "of revision {created} was told that it has proclaimed {}, which nobody wrote",
@@ -406,7 +406,7 @@ impl Lock {
     }
 
     /// An owner's write took effect at a revision.
-    fn judge_write(&self, revision: Revision, written: &KeyValue) -> Result<(), String> {
+    fn check_write(&self, revision: Revision, written: &KeyValue) -> Result<(), String> {
         let Some(created) = self.writes.get(&written.value) else { return Ok(()) };
         let first = self.keys.first_key_value();
         if first.is_some_and(|(first, _)| first == created) {
@@ -437,7 +437,7 @@ impl Checker for Locks {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         self.judge(seen).map_err(|detail| Violation::safety(NAME, seen.at, detail))?;
-        self.judge_observer(seen)
+        self.check_observer(seen)
     }
 }
 

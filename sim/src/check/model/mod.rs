@@ -50,14 +50,14 @@ fn left_by(event: &Event) -> Option<&KeyValue> {
 }
 
 /// A revision, and which of its events.
-type Place = (Revision, usize);
+type EventPosition = (Revision, usize);
 
 /// What a revision did.
 #[derive(Debug)]
 struct Change {
     events: Arc<[Event]>,
     /// What made the version before of the key of the first event, which most of the time is the only one.
-    replaced: Option<Place>,
+    replaced: Option<EventPosition>,
 }
 
 impl Change {
@@ -166,13 +166,18 @@ impl Store {
     }
 
     /// Takes one event of a revision. Gives back what made the version of its key before.
-    fn take_event(&mut self, revision: Revision, events: &Arc<[Event]>, place: usize) -> Result<Option<Place>, String> {
+    fn take_event(
+        &mut self,
+        revision: Revision,
+        events: &Arc<[Event]>,
+        place: usize,
+    ) -> Result<Option<EventPosition>, String> {
         let event = &events[place];
         let Some(kv) = &event.kv else {
             return Err(format!("an event of revision {revision} has no key"));
         };
         let versions = self.keys.entry(IndexKey::from(&kv.key[..])).or_default();
-        judge_event(revision, event, kv, versions.back())?;
+        check_event(revision, event, kv, versions.back())?;
         let replaced = versions.back().map(|version| (version.revision, version.place));
         let lease_before = versions.back().and_then(Version::kv).map_or(0, |kv| kv.lease);
         let deleted = event.r#type() == EventType::Delete;
@@ -241,7 +246,7 @@ impl Store {
 
 /// Whether a key whose newest version is `newest` could have had this event at `revision` (contract, sections 1.1 Put
 /// and 1.2 DELETE).
-fn judge_event(revision: Revision, event: &Event, kv: &KeyValue, newest: Option<&Version>) -> Result<(), String> {
+fn check_event(revision: Revision, event: &Event, kv: &KeyValue, newest: Option<&Version>) -> Result<(), String> {
     if newest.is_some_and(|version| version.revision == revision) {
         return Err(format!("revision {revision} has two events of key {}", show(&kv.key)));
     }

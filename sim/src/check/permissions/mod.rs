@@ -36,7 +36,7 @@ use super::model::{has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
-use crate::observe::{Asked, Observation, Observed};
+use crate::observe::{CallerRequest, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "permissions";
@@ -331,16 +331,18 @@ impl Permissions {
         Ok(())
     }
 
-    fn asks(&mut self, caller: &Caller, what: Asked) {
+    fn asks(&mut self, caller: &Caller, what: CallerRequest) {
         match what {
-            Asked::Call { op, applied } => {
+            CallerRequest::Call { op, applied } => {
                 let epoch = self.epoch_at(applied);
                 if let Some(open) = self.open.get_mut(&op) {
                     let (_, oldest) = open.arrived.get_or_insert((caller.clone(), epoch));
                     *oldest = epoch.min(*oldest);
                 }
             }
-            Asked::Watcher(id) => drop(self.watchers.entry(id).and_modify(|watcher| watcher.caller = caller.clone())),
+            CallerRequest::Watcher(id) => {
+                drop(self.watchers.entry(id).and_modify(|watcher| watcher.caller = caller.clone()))
+            }
         }
     }
 }

@@ -22,7 +22,7 @@ impl Permissions {
     /// A range begins, at a member that has applied so much.
     fn reads(&mut self, range: pb::RangeRequest, applied: LogIndex) -> &mut Permissions {
         self.take(&invoke(1, 1, Request::Range(range))).expect("it may be asked");
-        self.asks(&Caller::certified("app"), Asked::Call { op: OpId(1), applied });
+        self.asks(&Caller::certified("app"), CallerRequest::Call { op: OpId(1), applied });
         self
     }
 }
@@ -83,7 +83,7 @@ fn only_who_may_ask_hears_that_a_key_a_user_or_a_role_is_not_there() {
     ] {
         let mut checker = checker();
         checker.take(&invoke(1, 1, request)).expect("it may be asked");
-        checker.asks(&Caller::certified(name), Asked::Call { op: OpId(1), applied: LogIndex(8) });
+        checker.asks(&Caller::certified(name), CallerRequest::Call { op: OpId(1), applied: LogIndex(8) });
         assert_eq!(checker.take(&failed(1, told)).is_ok(), is_right, "{name}: {told}");
     }
 }
@@ -121,7 +121,7 @@ fn a_watcher_is_created_if_and_only_if_all_its_keys_may_be_read() {
         let (mut checker, watcher) = (checker(), WatcherId(1));
         let request = pb::WatchCreateRequest { key: "c".into(), range_end: end.into(), ..Default::default() };
         checker.take(&HistoryEvent::WatchOpen { watcher, client: ClientId(1), request }).expect("it may be asked");
-        checker.asks(&Caller::certified("app"), Asked::Watcher(watcher));
+        checker.asks(&Caller::certified("app"), CallerRequest::Watcher(watcher));
         assert_eq!(checker.received(watcher, response).is_ok(), is_right, "{end:?} {response:?}");
     }
 }
@@ -135,7 +135,7 @@ fn a_watcher_outlasts_a_revocation_only_if_it_was_asked_for_before() {
         for opens in [is_before, !is_before] {
             if opens { checker.take(&open) } else { checker.edit(0, "root", revocation()) }.expect("both may be");
         }
-        checker.asks(&Caller::certified("app"), Asked::Watcher(watcher));
+        checker.asks(&Caller::certified("app"), CallerRequest::Watcher(watcher));
         let created = WatchResponse { header: header(1, 1), created: true, ..Default::default() };
         checker.received(watcher, &created).expect("its member may lag");
         let kv = Some(KeyValue { key: "c".into(), mod_revision: 2, ..Default::default() });

@@ -12,7 +12,7 @@ use crate::check::model::show;
 impl Serializability {
     /// A revocation leaves no key with the lease. It may own its header's revision if that looks like the end of the
     /// lease; but that may as well be the work of a deletion just before, so it claims nothing.
-    pub(super) fn judge_revocation(&mut self, lease: i64, header: Revision) -> Result<(), String> {
+    pub(super) fn check_revocation(&mut self, lease: i64, header: Revision) -> Result<(), String> {
         if header < self.store.floor() {
             self.unjudged += 1;
             return Ok(());
@@ -25,7 +25,7 @@ impl Serializability {
 
     /// What is told of a lease is that of the header's revision: all its keys, if they were asked for, in any order; of
     /// one that is unknown, nothing (contract, section 1.3 TimeToLive).
-    pub(super) fn judge_keys(
+    pub(super) fn check_keys(
         &mut self,
         asked: bool,
         told: &LeaseTimeToLiveResponse,

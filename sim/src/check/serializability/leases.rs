@@ -10,7 +10,7 @@ use crate::history::OpId;
 
 /// What is known of one lease id.
 #[derive(Debug, Default)]
-struct Life {
+struct LeaseHistory {
     /// Grants of this id that may have happened and have not ended: open ones, and those of unknown outcome.
     loose_grants: BTreeSet<OpId>,
     /// The position at which the first grant of this id was invoked that did not fail.
@@ -23,14 +23,14 @@ struct Life {
 
 /// All leases of a history.
 #[derive(Debug, Default)]
-pub(super) struct LeaseLives {
-    lives: BTreeMap<i64, Life>,
+pub(super) struct LeaseHistories {
+    by_id: BTreeMap<i64, LeaseHistory>,
     open: BTreeMap<OpId, u64>,
     /// Grants that leave the choice of the id to the server, while open or of unknown outcome: any id may be theirs.
     anonymous: BTreeSet<OpId>,
 }
 
-impl LeaseLives {
+impl LeaseHistories {
     pub(super) fn invoked(&mut self, op: OpId, seq: u64, request: &Request) {
         match request {
             Request::LeaseGrant(grant) if grant.id == 0 => {
@@ -39,7 +39,7 @@ impl LeaseLives {
             }
             Request::LeaseGrant(grant) => {
                 self.open.insert(op, seq);
-                let life = self.lives.entry(grant.id).or_default();
+                let life = self.by_id.entry(grant.id).or_default();
                 life.loose_grants.insert(op);
                 life.granted_from.get_or_insert(seq);
             }
@@ -54,7 +54,7 @@ impl LeaseLives {
         self.open.remove(&op);
         if let Request::LeaseGrant(grant) = request {
             self.anonymous.remove(&op);
-            if let Some(life) = self.lives.get_mut(&grant.id) {
+            if let Some(life) = self.by_id.get_mut(&grant.id) {
                 life.loose_grants.remove(&op);
             }
         }
@@ -71,27 +71,27 @@ impl LeaseLives {
             (Request::LeaseGrant(grant), Response::LeaseGrant(told)) => {
                 let invoked = self.open.remove(&op).unwrap_or(seq);
                 self.anonymous.remove(&op);
-                if let Some(life) = self.lives.get_mut(&grant.id) {
+                if let Some(life) = self.by_id.get_mut(&grant.id) {
                     life.loose_grants.remove(&op);
                 }
-                let life = self.lives.entry(told.id).or_default();
+                let life = self.by_id.entry(told.id).or_default();
                 life.granted_from.get_or_insert(invoked);
                 life.granted_until = life.granted_until.max(seq);
             }
             (Request::LeaseRevoke(revoke), Response::LeaseRevoke(_)) => {
                 let invoked = self.open.remove(&op).unwrap_or(seq);
-                self.lives.entry(revoke.id).or_default().revoked = Some((invoked, seq, op));
+                self.by_id.entry(revoke.id).or_default().revoked = Some((invoked, seq, op));
             }
             _ => {}
         }
     }
 
     /// Judges that an operation invoked at `invoked` found the lease alive.
-    pub(super) fn judge_use(&self, lease: i64, invoked: u64) -> Result<(), String> {
+    pub(super) fn check_use(&self, lease: i64, invoked: u64) -> Result<(), String> {
         if !self.anonymous.is_empty() {
             return Ok(());
         }
-        let Some(life) = self.lives.get(&lease).filter(|life| life.granted_from.is_some()) else {
+        let Some(life) = self.by_id.get(&lease).filter(|life| life.granted_from.is_some()) else {
             return Err(format!("it used lease {lease:x}, which nobody asked for"));
         };
         match life.revoked {
@@ -103,8 +103,8 @@ impl LeaseLives {
     }
 
     /// Judges that somebody asked for the lease, whatever became of it.
-    pub(super) fn judge_existence(&self, lease: i64) -> Result<(), String> {
-        let is_asked_for = self.lives.get(&lease).is_some_and(|life| life.granted_from.is_some());
+    pub(super) fn check_existence(&self, lease: i64) -> Result<(), String> {
+        let is_asked_for = self.by_id.get(&lease).is_some_and(|life| life.granted_from.is_some());
         if is_asked_for || !self.anonymous.is_empty() {
             return Ok(());
         }
@@ -113,7 +113,7 @@ impl LeaseLives {
 
     /// Whether the lease may exist for a grant that is refused because it does.
     pub(super) fn may_exist(&self, lease: i64, op: OpId, invoked: u64) -> bool {
-        let Some(life) = self.lives.get(&lease) else { return !self.anonymous.is_empty() };
+        let Some(life) = self.by_id.get(&lease) else { return !self.anonymous.is_empty() };
         let others = life.loose_grants.iter().any(|other| *other != op) || !self.anonymous.is_empty();
         let granted = life.granted_until > 0;
         let revoked = life.revoked.is_some_and(|(from, until, _)| until < invoked && life.granted_until < from);

@@ -48,14 +48,14 @@ use detcd_core::in_order::InOrder;
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
 
-use self::leases::LeaseLives;
+use self::leases::LeaseHistories;
 use self::operation::Operation;
 use self::operation::{Known, named};
 pub(super) use self::operation::{header, may_write, summary};
 pub use self::operation::{header_revision, is_linearizable};
 use self::ownership::Ownership;
 use super::model::{NEVER_COMPACTED, Refused, Store, defects, execute, has_effect};
-use super::{CheckConfig, Checker, Interest, Violation, Witness};
+use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -68,7 +68,7 @@ const WINDOW_REVISIONS: Revision = 20_000;
 
 /// A response whose revision the reference watcher has not reported yet (recorded histories only).
 #[derive(Debug)]
-struct Early {
+struct DeferredResponse {
     op: OpId,
     operation: Box<Operation>,
     response: Response,
@@ -85,7 +85,7 @@ struct Suspect {
 /// Checks a client history for strict serializability.
 #[derive(Debug)]
 pub struct Serializability {
-    witness: Witness,
+    witness: RevisionSource,
     members: Members,
     txn_ops_max: usize,
     store: Store,
@@ -100,8 +100,8 @@ pub struct Serializability {
     /// Open operations that may still claim a revision.
     open_writes: InOrder<()>,
     ownership: Ownership,
-    leases: LeaseLives,
-    early: BTreeMap<Revision, Vec<Early>>,
+    leases: LeaseHistories,
+    deferred: BTreeMap<Revision, Vec<DeferredResponse>>,
     suspects: Vec<Suspect>,
     /// The newest compacted revision that was acknowledged, or that the witness told.
     compacted_certain: Known,
@@ -126,8 +126,8 @@ impl Serializability {
             open: InOrder::default(),
             open_writes: InOrder::default(),
             ownership: Ownership::default(),
-            leases: LeaseLives::default(),
-            early: BTreeMap::new(),
+            leases: LeaseHistories::default(),
+            deferred: BTreeMap::new(),
             suspects: Vec::new(),
             compacted_certain: Known { revision: NEVER_COMPACTED, by: None },
             compacted_told: NEVER_COMPACTED,
@@ -175,8 +175,8 @@ impl Serializability {
     /// # Errors
     /// Returns a one-line description of the violation that they reveal.
     pub fn close(&mut self) -> Result<(), String> {
-        if let Some((revision, early)) = self.early.first_key_value() {
-            let ops: Vec<String> = early.iter().map(|early| early.op.0.to_string()).collect();
+        if let Some((revision, deferred)) = self.deferred.first_key_value() {
+            let ops: Vec<String> = deferred.iter().map(|deferred| deferred.op.0.to_string()).collect();
             return Err(format!(
                 "operation {} was answered with revision {revision}, but the newest is {}",
                 ops.join(", "),
@@ -184,7 +184,7 @@ impl Serializability {
             ));
         }
         for suspect in std::mem::take(&mut self.suspects) {
-            self.judge_refusal(suspect.op, &suspect.operation, suspect.status, true)?;
+            self.check_refusal(suspect.op, &suspect.operation, suspect.status, true)?;
         }
         for (op, operation) in std::mem::take(&mut self.open).into_items() {
             self.outcome_unknown(op, *operation);
@@ -195,8 +195,8 @@ impl Serializability {
 
     fn invoke(&mut self, op: OpId, request: &Request) -> Result<(), String> {
         let told = match self.witness {
-            Witness::Live => self.store.head(),
-            Witness::Recorded => 1,
+            RevisionSource::Live => self.store.head(),
+            RevisionSource::Recorded => 1,
         };
         let operation = Operation {
             request: request.clone(),
@@ -230,7 +230,7 @@ impl Serializability {
                 if let Request::Compact(compact) = &operation.request {
                     self.compacted_possible.remove(&(compact.revision, op));
                 }
-                self.judge_refusal(op, &operation, *status, self.witness == Witness::Live)?;
+                self.check_refusal(op, &operation, *status, self.witness == RevisionSource::Live)?;
             }
             Outcome::Unknown => self.outcome_unknown(op, *operation),
         }
@@ -255,14 +255,14 @@ impl Serializability {
             return self.judge(op, &operation, response, header);
         }
         match self.witness {
-            Witness::Live => Err(format!(
+            RevisionSource::Live => Err(format!(
                 "operation {} was answered with revision {header}, but the newest is {}",
                 op.0,
                 self.store.head()
             )),
-            Witness::Recorded => {
+            RevisionSource::Recorded => {
                 let response = response.clone();
-                self.early.entry(header).or_default().push(Early { op, operation, response });
+                self.deferred.entry(header).or_default().push(DeferredResponse { op, operation, response });
                 Ok(())
             }
         }
@@ -272,22 +272,22 @@ impl Serializability {
         let ends_lease = self.store.ends_a_lease(events);
         self.store.append(revision, events)?;
         self.ownership.add_revision(self.seq, ends_lease);
-        for early in self.early.remove(&revision).unwrap_or_default() {
-            self.judge(early.op, &early.operation, &early.response, revision)?;
+        for deferred in self.deferred.remove(&revision).unwrap_or_default() {
+            self.judge(deferred.op, &deferred.operation, &deferred.response, revision)?;
         }
         for suspect in std::mem::take(&mut self.suspects) {
-            self.judge_refusal(suspect.op, &suspect.operation, suspect.status, false)?;
+            self.check_refusal(suspect.op, &suspect.operation, suspect.status, false)?;
         }
         self.settle()
     }
 
     /// Judges an answer whose header's revision exists.
     fn judge(&mut self, op: OpId, operation: &Operation, response: &Response, header: Revision) -> Result<(), String> {
-        let judged = self.judge_answer(op, operation, response, header);
+        let judged = self.check_answer(op, operation, response, header);
         judged.map_err(|what| format!("operation {} ({}): {what}", op.0, operation.summary(&self.members)))
     }
 
-    fn judge_answer(
+    fn check_answer(
         &mut self,
         op: OpId,
         operation: &Operation,
@@ -308,25 +308,25 @@ impl Serializability {
         }
         match (&operation.request, response) {
             (Request::Compact(compact), Response::Compact(_)) => {
-                self.judge_compaction(operation, compact.revision, header)?;
+                self.check_compaction(operation, compact.revision, header)?;
                 self.compacted_certain.raise(compact.revision, Some(op));
                 self.forget();
                 Ok(())
             }
             (Request::LeaseGrant(_), Response::LeaseGrant(_)) => Ok(()),
             (Request::LeaseRevoke(revoke), Response::LeaseRevoke(_)) => {
-                self.leases.judge_use(revoke.id, operation.invoked)?;
-                self.judge_revocation(revoke.id, header)
+                self.leases.check_use(revoke.id, operation.invoked)?;
+                self.check_revocation(revoke.id, header)
             }
             (Request::LeaseTimeToLive(asked), Response::LeaseTimeToLive(told)) => {
-                self.judge_keys(asked.keys, told, header)
+                self.check_keys(asked.keys, told, header)
             }
             (Request::LeaseLeases(_), Response::LeaseLeases(told)) => {
                 // A member that lags lists leases that are long gone, but none that nobody asked for.
-                told.leases.iter().try_for_each(|lease| self.leases.judge_existence(lease.id))
+                told.leases.iter().try_for_each(|lease| self.leases.check_existence(lease.id))
             }
             (Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_), _) => {
-                self.judge_kv(op, operation, response, header)
+                self.check_kv(op, operation, response, header)
             }
             _ => Ok(()),
         }
@@ -353,7 +353,7 @@ impl Serializability {
         }
     }
 
-    fn judge_compaction(&self, operation: &Operation, revision: Revision, header: Revision) -> Result<(), String> {
+    fn check_compaction(&self, operation: &Operation, revision: Revision, header: Revision) -> Result<(), String> {
         if revision > header {
             return Err(format!("it compacted at {revision}, a future revision at {header}"));
         }
@@ -364,7 +364,7 @@ impl Serializability {
         Ok(())
     }
 
-    fn judge_kv(
+    fn check_kv(
         &mut self,
         op: OpId,
         operation: &Operation,
@@ -391,7 +391,7 @@ impl Serializability {
                 },
             )?;
         for lease in done.leases {
-            self.leases.judge_use(lease, operation.invoked)?;
+            self.leases.check_use(lease, operation.invoked)?;
         }
         if !effect {
             return Ok(());
@@ -405,8 +405,8 @@ impl Serializability {
         self.ownership.claim(header, op)
     }
 
-    fn judge_refusal(&mut self, op: OpId, operation: &Operation, status: Status, last: bool) -> Result<(), String> {
-        let legal = refusals::Place {
+    fn check_refusal(&mut self, op: OpId, operation: &Operation, status: Status, last: bool) -> Result<(), String> {
+        let legal = refusals::RefusalContext {
             store: &self.store,
             leases: &self.leases,
             txn_ops_max: self.txn_ops_max,

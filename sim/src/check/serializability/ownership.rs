@@ -30,7 +30,7 @@ struct Unsettled {
 
 /// The key under which an indeterminate operation is indexed: one write that it would make.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Mark {
+enum WriteKey {
     /// It puts this value under this key, and does nothing else.
     Put(Bytes, Bytes),
     /// It puts this key with the value that it has, and does nothing else.
@@ -72,9 +72,9 @@ pub(super) struct Ownership {
     settled: Option<Revision>,
     unknown: BTreeMap<OpId, Unknown>,
     /// Operations without a revision.
-    free: BTreeSet<(Mark, OpId)>,
+    free: BTreeSet<(WriteKey, OpId)>,
     /// Operations with a revision that they may still exchange.
-    taken: BTreeSet<(Mark, OpId)>,
+    taken: BTreeSet<(WriteKey, OpId)>,
     /// Revisions whose ownership hangs on states that are forgotten.
     unjudged: u64,
 }
@@ -120,8 +120,8 @@ impl Ownership {
         if !may_write(&operation.request) || matches!(operation.request, Request::LeaseRevoke(_)) {
             return;
         }
-        for mark in marks(&operation.request) {
-            self.free.insert((mark, op));
+        for write_key in write_keys(&operation.request) {
+            self.free.insert((write_key, op));
         }
         self.unknown.insert(op, Unknown { operation, owns: None });
     }
@@ -140,10 +140,11 @@ impl Ownership {
     }
 
     fn find_owner(&mut self, revision: Revision, seq: u64, store: &Store, steps: &mut u64) -> Result<(), String> {
-        let marks = self.marks_of(revision, store);
-        if let Some(op) = self.free_owner(&marks, revision, seq, store, steps) {
-            let alternatives =
-                marks.iter().flat_map(|mark| in_index(&self.free, mark).chain(in_index(&self.taken, mark)));
+        let write_keys = self.write_keys_of(revision, store);
+        if let Some(op) = self.free_owner(&write_keys, revision, seq, store, steps) {
+            let alternatives = write_keys
+                .iter()
+                .flat_map(|write_key| in_index(&self.free, write_key).chain(in_index(&self.taken, write_key)));
             if alternatives.take(2).all(|other| other == op) {
                 self.forget(op);
             } else {
@@ -168,8 +169,15 @@ impl Ownership {
     }
 
     /// A free operation that would have made the revision.
-    fn free_owner(&self, marks: &[Mark], revision: Revision, seq: u64, store: &Store, steps: &mut u64) -> Option<OpId> {
-        let mut candidates = marks.iter().flat_map(|mark| in_index(&self.free, mark));
+    fn free_owner(
+        &self,
+        write_keys: &[WriteKey],
+        revision: Revision,
+        seq: u64,
+        store: &Store,
+        steps: &mut u64,
+    ) -> Option<OpId> {
+        let mut candidates = write_keys.iter().flat_map(|write_key| in_index(&self.free, write_key));
         candidates.find(|op| self.fits(*op, revision, seq, store, steps))
     }
 
@@ -191,8 +199,8 @@ impl Ownership {
         tried: &mut BTreeSet<OpId>,
         steps: &mut u64,
     ) -> Exchange {
-        let marks = self.marks_of(revision, store);
-        let candidates: Vec<OpId> = marks.iter().flat_map(|mark| in_index(&self.taken, mark)).collect();
+        let write_keys = self.write_keys_of(revision, store);
+        let candidates: Vec<OpId> = write_keys.iter().flat_map(|write_key| in_index(&self.taken, write_key)).collect();
         let mut result = Exchange::None;
         for op in candidates {
             // Who does not fit here was not tried: it may fit the revision from which the search came here.
@@ -205,8 +213,8 @@ impl Ownership {
                 result = Exchange::Forgotten;
                 continue;
             }
-            let marks = self.marks_of(other, store);
-            let moved = match self.free_owner(&marks, other, other_seq, store, steps) {
+            let write_keys = self.write_keys_of(other, store);
+            let moved = match self.free_owner(&write_keys, other, other_seq, store, steps) {
                 Some(successor) => {
                     self.take(successor, other, other_seq);
                     Exchange::Found
@@ -257,8 +265,8 @@ impl Ownership {
     fn take(&mut self, op: OpId, revision: Revision, seq: u64) {
         let Some(unknown) = self.unknown.get_mut(&op) else { return };
         unknown.owns = Some((revision, seq));
-        for mark in marks(&unknown.operation.request) {
-            let entry = (mark, op);
+        for write_key in write_keys(&unknown.operation.request) {
+            let entry = (write_key, op);
             self.free.remove(&entry);
             self.taken.insert(entry);
         }
@@ -266,72 +274,76 @@ impl Ownership {
 
     fn forget(&mut self, op: OpId) {
         if let Some(unknown) = self.unknown.remove(&op) {
-            for mark in marks(&unknown.operation.request) {
-                self.free.remove(&(mark, op));
+            for write_key in write_keys(&unknown.operation.request) {
+                self.free.remove(&(write_key, op));
             }
         }
     }
 
     /// Where to look for whoever may have made the revision: where those are that can do least.
-    fn marks_of(&self, revision: Revision, store: &Store) -> Vec<Mark> {
+    fn write_keys_of(&self, revision: Revision, store: &Store) -> Vec<WriteKey> {
         let events = store.events(revision);
-        let of = |event: &Event| -> Vec<Mark> {
+        let of = |event: &Event| -> Vec<WriteKey> {
             let Some(kv) = &event.kv else { return Vec::new() };
             match (event.r#type(), events.len()) {
                 (EventType::Put, 1) => vec![
-                    Mark::Put(kv.key.clone(), kv.value.clone()),
-                    Mark::PutAgain(kv.key.clone()),
-                    Mark::TxnPut(kv.key.clone(), kv.value.clone()),
-                    Mark::TxnPutAgain(kv.key.clone()),
+                    WriteKey::Put(kv.key.clone(), kv.value.clone()),
+                    WriteKey::PutAgain(kv.key.clone()),
+                    WriteKey::TxnPut(kv.key.clone(), kv.value.clone()),
+                    WriteKey::TxnPutAgain(kv.key.clone()),
                 ],
                 (EventType::Put, _) => {
-                    vec![Mark::TxnPut(kv.key.clone(), kv.value.clone()), Mark::TxnPutAgain(kv.key.clone())]
+                    vec![WriteKey::TxnPut(kv.key.clone(), kv.value.clone()), WriteKey::TxnPutAgain(kv.key.clone())]
                 }
                 (EventType::Delete, 1) => {
-                    vec![Mark::Delete(kv.key.clone()), Mark::TxnDelete(kv.key.clone()), Mark::DeleteRange]
+                    vec![WriteKey::Delete(kv.key.clone()), WriteKey::TxnDelete(kv.key.clone()), WriteKey::DeleteRange]
                 }
-                (EventType::Delete, _) => vec![Mark::TxnDelete(kv.key.clone()), Mark::DeleteRange],
+                (EventType::Delete, _) => vec![WriteKey::TxnDelete(kv.key.clone()), WriteKey::DeleteRange],
             }
         };
         // Whoever made the revision made each of its events, so the one with the fewest candidates will do.
-        let candidates = |marks: &Vec<Mark>| {
-            marks.iter().flat_map(|mark| in_index(&self.free, mark).chain(in_index(&self.taken, mark))).take(8).count()
+        let candidates = |write_keys: &Vec<WriteKey>| {
+            write_keys
+                .iter()
+                .flat_map(|write_key| in_index(&self.free, write_key).chain(in_index(&self.taken, write_key)))
+                .take(8)
+                .count()
         };
         events.iter().take(8).map(of).min_by_key(candidates).unwrap_or_default()
     }
 }
 
-fn in_index<'a>(index: &'a BTreeSet<(Mark, OpId)>, mark: &Mark) -> impl Iterator<Item = OpId> + use<'a> {
-    index.range((mark.clone(), OpId(0))..=(mark.clone(), OpId(u64::MAX))).map(|(_, op)| *op)
+fn in_index<'a>(index: &'a BTreeSet<(WriteKey, OpId)>, write_key: &WriteKey) -> impl Iterator<Item = OpId> + use<'a> {
+    index.range((write_key.clone(), OpId(0))..=(write_key.clone(), OpId(u64::MAX))).map(|(_, op)| *op)
 }
 
-fn marks(request: &Request) -> Vec<Mark> {
+fn write_keys(request: &Request) -> Vec<WriteKey> {
     let mut found = Vec::new();
     match request {
-        Request::Put(put) if put.ignore_value => found.push(Mark::PutAgain(put.key.clone())),
-        Request::Put(put) => found.push(Mark::Put(put.key.clone(), put.value.clone())),
+        Request::Put(put) if put.ignore_value => found.push(WriteKey::PutAgain(put.key.clone())),
+        Request::Put(put) => found.push(WriteKey::Put(put.key.clone(), put.value.clone())),
         Request::DeleteRange(delete) => found.push(match KeyRange::new(&delete.key, &delete.range_end).point() {
-            Some(key) => Mark::Delete(key.clone()),
-            None => Mark::DeleteRange,
+            Some(key) => WriteKey::Delete(key.clone()),
+            None => WriteKey::DeleteRange,
         }),
-        Request::Txn(txn) => txn_marks(txn, &mut found),
+        Request::Txn(txn) => txn_write_keys(txn, &mut found),
         _ => {}
     }
     found
 }
 
-fn txn_marks(txn: &pb::TxnRequest, found: &mut Vec<Mark>) {
+fn txn_write_keys(txn: &pb::TxnRequest, found: &mut Vec<WriteKey>) {
     for op in txn.success.iter().chain(&txn.failure) {
         match &op.request {
-            Some(Op::RequestPut(put)) if put.ignore_value => found.push(Mark::TxnPutAgain(put.key.clone())),
-            Some(Op::RequestPut(put)) => found.push(Mark::TxnPut(put.key.clone(), put.value.clone())),
+            Some(Op::RequestPut(put)) if put.ignore_value => found.push(WriteKey::TxnPutAgain(put.key.clone())),
+            Some(Op::RequestPut(put)) => found.push(WriteKey::TxnPut(put.key.clone(), put.value.clone())),
             Some(Op::RequestDeleteRange(delete)) => {
                 found.push(match KeyRange::new(&delete.key, &delete.range_end).point() {
-                    Some(key) => Mark::TxnDelete(key.clone()),
-                    None => Mark::DeleteRange,
+                    Some(key) => WriteKey::TxnDelete(key.clone()),
+                    None => WriteKey::DeleteRange,
                 });
             }
-            Some(Op::RequestTxn(nested)) => txn_marks(nested, found),
+            Some(Op::RequestTxn(nested)) => txn_write_keys(nested, found),
             _ => {}
         }
     }

@@ -5,15 +5,15 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 use pb::request_op::Request as Op;
 
-use super::leases::LeaseLives;
+use super::leases::LeaseHistories;
 use super::operation::{Operation, is_linearizable};
 use crate::check::model::{NEVER_COMPACTED, Refused, Store, defects, execute};
 use crate::history::OpId;
 
 /// The state against which an error response is checked.
-pub(super) struct Place<'a> {
+pub(super) struct RefusalContext<'a> {
     pub(super) store: &'a Store,
-    pub(super) leases: &'a LeaseLives,
+    pub(super) leases: &'a LeaseHistories,
     pub(super) txn_ops_max: usize,
     /// The newest compaction that may have happened by now.
     pub(super) compacted_possible: Revision,
@@ -21,7 +21,7 @@ pub(super) struct Place<'a> {
     pub(super) steps: &'a mut u64,
 }
 
-impl Place<'_> {
+impl RefusalContext<'_> {
     /// Whether `status` is a legal answer.
     ///
     /// # Errors

@@ -10,15 +10,15 @@ use detcd_core::proto::mvccpb::Event;
 use super::Serializability;
 use crate::check::generated::{Kinds, Shape, generate, generate_into};
 use crate::check::model::has_effect;
-use crate::check::{CheckConfig, Witness};
+use crate::check::{CheckConfig, RevisionSource};
 use crate::history::{HistoryEvent, OpId, Outcome};
 
 /// Judges a whole history, told live.
 fn judge(history: &[HistoryEvent]) -> Result<(), String> {
-    judge_as(Witness::Live, history)
+    check_as(RevisionSource::Live, history)
 }
 
-fn judge_as(witness: Witness, history: &[HistoryEvent]) -> Result<(), String> {
+fn check_as(witness: RevisionSource, history: &[HistoryEvent]) -> Result<(), String> {
     let mut checker = Serializability::new(&CheckConfig { witness, ..CheckConfig::new(1) });
     history.iter().try_for_each(|event| checker.take(event))?;
     checker.close()
@@ -50,8 +50,8 @@ fn what_one_state_machine_does_is_accepted() {
     for seed in 0..300 {
         let history = generate(shape(seed));
         assert_eq!(judge(&history), Ok(()), "seed {seed}");
-        assert_eq!(judge_as(Witness::Recorded, &history), Ok(()), "seed {seed}, recorded");
-        assert_eq!(judge_as(Witness::Recorded, &recorded(&history)), Ok(()), "seed {seed}, recorded late");
+        assert_eq!(check_as(RevisionSource::Recorded, &history), Ok(()), "seed {seed}, recorded");
+        assert_eq!(check_as(RevisionSource::Recorded, &recorded(&history)), Ok(()), "seed {seed}, recorded late");
     }
 }
 
@@ -84,7 +84,7 @@ fn all_are_refused(name: &str, change: impl Fn(&[HistoryEvent], usize) -> Option
         for wrong in changed(&generate(known(seed)), change) {
             count += 1;
             assert!(judge(&wrong).is_err(), "seed {seed}: {name}");
-            assert!(judge_as(Witness::Recorded, &wrong).is_err(), "seed {seed}, recorded: {name}");
+            assert!(check_as(RevisionSource::Recorded, &wrong).is_err(), "seed {seed}, recorded: {name}");
         }
     }
     assert!(count > 100, "{name} was tried {count} times only");

@@ -35,7 +35,7 @@ use detcd_core::types::Revision;
 
 use self::watcher::Watcher;
 use super::model::Store;
-use super::{CheckConfig, Checker, Interest, Violation, Witness};
+use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::observe::{Observation, Observed};
 
@@ -50,23 +50,23 @@ const FORGET_EVERY: Revision = 1_024;
 
 /// The revisions that the reference watcher reported, and the compactions that may have happened.
 #[derive(Debug)]
-struct Told {
+struct ReferenceLog {
     /// What watchers are compared with.
     store: Store,
     /// The revisions after the store's head: nobody watches, and so nothing has to be looked up in them yet.
     unread: VecDeque<Arc<[Event]>>,
     /// When each revision after the store's floor was told.
     told_at: VecDeque<Nanos>,
-    witness: Witness,
+    witness: RevisionSource,
     /// The run has users, and [`super::permissions`] judges who is refused a watcher.
     has_users: bool,
     /// Revisions of compactions that did not fail, with their operations; without one, if the witness told them.
     compactions: BTreeSet<(Revision, Option<OpId>)>,
 }
 
-impl Told {
-    fn new(witness: Witness) -> Told {
-        Told {
+impl ReferenceLog {
+    fn new(witness: RevisionSource) -> ReferenceLog {
+        ReferenceLog {
             has_users: false,
             store: Store::new(),
             unread: VecDeque::new(),
@@ -122,7 +122,7 @@ impl Told {
 /// Checks the responses that watchers receive.
 #[derive(Debug)]
 pub struct Watches {
-    told: Told,
+    reference: ReferenceLog,
     settle: Nanos,
     healed: Option<Nanos>,
     watchers: BTreeMap<WatcherId, Watcher>,
@@ -143,7 +143,7 @@ impl Watches {
     /// Creates the checker for a run that starts with an empty store.
     pub fn new(config: &CheckConfig) -> Watches {
         Watches {
-            told: Told { has_users: config.token_ttl.is_some(), ..Told::new(config.witness) },
+            reference: ReferenceLog { has_users: config.token_ttl.is_some(), ..ReferenceLog::new(config.witness) },
             settle: config.settle,
             healed: None,
             watchers: BTreeMap::new(),
@@ -169,7 +169,7 @@ impl Watches {
     pub fn take(&mut self, at: Nanos, event: &HistoryEvent) -> Result<(), String> {
         match event {
             HistoryEvent::Invoke { op, request: Request::Compact(compact), .. } => {
-                self.told.compactions.insert((compact.revision, Some(*op)));
+                self.reference.compactions.insert((compact.revision, Some(*op)));
                 self.compactions_open.insert(*op, compact.revision);
                 Ok(())
             }
@@ -177,7 +177,7 @@ impl Watches {
                 if let Some(revision) = self.compactions_open.remove(op) {
                     match outcome {
                         Outcome::Ok(_) => self.compacted_certain = self.compacted_certain.max(revision),
-                        Outcome::Failed(_) => drop(self.told.compactions.remove(&(revision, Some(*op)))),
+                        Outcome::Failed(_) => drop(self.reference.compactions.remove(&(revision, Some(*op)))),
                         Outcome::Unknown => {}
                     }
                 }
@@ -185,13 +185,13 @@ impl Watches {
             }
             HistoryEvent::Revision { revision, events } => self.revision(at, *revision, events),
             HistoryEvent::Compaction { revision } => {
-                self.told.compactions.insert((*revision, None));
+                self.reference.compactions.insert((*revision, None));
                 self.compacted_certain = self.compacted_certain.max(*revision);
                 Ok(())
             }
             HistoryEvent::WatchOpen { watcher, request, .. } => {
                 self.watchers.insert(*watcher, Watcher::new(request, at));
-                self.told.read()
+                self.reference.read()
             }
             HistoryEvent::WatchReceive { watcher, response } => self.receive(*watcher, response),
             HistoryEvent::WatchEnd { watcher } => {
@@ -207,9 +207,9 @@ impl Watches {
     }
 
     fn revision(&mut self, at: Nanos, revision: Revision, events: &Arc<[Event]>) -> Result<(), String> {
-        self.told.take(at, revision, events)?;
+        self.reference.take(at, revision, events)?;
         if !self.watchers.is_empty() {
-            self.told.read()?;
+            self.reference.read()?;
         }
         for event in events.iter() {
             let Some(kv) = &event.kv else { continue };
@@ -234,7 +234,7 @@ impl Watches {
         let Some(watcher) = self.watchers.get_mut(&id).filter(|_| !self.ended.contains(&id)) else {
             return Err(format!("watcher {} received something after its end", id.0));
         };
-        watcher.early.push_back(response.clone());
+        watcher.deferred.push_back(response.clone());
         self.catch_up(id)
     }
 
@@ -243,18 +243,18 @@ impl Watches {
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
         let was_created = watcher.is_created();
         let mut waits = false;
-        while let Some(response) = watcher.early.front() {
+        while let Some(response) = watcher.deferred.front() {
             let named = Watcher::newest_named(response);
-            if named > self.told.store.head() {
-                if self.told.witness == Witness::Recorded {
+            if named > self.reference.store.head() {
+                if self.reference.witness == RevisionSource::Recorded {
                     waits = true;
                     break;
                 }
-                let head = self.told.store.head();
+                let head = self.reference.store.head();
                 return Err(format!("watcher {} was told of revision {named}, but the newest is {head}", id.0));
             }
-            let Some(response) = watcher.early.pop_front() else { break };
-            watcher.receive(&response, &self.told).map_err(|what| format!("watcher {}: {what}", id.0))?;
+            let Some(response) = watcher.deferred.pop_front() else { break };
+            watcher.receive(&response, &self.reference).map_err(|what| format!("watcher {}: {what}", id.0))?;
         }
         if waits {
             self.waiting.insert(id);
@@ -295,7 +295,7 @@ impl Watches {
     fn forget(&mut self) -> Result<(), String> {
         let needed = self.watchers.values().filter_map(Watcher::needs).min().unwrap_or(Revision::MAX);
         let compacted = self.compacted_certain;
-        self.told.forget_below(compacted.min(self.told.head() - WINDOW_REVISIONS).min(needed - 1))
+        self.reference.forget_below(compacted.min(self.reference.head() - WINDOW_REVISIONS).min(needed - 1))
     }
 
     /// The first thing that an open watcher should have got by `now`.
@@ -309,7 +309,7 @@ impl Watches {
             let (since, what) = match watcher.first_expected() {
                 _ if !watcher.is_created() => (since, "its created response".to_string()),
                 Some(revision) => {
-                    let told_at = self.told.told_at(revision).unwrap_or(0);
+                    let told_at = self.reference.told_at(revision).unwrap_or(0);
                     (since.max(told_at), format!("revision {revision}"))
                 }
                 None => return None,

@@ -70,14 +70,14 @@ fn bookmark(at: Revision) -> HistoryEvent {
     got(at, Vec::new())
 }
 
-fn judge_as(witness: Witness, histories: &[&[HistoryEvent]]) -> Result<(), String> {
+fn check_as(witness: RevisionSource, histories: &[&[HistoryEvent]]) -> Result<(), String> {
     let mut checker = Watches::new(&CheckConfig { witness, ..CheckConfig::new(1) });
     histories.iter().copied().flatten().try_for_each(|event| checker.take(0, event))
 }
 
 /// The witness tells everything, the watcher is opened and created at the head, and receives `rest`.
 fn judge(request: WatchCreateRequest, rest: &[HistoryEvent]) -> Result<(), String> {
-    judge_as(Witness::Live, &[&witness(6), &[open(request), created(6)], rest])
+    check_as(RevisionSource::Live, &[&witness(6), &[open(request), created(6)], rest])
 }
 
 fn refusal(request: WatchCreateRequest, rest: &[HistoryEvent]) -> String {
@@ -178,7 +178,7 @@ fn a_bookmark_must_not_overtake_events_nor_go_back() {
 #[test]
 fn the_header_of_the_created_response_is_where_a_watcher_without_start_begins_and_no_bookmark() {
     let told = |at: Revision, rest: &[HistoryEvent]| {
-        judge_as(Witness::Live, &[&witness(6), &[open(all(0)), created(at)], rest])
+        check_as(RevisionSource::Live, &[&witness(6), &[open(all(0)), created(at)], rest])
     };
     // A member that lags behind.
     assert_eq!(told(4, &[got(6, events(5)), got(6, events(6))]), Ok(()));
@@ -189,7 +189,7 @@ fn the_header_of_the_created_response_is_where_a_watcher_without_start_begins_an
 
 #[test]
 fn nothing_comes_before_the_created_response_or_after_the_end() {
-    let told = |rest: &[HistoryEvent]| judge_as(Witness::Live, &[&witness(6), rest]);
+    let told = |rest: &[HistoryEvent]| check_as(RevisionSource::Live, &[&witness(6), rest]);
     assert!(told(&[open(all(2)), got(6, events(2))]).expect_err("early").contains("before its created"));
     assert!(told(&[open(all(2)), created(6), created(6)]).expect_err("twice").contains("created twice"));
     let end = HistoryEvent::WatchEnd { watcher: WatcherId(1) };
@@ -208,7 +208,7 @@ fn canceled(compact_revision: Revision) -> HistoryEvent {
 fn a_watcher_is_canceled_only_for_a_compaction_that_took_what_it_needs() {
     let told = |compacted: Revision, start: Revision, rest: &[HistoryEvent]| {
         let start = [compact(compacted), open(all(start)), created(6)];
-        judge_as(Witness::Live, &[&witness(6), &start, rest])
+        check_as(RevisionSource::Live, &[&witness(6), &start, rest])
     };
     assert_eq!(told(5, 2, &[canceled(5)]), Ok(()));
     assert_eq!(told(5, 2, &[got(6, events(2)), canceled(5)]), Ok(()));
@@ -231,7 +231,7 @@ fn a_refused_watcher_needs_a_reason_in_its_request() {
             cancel_reason: reason.into(),
             ..Default::default()
         };
-        judge_as(Witness::Live, &[&witness(6), &[open(request), receive(response)]])
+        check_as(RevisionSource::Live, &[&witness(6), &[open(request), receive(response)]])
     };
     let empty = WatchCreateRequest { range_end: bytes("a"), ..one("b", 0) };
     let (range, old) = ("mvcc: watcher range is empty", "etcdserver: mvcc: required revision has been compacted");
@@ -259,7 +259,7 @@ fn a_previous_value_is_right_or_absent_after_a_compaction() {
     assert!(judge(one("a", 4), &[with(4, first.clone())]).is_err());
     let compacted = |at: Revision| {
         let rest = [compact(at), open(asked(4)), created(6), with(4, None)];
-        judge_as(Witness::Live, &[&witness(6), &rest])
+        check_as(RevisionSource::Live, &[&witness(6), &rest])
     };
     assert_eq!(compacted(4), Ok(()));
     assert!(compacted(3).is_err());
@@ -269,16 +269,16 @@ fn a_previous_value_is_right_or_absent_after_a_compaction() {
 fn a_recorded_witness_may_tell_late() {
     let watch = [open(all(0)), created(4), got(5, events(5))];
     let parts: [&[HistoryEvent]; 3] = [&witness(4), &watch, &witness(6)[3..]];
-    assert_eq!(judge_as(Witness::Recorded, &parts), Ok(()));
-    assert!(judge_as(Witness::Live, &parts).is_err());
+    assert_eq!(check_as(RevisionSource::Recorded, &parts), Ok(()));
+    assert!(check_as(RevisionSource::Live, &parts).is_err());
     // The witness catches up with the creation first, and with the events later.
     let ahead: Vec<HistoryEvent> = (5..=6).map(|revision| got(6, events(revision))).collect();
     let slowly = [&[open(all(0)), created(4)], ahead.as_slice()].concat();
     let parts: [&[HistoryEvent]; 4] = [&witness(3), &slowly, &witness(4)[2..], &witness(6)[3..]];
-    assert_eq!(judge_as(Witness::Recorded, &parts), Ok(()));
+    assert_eq!(check_as(RevisionSource::Recorded, &parts), Ok(()));
     let skips = [open(all(0)), created(4), got(6, events(6))];
     let parts: [&[HistoryEvent]; 3] = [&witness(4), &skips, &witness(6)[3..]];
-    assert!(judge_as(Witness::Recorded, &parts).is_err());
+    assert!(check_as(RevisionSource::Recorded, &parts).is_err());
 }
 
 #[test]
@@ -302,8 +302,8 @@ fn a_watcher_that_is_still_open_at_the_end_has_got_everything() {
 #[test]
 fn revisions_are_taken_in_order_though_nobody_watches() {
     let told = witness(6);
-    assert_eq!(judge_as(Witness::Live, &[&told]), Ok(()));
-    let why = judge_as(Witness::Live, &[&told[..2], &told[3..]]).expect_err("revision 4 is left out");
+    assert_eq!(check_as(RevisionSource::Live, &[&told]), Ok(()));
+    let why = check_as(RevisionSource::Live, &[&told[..2], &told[3..]]).expect_err("revision 4 is left out");
     assert_eq!(why, "revision 5 came after revision 3");
 }
 
@@ -338,7 +338,7 @@ fn what_is_compacted_is_forgotten_though_nobody_watches() {
             checker.take(0, &HistoryEvent::Compaction { revision }).expect("it exists");
         }
     }
-    let told = &checker.told;
+    let told = &checker.reference;
     assert_eq!((told.store.floor(), told.head()), (last - WINDOW_REVISIONS, last));
     assert_eq!(told.told_at(told.store.floor()), None);
     assert!((told.store.floor() + 1..=last).all(|revision| told.told_at(revision) == Some(revision as Nanos)));
@@ -347,8 +347,9 @@ fn what_is_compacted_is_forgotten_though_nobody_watches() {
 
 #[test]
 fn a_watcher_from_the_first_revision_is_judged() {
-    let gets =
-        |revision| judge_as(Witness::Live, &[&witness(3), &[open(all(1)), created(3), got(3, events(revision))]]);
+    let gets = |revision| {
+        check_as(RevisionSource::Live, &[&witness(3), &[open(all(1)), created(3), got(3, events(revision))]])
+    };
     assert_eq!(gets(2), Ok(()));
     assert!(gets(3).is_err());
 }

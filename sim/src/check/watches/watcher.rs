@@ -8,7 +8,7 @@ use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::Revision;
 
-use super::Told;
+use super::ReferenceLog;
 use crate::check::model::{KeyRange, show_kv};
 use crate::history::Nanos;
 
@@ -45,7 +45,7 @@ pub(super) struct Watcher {
     /// The newest revision that it got an event or a bookmark of.
     seen: Revision,
     /// Responses with revisions that the reference watcher has not reported yet.
-    pub(super) early: VecDeque<WatchResponse>,
+    pub(super) deferred: VecDeque<WatchResponse>,
 }
 
 impl Watcher {
@@ -68,7 +68,7 @@ impl Watcher {
             within: 0,
             next: 0,
             seen: 0,
-            early: VecDeque::new(),
+            deferred: VecDeque::new(),
         }
     }
 
@@ -130,13 +130,13 @@ impl Watcher {
     }
 
     /// Checks a response. The reference watcher must already have reported all revisions in it.
-    pub(super) fn receive(&mut self, response: &WatchResponse, told: &Told) -> Result<(), String> {
+    pub(super) fn receive(&mut self, response: &WatchResponse, reference: &ReferenceLog) -> Result<(), String> {
         if self.state == State::Canceled {
             return Err("it received something after it was canceled".into());
         }
         let header = response.header.as_ref().map_or(0, |header| header.revision);
         if response.created {
-            return self.created(response, header, told);
+            return self.created(response, header, reference);
         }
         if self.state == State::Opened {
             return Err("it received something before its created response".into());
@@ -147,15 +147,15 @@ impl Watcher {
             return Err(format!("it received watch id {} as {}", response.watch_id, self.watch_id));
         }
         if response.canceled {
-            return self.canceled(response, told);
+            return self.canceled(response, reference);
         }
         if !self.judged {
             return Ok(());
         }
-        if bookmark { self.bookmark(header) } else { self.events(response, header, told) }
+        if bookmark { self.bookmark(header) } else { self.events(response, header, reference) }
     }
 
-    fn created(&mut self, response: &WatchResponse, header: Revision, told: &Told) -> Result<(), String> {
+    fn created(&mut self, response: &WatchResponse, header: Revision, reference: &ReferenceLog) -> Result<(), String> {
         if self.state == State::Created {
             return Err("it was created twice".into());
         }
@@ -165,7 +165,7 @@ impl Watcher {
             return match reason {
                 "mvcc: watcher range is empty" if self.range.is_empty() => Ok(()),
                 "etcdserver: mvcc: required revision has been compacted" if self.start < 0 => Ok(()),
-                _ if told.has_users && crate::check::permissions::refusal_in(response).is_some() => Ok(()),
+                _ if reference.has_users && crate::check::permissions::refusal_in(response).is_some() => Ok(()),
                 _ => Err(format!("it was refused with \"{reason}\" for no reason in its request")),
             };
         }
@@ -176,16 +176,16 @@ impl Watcher {
         self.watch_id = response.watch_id;
         self.next = if self.start > 0 { self.start } else { header + 1 };
         // Revision 1 has no events.
-        self.judged = self.next.max(2) > told.store.floor();
-        for revision in self.next..=told.store.head() {
-            for event in told.store.events(revision) {
+        self.judged = self.next.max(2) > reference.store.floor();
+        for revision in self.next..=reference.store.head() {
+            for event in reference.store.events(revision) {
                 self.expect(revision, event);
             }
         }
         if response.events.is_empty() { Ok(()) } else { Err("its created response has events".into()) }
     }
 
-    fn canceled(&mut self, response: &WatchResponse, told: &Told) -> Result<(), String> {
+    fn canceled(&mut self, response: &WatchResponse, reference: &ReferenceLog) -> Result<(), String> {
         self.state = State::Canceled;
         if !response.events.is_empty() {
             return Err("it was canceled with events".into());
@@ -194,7 +194,7 @@ impl Watcher {
         if revision == 0 {
             return Err(format!("it was canceled for no reason (\"{}\")", response.cancel_reason));
         }
-        if told.compactions.range((revision, None)..).next().is_none_or(|(compacted, _)| *compacted != revision) {
+        if reference.compactions.range((revision, None)..).next().is_none_or(|(compacted, _)| *compacted != revision) {
             return Err(format!("it was canceled for a compaction at {revision}, which nobody asked for"));
         }
         if self.next >= revision {
@@ -221,7 +221,7 @@ impl Watcher {
         Ok(())
     }
 
-    fn events(&mut self, response: &WatchResponse, header: Revision, told: &Told) -> Result<(), String> {
+    fn events(&mut self, response: &WatchResponse, header: Revision, reference: &ReferenceLog) -> Result<(), String> {
         let mut wanted: Vec<&Event> = Vec::new();
         for event in &response.events {
             let revision = mod_revision(event);
@@ -235,12 +235,12 @@ impl Watcher {
                 return Err(format!("it got an event of revision {revision} without those of revision {front}"));
             }
             if wanted.first().is_none_or(|first| mod_revision(first) != front) {
-                wanted = told.store.events(front).iter().filter(|event| self.wants(event)).collect();
+                wanted = reference.store.events(front).iter().filter(|event| self.wants(event)).collect();
             }
             let Some(expected) = wanted.get(self.within) else {
                 return Err(self.unexpected(event, revision));
             };
-            self.compare(event, expected, told)?;
+            self.compare(event, expected, reference)?;
             self.within += 1;
             if self.within == wanted.len() {
                 self.expected.pop_front();
@@ -269,7 +269,7 @@ impl Watcher {
         format!("it got an event of revision {revision} that is not for it: {shown}")
     }
 
-    fn compare(&self, event: &Event, expected: &Event, told: &Told) -> Result<(), String> {
+    fn compare(&self, event: &Event, expected: &Event, reference: &ReferenceLog) -> Result<(), String> {
         let shown = |event: &Event| {
             let kv = event.kv.as_ref().map_or_else(|| "no key".into(), show_kv);
             format!("{:?} {kv}", event.r#type())
@@ -278,23 +278,23 @@ impl Watcher {
             return Err(format!("it got {}, not {}", shown(event), shown(expected)));
         }
         let (Some(kv), Some(got)) = (&event.kv, &event.prev_kv) else {
-            return self.prev_kv_absent(event, told);
+            return self.prev_kv_absent(event, reference);
         };
         if !self.prev_kv {
             return Err(format!("it got a prev_kv that it did not ask for, with {}", shown(event)));
         }
         let before = kv.mod_revision - 1;
-        if before < told.store.floor() || told.store.at(&kv.key, before) == Some(got) {
+        if before < reference.store.floor() || reference.store.at(&kv.key, before) == Some(got) {
             return Ok(());
         }
         Err(format!("it got prev_kv {} with {}", show_kv(got), shown(event)))
     }
 
-    fn prev_kv_absent(&self, event: &Event, told: &Told) -> Result<(), String> {
+    fn prev_kv_absent(&self, event: &Event, reference: &ReferenceLog) -> Result<(), String> {
         let Some(kv) = event.kv.as_ref().filter(|_| self.prev_kv) else { return Ok(()) };
         let before = kv.mod_revision - 1;
-        let compacted = told.compactions.last().is_some_and(|(compacted, _)| *compacted > before);
-        if compacted || before < told.store.floor() || told.store.at(&kv.key, before).is_none() {
+        let compacted = reference.compactions.last().is_some_and(|(compacted, _)| *compacted > before);
+        if compacted || before < reference.store.floor() || reference.store.at(&kv.key, before).is_none() {
             return Ok(());
         }
         Err(format!("it got no prev_kv with {}", show_kv(kv)))

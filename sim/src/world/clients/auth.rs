@@ -20,7 +20,7 @@ impl ClientSide<'_, '_> {
     /// Who asks for a planned operation.
     pub(in crate::world) fn caller_of(&self, op: &PlannedOp) -> Caller {
         let Some(users) = &self.run.plan.users else { return Caller::Nobody };
-        users.caller(op, self.run.witness.auth.revision(), &self.clients.tokens)
+        users.caller(op, self.run.reference.auth.revision(), &self.clients.tokens)
     }
 
     /// An operation has ended. A token is known to all clients from now on, if it may be one.
@@ -31,7 +31,7 @@ impl ClientSide<'_, '_> {
             (Request::Login(login), Outcome::Ok(_) | Outcome::Unknown) => {
                 self.clients.tokens.push(login.token_hash.clone())
             }
-            (_, Outcome::Ok(_)) if self.run.witness.auth.is_enabled() && open.caller != users::root() => {
+            (_, Outcome::Ok(_)) if self.run.reference.auth.is_enabled() && open.caller != users::root() => {
                 self.run.mark(Mark::UserLetIn);
             }
             _ => {}

@@ -52,7 +52,7 @@ pub(in crate::world) struct Client {
     pub attempt: u64,
     /// It waits a while before its next attempt.
     pub is_between_attempts: bool,
-    /// When its patience with the present attempt ends, and whether a timer will ring then or before.
+    /// When the current attempt times out, and whether a timer is set for that time or earlier.
     pub gives_up_at: u64,
     pub has_timer: bool,
     /// Places in the plan's list of operations.

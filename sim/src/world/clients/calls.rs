@@ -41,7 +41,7 @@ impl ClientSide<'_, '_> {
                 Some(request) => request,
                 None => return self.begin_next(client),
             },
-            (OpKind::EditUsers, Some(users)) => users.edit(op.draw, &self.run.plan.workload, &self.run.witness.auth),
+            (OpKind::EditUsers, Some(users)) => users.edit(op.draw, &self.run.plan.workload, &self.run.reference.auth),
             (OpKind::LogIn, _) => workload::users::login(op),
             _ => workload::request(op, &self.run.plan.workload, &mut state.seen),
         };
@@ -144,7 +144,7 @@ impl ClientSide<'_, '_> {
     }
 
     /// Handles the client's timer: either the current attempt has timed out, or a later one needs the timer again.
-    pub(in crate::world) fn patience_ends(&mut self, client: u32) {
+    pub(in crate::world) fn call_timer_fires(&mut self, client: u32) {
         let state = &mut self.clients.all[client as usize];
         if state.gives_up_at > self.run.now() {
             self.run.at(state.gives_up_at, Event::GiveUp { client });
@@ -214,7 +214,7 @@ impl ClientSide<'_, '_> {
             }
             Outcome::Failed(_) | Outcome::Unknown => false,
         };
-        self.run.tally.ops_acknowledged += u64::from(is_ok);
+        self.run.stats.ops_acknowledged += u64::from(is_ok);
         self.run.record.number(u64::from(is_ok));
         self.run.record.say(|| format!("c{client} ends op {}: {}", open.op.0, describe::outcome(&outcome)));
         let role = state.role;

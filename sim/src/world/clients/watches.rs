@@ -11,7 +11,7 @@ use super::watch_state::{CREDIT_BYTES, Session, Watch};
 use crate::history::{ClientId, HistoryEvent, WatcherId};
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::{Asked, Observation};
+use crate::observe::{CallerRequest, Observation};
 use crate::weather::{below, nth};
 use crate::workload;
 use crate::world::event::{Departure, Event, StreamIn, WatchTimer};
@@ -76,7 +76,7 @@ impl ClientSide<'_, '_> {
         self.run.record.message(&create);
         self.run.record.say(|| format!("watcher {} opens at {machine}: {}", watcher.0, crate::terse::terse(&create)));
         self.run.history(&HistoryEvent::WatchOpen { watcher, client, request: create.clone() });
-        self.run.observe(Observation::Asks { caller: &state.caller, what: Asked::Watcher(watcher) });
+        self.run.observe(Observation::Asks { caller: &state.caller, what: CallerRequest::Watcher(watcher) });
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.say_to_member(session, way(request));
         self.plan_timer(session, WatchTimer::Unanswered, now + UNANSWERED_NS);
@@ -172,12 +172,12 @@ impl ClientSide<'_, '_> {
             return self.end_stream_here(session, 50 * MS);
         }
         let watcher =
-            self.clients.sessions[session].watches[place].lose(self.run.witness.compacted).expect("it was canceled");
-        self.tell_end(watcher);
+            self.clients.sessions[session].watches[place].lose(self.run.reference.compacted).expect("it was canceled");
+        self.report_watch_end(watcher);
         self.plan_timer(session, WatchTimer::Another, self.run.now() + 50 * MS);
     }
 
-    fn tell_end(&mut self, watcher: WatcherId) {
+    fn report_watch_end(&mut self, watcher: WatcherId) {
         self.run.begin(15, None);
         self.run.record.number(watcher.0);
         self.run.record.say(|| format!("watcher {} ends", watcher.0));
@@ -190,14 +190,14 @@ impl ClientSide<'_, '_> {
         if !state.is_open {
             return;
         }
-        let watchers = state.end_stream(self.run.witness.compacted);
+        let watchers = state.end_stream(self.run.reference.compacted);
         let (machine, client) = (state.machine, state.client);
         let stream = state.stream.take();
         state.machine = self.cluster.behind(machine, 1);
         state.is_over |= state.wanted() == 0;
         let reopens = !state.is_over;
         for watcher in watchers {
-            self.tell_end(watcher);
+            self.report_watch_end(watcher);
         }
         let generation = self.clients.sessions[session].generation;
         if let Some((stream, boot)) = stream {

@@ -9,7 +9,7 @@ use detcd_core::{Input, Phase};
 use super::host::Caller;
 use crate::history::OpId;
 use crate::machine::MachineId;
-use crate::observe::{Asked, Observation};
+use crate::observe::{CallerRequest, Observation};
 use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::event::{Answer, Event, PendingRead};
@@ -48,7 +48,7 @@ impl World<'_> {
         host.service.calls.insert(call, Caller { client, attempt, arrived_at: self.run.now() });
         self.run.record.say(|| format!("call {call} of c{client}"));
         let applied = self.cluster[machine].process.status.applied;
-        self.run.observe(Observation::Asks { caller: &caller, what: Asked::Call { op, applied } });
+        self.run.observe(Observation::Asks { caller: &caller, what: CallerRequest::Call { op, applied } });
         if self.reads_unconfirmed(machine, call, &caller, &request) {
             return;
         }

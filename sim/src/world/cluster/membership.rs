@@ -11,7 +11,7 @@ use crate::members::Members;
 
 /// Whether a machine hosts a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::world) enum Seat {
+pub(in crate::world) enum MachineState {
     /// Nobody has lived there yet.
     Free,
     /// The cluster has a member for it, which is started soon.
@@ -24,20 +24,21 @@ pub(in crate::world) enum Seat {
 
 /// The membership according to the member that has applied the most entries.
 #[derive(Debug)]
-pub(in crate::world) struct Roster {
-    pub seats: PerMachine<Seat>,
+pub(in crate::world) struct Membership {
+    pub machine_states: PerMachine<MachineState>,
     known_at: LogIndex,
     pub voters: Vec<MachineId>,
     pub learners: Vec<MachineId>,
     removed: PerMachine<bool>,
 }
 
-impl Roster {
+impl Membership {
     /// That of so many founders, on the first of `machines`.
-    pub fn of_founders(founders: usize, machines: usize) -> Roster {
-        let seat = |machine: MachineId| if machine.place() < founders { Seat::Taken } else { Seat::Free };
-        Roster {
-            seats: PerMachine::new(machines, seat),
+    pub fn of_founders(founders: usize, machines: usize) -> Membership {
+        let seat =
+            |machine: MachineId| if machine.place() < founders { MachineState::Taken } else { MachineState::Free };
+        Membership {
+            machine_states: PerMachine::new(machines, seat),
             known_at: LogIndex(0),
             voters: MachineId::first(founders).collect(),
             learners: Vec::new(),
@@ -60,8 +61,9 @@ impl Roster {
         for gone in self.removed.machines() {
             self.removed[gone] = view.has_removed(members.on(gone));
         }
-        let new = self.listed().filter(|machine| self.seats[*machine] == Seat::Free).collect::<Vec<_>>();
-        new.iter().for_each(|machine| self.seats[*machine] = Seat::Expected);
+        let new =
+            self.listed().filter(|machine| self.machine_states[*machine] == MachineState::Free).collect::<Vec<_>>();
+        new.iter().for_each(|machine| self.machine_states[*machine] = MachineState::Expected);
         new
     }
 
@@ -82,12 +84,17 @@ impl Roster {
 
     /// The machines on which somebody lives, in order.
     pub fn taken(&self) -> Vec<MachineId> {
-        self.seats.by_machine().filter(|(_, seat)| **seat == Seat::Taken).map(|(machine, _)| machine).collect()
+        self.machine_states
+            .by_machine()
+            .filter(|(_, seat)| **seat == MachineState::Taken)
+            .map(|(machine, _)| machine)
+            .collect()
     }
 
     /// The first machine that is free, and for which there was never a member.
     pub fn free(&self) -> Option<MachineId> {
-        let is_free = |machine: &MachineId| self.seats[*machine] == Seat::Free && !self.removed[*machine];
-        self.seats.machines().find(is_free)
+        let is_free =
+            |machine: &MachineId| self.machine_states[*machine] == MachineState::Free && !self.removed[*machine];
+        self.machine_states.machines().find(is_free)
     }
 }

@@ -22,13 +22,13 @@ use crate::plan::Plan;
 use crate::weather::Weather;
 use crate::world::event::Departure;
 use host::Host;
-use membership::Roster;
+use membership::Membership;
 
 /// The simulated cluster.
 pub(super) struct Cluster {
     pub hosts: PerMachine<Host>,
     pub members: Members,
-    pub roster: Roster,
+    pub membership: Membership,
     pub network: Network,
 }
 
@@ -53,25 +53,25 @@ impl Cluster {
         Cluster {
             hosts: plan.clock_ppm.iter().map(|rate_ppm| Host::new(*rate_ppm)).collect(),
             members: Members::simulated(machines),
-            roster: Roster::of_founders(plan.founders, machines),
+            membership: Membership::of_founders(plan.founders, machines),
             network: Network::new(weather, plan.links, machines),
         }
     }
 
     /// The names of all machines on which members live.
     pub fn machines(&self) -> impl Iterator<Item = MachineId> + Clone + use<> {
-        self.roster.taken().into_iter()
+        self.membership.taken().into_iter()
     }
 
     /// One of them.
     pub fn drawn(&self, draw: u64) -> MachineId {
-        let taken = self.roster.taken();
+        let taken = self.membership.taken();
         taken[MachineId::drawn(draw, taken.len()).place()]
     }
 
     /// The one so many places behind `machine` among them, where the first comes after the last.
     pub fn behind(&self, machine: MachineId, places: usize) -> MachineId {
-        let taken = self.roster.taken();
+        let taken = self.membership.taken();
         let place = taken.iter().position(|other| *other == machine).unwrap_or(0);
         taken[(place + places) % taken.len()]
     }
@@ -102,17 +102,17 @@ impl Cluster {
 
     /// Whether so many voters are a quorum.
     pub fn is_majority(&self, count: usize) -> bool {
-        count > self.roster.voters.len() / 2
+        count > self.membership.voters.len() / 2
     }
 
     /// Whether the voters that count are a quorum.
     pub fn is_quorum(&self, counts: impl Fn(MachineId) -> bool) -> bool {
-        self.is_majority(self.roster.voters.iter().filter(|machine| counts(**machine)).count())
+        self.is_majority(self.membership.voters.iter().filter(|machine| counts(**machine)).count())
     }
 
     /// The healthy voters that reach a quorum of healthy ones, themselves included.
     pub fn reaching_quorum(&self) -> Vec<MachineId> {
-        let voters = self.roster.voters.iter().copied();
+        let voters = self.membership.voters.iter().copied();
         let healthy: Vec<MachineId> = voters.filter(|machine| self.is_healthy(*machine)).collect();
         let reached =
             |machine: MachineId| healthy.iter().filter(|other| self.reach_each_other(machine, **other)).count();
@@ -121,7 +121,7 @@ impl Cluster {
 
     /// Whether some quorum of healthy voters reach each other, all of them.
     pub fn has_clique(&self) -> bool {
-        let voters = &self.roster.voters;
+        let voters = &self.membership.voters;
         (0..1u32 << voters.len()).filter(|set| self.is_majority(set.count_ones() as usize)).any(|set| {
             let within = (0..voters.len()).filter(|place| set & 1 << place != 0);
             let members: Vec<MachineId> = within.map(|place| voters[place]).collect();
@@ -132,7 +132,7 @@ impl Cluster {
 
     /// Whether every voter is healthy and reaches a quorum.
     pub fn is_ring_like(&self) -> bool {
-        self.reaching_quorum().len() == self.roster.voters.len()
+        self.reaching_quorum().len() == self.membership.voters.len()
     }
 
     fn is_healthy(&self, machine: MachineId) -> bool {

@@ -31,7 +31,7 @@ impl World<'_> {
     /// A read is executed now. Half of the ranges that can be are told in chunks (contract, section 1.1 RangeStream);
     /// together these have to be what the range would be.
     pub(in crate::world) fn read_due(&mut self, machine: MachineId, boot: u32, call: CallId, read: &PendingRead) {
-        if !self.cluster[machine].process.lives(boot) {
+        if !self.cluster[machine].process.is_running_as(boot) {
             return;
         }
         self.run.begin(4, Some(machine));
@@ -59,7 +59,7 @@ impl World<'_> {
 impl World<'_> {
     /// A hash is taken now, and the member hears of it.
     pub(in crate::world) fn hash_due(&mut self, machine: MachineId, boot: u32, work: HashWork) {
-        if !self.cluster[machine].process.lives(boot) {
+        if !self.cluster[machine].process.is_running_as(boot) {
             return;
         }
         self.run.begin(29, Some(machine));

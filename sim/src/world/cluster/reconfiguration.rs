@@ -4,7 +4,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::{Input, Member};
 
-use super::membership::Seat;
+use super::membership::MachineState;
 use super::start_stop::Death;
 use crate::machine::MachineId;
 use crate::mark::Mark;
@@ -20,22 +20,22 @@ const STARTED_WITHIN_MS: u64 = 2_000;
 impl ClientSide<'_, '_> {
     /// What a client wants of the members that there are: the cluster is to have another size, or other members.
     pub(in crate::world) fn change_of_members(&self, draw: u64) -> Option<Request> {
-        let (roster, spec) = (&self.cluster.roster, self.run.plan.members.as_ref()?);
-        let (size, wanted) = (roster.listed().count() as u64, spec.size.pick(nth(draw, 0)));
+        let (membership, spec) = (&self.cluster.membership, self.run.plan.members.as_ref()?);
+        let (size, wanted) = (membership.listed().count() as u64, spec.size.pick(nth(draw, 0)));
         let number = |machine: &MachineId| machine.number();
         let pick =
             |machines: &[MachineId], n| machines.get(below(nth(draw, n), machines.len() as u64) as usize).map(number);
-        if let Some(id) = pick(&roster.learners, 1).filter(|_| permille(nth(draw, 2), 600)) {
+        if let Some(id) = pick(&membership.learners, 1).filter(|_| permille(nth(draw, 2), 600)) {
             return Some(Request::MemberPromote(pb::MemberPromoteRequest { id }));
         }
         if size > wanted || size == wanted && permille(nth(draw, 3), 500) {
-            let listed: Vec<MachineId> = roster.listed().collect();
+            let listed: Vec<MachineId> = membership.listed().collect();
             // Whoever is down for good goes first, if somebody looks.
             let lost = listed.iter().find(|machine| self.cluster[**machine].refuses()).map(number);
             let id = lost.filter(|_| permille(nth(draw, 4), 700)).or(pick(&listed, 5))?;
             return Some(Request::MemberRemove(pb::MemberRemoveRequest { id }));
         }
-        let id = roster.free()?.number();
+        let id = membership.free()?.number();
         let is_learner = permille(nth(draw, 6), spec.learners_permille.into());
         let peer_ur_ls = vec![format!("http://m{id}.sim:2380")];
         Some(Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner, id }))
@@ -44,9 +44,9 @@ impl ClientSide<'_, '_> {
 
 impl World<'_> {
     /// The member on this machine knows other members than before its last step.
-    pub(in crate::world) fn roster_changes(&mut self, machine: MachineId) {
+    pub(in crate::world) fn membership_changes(&mut self, machine: MachineId) {
         let view = self.cluster[machine].process.node.as_ref().expect("it has just stepped").view();
-        let new = self.cluster.roster.learn(&self.cluster.members, &view);
+        let new = self.cluster.membership.learn(&self.cluster.members, &view);
         drop(view);
         for machine in new {
             let draw = self.run.weather.draw(Domain::Client, &[machine.word(), 7]);
@@ -57,7 +57,7 @@ impl World<'_> {
 
     /// Somebody starts a member that was added, and tells it who the others are, as one of them knows it.
     pub(in crate::world) fn join(&mut self, machine: MachineId) {
-        if !self.cluster.roster.lists(machine) {
+        if !self.cluster.membership.lists(machine) {
             // It was removed before it ever came.
             return;
         }
@@ -73,7 +73,7 @@ impl World<'_> {
         };
         members.iter_mut().filter(|member| member.id == own).for_each(|member| member.name = machine.to_string());
         self.run.plan.nodes[machine].members = members;
-        self.cluster.roster.seats[machine] = Seat::Taken;
+        self.cluster.membership.machine_states[machine] = MachineState::Taken;
         self.run.mark(Mark::MemberJoined);
         self.start(machine, 0);
     }
@@ -97,10 +97,10 @@ impl World<'_> {
     /// nobody tells it.
     pub(in crate::world) fn end_removed(&mut self) {
         for machine in self.cluster.machines() {
-            if !self.cluster.roster.has_removed(machine) {
+            if !self.cluster.membership.has_removed(machine) {
                 continue;
             }
-            let mut voters = self.cluster.roster.voters.iter().filter(|voter| !self.cluster[**voter].refuses());
+            let mut voters = self.cluster.membership.voters.iter().filter(|voter| !self.cluster[**voter].refuses());
             if voters.all(|voter| self.cluster.knows_removed(*voter, machine)) {
                 self.leaves(machine);
             }
@@ -111,7 +111,7 @@ impl World<'_> {
     pub(in crate::world) fn leaves(&mut self, machine: MachineId) {
         self.run.record.say(|| format!("{machine} leaves the cluster"));
         self.run.mark(Mark::MemberLeft);
-        self.cluster.roster.seats[machine] = Seat::Left;
+        self.cluster.membership.machine_states[machine] = MachineState::Left;
         self.kill(machine, Death::Process);
         self.core_changes();
     }

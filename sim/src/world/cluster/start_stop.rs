@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use detcd_core::{HaltReason, Input, Node, Outputs};
 
-use super::membership::Seat;
+use super::membership::MachineState;
 use crate::check::ViolationKind;
 use crate::clock::Clock;
 use crate::describe;
@@ -28,9 +28,9 @@ pub(in crate::world) enum Death {
 impl World<'_> {
     /// Starts the member on what its disk holds, unless it is up, or was started since this was planned.
     pub(in crate::world) fn start(&mut self, machine: MachineId, boot: u32) {
-        let is_there = self.cluster.roster.seats[machine] == Seat::Taken;
+        let is_there = self.cluster.membership.machine_states[machine] == MachineState::Taken;
         let host = &mut self.cluster[machine];
-        if host.is_up() || host.trouble.downs > 0 || host.process.boot != boot || !is_there {
+        if host.is_up() || host.faults.downs > 0 || host.process.boot != boot || !is_there {
             return;
         }
         host.process.boot += 1;
@@ -104,11 +104,11 @@ impl World<'_> {
             return;
         }
         if *reason == HaltReason::Removed {
-            if !self.cluster.roster.has_removed(machine) && self.cluster.knows_removed(machine, machine) {
+            if !self.cluster.membership.has_removed(machine) && self.cluster.knows_removed(machine, machine) {
                 // It is the first that has applied it.
-                self.roster_changes(machine);
+                self.membership_changes(machine);
             }
-            if self.cluster.roster.has_removed(machine) {
+            if self.cluster.membership.has_removed(machine) {
                 return self.leaves(machine);
             }
         }

@@ -40,7 +40,7 @@ impl World<'_> {
         let host = &mut self.cluster[machine];
         let node = host.process.node.as_ref().expect("only a living node steps");
         let (view, status) = (node.view(), node.status());
-        let is_idle = out.notes.is_empty() && host.process.stands(&status, &view);
+        let is_idle = out.notes.is_empty() && host.process.is_unchanged(&status, &view);
         self.run.record.status(&status);
         self.run.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
         let notes = if is_idle { Notes::of_idle_step() } else { Notes::new(&out.notes) };
@@ -56,10 +56,10 @@ impl World<'_> {
     fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
         let host = &mut self.cluster[machine];
         let was_serving = host.process.status.phase == Phase::Serving;
-        let may_know_others = self.cluster.roster.may_learn(&self.cluster.hosts[machine].process.status, status);
-        self.cluster[machine].process.stands_now(status, view);
+        let may_know_others = self.cluster.membership.may_learn(&self.cluster.hosts[machine].process.status, status);
+        self.cluster[machine].process.record_status(status, view);
         if may_know_others {
-            self.roster_changes(machine);
+            self.membership_changes(machine);
         }
         if status.commit > self.progress.newest {
             self.progress.progressed(&mut self.run, &self.cluster, status.commit);
@@ -72,12 +72,12 @@ impl World<'_> {
             Phase::Repairing => self.repairs(machine),
             _ => {}
         }
-        self.run.tally.note_leader(status);
-        self.run.witness_revisions(machine, view);
-        self.run.witness_compactions(notes.with_rare());
-        self.run.witness_users(notes.with_rare(), view);
+        self.run.stats.note_leader(status);
+        self.run.report_revisions(machine, view);
+        self.run.report_compactions(notes.with_rare());
+        self.run.report_users(notes.with_rare(), view);
         let (now, calls) = (self.run.now(), &self.cluster[machine].service.calls);
-        self.run.tally.rare.learn_notes(now, notes.with_rare(), calls);
+        self.run.stats.coverage.learn_notes(now, notes.with_rare(), calls);
         self.run.record.notes(notes.all(), &self.cluster.members);
     }
 
@@ -111,9 +111,9 @@ impl World<'_> {
     }
 
     fn send(&mut self, from: MachineId, to: MachineId, frame: bytes::Bytes) {
-        self.run.tally.messages += 1;
+        self.run.stats.messages += 1;
         let (fate, position) = self.cluster.network.fate(from, to, self.run.now());
-        if let Some(fates) = &mut self.run.tally.fates {
+        if let Some(fates) = &mut self.run.stats.fates {
             fates.insert(MessageKey { from, to, ms: self.run.time.now() / 1_000_000, position }, fate);
         }
         if fate.lost || self.cluster.network.is_cut(from, to) {
@@ -140,7 +140,7 @@ impl World<'_> {
             self.run.record.fact(|facts| (facts.from, facts.frame) = (Some(from.machine), Some(frame.clone())));
             // What the frame says was rolled in when it was sent.
             self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
-            if self.cluster.roster.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
+            if self.cluster.membership.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
                 return self.dismiss(from.machine, to);
             }
             self.step(to, Input::Peer { from: self.cluster.members.on(from.machine), frame });
@@ -160,8 +160,8 @@ impl World<'_> {
     }
 
     fn disk(&mut self, machine: MachineId, op: DiskOp, action: DiskAction) {
-        if self.cluster[machine].trouble.ambush.is_some() {
-            self.spring_ambush(machine, &action);
+        if self.cluster[machine].faults.trigger.is_some() {
+            self.fire_crash_trigger(machine, &action);
         }
         let host = &mut self.cluster[machine];
         let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.weather);
@@ -179,7 +179,7 @@ impl World<'_> {
         durable: Option<Durable>,
     ) {
         let host = &mut self.cluster[machine];
-        if !host.process.lives(boot) {
+        if !host.process.is_running_as(boot) {
             return;
         }
         if let Some(until) = host.drive.stalls(self.run.now()) {
@@ -191,9 +191,9 @@ impl World<'_> {
         if let Some(durable) = &durable {
             host.drive.disk.complete(durable);
         }
-        if host.trouble.is_paused() {
+        if host.faults.is_paused() {
             let durable = durable.filter(|durable| matches!(durable, Durable::Dropped { .. }));
-            host.trouble.deferred.push_back(Event::DiskDone { machine, boot, op, reply: result, durable });
+            host.faults.deferred.push_back(Event::DiskDone { machine, boot, op, reply: result, durable });
             return;
         }
         let is_failed = matches!(durable, Some(Durable::Dropped { .. }));
@@ -208,7 +208,7 @@ impl World<'_> {
             Err(error) => self.run.record.bytes(format!("{error:?}").as_bytes()),
         }
         self.step(machine, Input::DiskDone { op, result });
-        if is_failed && self.cluster[machine].process.lives(boot) {
+        if is_failed && self.cluster[machine].process.is_running_as(boot) {
             // What failed once is never known to be durable, whatever a second try says.
             self.run.fail(ViolationKind::Safety, "no-halt", format!("{machine} went on after disk {op} had failed"));
         }

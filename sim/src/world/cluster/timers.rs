@@ -79,12 +79,12 @@ impl Cluster {
             _ => return None,
         };
         let host = &mut self[machine];
-        (host.trouble.is_paused() && host.is_up()).then_some(&mut host.trouble.deferred)
+        (host.faults.is_paused() && host.is_up()).then_some(&mut host.faults.deferred)
     }
 
     /// The member goes on where it stood still.
     pub fn resume(&mut self, run: &mut Run<'_>, machine: MachineId) {
-        while let Some(event) = self[machine].trouble.deferred.pop_front() {
+        while let Some(event) = self[machine].faults.deferred.pop_front() {
             run.at(run.now(), event);
         }
     }

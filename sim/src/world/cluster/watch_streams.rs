@@ -9,7 +9,7 @@ use detcd_core::{Input, StreamOp};
 
 use crate::machine::MachineId;
 use crate::world::World;
-use crate::world::event::{Event, StreamIn, WatchTimer, Word};
+use crate::world::event::{ConversationEvent, Event, StreamIn, WatchTimer};
 
 fn is_creation(request: &WatchRequest) -> bool {
     matches!(request.request_union, Some(RequestUnion::CreateRequest(_)))
@@ -85,7 +85,7 @@ impl World<'_> {
     /// A member writes to a stream.
     pub(in crate::world) fn push(&mut self, machine: MachineId, stream: StreamId, batch: Vec<WatchMessage>) {
         let Some((session, generation)) = self.cluster[machine].service.streams.get(&stream).copied() else {
-            return self.conversation_is_told(machine, stream, |stream| Word::Watched { stream, batch });
+            return self.conversation_receives(machine, stream, |stream| ConversationEvent::Watched { stream, batch });
         };
         let state = &self.clients.sessions[session];
         let delay_ns = self.run.watch_delay_ns(state.client, machine, 2);
@@ -98,7 +98,8 @@ impl World<'_> {
     /// A member ends a stream.
     pub(in crate::world) fn end_stream(&mut self, machine: MachineId, stream: StreamId, why: Status) {
         let Some((session, generation)) = self.cluster[machine].service.streams.remove(&stream) else {
-            return self.conversation_is_told(machine, stream, |stream| Word::Interrupted { stream, why });
+            return self
+                .conversation_receives(machine, stream, |stream| ConversationEvent::Interrupted { stream, why });
         };
         let at = self.clients.sessions[session].last_arrival.max(self.run.now()) + 1;
         let from = self.cluster.departure(machine, self.run.now(), 0);

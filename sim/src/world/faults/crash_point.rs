@@ -112,7 +112,7 @@ impl World<'_> {
         host.die(self.run.now());
         host.process.let_everything_go();
         host.drive.disk.crash_to(image, self.run.plan.disk.crash.grain_bytes);
-        host.trouble.downs += 1;
+        host.faults.downs += 1;
         self.run.observe(Observation::Crashed { machine });
         self.cluster.hint_peers(&mut self.run, machine, false);
         self.run.after(DOWN_NS, Event::PowerReturns { machine });

@@ -12,11 +12,11 @@ use crate::world::event::Event;
 
 const MS: u64 = 1_000_000;
 /// The longest time that a crash waits for its trigger.
-const PATIENCE_NS: u64 = 5_000 * MS;
+const TRIGGER_TIMEOUT_NS: u64 = 5_000 * MS;
 
 /// A crash that waits for one member to start a certain kind of disk operation.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::world) struct Ambush {
+pub(in crate::world) struct CrashTrigger {
     /// The place of the fault among those of the run.
     index: usize,
     moment: Moment,
@@ -38,7 +38,7 @@ enum Moment {
 
 /// The state of a crash that was delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::world) enum Lurking {
+pub(in crate::world) enum DelayedCrash {
     /// It waits for this member.
     For(MachineId),
     /// It has struck.
@@ -66,7 +66,7 @@ impl Moment {
 impl World<'_> {
     /// Decides whether to delay a crash of `machine`, and returns true if so. The fault is started again when its
     /// trigger fires or times out.
-    pub(in crate::world) fn lies_in_wait(&mut self, machine: MachineId, index: usize) -> bool {
+    pub(in crate::world) fn delay_crash(&mut self, machine: MachineId, index: usize) -> bool {
         let fault = self.run.plan.faults[index];
         let is_crash = matches!(fault.kind, FaultKind::Crash | FaultKind::PowerLoss);
         if !is_crash || fault.is_timed || !permille(nth(fault.draw, 2), 600) || !self.cluster[machine].is_up() {
@@ -75,31 +75,32 @@ impl World<'_> {
         let moments = [Moment::Log, Moment::Name, Moment::Snapshot];
         let moment = moments[usize::try_from(below(nth(fault.draw, 3), 3)).expect("below three")];
         let lets_pass = below(nth(fault.draw, 5), if moment == Moment::Snapshot { 20 } else { 4 });
-        self.cluster[machine].trouble.ambush = Some(Ambush { index, moment, lets_pass, draw: nth(fault.draw, 4) });
-        self.nemesis.lurking.insert(index, Lurking::For(machine));
+        self.cluster[machine].faults.trigger =
+            Some(CrashTrigger { index, moment, lets_pass, draw: nth(fault.draw, 4) });
+        self.nemesis.delayed.insert(index, DelayedCrash::For(machine));
         self.run.record.say(|| format!("which waits for {machine}: {moment:?}"));
-        let at = (self.run.now() + PATIENCE_NS).min(self.run.plan.heal_at.saturating_sub(1)).max(self.run.now());
+        let at = (self.run.now() + TRIGGER_TIMEOUT_NS).min(self.run.plan.heal_at.saturating_sub(1)).max(self.run.now());
         self.run.at(at, Event::FaultStart { index });
         true
     }
 
     /// Schedules the delayed crash if `action` is the disk operation that it waits for.
-    pub(in crate::world) fn spring_ambush(&mut self, machine: MachineId, action: &DiskAction) {
-        let Some(ambush) =
-            self.cluster[machine].trouble.ambush.as_mut().filter(|ambush| ambush.moment.has_come(action))
+    pub(in crate::world) fn fire_crash_trigger(&mut self, machine: MachineId, action: &DiskAction) {
+        let Some(trigger) =
+            self.cluster[machine].faults.trigger.as_mut().filter(|trigger| trigger.moment.has_come(action))
         else {
             return;
         };
-        if ambush.lets_pass > 0 {
-            ambush.lets_pass -= 1;
+        if trigger.lets_pass > 0 {
+            trigger.lets_pass -= 1;
             return;
         }
-        let ambush = *ambush;
-        self.cluster[machine].trouble.ambush = None;
+        let trigger = *trigger;
+        self.cluster[machine].faults.trigger = None;
         // While it is done, or while what follows it is done.
         let within_ns = 2 * (self.run.plan.disk.sync_ns + self.run.plan.disk.access_ns) + 1;
-        let at = self.run.now() + below(nth(ambush.draw, self.run.now()), within_ns);
-        self.run.at(at.min(self.run.plan.heal_at - 1).max(self.run.now()), Event::FaultStart { index: ambush.index });
+        let at = self.run.now() + below(nth(trigger.draw, self.run.now()), within_ns);
+        self.run.at(at.min(self.run.plan.heal_at - 1).max(self.run.now()), Event::FaultStart { index: trigger.index });
     }
 
     /// When a fault that strikes now ends: one that waited lasts as long as it would have.

@@ -2,7 +2,7 @@
 
 use detcd_core::HaltReason;
 
-use super::nemesis::Struck;
+use super::nemesis::ActiveFault;
 use crate::check::ViolationKind;
 use crate::disk::{Damage, MARKS_FILE};
 use crate::faults::Episode;
@@ -16,7 +16,7 @@ use crate::world::cluster::start_stop::Death;
 
 impl World<'_> {
     /// The member's machine loses power, and its disk is damaged; none if it may not be, or cannot.
-    pub(in crate::world) fn damage_disk(&mut self, machine: MachineId, fault: &Episode) -> Option<Struck> {
+    pub(in crate::world) fn damage_disk(&mut self, machine: MachineId, fault: &Episode) -> Option<ActiveFault> {
         let host = &self.cluster[machine];
         let others = self.cluster.hosts.iter().filter(|other| other.drive.damages.are_there()).count() as u64;
         let within_budget = host.drive.damages.are_there() || others < self.run.plan.disk.damaged_members_max;
@@ -72,7 +72,7 @@ impl World<'_> {
     fn stays_down(&mut self, machine: MachineId, reason: &HaltReason, what: &str, mark: Mark) {
         let host = &mut self.cluster[machine];
         host.drive.damages.refusal = Some(reason.to_string());
-        host.trouble.downs += 1;
+        host.faults.downs += 1;
         self.run.record.say(|| format!("{machine} refuses to {what}: {reason}"));
         self.run.mark(mark);
         self.kill(machine, Death::Process);

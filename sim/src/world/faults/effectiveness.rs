@@ -1,6 +1,6 @@
 //! Decides whether a fault had an effect. It is counted only if it hit a message, a disk operation or a running member.
 
-use super::nemesis::Struck;
+use super::nemesis::ActiveFault;
 use crate::machine::MachineId;
 use crate::scenario::FaultKind;
 use crate::world::World;
@@ -13,7 +13,7 @@ impl World<'_> {
         match kind {
             // They are told by each message.
             _ if kind.cuts_links() => 0,
-            Kind::Loss | Kind::Delay => self.run.tally.messages,
+            Kind::Loss | Kind::Delay => self.run.stats.messages,
             Kind::SlowDisk | Kind::DiskStall => drive.met.actions,
             Kind::SyncStall => drive.met.syncs,
             Kind::NoSpace => drive.met.refusals,
@@ -25,7 +25,7 @@ impl World<'_> {
     /// The partitions that cut its link have met something.
     pub(in crate::world) fn message_is_lost(&mut self, from: MachineId, to: MachineId) {
         for (index, (_, met)) in &mut self.nemesis.uncounted {
-            met.take_if(|_| matches!(&self.nemesis.struck[*index], Some(Struck::Links(it)) if it.cuts(from, to)));
+            met.take_if(|_| matches!(&self.nemesis.struck[*index], Some(ActiveFault::Links(it)) if it.cuts(from, to)));
         }
     }
 
@@ -47,7 +47,7 @@ impl World<'_> {
             Some((machine, Some(met))) if self.met(kind, machine) == met => {
                 self.run.record.say(|| "it had no effect".into());
             }
-            Some(_) => *self.run.tally.faults.entry(kind.name()).or_default() += 1,
+            Some(_) => *self.run.stats.faults.entry(kind.name()).or_default() += 1,
             None => {}
         }
     }

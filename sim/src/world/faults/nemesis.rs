@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::crash_trigger::Lurking;
+use super::crash_trigger::DelayedCrash;
 use super::partition::Partition;
 use super::targeting::Script;
 use crate::disk::Failing;
@@ -20,7 +20,7 @@ const MS: u64 = 1_000_000;
 
 /// The effect of an active fault, which is reverted when the fault ends.
 #[derive(Debug)]
-pub(in crate::world) enum Struck {
+pub(in crate::world) enum ActiveFault {
     Links(Partition),
     Down(Vec<MachineId>),
     Paused(MachineId),
@@ -41,9 +41,9 @@ pub(in crate::world) enum Struck {
 #[derive(Debug, Default)]
 pub(in crate::world) struct Nemesis {
     /// What each fault of the plan does at present.
-    pub struck: Vec<Option<Struck>>,
+    pub struck: Vec<Option<ActiveFault>>,
     /// Those that wait, or have waited, for their moment.
-    pub lurking: BTreeMap<usize, Lurking>,
+    pub delayed: BTreeMap<usize, DelayedCrash>,
     pub script: Script,
     /// Where those are that are on, and what there was to meet before them, unless they met something at once.
     pub uncounted: BTreeMap<usize, (MachineId, Option<u64>)>,
@@ -59,7 +59,7 @@ impl Nemesis {
     }
 
     /// What all faults that are on do.
-    pub fn present(&self) -> impl Iterator<Item = &Struck> {
+    pub fn present(&self) -> impl Iterator<Item = &ActiveFault> {
         self.struck.iter().flatten()
     }
 
@@ -86,9 +86,9 @@ impl Nemesis {
 impl World<'_> {
     pub(in crate::world) fn fault_starts(&mut self, index: usize) {
         let fault = self.run.plan.faults[index];
-        let found = match self.nemesis.lurking.get(&index) {
-            Some(Lurking::Over) => None,
-            Some(Lurking::For(machine)) => Some(*machine),
+        let found = match self.nemesis.delayed.get(&index) {
+            Some(DelayedCrash::Over) => None,
+            Some(DelayedCrash::For(machine)) => Some(*machine),
             None => self.find(&fault),
         };
         if let Some(machine) = found {
@@ -105,9 +105,9 @@ impl World<'_> {
             let strength = fault.kind.strengths().map_or(String::new(), |_| format!(", strength {}", fault.strength));
             format!("FAULT {} (number {}) for {ms} ms{strength}", fault.kind.name(), fault.id)
         });
-        if let Some(lurking) = self.nemesis.lurking.get_mut(&index) {
-            *lurking = Lurking::Over;
-        } else if self.lies_in_wait(machine, index) {
+        if let Some(delayed) = self.nemesis.delayed.get_mut(&index) {
+            *delayed = DelayedCrash::Over;
+        } else if self.delay_crash(machine, index) {
             return;
         }
         let met = (!self.meets_at_once(fault.kind, machine)).then(|| self.met(fault.kind, machine));
@@ -130,10 +130,10 @@ impl World<'_> {
     }
 
     /// The fault strikes; none if it changes nothing that would have to be undone.
-    fn strike(&mut self, machine: MachineId, index: usize) -> Option<Struck> {
+    fn strike(&mut self, machine: MachineId, index: usize) -> Option<ActiveFault> {
         let fault = self.run.plan.faults[index];
         if fault.kind.cuts_links() {
-            return self.part(machine, index).map(Struck::Links);
+            return self.part(machine, index).map(ActiveFault::Links);
         }
         match fault.kind {
             FaultKind::Crash => {
@@ -145,80 +145,80 @@ impl World<'_> {
             }
             FaultKind::PowerLoss => Some(self.take_down(self.cluster.machines().collect(), Death::Power)),
             FaultKind::Restart => {
-                if !self.cluster[machine].is_up() || self.cluster[machine].trouble.is_paused() {
+                if !self.cluster[machine].is_up() || self.cluster[machine].faults.is_paused() {
                     return None;
                 }
-                self.cluster[machine].trouble.downs += 1;
+                self.cluster[machine].faults.downs += 1;
                 self.ask_to_stop(machine);
-                Some(Struck::Down(vec![machine]))
+                Some(ActiveFault::Down(vec![machine]))
             }
             FaultKind::Pause => {
-                self.cluster[machine].trouble.pause();
-                Some(Struck::Paused(machine))
+                self.cluster[machine].faults.pause();
+                Some(ActiveFault::Paused(machine))
             }
             FaultKind::LateWakeups => {
                 self.cluster[machine].wakeups.delay(fault.strength * MS, fault.end);
-                Some(Struck::WokenLate(machine))
+                Some(ActiveFault::WokenLate(machine))
             }
             FaultKind::ClockSkew => {
                 let skew_ppm = fault.strength * 1_000;
                 let is_fast = permille(nth(fault.draw, 1), 500);
                 let rate_ppm = if is_fast { 1_000_000 + skew_ppm } else { 1_000_000 - skew_ppm };
                 self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
-                Some(Struck::Clock(machine))
+                Some(ActiveFault::Clock(machine))
             }
             FaultKind::Loss => {
                 self.nemesis.worsen(&mut self.cluster.network, fault.strength, 0);
-                Some(Struck::Loss(fault.strength))
+                Some(ActiveFault::Loss(fault.strength))
             }
             FaultKind::Delay => {
                 self.nemesis.worsen(&mut self.cluster.network, 0, fault.strength);
-                Some(Struck::Delay(fault.strength))
+                Some(ActiveFault::Delay(fault.strength))
             }
             FaultKind::ClientCut => {
                 self.cluster[machine].service.cut();
                 self.client_side().break_streams_at(machine);
-                Some(Struck::Clients(machine))
+                Some(ActiveFault::Clients(machine))
             }
             _ => Some(self.strike_disk(machine, &fault)),
         }
     }
 
-    fn strike_disk(&mut self, machine: MachineId, fault: &Episode) -> Struck {
+    fn strike_disk(&mut self, machine: MachineId, fault: &Episode) -> ActiveFault {
         let drive = &mut self.cluster[machine].drive;
         match fault.kind {
             FaultKind::SlowDisk => {
                 drive.slow_down(fault.strength, fault.end);
-                Struck::SlowDisk(machine)
+                ActiveFault::SlowDisk(machine)
             }
             FaultKind::DiskStall => {
                 drive.stall(fault.end);
-                Struck::StalledDisk
+                ActiveFault::StalledDisk
             }
             FaultKind::SyncStall => {
                 drive.hold_next_sync(fault.end);
-                Struck::StalledSync(machine)
+                ActiveFault::StalledSync(machine)
             }
             FaultKind::NoSpace => {
                 drive.no_space += 1;
                 drive.disk.fill(permille(nth(fault.draw, 1), 500));
-                Struck::FullDisk(machine)
+                ActiveFault::FullDisk(machine)
             }
             FaultKind::WriteError | FaultKind::SyncError => {
                 let is_sync = fault.kind == FaultKind::SyncError;
                 drive.disk.fail_next(Some(Failing { is_sync, reverts: permille(nth(fault.draw, 1), 500) }));
-                Struck::FailingDisk(machine, false)
+                ActiveFault::FailingDisk(machine, false)
             }
             kind => unreachable!("{} does nothing to a disk", kind.name()),
         }
     }
 
-    pub(in crate::world) fn take_down(&mut self, machines: Vec<MachineId>, death: Death) -> Struck {
+    pub(in crate::world) fn take_down(&mut self, machines: Vec<MachineId>, death: Death) -> ActiveFault {
         for machine in &machines {
             self.kill(*machine, death);
-            self.cluster[*machine].trouble.downs += 1;
+            self.cluster[*machine].faults.downs += 1;
         }
-        Struck::Down(machines)
+        ActiveFault::Down(machines)
     }
 
     pub(in crate::world) fn fault_ends(&mut self, index: usize) {
@@ -230,31 +230,31 @@ impl World<'_> {
         self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, false)));
         self.count_fault(index);
         match struck {
-            Struck::Links(partition) => partition.unite(&mut self.cluster.network),
-            Struck::Down(machines) => machines.iter().for_each(|machine| self.bring_up(*machine)),
-            Struck::Paused(machine) => {
-                if self.cluster[machine].trouble.unpause() {
+            ActiveFault::Links(partition) => partition.unite(&mut self.cluster.network),
+            ActiveFault::Down(machines) => machines.iter().for_each(|machine| self.bring_up(*machine)),
+            ActiveFault::Paused(machine) => {
+                if self.cluster[machine].faults.unpause() {
                     self.cluster.resume(&mut self.run, machine);
                 }
             }
-            Struck::WokenLate(machine) => self.cluster.wake_in_time(&mut self.run, machine),
-            Struck::SlowDisk(machine) => self.cluster[machine].drive.speed_up(self.run.now()),
-            Struck::StalledDisk => {}
-            Struck::StalledSync(machine) => self.cluster[machine].drive.hold_next_sync(0),
-            Struck::FullDisk(machine) => self.cluster[machine].drive.no_space -= 1,
-            Struck::FailingDisk(machine, has_halted) => {
+            ActiveFault::WokenLate(machine) => self.cluster.wake_in_time(&mut self.run, machine),
+            ActiveFault::SlowDisk(machine) => self.cluster[machine].drive.speed_up(self.run.now()),
+            ActiveFault::StalledDisk => {}
+            ActiveFault::StalledSync(machine) => self.cluster[machine].drive.hold_next_sync(0),
+            ActiveFault::FullDisk(machine) => self.cluster[machine].drive.no_space -= 1,
+            ActiveFault::FailingDisk(machine, has_halted) => {
                 self.cluster[machine].drive.disk.fail_next(None);
                 if has_halted {
                     self.bring_up(machine);
                 }
             }
-            Struck::Clock(machine) => {
+            ActiveFault::Clock(machine) => {
                 let rate_ppm = self.run.plan.clock_ppm[machine];
                 self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
             }
-            Struck::Loss(permille) => self.nemesis.ease(&mut self.cluster.network, permille, 0),
-            Struck::Delay(ms) => self.nemesis.ease(&mut self.cluster.network, 0, ms),
-            Struck::Clients(machine) => self.cluster[machine].service.mend(),
+            ActiveFault::Loss(permille) => self.nemesis.ease(&mut self.cluster.network, permille, 0),
+            ActiveFault::Delay(ms) => self.nemesis.ease(&mut self.cluster.network, 0, ms),
+            ActiveFault::Clients(machine) => self.cluster[machine].service.mend(),
         }
         self.core_changes();
     }
@@ -263,11 +263,11 @@ impl World<'_> {
     pub(in crate::world) fn halted_over_disk(&mut self, machine: MachineId) {
         let draw = self.run.weather.draw(Domain::Crash, &[machine.word(), self.run.now(), 1]);
         self.kill(machine, if permille(draw, 300) { Death::Power } else { Death::Process });
-        self.cluster[machine].trouble.downs += 1;
+        self.cluster[machine].faults.downs += 1;
         let mut present = self.nemesis.struck.iter_mut().flatten();
-        let over = present.find(|struck| matches!(struck, Struck::FailingDisk(at, false) if *at == machine));
+        let over = present.find(|struck| matches!(struck, ActiveFault::FailingDisk(at, false) if *at == machine));
         match over {
-            Some(struck) => *struck = Struck::FailingDisk(machine, true),
+            Some(struck) => *struck = ActiveFault::FailingDisk(machine, true),
             None => self.bring_up(machine),
         }
     }
@@ -275,8 +275,8 @@ impl World<'_> {
     /// One fault less keeps the member down; if it was the last one, it starts soon.
     pub(in crate::world) fn bring_up(&mut self, machine: MachineId) {
         let host = &mut self.cluster[machine];
-        host.trouble.downs -= 1;
-        if host.trouble.downs == 0 {
+        host.faults.downs -= 1;
+        if host.faults.downs == 0 {
             // A member that has not stopped in time is killed, as an operator would.
             self.kill(machine, Death::Process);
             let boot = self.cluster[machine].process.boot;

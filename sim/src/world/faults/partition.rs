@@ -1,6 +1,6 @@
 //! Network partitions: which links each kind cuts, and flapping.
 
-use super::nemesis::Struck;
+use super::nemesis::ActiveFault;
 use crate::faults::Episode;
 use crate::machine::{MachineId, PerMachine};
 use crate::network::Network;
@@ -51,7 +51,7 @@ impl World<'_> {
     /// A partition that flaps opens, or closes again.
     pub(in crate::world) fn flap(&mut self, index: usize) {
         let fault = self.run.plan.faults[index];
-        let Some(Struck::Links(partition)) = &mut self.nemesis.struck[index] else { return };
+        let Some(ActiveFault::Links(partition)) = &mut self.nemesis.struck[index] else { return };
         partition.is_cut = !partition.is_cut;
         partition.flips += 1;
         let is_cut = partition.is_cut;

@@ -11,7 +11,7 @@ use detcd_core::types::{LogIndex, NodeId};
 
 use crate::faults::{Episode, delay_ns};
 use crate::machine::MachineId;
-use crate::scenario::{Count, Cue, FaultKind, FaultSpec, Group, Place};
+use crate::scenario::{Count, Cue, FaultKind, FaultSpec, FaultTarget, Group};
 use crate::weather::nth;
 use crate::world::World;
 use crate::world::event::Event;
@@ -70,11 +70,11 @@ impl World<'_> {
     }
 
     /// Whom a place may mean now. `leader` by itself is anybody while there is none.
-    fn fitting(&self, place: &Place, taken: &[MachineId]) -> Vec<MachineId> {
+    fn fitting(&self, place: &FaultTarget, taken: &[MachineId]) -> Vec<MachineId> {
         let leader = self.cluster.leader();
         let is_in = |machine: MachineId, group: &Group| match group {
             Group::Any => true,
-            Group::Leader => leader.map_or(*place == Place::one_of(Group::Leader), |leader| leader == machine),
+            Group::Leader => leader.map_or(*place == FaultTarget::one_of(Group::Leader), |leader| leader == machine),
             Group::Follower => leader != Some(machine),
             Group::Machine(named) => *named == machine,
             Group::Named(name) => match self.run.plan.racks.get(name) {
@@ -91,7 +91,7 @@ impl World<'_> {
         let (fault, spec) = self.fault(index);
         let mut vias = spec.via.as_ref().map(|via| self.fitting(via, &[])).unwrap_or_default();
         // Nobody is drawn for one part who is the only one for another.
-        let leaves = |place: &Place, taken: &[MachineId]| !self.fitting(place, taken).is_empty();
+        let leaves = |place: &FaultTarget, taken: &[MachineId]| !self.fitting(place, taken).is_empty();
         vias.retain(|via| spec.to.iter().chain([&spec.place]).all(|side| leaves(side, &[*via])));
         let via = some_of(vias, spec.via.as_ref().map_or(Count::One, |via| via.count), nth(fault.draw, 6));
         let mut fitting = self.fitting(&spec.place, &via);
@@ -124,7 +124,8 @@ impl World<'_> {
     }
 
     fn links(&self, spec: &FaultSpec, round: &Round, draw: u64) -> Vec<(MachineId, MachineId)> {
-        let (rest, taken) = (Place { count: Count::All, ..Place::default() }, [&round.struck[..], &round.via].concat());
+        let (rest, taken) =
+            (FaultTarget { count: Count::All, ..FaultTarget::default() }, [&round.struck[..], &round.via].concat());
         let to = spec.to.as_ref().unwrap_or(&rest);
         let mut far = some_of(self.fitting(to, &taken), to.count, nth(draw, 3));
         if spec.kind == FaultKind::Bridge && round.via.is_empty() && far.len() == self.fitting(&rest, &taken).len() {
@@ -146,7 +147,7 @@ impl World<'_> {
         let is_back = |machine: &MachineId| {
             let (host, status) = (&self.cluster[*machine], &self.cluster[*machine].process.status);
             let serves = host.is_up() && status.phase == Phase::Serving && status.leader != NodeId(0);
-            (serves && status.applied >= owed) || !self.cluster.roster.lists(*machine)
+            (serves && status.applied >= owed) || !self.cluster.membership.lists(*machine)
         };
         match round.struck.iter().all(is_back) {
             true if round.waiting.is_empty() => self.cue(id, Cue::IsBack),

@@ -94,7 +94,7 @@ impl World<'_> {
         self.client_side().read_freely();
         let can_start = |client: &Client| {
             let machine = client.machine;
-            self.run.plan.core[machine] && !self.cluster[machine].refuses() && self.cluster.roster.lists(machine)
+            self.run.plan.core[machine] && !self.cluster[machine].refuses() && self.cluster.membership.lists(machine)
         };
         let probers = (0u32..).zip(&self.clients.all).filter(|(_, client)| client.role == call_state::Role::Prober);
         self.clients.to_probe = probers.filter(|(_, prober)| can_start(prober)).map(|(n, _)| n).collect();
@@ -109,12 +109,12 @@ impl World<'_> {
         let clients = &self.clients.all;
         self.clients.to_probe.retain(|prober| clients[*prober as usize].machine != machine);
         if !self.cluster.is_quorum(|machine| !self.cluster[machine].refuses()) {
-            self.is_entitled("refuse to start", |host| host.refuses());
+            self.end_without_quorum("refuse to start", |host| host.refuses());
         }
     }
 
     /// A correct system could not go on either: the run is over.
-    fn is_entitled(&mut self, what: &str, who: impl Fn(&Host) -> bool) {
+    fn end_without_quorum(&mut self, what: &str, who: impl Fn(&Host) -> bool) {
         let stuck = self.cluster.hosts.by_machine().filter(|(_, host)| who(host));
         let members: Vec<String> = stuck.map(|(machine, _)| machine.to_string()).collect();
         let why = format!("entitled to be stuck: {} {what}, and the others are no quorum", members.join(", "));
@@ -157,7 +157,7 @@ impl World<'_> {
                         .cluster
                         .is_quorum(|machine| self.run.plan.core[machine] && !is_lost(&self.cluster[machine]))
                     {
-                        self.is_entitled("have lost what they had acknowledged", is_lost);
+                        self.end_without_quorum("have lost what they had acknowledged", is_lost);
                         return;
                     }
                     let after_ms = self.run.plan.converge_within_ns / MS;
@@ -170,8 +170,8 @@ impl World<'_> {
                 }
             }
         }
-        let (clients, roster) = (&self.clients.all, &self.cluster.roster);
-        self.clients.to_probe.retain(|prober| roster.voters.contains(&clients[*prober as usize].machine));
+        let (clients, membership) = (&self.clients.all, &self.cluster.membership);
+        self.clients.to_probe.retain(|prober| membership.voters.contains(&clients[*prober as usize].machine));
         let probers = self.clients.to_probe.clone();
         for prober in probers {
             if self.clients.all[prober as usize].open.is_none() {
@@ -204,7 +204,7 @@ impl World<'_> {
     /// The first thing that is not yet as it has to be.
     fn unsettled(&self) -> Option<String> {
         let waits_for = |machine: &MachineId| self.run.plan.core[*machine] && !self.cluster[*machine].refuses();
-        let core: Vec<MachineId> = self.cluster.roster.listed().filter(waits_for).collect();
+        let core: Vec<MachineId> = self.cluster.membership.listed().filter(waits_for).collect();
         for &machine in &core {
             let phase = self.cluster[machine].process.status.phase;
             if phase != Phase::Serving {

@@ -22,7 +22,7 @@ use crate::mark::Mark;
 use crate::plan::Plan;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::host::Host;
-use crate::world::faults::nemesis::{Nemesis, Struck};
+use crate::world::faults::nemesis::{ActiveFault, Nemesis};
 use crate::world::run::Run;
 
 const MS: u64 = 1_000_000;
@@ -43,28 +43,28 @@ pub(in crate::world) struct Progress {
 impl Progress {
     /// Something more was committed.
     pub fn progressed(&mut self, run: &mut Run<'_>, cluster: &Cluster, commit: LogIndex) {
-        self.judge(run, cluster);
+        self.check_progress(run, cluster);
         self.newest = commit;
         self.at = run.now();
     }
 
     /// Members, links or faults are not as they were.
     pub fn core_changes(&mut self, run: &mut Run<'_>, cluster: &Cluster, nemesis: &Nemesis) {
-        self.judge(run, cluster);
+        self.check_progress(run, cluster);
         if let Some(since) = self.since
             && self.is_partitioned
-            && run.now() > since + patience_ns(&run.plan)
+            && run.now() > since + stall_timeout_ns(&run.plan)
         {
             run.mark(Mark::WentOnThroughPartition);
         }
         self.since = has_core(run, cluster, nemesis).then_some(run.now());
-        self.is_partitioned = nemesis.present().any(|struck| matches!(struck, Struck::Links(_)));
+        self.is_partitioned = nemesis.present().any(|struck| matches!(struck, ActiveFault::Links(_)));
     }
 
-    fn judge(&self, run: &mut Run<'_>, cluster: &Cluster) {
+    fn check_progress(&self, run: &mut Run<'_>, cluster: &Cluster) {
         let Some(since) = self.since else { return };
         let waited_ns = run.now() - since.max(self.at);
-        if waited_ns > patience_ns(&run.plan) {
+        if waited_ns > stall_timeout_ns(&run.plan) {
             let core: Vec<String> = cluster.reaching_quorum().iter().map(ToString::to_string).collect();
             let (core, waited_ms) = (core.join(", "), waited_ns / MS);
             let detail = format!("{core} reach enough of each other, and nothing was committed for {waited_ms} ms");
@@ -75,7 +75,7 @@ impl Progress {
 
 /// Returns how long commits may stall: long enough for a leader to step down, for several election attempts, and for
 /// clients to fail over.
-fn patience_ns(plan: &Plan) -> u64 {
+fn stall_timeout_ns(plan: &Plan) -> u64 {
     let election_ns = detcd_core::time::nanos(plan.nodes[MachineId::at(0)].election_timeout);
     5_000 * MS + 10 * election_ns + 2 * plan.workload.timeout_ns
 }
@@ -91,8 +91,8 @@ fn has_core(run: &Run<'_>, cluster: &Cluster, nemesis: &Nemesis) -> bool {
 
 /// Whether nothing is at work but partitions, and members that are down.
 fn is_calm(now: u64, cluster: &Cluster, nemesis: &Nemesis) -> bool {
-    let harmless = |struck: &Struck| matches!(struck, Struck::Links(_) | Struck::Down(_));
+    let harmless = |struck: &ActiveFault| matches!(struck, ActiveFault::Links(_) | ActiveFault::Down(_));
     let is_calm =
-        |host: &Host| !host.trouble.is_paused() && !host.process.is_stopping && host.drive.stalls(now).is_none();
+        |host: &Host| !host.faults.is_paused() && !host.process.is_stopping && host.drive.stalls(now).is_none();
     nemesis.present().all(harmless) && cluster.hosts.iter().all(is_calm)
 }

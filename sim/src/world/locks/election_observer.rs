@@ -7,58 +7,69 @@ use detcd_core::api::Status;
 use detcd_core::proto::v3electionpb::{LeaderRequest, LeaderResponse};
 
 use super::server_state::client_of;
-use super::worker_state::{Stage, Turn};
+use super::worker_state::{LockAttempt, Stage};
 use crate::history::OpId;
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
 use crate::workload::locks::LooksOn;
 use crate::world::clients::ClientSide;
-use crate::world::event::{LockAsked, LockTold};
+use crate::world::event::{LockServiceReply, LockServiceRequest};
 
 const MS: u64 = 1_000_000;
 
 impl ClientSide<'_, '_> {
     /// The worker asks some member who owns a lock.
-    pub(in crate::world) fn look_on(&mut self, worker: u32, turn: Turn, how: LooksOn) {
+    pub(in crate::world) fn look_on(&mut self, worker: u32, turn: LockAttempt, how: LooksOn) {
         let Some(OpId(number)) = self.lock_session(worker).next_op() else { return self.end_lock_session(worker) };
-        let turn = Turn { by: client_of(number), ..turn };
+        let turn = LockAttempt { by: client_of(number), ..turn };
         self.run.observe(Observation::Lock(LockEvent::LooksOn { mutex: &turn.mutex, worker: turn.by }));
         let request = LeaderRequest { name: turn.mutex.name() };
-        let (asked, patience_ns) = match how {
-            LooksOn::Asks => (LockAsked::Leader(request), turn.round.patience_ns(self.run.now())),
-            LooksOn::Observes => (LockAsked::Observe(request), turn.round.observes_ns()),
+        let (asked, timeout_ns) = match how {
+            LooksOn::Asks => (LockServiceRequest::Leader(request), turn.round.timeout_ns(self.run.now())),
+            LooksOn::Observes => (LockServiceRequest::Observe(request), turn.round.observes_ns()),
         };
-        self.lock_session(worker).stage = Stage::Following(turn, how);
-        self.ask_lock_service(worker, number, asked, patience_ns);
+        self.lock_session(worker).stage = Stage::QueryingLeader(turn, how);
+        self.ask_lock_service(worker, number, asked, timeout_ns);
     }
 
     /// An observer is told of an owner, and goes on to observe; other workers have to know what they are told.
-    pub(in crate::world) fn told_as_observer(&mut self, worker: u32, told: LockTold) -> Option<LockTold> {
+    pub(in crate::world) fn receive_as_observer(
+        &mut self,
+        worker: u32,
+        told: LockServiceReply,
+    ) -> Option<LockServiceReply> {
         let stage = self.lock_session(worker).stage.clone();
-        let (Stage::Following(turn, how @ LooksOn::Observes), LockTold::Led(leader)) = (stage, &told) else {
+        let (Stage::QueryingLeader(turn, how @ LooksOn::Observes), LockServiceReply::Led(leader)) = (stage, &told)
+        else {
             return Some(told);
         };
         self.run.mark(Mark::ObserverTold);
-        self.tell_leader(&turn, how, Some(leader));
+        self.report_leader(&turn, how, Some(leader));
         None
     }
 
     /// What looking on came to, at its end.
-    pub(in crate::world) fn looked_on(&mut self, worker: u32, turn: &Turn, how: LooksOn, told: LockTold) {
+    pub(in crate::world) fn looked_on(
+        &mut self,
+        worker: u32,
+        turn: &LockAttempt,
+        how: LooksOn,
+        told: LockServiceReply,
+    ) {
         let leader = match &told {
-            LockTold::Led(leader) => Some(Some(&**leader)),
-            LockTold::Failed(Status::NobodyElected) => Some(None),
+            LockServiceReply::Led(leader) => Some(Some(&**leader)),
+            LockServiceReply::Failed(Status::NobodyElected) => Some(None),
             _ => None,
         };
         if let Some(leader) = leader {
             self.run.mark(Mark::LeaderAskedFor);
-            self.tell_leader(turn, how, leader);
+            self.report_leader(turn, how, leader);
         }
         let wait_ns = if leader.is_some() { 10 * MS } else { turn.round.wait_ns(self.run.now()) };
         self.lock_waits(worker, wait_ns);
     }
 
-    fn tell_leader(&mut self, turn: &Turn, how: LooksOn, leader: Option<&LeaderResponse>) {
+    fn report_leader(&mut self, turn: &LockAttempt, how: LooksOn, leader: Option<&LeaderResponse>) {
         if let Some(leader) = leader {
             self.run.record.message(leader);
         }
@@ -72,21 +83,23 @@ impl ClientSide<'_, '_> {
         let session = self.lock_session(worker);
         let is_heard = session.asked.is_some_and(|asked| !asked.is_broken);
         let is_last = session.until == heal_at && now >= session.until;
-        let stays = is_heard && is_last && matches!(session.stage, Stage::Following(_, LooksOn::Observes));
+        let stays = is_heard && is_last && matches!(session.stage, Stage::QueryingLeader(_, LooksOn::Observes));
         // Nobody keeps its lease alive any more.
         session.is_lost |= stays;
         stays
     }
 
     /// Everything is quiet: who still observes has to know who owns the lock.
-    pub(in crate::world) fn tell_who_follows(&mut self) {
+    pub(in crate::world) fn report_open_observers(&mut self) {
         for worker in 0..self.clients.workers.len() {
             let Some(session) =
                 self.clients.workers[worker].session.as_ref().filter(|session| session.stays(self.run.now()))
             else {
                 continue;
             };
-            let (Stage::Following(turn, _), Some(asked)) = (session.stage.clone(), session.asked) else { continue };
+            let (Stage::QueryingLeader(turn, _), Some(asked)) = (session.stage.clone(), session.asked) else {
+                continue;
+            };
             let host = &self.cluster[asked.machine];
             let is_held = host.service.conversations.held.get(&asked.number).is_some_and(|talk| talk.is_observed());
             if is_held && host.service.is_reachable() && !asked.is_broken {

@@ -10,16 +10,16 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StreamOp};
 use prost::Message;
 
-use super::server_state::{Answer, State, Talk, client_of, outcome_of};
+use super::server_state::{Answer, ConversationState, State, client_of, outcome_of};
 use crate::describe;
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::{Asked, Observation};
+use crate::observe::{CallerRequest, Observation};
 use crate::weather::{Domain, below};
 use crate::world::World;
 use crate::world::clients::watch_state::CREDIT_BYTES;
-use crate::world::event::{Event, LockAsked, LockTold, Word};
+use crate::world::event::{ConversationEvent, Event, LockServiceReply, LockServiceRequest};
 
 const MS: u64 = 1_000_000;
 /// For how long it is tried to take back what a client left behind.
@@ -31,33 +31,35 @@ const WORD_NS_MAX: u64 = 200_000;
 
 impl World<'_> {
     /// Something happens to a conversation.
-    pub(in crate::world) fn conversation(&mut self, machine: MachineId, number: u64, word: Word) {
+    pub(in crate::world) fn conversation(&mut self, machine: MachineId, number: u64, word: ConversationEvent) {
         match word {
-            Word::Begins { worker, asked } => self.conversation_begins(machine, number, worker, *asked),
-            Word::Answered { call, result } => self.conversation_answered(machine, number, call, *result),
-            Word::Watched { stream, batch } => self.conversation_watched(machine, number, stream, batch),
-            Word::Interrupted { stream, why } => self.conversation_interrupted(machine, number, stream, why),
-            Word::Leaves => self.conversation_over(machine, number),
-            Word::Hangup => self.conversation_left(machine, number),
-            Word::Undo => self.conversation_undoes(machine, number),
+            ConversationEvent::Begins { worker, asked } => self.conversation_begins(machine, number, worker, *asked),
+            ConversationEvent::Answered { call, result } => self.conversation_answered(machine, number, call, *result),
+            ConversationEvent::Watched { stream, batch } => self.conversation_watched(machine, number, stream, batch),
+            ConversationEvent::Interrupted { stream, why } => {
+                self.conversation_interrupted(machine, number, stream, why)
+            }
+            ConversationEvent::Leaves => self.conversation_over(machine, number),
+            ConversationEvent::Hangup => self.conversation_left(machine, number),
+            ConversationEvent::Undo => self.conversation_undoes(machine, number),
         }
     }
 
-    fn talk(&mut self, machine: MachineId, number: u64) -> Option<&mut Talk> {
+    fn talk(&mut self, machine: MachineId, number: u64) -> Option<&mut ConversationState> {
         self.cluster[machine].service.conversations.held.get_mut(&number)
     }
 
-    fn take_talk(&mut self, machine: MachineId, number: u64) -> Option<Talk> {
+    fn take_talk(&mut self, machine: MachineId, number: u64) -> Option<ConversationState> {
         self.cluster[machine].service.conversations.held.remove(&number)
     }
 
-    fn hold(&mut self, machine: MachineId, number: u64, state: State, mut talk: Talk) {
+    fn hold(&mut self, machine: MachineId, number: u64, state: State, mut talk: ConversationState) {
         talk.state = state;
         self.cluster[machine].service.conversations.held.insert(number, talk);
     }
 
     /// A conversation hears of something a little later, and of one thing after the other.
-    fn tell_conversation(&mut self, machine: MachineId, number: u64, word: Word) {
+    fn send_to_conversation(&mut self, machine: MachineId, number: u64, word: ConversationEvent) {
         let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), number, 2]);
         let at = self.run.now() + 1_000 + below(draw, WORD_NS_MAX);
         let Some(talk) = self.talk(machine, number) else { return };
@@ -74,30 +76,30 @@ impl World<'_> {
         result: Box<Result<Response, Status>>,
     ) {
         if let Some(number) = self.cluster[machine].service.conversations.calls.remove(&call) {
-            self.tell_conversation(machine, number, Word::Answered { call, result });
+            self.send_to_conversation(machine, number, ConversationEvent::Answered { call, result });
         }
     }
 
     /// The node has something for a stream, if it is a conversation's.
-    pub(in crate::world) fn conversation_is_told(
+    pub(in crate::world) fn conversation_receives(
         &mut self,
         machine: MachineId,
         stream: StreamId,
-        word: impl FnOnce(StreamId) -> Word,
+        word: impl FnOnce(StreamId) -> ConversationEvent,
     ) {
         if let Some(number) = self.cluster[machine].service.conversations.streams.get(&stream).copied() {
-            self.tell_conversation(machine, number, word(stream));
+            self.send_to_conversation(machine, number, word(stream));
         }
     }
 
-    fn conversation_begins(&mut self, machine: MachineId, number: u64, worker: u32, asked: LockAsked) {
+    fn conversation_begins(&mut self, machine: MachineId, number: u64, worker: u32, asked: LockServiceRequest) {
         if !self.cluster[machine].service.is_reachable() {
             return;
         }
         if !self.cluster[machine].is_up() {
-            return self.tell_lock_worker(machine, number, worker, LockTold::Refused);
+            return self.reply_to_lock_worker(machine, number, worker, LockServiceReply::Refused);
         }
-        let mut talk = Talk::new(worker, asked);
+        let mut talk = ConversationState::new(worker, asked);
         let State::Held(held) = &mut talk.state else { unreachable!("it is new") };
         let ask = held.begin();
         self.cluster[machine].service.conversations.held.insert(number, talk);
@@ -105,24 +107,24 @@ impl World<'_> {
     }
 
     fn conversation_asks(&mut self, machine: MachineId, number: u64, ask: Ask<Answer>) {
-        self.tell_observer(machine, number);
+        self.send_to_observer(machine, number);
         match ask {
             Ask::Call(request) => self.conversation_calls(machine, number, request),
             Ask::Watch(watchers) => self.conversation_watches(machine, number, watchers),
             Ask::Done(answer) => {
                 let Some(talk) = self.talk(machine, number) else { return };
                 talk.answer = Some(answer);
-                self.tell_conversation(machine, number, Word::Leaves);
+                self.send_to_conversation(machine, number, ConversationEvent::Leaves);
             }
         }
     }
 
     /// The client is told what it is to know before the end.
-    fn tell_observer(&mut self, machine: MachineId, number: u64) {
+    fn send_to_observer(&mut self, machine: MachineId, number: u64) {
         let Some(talk) = self.talk(machine, number) else { return };
         let (worker, tells) = (talk.worker, talk.tells());
         for told in tells {
-            self.tell_lock_worker(machine, number, worker, told);
+            self.reply_to_lock_worker(machine, number, worker, told);
         }
     }
 
@@ -146,7 +148,7 @@ impl World<'_> {
         let deadline =
             self.cluster[machine].clock.local(self.run.now()) + self.run.plan.nodes[machine].request_timeout();
         let (caller, applied) = (self.run.operator(), self.cluster[machine].process.status.applied);
-        self.run.observe(Observation::Asks { caller: &caller, what: Asked::Call { op, applied } });
+        self.run.observe(Observation::Asks { caller: &caller, what: CallerRequest::Call { op, applied } });
         self.step(machine, Input::CallBy { caller, call, deadline, request });
     }
 
@@ -189,7 +191,7 @@ impl World<'_> {
                 Err(why) if undo_may_succeed_later(why) && self.run.now() < until => {
                     self.hold(machine, number, State::Undoing(request, until), talk);
                     let at = self.run.now() + UNDO_PAUSE_NS;
-                    self.run.at(at, Event::Conversation { machine, number, word: Word::Undo });
+                    self.run.at(at, Event::Conversation { machine, number, word: ConversationEvent::Undo });
                 }
                 Ok(_) | Err(_) => {}
             },
@@ -235,7 +237,7 @@ impl World<'_> {
                 self.stop_watching(machine, number);
                 return self.conversation_asks(machine, number, ask);
             }
-            self.tell_observer(machine, number);
+            self.send_to_observer(machine, number);
         }
         if self.talk(machine, number).is_some_and(|talk| talk.stream == Some(stream)) {
             self.conversation_stream(machine, stream, StreamOp::Credit(bytes));
@@ -278,7 +280,7 @@ impl World<'_> {
         let Some(talk) = self.take_talk(machine, number) else { return };
         let worker = talk.worker;
         if let Some(told) = talk.told() {
-            self.tell_lock_worker(machine, number, worker, told);
+            self.reply_to_lock_worker(machine, number, worker, told);
         }
     }
 
@@ -304,7 +306,7 @@ impl World<'_> {
         }
     }
 
-    fn undo_conversation(&mut self, machine: MachineId, number: u64, request: Request, talk: Talk) {
+    fn undo_conversation(&mut self, machine: MachineId, number: u64, request: Request, talk: ConversationState) {
         self.hold(machine, number, State::Undoing(request, self.run.now() + UNDO_NS_MAX), talk);
         self.conversation_undoes(machine, number);
     }
@@ -316,16 +318,22 @@ impl World<'_> {
     }
 
     /// A member tells a worker something, or its machine does.
-    pub(in crate::world) fn tell_lock_worker(&mut self, machine: MachineId, number: u64, worker: u32, told: LockTold) {
+    pub(in crate::world) fn reply_to_lock_worker(
+        &mut self,
+        machine: MachineId,
+        number: u64,
+        worker: u32,
+        told: LockServiceReply,
+    ) {
         let (client, _) = self.client_side().clients_of(worker);
         let delay_ns = self.run.watch_delay_ns(client, machine, 7);
         let from = self.cluster.departure(machine, self.run.now(), delay_ns);
         let mut at = self.run.now() + delay_ns;
         if let Some(asked) = self.clients.workers[worker as usize].asked(number) {
-            at = at.max(asked.told_at + 1);
-            asked.told_at = at;
+            at = at.max(asked.replied_at + 1);
+            asked.replied_at = at;
         }
-        self.run.at(at, Event::LockTold { worker, number, from, told });
+        self.run.at(at, Event::LockServiceReply { worker, number, from, told });
     }
 
     /// A member's process ends, and all its conversations with it.
@@ -335,7 +343,7 @@ impl World<'_> {
                 self.conversation_returns(op, Outcome::Unknown);
             }
             if tells && matches!(talk.state, State::Held(_)) {
-                self.tell_lock_worker(machine, number, talk.worker, LockTold::Reset);
+                self.reply_to_lock_worker(machine, number, talk.worker, LockServiceReply::Reset);
             }
         }
     }

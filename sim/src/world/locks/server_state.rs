@@ -13,7 +13,7 @@ use detcd_core::types::{CallId, Revision, StreamId};
 
 use crate::history::{ClientId, OpId, Outcome, says_nothing_was_done};
 use crate::workload::locks::{FIRST_SESSION, Mutex, Tried};
-use crate::world::event::{LockAsked, LockTold};
+use crate::world::event::{LockServiceReply, LockServiceRequest};
 
 /// Calls of conversations are numbered from here on, and have so many numbers each.
 const FIRST_CALL: u64 = 1 << 42;
@@ -29,7 +29,7 @@ pub(in crate::world) fn client_of(number: u64) -> ClientId {
 /// A member's conversations by ID, and the node calls and watch streams that belong to them. A crash loses them.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Conversations {
-    pub held: BTreeMap<u64, Talk>,
+    pub held: BTreeMap<u64, ConversationState>,
     pub calls: BTreeMap<CallId, u64>,
     pub streams: BTreeMap<StreamId, u64>,
 }
@@ -43,7 +43,7 @@ impl Conversations {
 
 /// The state of one conversation.
 #[derive(Debug)]
-pub(in crate::world) struct Talk {
+pub(in crate::world) struct ConversationState {
     pub worker: u32,
     pub state: State,
     /// How it ended, while that waits to leave for its client.
@@ -106,19 +106,19 @@ pub(in crate::world) enum Answer {
     Leader(Box<LeaderResponse>),
 }
 
-impl Talk {
+impl ConversationState {
     /// One that has not begun.
-    pub fn new(worker: u32, asked: LockAsked) -> Talk {
+    pub fn new(worker: u32, asked: LockServiceRequest) -> ConversationState {
         let held = match asked {
-            LockAsked::Lock(request) => Held::Lock(Lock::new(&request)),
-            LockAsked::Unlock(request) => Held::Unlock(Unlock::new(request)),
-            LockAsked::Campaign(request) => Held::Campaign(Campaign::new(request)),
-            LockAsked::Resign(request) => Held::Resign(Resign::new(request)),
-            LockAsked::Proclaim(request) => Held::Proclaim(Proclaim::new(request)),
-            LockAsked::Leader(request) => Held::Leader(Leader::new(request)),
-            LockAsked::Observe(request) => Held::Observe(Observe::new(&request)),
+            LockServiceRequest::Lock(request) => Held::Lock(Lock::new(&request)),
+            LockServiceRequest::Unlock(request) => Held::Unlock(Unlock::new(request)),
+            LockServiceRequest::Campaign(request) => Held::Campaign(Campaign::new(request)),
+            LockServiceRequest::Resign(request) => Held::Resign(Resign::new(request)),
+            LockServiceRequest::Proclaim(request) => Held::Proclaim(Proclaim::new(request)),
+            LockServiceRequest::Leader(request) => Held::Leader(Leader::new(request)),
+            LockServiceRequest::Observe(request) => Held::Observe(Observe::new(&request)),
         };
-        Talk {
+        ConversationState {
             worker,
             state: State::Held(held),
             answer: None,
@@ -155,26 +155,26 @@ impl Talk {
     }
 
     /// What its client is told before it is over, in order.
-    pub fn tells(&mut self) -> Vec<LockTold> {
+    pub fn tells(&mut self) -> Vec<LockServiceReply> {
         let State::Held(Held::Observe(observe)) = &mut self.state else { return Vec::new() };
-        observe.take().into_iter().map(|leader| LockTold::Led(Box::new(leader))).collect()
+        observe.take().into_iter().map(|leader| LockServiceReply::Led(Box::new(leader))).collect()
     }
 
     /// What its client is told, now that it is over.
-    pub fn told(self) -> Option<LockTold> {
+    pub fn told(self) -> Option<LockServiceReply> {
         self.answer.map(|answer| match answer {
             Ok(Answer::Key(key)) => {
-                LockTold::Locked { key, created: self.created, waited: self.has_watched, elected: None }
+                LockServiceReply::Locked { key, created: self.created, waited: self.has_watched, elected: None }
             }
-            Ok(Answer::Elected(leader)) => LockTold::Locked {
+            Ok(Answer::Elected(leader)) => LockServiceReply::Locked {
                 key: leader.key.clone(),
                 created: leader.rev,
                 waited: self.has_watched,
                 elected: Some(Box::new(leader)),
             },
-            Ok(Answer::Done) => LockTold::Done,
-            Ok(Answer::Leader(leader)) => LockTold::Led(leader),
-            Err(why) => LockTold::Failed(why),
+            Ok(Answer::Done) => LockServiceReply::Done,
+            Ok(Answer::Leader(leader)) => LockServiceReply::Led(leader),
+            Err(why) => LockServiceReply::Failed(why),
         })
     }
 }
@@ -276,8 +276,8 @@ mod tests {
     use detcd_core::proto::v3electionpb::LeaderRequest;
     use detcd_core::proto::v3lockpb::{LockRequest, UnlockRequest};
 
-    fn lock() -> Talk {
-        Talk::new(3, LockAsked::Lock(LockRequest { name: "held/01".into(), lease: 7 }))
+    fn lock() -> ConversationState {
+        ConversationState::new(3, LockServiceRequest::Lock(LockRequest { name: "held/01".into(), lease: 7 }))
     }
 
     #[test]
@@ -309,13 +309,15 @@ mod tests {
         let Ask::Done(answer) = held.answered(result) else { panic!("it owns the lock") };
         talk.answer = Some(answer);
         let told = talk.told();
-        let Some(LockTold::Locked { key, created: 9, waited: false, elected: None }) = told else { panic!("{told:?}") };
+        let Some(LockServiceReply::Locked { key, created: 9, waited: false, elected: None }) = told else {
+            panic!("{told:?}")
+        };
         assert_eq!(key, Mutex::new(1, 7).key);
     }
 
     #[test]
     fn observers_need_not_end_but_for_a_call_and_have_so_many_of_them() {
-        let mut talk = Talk::new(3, LockAsked::Observe(LeaderRequest { name: "held/01".into() }));
+        let mut talk = ConversationState::new(3, LockServiceRequest::Observe(LeaderRequest { name: "held/01".into() }));
         let ops = std::iter::from_fn(|| talk.next_op(FIRST_SESSION)).count() as u64;
         assert_eq!(ops, CALLS_MAX - 1);
         let mut conversations = Conversations::default();
@@ -331,14 +333,18 @@ mod tests {
     #[test]
     fn who_gives_a_lock_back_is_told_so_or_why_not() {
         let end = |result: Result<Response, Status>| {
-            let mut talk = Talk::new(3, LockAsked::Unlock(UnlockRequest { key: "held/01/7".into() }));
+            let mut talk =
+                ConversationState::new(3, LockServiceRequest::Unlock(UnlockRequest { key: "held/01/7".into() }));
             let State::Held(held) = &mut talk.state else { panic!("it is held") };
             assert!(matches!(held.begin(), Ask::Call(Request::DeleteRange(_))));
             let Ask::Done(answer) = held.answered(result) else { panic!("it is over") };
             talk.answer = Some(answer);
             talk.told()
         };
-        assert!(matches!(end(Ok(Response::DeleteRange(pb::DeleteRangeResponse::default()))), Some(LockTold::Done)));
-        assert!(matches!(end(Err(Status::NoLeader)), Some(LockTold::Failed(Status::NoLeader))));
+        assert!(matches!(
+            end(Ok(Response::DeleteRange(pb::DeleteRangeResponse::default()))),
+            Some(LockServiceReply::Done)
+        ));
+        assert!(matches!(end(Err(Status::NoLeader)), Some(LockServiceReply::Failed(Status::NoLeader))));
     }
 }

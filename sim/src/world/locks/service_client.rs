@@ -10,7 +10,7 @@ use detcd_core::proto::v3lockpb::{LockRequest, UnlockRequest};
 use detcd_core::types::Revision;
 
 use super::server_state::client_of;
-use super::worker_state::{Asked, Keeps, Stage, Turn};
+use super::worker_state::{HoldPlan, LockAttempt, PendingServiceCall, Stage};
 use crate::history::OpId;
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
@@ -18,73 +18,80 @@ use crate::terse::terse;
 use crate::weather::nth;
 use crate::workload::locks::Mutex;
 use crate::world::clients::ClientSide;
-use crate::world::event::{Departure, Event, LockAsked, LockTold, Word};
+use crate::world::event::{ConversationEvent, Departure, Event, LockServiceReply, LockServiceRequest};
 
 const MS: u64 = 1_000_000;
 /// What a candidate would have others know.
 const PROCLAIMED: Bytes = Bytes::from_static(b"me");
 /// When a member notices by itself that a client is gone which it cannot hear.
-const UNHEARD_NS: u64 = 5_000 * MS;
+const DISCONNECT_TIMEOUT_NS: u64 = 5_000 * MS;
 
 impl ClientSide<'_, '_> {
     /// The worker asks some member for a lock. Now and then its process stands still meanwhile.
-    pub(in crate::world) fn ask_for_lock(&mut self, worker: u32, turn: Turn) {
+    pub(in crate::world) fn ask_for_lock(&mut self, worker: u32, turn: LockAttempt) {
         let Some(OpId(number)) = self.lock_session(worker).next_op() else { return self.end_lock_session(worker) };
         let mutex = if turn.round.by_own_lease() { Mutex { lease: 0, ..turn.mutex } } else { turn.mutex };
-        let turn = Turn { mutex, by: client_of(number), ..turn };
+        let turn = LockAttempt { mutex, by: client_of(number), ..turn };
         self.run.observe(Observation::Lock(LockEvent::Wants { mutex: &turn.mutex, worker: turn.by }));
         let (name, lease) = (turn.mutex.name(), turn.mutex.lease);
         let asked = if turn.round.by_election() {
-            LockAsked::Campaign(CampaignRequest { name, lease, value: PROCLAIMED })
+            LockServiceRequest::Campaign(CampaignRequest { name, lease, value: PROCLAIMED })
         } else {
-            LockAsked::Lock(LockRequest { name, lease })
+            LockServiceRequest::Lock(LockRequest { name, lease })
         };
         self.pause_lock_worker(worker, turn.round, false);
-        let patience_ns = turn.round.patience_ns(self.run.now());
+        let timeout_ns = turn.round.timeout_ns(self.run.now());
         self.lock_session(worker).stage = Stage::Asking(turn);
-        self.ask_lock_service(worker, number, asked, patience_ns);
+        self.ask_lock_service(worker, number, asked, timeout_ns);
     }
 
     /// The worker gives a lock back, perhaps at another member than the one that gave it the lock.
-    pub(in crate::world) fn return_lock(&mut self, worker: u32, turn: &Turn) {
+    pub(in crate::world) fn return_lock(&mut self, worker: u32, turn: &LockAttempt) {
         let session = self.lock_session(worker);
         let Some(OpId(number)) = session.next_op() else { return self.end_lock_session(worker) };
         session.stage = Stage::Returning;
         let asked = if turn.round.by_election() {
-            LockAsked::Resign(ResignRequest { leader: turn.elected.as_deref().cloned() })
+            LockServiceRequest::Resign(ResignRequest { leader: turn.elected.as_deref().cloned() })
         } else {
-            LockAsked::Unlock(UnlockRequest { key: turn.mutex.key.clone() })
+            LockServiceRequest::Unlock(UnlockRequest { key: turn.mutex.key.clone() })
         };
-        let patience_ns = turn.round.patience_ns(self.run.now());
-        self.ask_lock_service(worker, number, asked, patience_ns);
+        let timeout_ns = turn.round.timeout_ns(self.run.now());
+        self.ask_lock_service(worker, number, asked, timeout_ns);
     }
 
     /// The worker says something as the elected owner, perhaps at another member than the one that told it so.
-    pub(in crate::world) fn proclaim(&mut self, worker: u32, turn: Turn, created: Revision, keeps: Keeps) {
+    pub(in crate::world) fn proclaim(&mut self, worker: u32, turn: LockAttempt, created: Revision, keeps: HoldPlan) {
         let session = self.lock_session(worker);
         let value = session.next_value();
         let Some(OpId(number)) = session.next_op() else { return self.end_lock_session(worker) };
         let event = LockEvent::Proclaims { mutex: &turn.mutex, created, value: &value };
         self.run.observe(Observation::Lock(event));
         let leader = turn.elected.as_deref().cloned();
-        let asked = LockAsked::Proclaim(ProclaimRequest { leader, value: value.clone() });
-        let patience_ns = turn.round.patience_ns(self.run.now());
+        let asked = LockServiceRequest::Proclaim(ProclaimRequest { leader, value: value.clone() });
+        let timeout_ns = turn.round.timeout_ns(self.run.now());
         self.lock_session(worker).stage = Stage::Proclaiming(turn, created, keeps, value);
-        self.ask_lock_service(worker, number, asked, patience_ns);
+        self.ask_lock_service(worker, number, asked, timeout_ns);
     }
 
     /// Sends a request to the Lock or Election service of a random member, and starts the timeout.
-    pub(in crate::world) fn ask_lock_service(&mut self, worker: u32, number: u64, asked: LockAsked, patience_ns: u64) {
+    pub(in crate::world) fn ask_lock_service(
+        &mut self,
+        worker: u32,
+        number: u64,
+        asked: LockServiceRequest,
+        timeout_ns: u64,
+    ) {
         let (client, _) = self.clients_of(worker);
         let now = self.run.now();
         let session = self.lock_session(worker);
         let draw = nth(session.draw, 9);
-        // Who stands still is not impatient meanwhile.
-        let patience_ns = patience_ns + session.paused_until.saturating_sub(now);
-        let patience_ns = patience_ns.min(session.until.saturating_sub(now));
+        // The timeout does not run while the process is paused.
+        let timeout_ns = timeout_ns + session.paused_until.saturating_sub(now);
+        let timeout_ns = timeout_ns.min(session.until.saturating_sub(now));
         let machine = self.cluster.drawn(nth(draw, now));
         let arrives_at = now + self.run.watch_delay_ns(client, machine, 5);
-        self.lock_session(worker).asked = Some(Asked { number, machine, arrives_at, told_at: 0, is_broken: false });
+        self.lock_session(worker).asked =
+            Some(PendingServiceCall { number, machine, arrives_at, replied_at: 0, is_broken: false });
         self.run.begin(26, None);
         self.run.record.number(number);
         self.run.record.number(machine.word());
@@ -94,30 +101,38 @@ impl ClientSide<'_, '_> {
             .say(|| format!("c{client} asks {machine} in conversation {number}, as client {alias}: {}", terse(&asked)));
         self.run.record.fact(|facts| facts.conversation = Some(number));
         if self.cluster[machine].service.is_reachable() {
-            let word = Word::Begins { worker, asked: Box::new(asked) };
+            let word = ConversationEvent::Begins { worker, asked: Box::new(asked) };
             self.run.at(arrives_at, Event::Conversation { machine, number, word });
         }
-        self.lock_waits(worker, patience_ns);
+        self.lock_waits(worker, timeout_ns);
     }
 
     /// The worker waits for a lock service no longer, if it did; says whether.
     pub(in crate::world) fn leave_lock_service(&mut self, worker: u32) -> bool {
-        let Some(Asked { number, machine, arrives_at, .. }) = self.lock_session(worker).asked.take() else {
+        let Some(PendingServiceCall { number, machine, arrives_at, .. }) = self.lock_session(worker).asked.take()
+        else {
             return false;
         };
         let (client, _) = self.clients_of(worker);
         let heard = self.cluster[machine].service.is_reachable();
-        let wait_ns = if heard { self.run.watch_delay_ns(client, machine, 6) } else { UNHEARD_NS };
+        let wait_ns = if heard { self.run.watch_delay_ns(client, machine, 6) } else { DISCONNECT_TIMEOUT_NS };
         // On one connection nothing overtakes.
         let at = (self.run.now() + wait_ns).max(arrives_at + 1);
-        self.run.at(at, Event::Conversation { machine, number, word: Word::Hangup });
+        self.run.at(at, Event::Conversation { machine, number, word: ConversationEvent::Hangup });
         true
     }
 
     /// That arrives, unless its member died before it left, or cannot be heard.
-    pub(in crate::world) fn lock_service_told(&mut self, worker: u32, number: u64, from: Departure, told: LockTold) {
+    pub(in crate::world) fn lock_service_replies(
+        &mut self,
+        worker: u32,
+        number: u64,
+        from: Departure,
+        told: LockServiceReply,
+    ) {
         let host = &self.cluster[from.machine];
-        let has_left = matches!(told, LockTold::Refused | LockTold::Reset) || host.process.let_go(&from);
+        let has_left =
+            matches!(told, LockServiceReply::Refused | LockServiceReply::Reset) || host.process.let_go(&from);
         let is_heard = has_left && host.service.is_reachable();
         let Some(asked) = self.clients.workers[worker as usize].asked(number) else { return };
         asked.is_broken |= !is_heard;
@@ -126,54 +141,54 @@ impl ClientSide<'_, '_> {
         }
         let at = self.lock_session(worker).paused_until;
         if at > self.run.now() {
-            self.run.at(at, Event::LockTold { worker, number, from, told });
+            self.run.at(at, Event::LockServiceReply { worker, number, from, told });
             return;
         }
         self.run.begin(27, None);
         self.run.record.number(number);
         self.run.record.say(|| format!("conversation {number} tells: {}", terse(&told)));
         self.run.record.fact(|facts| facts.conversation = Some(number));
-        if let Some(told) = self.told_as_observer(worker, told) {
+        if let Some(told) = self.receive_as_observer(worker, told) {
             self.lock_service_ended(worker, told);
         }
     }
 
     /// The worker has its answer.
-    fn lock_service_ended(&mut self, worker: u32, told: LockTold) {
+    fn lock_service_ended(&mut self, worker: u32, told: LockServiceReply) {
         let session = self.lock_session(worker);
         (session.asked, session.ticket) = (None, session.ticket + 1);
         let stage = std::mem::replace(&mut session.stage, Stage::Idle);
         match (stage, told) {
-            (Stage::Asking(turn), LockTold::Locked { key, created, waited, elected }) => {
+            (Stage::Asking(turn), LockServiceReply::Locked { key, created, waited, elected }) => {
                 self.mark_ownership(&turn, waited);
                 let has_none = turn.mutex.lease == 0;
                 let mutex = turn.mutex.with_key(key);
                 self.lock_session(worker).lock_lease = has_none.then_some(mutex.lease);
-                self.lock_owned(worker, Turn { mutex, elected, ..turn }, created);
+                self.lock_owned(worker, LockAttempt { mutex, elected, ..turn }, created);
             }
-            (Stage::Asking(turn), LockTold::Refused) => {
+            (Stage::Asking(turn), LockServiceReply::Refused) => {
                 let wait_ns = turn.round.wait_ns(self.run.now());
                 self.lock_session(worker).stage = Stage::Acquiring(turn);
                 self.lock_waits(worker, wait_ns);
             }
-            (Stage::Asking(_), LockTold::Failed(Status::LockKeyLost | Status::NotElected)) => {
+            (Stage::Asking(_), LockServiceReply::Failed(Status::LockKeyLost | Status::NotElected)) => {
                 self.run.mark(Mark::ServiceWaiterLostLease);
                 self.end_lock_session(worker);
             }
-            (Stage::Asking(_), LockTold::Failed(Status::LeaseNotFound)) => self.end_lock_session(worker),
-            (Stage::Proclaiming(turn, own, keeps, value), LockTold::Done) => {
+            (Stage::Asking(_), LockServiceReply::Failed(Status::LeaseNotFound)) => self.end_lock_session(worker),
+            (Stage::Proclaiming(turn, own, keeps, value), LockServiceReply::Done) => {
                 self.run.mark(Mark::LeaderProclaimed);
                 self.run.observe(Observation::Lock(LockEvent::Proclaimed { mutex: &turn.mutex, value: &value }));
                 let wait_ns = turn.round.wait_ns(self.run.now()) / 2;
                 self.lock_session(worker).stage = Stage::Holding(turn, own, keeps);
                 self.lock_waits(worker, wait_ns);
             }
-            (Stage::Proclaiming(..), LockTold::Failed(Status::NotElected)) => {
+            (Stage::Proclaiming(..), LockServiceReply::Failed(Status::NotElected)) => {
                 self.run.mark(Mark::FormerLeaderFencedOff);
                 self.end_lock_session(worker);
             }
-            (Stage::Following(turn, how), told) => self.looked_on(worker, &turn, how, told),
-            (Stage::Returning, LockTold::Done) => {
+            (Stage::QueryingLeader(turn, how), told) => self.looked_on(worker, &turn, how, told),
+            (Stage::Returning, LockServiceReply::Done) => {
                 self.lock_session(worker).lock_lease = None;
                 self.lock_waits(worker, 10 * MS);
             }
@@ -181,7 +196,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    fn mark_ownership(&mut self, turn: &Turn, waited: bool) {
+    fn mark_ownership(&mut self, turn: &LockAttempt, waited: bool) {
         if waited && turn.round.by_election() {
             self.run.mark(Mark::ElectedAfterWaiting);
         } else if waited {

@@ -4,7 +4,7 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 
-use super::worker_state::{Keeps, LockSession, Stage, Turn};
+use super::worker_state::{HoldPlan, LockAttempt, LockSession, Stage};
 use crate::history::{ClientId, Outcome};
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
@@ -171,7 +171,7 @@ impl ClientSide<'_, '_> {
         let stage = std::mem::replace(&mut self.lock_session(worker).stage, Stage::Idle);
         match stage {
             Stage::Granting => self.lease_granted(worker, outcome),
-            Stage::Idle | Stage::Asking(_) | Stage::Returning | Stage::Proclaiming(..) | Stage::Following(..) => {
+            Stage::Idle | Stage::Asking(_) | Stage::Returning | Stage::Proclaiming(..) | Stage::QueryingLeader(..) => {
                 unreachable!("it has asked no client for anything")
             }
             Stage::Acquiring(turn) => self.lock_tried(worker, turn, outcome),
@@ -237,7 +237,7 @@ impl ClientSide<'_, '_> {
         let now = self.run.now();
         let mut has_gone = self.leave_lock_service(worker);
         let session = self.lock_session(worker);
-        if matches!(session.stage, Stage::Following(..)) {
+        if matches!(session.stage, Stage::QueryingLeader(..)) {
             (session.stage, has_gone) = (Stage::Idle, false);
         }
         if has_gone || now >= session.until {
@@ -254,7 +254,7 @@ impl ClientSide<'_, '_> {
             Stage::Granting | Stage::Writing(..) | Stage::Releasing | Stage::Revoking => {
                 unreachable!("it waits for an answer")
             }
-            Stage::Asking(_) | Stage::Returning | Stage::Proclaiming(..) | Stage::Following(..) => {
+            Stage::Asking(_) | Stage::Returning | Stage::Proclaiming(..) | Stage::QueryingLeader(..) => {
                 unreachable!("it has just left the lock service")
             }
         }
@@ -269,14 +269,14 @@ impl ClientSide<'_, '_> {
         session.rounds += 1;
         let (round, lease) = (Round::new(session.draw, session.rounds), session.lease);
         let mutex = Mutex::new(round.lock(&self.run.plan.workload.locks), lease);
-        let turn = Turn { mutex, round, by: ClientId(asks), elected: None };
+        let turn = LockAttempt { mutex, round, by: ClientId(asks), elected: None };
         match round.looks_on(&self.run.plan.workload.locks) {
             Some(how) => self.look_on(worker, turn, how),
             None => self.try_lock(worker, turn),
         }
     }
 
-    fn try_lock(&mut self, worker: u32, turn: Turn) {
+    fn try_lock(&mut self, worker: u32, turn: LockAttempt) {
         if turn.round.by_service(&self.run.plan.workload.locks) {
             return self.ask_for_lock(worker, turn);
         }
@@ -287,7 +287,7 @@ impl ClientSide<'_, '_> {
         self.lock_asks(worker, request);
     }
 
-    fn lock_tried(&mut self, worker: u32, turn: Turn, outcome: &Outcome) {
+    fn lock_tried(&mut self, worker: u32, turn: LockAttempt, outcome: &Outcome) {
         let tried = match outcome {
             Outcome::Ok(response) => Mutex::acquired(response),
             Outcome::Failed(Status::LeaseNotFound) => return self.end_lock_session(worker),
@@ -316,7 +316,7 @@ impl ClientSide<'_, '_> {
     }
 
     /// The worker takes itself for the owner from now on.
-    pub(in crate::world) fn lock_owned(&mut self, worker: u32, turn: Turn, own: Revision) {
+    pub(in crate::world) fn lock_owned(&mut self, worker: u32, turn: LockAttempt, own: Revision) {
         let (asks, _) = self.clients_of(worker);
         self.run.begin(20, None);
         self.run.record.number(u64::from(worker));
@@ -324,13 +324,13 @@ impl ClientSide<'_, '_> {
         self.run.record.say(|| format!("c{asks} owns {:?} by revision {own}", turn.mutex.key));
         self.run.observe(Observation::Lock(LockEvent::Owns { mutex: &turn.mutex, created: own, worker: turn.by }));
         let hold_ns = turn.round.hold_ns(&self.run.plan.workload.locks);
-        let keeps = Keeps { until: self.run.now() + hold_ns, writes: turn.round.writes() };
+        let keeps = HoldPlan { until: self.run.now() + hold_ns, writes: turn.round.writes() };
         self.pause_lock_worker(worker, turn.round, true);
         self.lock_session(worker).stage = Stage::Holding(turn, own, keeps);
         self.lock_waits(worker, hold_ns / 4);
     }
 
-    fn lock_held(&mut self, worker: u32, turn: Turn, own: Revision, keeps: Keeps) {
+    fn lock_held(&mut self, worker: u32, turn: LockAttempt, own: Revision, keeps: HoldPlan) {
         let now = self.run.now();
         let session = self.lock_session(worker);
         let has_slept = session.has_slept;
@@ -340,7 +340,7 @@ impl ClientSide<'_, '_> {
         let writes = if has_slept { keeps.writes.max(1) } else { keeps.writes };
         let by_service = turn.round.by_service(&self.run.plan.workload.locks);
         if writes > 0 && (now < keeps.until || has_slept) {
-            let keeps = Keeps { writes: writes - 1, ..keeps };
+            let keeps = HoldPlan { writes: writes - 1, ..keeps };
             if by_service && turn.round.proclaims(writes) {
                 return self.proclaim(worker, turn, own, keeps);
             }

@@ -27,7 +27,7 @@ impl LockWorker {
     }
 
     /// What it waits for from a lock service, if that is the conversation of this number.
-    pub fn asked(&mut self, number: u64) -> Option<&mut Asked> {
+    pub fn asked(&mut self, number: u64) -> Option<&mut PendingServiceCall> {
         self.session.as_mut()?.asked.as_mut().filter(|asked| asked.number == number)
     }
 }
@@ -62,7 +62,7 @@ pub(in crate::world) struct LockSession {
     /// Counts its timers: only the last one counts.
     pub ticket: u64,
     /// What it waits for from a lock service.
-    pub asked: Option<Asked>,
+    pub asked: Option<PendingServiceCall>,
     /// The lease that a member has made for the lock that it owns.
     pub lock_lease: Option<i64>,
 }
@@ -75,23 +75,23 @@ pub(in crate::world) enum Stage {
     /// It wants no lock at present.
     Idle,
     /// It asks for a lock.
-    Acquiring(Turn),
+    Acquiring(LockAttempt),
     /// It waits until a lock service says that it owns a lock.
-    Asking(Turn),
+    Asking(LockAttempt),
     /// It waits until a lock service says that it has given a lock back.
     Returning,
     /// Its key was created at this revision, and it waits for those that were created before.
-    Waiting(Turn, Revision),
+    Waiting(LockAttempt, Revision),
     /// Nobody is before it any more; is its own key still there?
-    Confirming(Turn, Revision),
+    Confirming(LockAttempt, Revision),
     /// It owns the lock until then, and is to write so often.
-    Holding(Turn, Revision, Keeps),
+    Holding(LockAttempt, Revision, HoldPlan),
     /// It writes to what the lock protects.
-    Writing(Turn, Revision, Keeps),
+    Writing(LockAttempt, Revision, HoldPlan),
     /// It waits until an election service says that it has proclaimed something as the owner.
-    Proclaiming(Turn, Revision, Keeps, Bytes),
+    Proclaiming(LockAttempt, Revision, HoldPlan, Bytes),
     /// It asks a lock service who owns the lock.
-    Following(Turn, LooksOn),
+    QueryingLeader(LockAttempt, LooksOn),
     /// It gives the lock back.
     Releasing,
     /// It ends its session.
@@ -100,7 +100,7 @@ pub(in crate::world) enum Stage {
 
 /// One attempt of a session to acquire or observe a lock.
 #[derive(Clone, Debug)]
-pub(in crate::world) struct Turn {
+pub(in crate::world) struct LockAttempt {
     pub mutex: Mutex,
     pub round: Round,
     /// Whose requests decide who owns it: the worker's client, or that of a member's conversation for it.
@@ -111,21 +111,21 @@ pub(in crate::world) struct Turn {
 
 /// A Lock or Election request in flight.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::world) struct Asked {
+pub(in crate::world) struct PendingServiceCall {
     /// The conversation's number.
     pub number: u64,
     pub machine: MachineId,
     /// When the request arrives.
     pub arrives_at: u64,
     /// What the service tells arrives in order.
-    pub told_at: u64,
+    pub replied_at: u64,
     /// Something that it told was lost with the connection.
     pub is_broken: bool,
 }
 
 /// How long the owner still holds the lock, and how many writes it has left.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::world) struct Keeps {
+pub(in crate::world) struct HoldPlan {
     pub until: u64,
     pub writes: u64,
 }
@@ -160,7 +160,7 @@ impl LockSession {
 
     /// Whether it has come to its end, and only goes on to be told who owns a lock.
     pub fn stays(&self, now: u64) -> bool {
-        matches!(self.stage, Stage::Following(_, LooksOn::Observes)) && self.is_lost && now >= self.until
+        matches!(self.stage, Stage::QueryingLeader(_, LooksOn::Observes)) && self.is_lost && now >= self.until
     }
 
     /// Whether the answer to a write says that the lock has gone.

@@ -5,8 +5,8 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 
-use super::{judge, judge_as};
-use crate::check::Witness;
+use super::{check_as, judge};
+use crate::check::RevisionSource;
 use crate::check::observations::{answered, bytes, failed, header, invoke, put_answered, unknown};
 use crate::history::HistoryEvent;
 
@@ -87,8 +87,8 @@ fn an_answer_from_a_revision_that_does_not_exist_is_refused() {
     let history = [put(1, "k", "a"), put_answered(1, 2), revision(&[kv("a", 2, 2, 1)])];
     assert!(refusal(&history).contains("the newest is 1"));
     // A recorded witness may tell late.
-    assert_eq!(judge_as(Witness::Recorded, &history), Ok(()));
-    assert!(judge_as(Witness::Recorded, &history[..2]).is_err());
+    assert_eq!(check_as(RevisionSource::Recorded, &history), Ok(()));
+    assert!(check_as(RevisionSource::Recorded, &history[..2]).is_err());
 }
 
 #[test]

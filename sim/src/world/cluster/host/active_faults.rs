@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use crate::world::event::Event;
-use crate::world::faults::crash_trigger::Ambush;
+use crate::world::faults::crash_trigger::CrashTrigger;
 
 /// The active crash and pause faults of one machine.
 #[derive(Debug, Default)]
-pub(in crate::world) struct Trouble {
+pub(in crate::world) struct HostFaults {
     /// How many keep its member paused.
     pauses: u32,
     /// What happens to the member while it stands still.
@@ -15,10 +15,10 @@ pub(in crate::world) struct Trouble {
     /// How many keep the member down.
     pub downs: u32,
     /// A crash that waits for the member to do something.
-    pub ambush: Option<Ambush>,
+    pub trigger: Option<CrashTrigger>,
 }
 
-impl Trouble {
+impl HostFaults {
     pub fn is_paused(&self) -> bool {
         self.pauses > 0
     }
@@ -37,6 +37,6 @@ impl Trouble {
     /// Forgets what was to happen to a process that is dead.
     pub fn forget(&mut self) {
         self.deferred.clear();
-        self.ambush = None;
+        self.trigger = None;
     }
 }

@@ -6,7 +6,7 @@ mod process;
 mod service;
 mod wakeups;
 
-use active_faults::Trouble;
+use active_faults::HostFaults;
 use disk::Drive;
 use process::Process;
 pub(in crate::world) use service::Caller;
@@ -21,7 +21,7 @@ pub(in crate::world) struct Host {
     pub wakeups: Wakeups,
     pub drive: Drive,
     pub service: Service,
-    pub trouble: Trouble,
+    pub faults: HostFaults,
 }
 
 impl Host {
@@ -32,7 +32,7 @@ impl Host {
             wakeups: Wakeups::default(),
             drive: Drive::default(),
             service: Service::default(),
-            trouble: Trouble::default(),
+            faults: HostFaults::default(),
         }
     }
 
@@ -50,6 +50,6 @@ impl Host {
         self.process.die(now);
         self.wakeups.forget();
         self.service.end();
-        self.trouble.forget();
+        self.faults.forget();
     }
 }

@@ -42,17 +42,17 @@ impl Process {
     }
 
     /// Whether it is up, and in this life.
-    pub fn lives(&self, boot: u32) -> bool {
+    pub fn is_running_as(&self, boot: u32) -> bool {
         self.boot == boot && self.is_up()
     }
 
     /// Whether its last step left it so.
-    pub fn stands(&self, status: &NodeStatus, view: &StoreView) -> bool {
+    pub fn is_unchanged(&self, status: &NodeStatus, view: &StoreView) -> bool {
         self.status == *status && self.revisions == revisions(view)
     }
 
     /// A step left it so.
-    pub fn stands_now(&mut self, status: &NodeStatus, view: &StoreView) {
+    pub fn record_status(&mut self, status: &NodeStatus, view: &StoreView) {
         (self.status, self.revisions) = (*status, revisions(view));
     }
 
