@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// Those of enumerations are among them: of what a range is sorted by, and of the kind of a message.
 const DEFAULTS: [&str; 9] = ["0", "Key", "MsgHup", "false", "None", "\"\"", "[]", "{}", ""];
-/// The same in all answers of a run, or of no concern to clients.
+/// Fields that are equal in all responses of a run, or irrelevant to clients.
 const DULL: [&str; 2] = ["cluster_id", "raft_term"];
 const STRING_MAX: usize = 24;
 /// People search for keys, and those of one program often differ only at their ends.

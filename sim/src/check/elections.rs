@@ -59,9 +59,9 @@ impl Member {
 pub struct Elections {
     cluster: Members,
     members: PerMachine<Member>,
-    /// Who votes, as each member has it.
+    /// The voters in each member's configuration.
     voters: PerMachine<Vec<NodeId>>,
-    /// Who led each term. One entry a term in which somebody won.
+    /// The leader of each term that had one.
     leaders: BTreeMap<Term, MachineId>,
 }
 

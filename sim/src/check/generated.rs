@@ -20,7 +20,7 @@ pub(crate) enum Kinds {
     Plain,
     /// Everything that is about keys, and nothing that ends by itself; sorted by nothing but the key.
     Keys,
-    /// The same, with leases and compactions.
+    /// Requests on keys, and also leases and compactions.
     KeysAndLeases,
     /// Everything.
     All,
@@ -137,7 +137,7 @@ impl Generator {
         };
     }
 
-    /// Executes a request now, and lets the witness tell what it did.
+    /// Executes a request now, and reports its revision as the reference watcher would.
     fn execute(&mut self, request: &Request) -> Result<Response, Status> {
         validate::validate(request, &Limits { txn_ops_max: 128, request_bytes_max: 1 << 20 })?;
         let header = pb::ResponseHeader { member_id: 1, ..Default::default() };

@@ -88,7 +88,7 @@ mod tests {
 
     const LIMIT: u64 = 12;
 
-    /// The same, entry by entry.
+    /// A reference implementation that stores the term of every entry.
     #[derive(Default)]
     struct Plain {
         base: u64,

@@ -126,7 +126,7 @@ knobs! {
 /// long over a slow and lossy network as a cluster has to converge, and nothing is wrong.
 pub(crate) const CHUNK_BYTES_MIN: u64 = 512;
 
-/// Who draws a knob, and by which number, which has to stay: other draws are other runs.
+/// Whether the cluster or each member draws a knob, and its PRNG key. Changing a key changes the run of every seed.
 enum Scope {
     /// One value for the whole cluster.
     Cluster(u64),
@@ -154,7 +154,7 @@ enum Swarm {
     Small(u64, Range, Range),
     /// In so many of 1,000 runs something of this range; else the default.
     Sometimes(u64, u64, Range),
-    /// The same by the number of another knob, so that all of these runs are among those.
+    /// Like `Sometimes`, but with the PRNG key of another knob, so that these runs are a subset of that knob's runs.
     Among(u64, u64, Range),
     /// Something else.
     By(u64, fn(Weather, u64) -> Option<Span>),

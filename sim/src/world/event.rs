@@ -88,7 +88,7 @@ pub(super) enum LockServiceRequest {
     Resign(ResignRequest),
     /// To say something else as the leader.
     Proclaim(ProclaimRequest),
-    /// Who owns the lock.
+    /// Queries the owner of the lock.
     Leader(LeaderRequest),
     /// To be told who owns the lock, and what each owner says, until one waits no longer.
     Observe(LeaderRequest),

@@ -1,3 +1,5 @@
+//! Tests of what the `alarms` checker accepts and rejects.
+
 use super::*;
 use crate::check::observations::{answered, bytes, failed, invoke, put_answered, unknown};
 

@@ -1,3 +1,5 @@
+//! Tests of what the `compactions` checker accepts and rejects.
+
 use detcd_core::StoreView;
 use detcd_core::api::{Response, Status};
 use detcd_core::proto::etcdserverpb as pb;

@@ -64,7 +64,7 @@ struct Lock {
     ended: VecDeque<(Revision, Nanos)>,
     /// Those that were told to own it and may still do.
     owners: Vec<Owner>,
-    /// Who owned it when, and who looks on.
+    /// The history of the lock's owners, and its observers.
     leading: Leading,
     /// What owners proclaim that may not have happened yet, and at which revision their keys were created.
     proclaimed: BTreeMap<Bytes, Revision>,

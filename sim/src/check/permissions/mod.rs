@@ -60,7 +60,7 @@ struct Open {
     request: Request,
     /// The newest epoch and revision when it began.
     begun: (usize, Revision),
-    /// Who asks, and the oldest epoch of a member at which that arrived.
+    /// The caller, and the oldest epoch of any member that the request arrived at.
     arrived: Option<(Caller, usize)>,
 }
 
@@ -201,7 +201,7 @@ impl Permissions {
         Ok(())
     }
 
-    /// Who a caller may be in the log, or at the leader: whom its member found, in an epoch from `first` on.
+    /// Returns the identities that the receiving member may have resolved `caller` to, in epochs from `first` on.
     fn found_as(&self, caller: &Caller, first: usize) -> Vec<Caller> {
         let found = self.epochs[first..].iter().map(|epoch| match epoch.model.identify(caller) {
             Caller::Token(_) => Caller::Nobody,

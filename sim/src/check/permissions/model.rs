@@ -23,7 +23,7 @@ pub(super) enum Need {
     RootOrRole(String),
     /// To read or to write a key, or a range.
     Keys(i32, Bytes, Bytes),
-    /// The same of the keys of one lease, or of all.
+    /// A permission on all keys of one lease, or of all leases.
     Lease(i32, Option<i64>),
 }
 
@@ -98,7 +98,7 @@ impl Model {
         self.edits + 1
     }
 
-    /// Who has shown a token, as a member with this state finds.
+    /// Resolves a token to its user, as a member with this state would.
     pub fn identify(&self, caller: &Caller) -> Caller {
         match caller {
             Caller::Token(hash) if let Some((name, ..)) = self.tokens.get(hash) => Caller::of(name, self.revision()),

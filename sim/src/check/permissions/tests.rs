@@ -1,3 +1,5 @@
+//! Tests of what the `permissions` checker accepts and rejects.
+
 use detcd_core::proto::{authpb, etcdserverpb as pb};
 
 use super::*;

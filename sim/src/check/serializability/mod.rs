@@ -103,9 +103,9 @@ pub struct Serializability {
     leases: LeaseHistories,
     deferred: BTreeMap<Revision, Vec<DeferredResponse>>,
     suspects: Vec<Suspect>,
-    /// The newest compacted revision that was acknowledged, or that the witness told.
+    /// The newest compaction revision that was acknowledged, or that the reference watcher reported.
     compacted_certain: Known,
-    /// How far the store is compacted as the witness tells, whoever asked for it.
+    /// The compaction revision that the reference watcher reported, whoever requested it.
     compacted_told: Revision,
     /// Compactions that may have happened, newest revision last; the ones acknowledged and the ones unknown.
     compacted_possible: BTreeSet<(Revision, OpId)>,

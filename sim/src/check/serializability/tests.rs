@@ -65,7 +65,7 @@ fn acknowledged_write(event: &HistoryEvent) -> Option<(OpId, i64)> {
     }
 }
 
-/// The same history with one change, for every place where `change` finds one to make; at most ten of them.
+/// Returns up to ten mutations of the history, one for each position at which `change` applies.
 fn changed(
     history: &[HistoryEvent],
     change: impl Fn(&[HistoryEvent], usize) -> Option<Vec<HistoryEvent>>,

@@ -60,7 +60,7 @@ struct ReferenceLog {
     witness: RevisionSource,
     /// The run has users, and [`super::permissions`] judges who is refused a watcher.
     has_users: bool,
-    /// Revisions of compactions that did not fail, with their operations; without one, if the witness told them.
+    /// Compactions that did not fail: the revision, and the operation unless the reference watcher reported it.
     compactions: BTreeSet<(Revision, Option<OpId>)>,
 }
 
@@ -130,7 +130,7 @@ pub struct Watches {
     by_key: BTreeMap<Bytes, BTreeSet<WatcherId>>,
     /// Created watchers of ranges.
     of_ranges: BTreeSet<WatcherId>,
-    /// Watchers with responses that the witness has not caught up with (recorded histories only).
+    /// Watchers with responses that are ahead of the reference watcher (recorded histories only).
     waiting: BTreeSet<WatcherId>,
     /// Those of them that have ended meanwhile.
     ended: BTreeSet<WatcherId>,
@@ -238,7 +238,7 @@ impl Watches {
         self.catch_up(id)
     }
 
-    /// Judges the responses of a watcher that the witness has caught up with: in a live run, all of them.
+    /// Checks those responses of a watcher that the reference watcher has caught up with: in a live run, all.
     fn catch_up(&mut self, id: WatcherId) -> Result<(), String> {
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
         let was_created = watcher.is_created();

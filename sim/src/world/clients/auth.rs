@@ -10,14 +10,14 @@ use crate::workload::{PlannedOp, users};
 use crate::world::run::Run;
 
 impl Run<'_> {
-    /// Who asks for what has to work whatever the roles are: probes and locks.
+    /// Returns the credentials for probes and locks, which must work whatever the roles are.
     pub fn operator(&self) -> Caller {
         if self.plan.users.is_some() { users::root() } else { Caller::Nobody }
     }
 }
 
 impl ClientSide<'_, '_> {
-    /// Who asks for a planned operation.
+    /// Draws the credentials for a planned operation.
     pub(in crate::world) fn caller_of(&self, op: &PlannedOp) -> Caller {
         let Some(users) = &self.run.plan.users else { return Caller::Nobody };
         users.caller(op, self.run.reference.auth.revision(), &self.clients.tokens)

@@ -20,7 +20,7 @@ const NO_WATCH_ID: i64 = -1;
 #[derive(Debug)]
 pub(in crate::world) struct Session {
     pub client: u32,
-    /// Who it says it is.
+    /// The client's credentials.
     pub caller: Caller,
     pub op: u64,
     pub draw: u64,

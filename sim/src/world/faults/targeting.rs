@@ -23,7 +23,7 @@ const LOOK_EVERY_NS: u64 = 10_000_000;
 #[derive(Debug, Default)]
 pub(in crate::world) struct Script {
     rounds: BTreeMap<usize, Round>,
-    /// Who waits for the fault with a number.
+    /// For the ID of a fault, the faults that it triggers.
     followers: BTreeMap<u64, Vec<usize>>,
     /// Whom the faults with a name chose last.
     chosen: BTreeMap<String, Vec<MachineId>>,

@@ -61,7 +61,7 @@ pub(in crate::world) struct ConversationState {
     pub last_word_at: u64,
 }
 
-/// Who still needs it.
+/// Whether the client of a conversation is still waiting, and what must be undone if not.
 #[derive(Debug)]
 pub(in crate::world) enum State {
     /// Its client waits.
@@ -98,11 +98,11 @@ impl Held {
 pub(in crate::world) enum Answer {
     /// The key that owns the lock.
     Key(Bytes),
-    /// The same of an election, and what else it is called by.
+    /// The leader key that won an election.
     Elected(LeaderKey),
     /// That it is done.
     Done,
-    /// Who owns the lock.
+    /// The owner of the lock.
     Leader(Box<LeaderResponse>),
 }
 
@@ -221,7 +221,7 @@ impl From<Infallible> for Answer {
     }
 }
 
-/// The same of each kind of conversation.
+/// Evaluates one expression for whichever kind of conversation is held.
 macro_rules! of_each {
     ($held:expr, $conversation:ident => $what:expr) => {
         match $held {

@@ -112,7 +112,7 @@ impl Search {
         Search { ops: ops.into_values().collect(), witness, anonymous: BTreeSet::new(), leases_end: false, timed: true }
     }
 
-    /// The same question about these operations only, while nobody need have made the revisions that are not `claimed`.
+    /// Restricts the search to `ops`. Revisions that are not `claimed` need no owner.
     fn about(history: &[HistoryEvent], ops: &BTreeSet<OpId>, claimed: &BTreeSet<i64>, timed: bool) -> Search {
         let mut search = Search { timed, ..Search::new(history) };
         search.ops.retain(|op| ops.contains(&op.id));

@@ -54,7 +54,7 @@ impl Naive {
         self.states.push(keys);
     }
 
-    /// The same store as it was at an older revision, for a member that lags behind.
+    /// Returns the store as it was at an older revision, for a member that lags behind.
     pub(super) fn behind(&self, revision: usize) -> Naive {
         Naive { states: self.states[..revision].to_vec(), compacted: -1, leases: self.leases.clone() }
     }
