@@ -5,44 +5,24 @@
 //!
 //! What this crate does *not* know: Raft, revisions, leases, the layout of the data directory's files.
 
-pub mod access;
-mod calls;
+mod bootstrap;
+mod commands;
 pub mod config;
-pub mod config_file;
 pub mod disk;
-pub mod driver;
-mod durations;
-pub mod etcd_flags;
-pub mod flags;
-mod forcing;
-pub mod gateway;
 mod grpc;
-pub mod host;
-mod http;
-pub mod ids;
-pub mod inbox;
-mod joining;
-mod leadership;
-pub mod log_format;
 pub mod member;
-mod metrics;
+mod net;
+mod observe;
 mod peers;
-#[cfg(test)]
-mod played;
-mod port;
-mod probes;
-mod real_body;
-pub mod recording;
-pub mod restore;
-mod seldom;
-mod serve;
-mod socket;
-pub mod systemd;
-pub mod tls;
-pub mod urls;
+mod runtime;
 pub mod users;
-pub mod verify;
-pub mod version;
+
+pub use bootstrap::ids;
+pub use commands::{restore, tcp_proxy, tcp_proxy as gateway, verify};
+pub use config::{config_file, etcd_flags, flags, urls};
+pub use net::{cors as access, tls};
+pub use observe::{log_format, systemd, version};
+pub use runtime::{driver, host, inbox, recording};
 
 pub use driver::{End, Published};
 

@@ -14,26 +14,26 @@ use detcd_recording::Recorder;
 use detcd_wire::{Manners, Server};
 use tokio::sync::{Semaphore, watch};
 
-use crate::calls::Calls;
+use crate::bootstrap::force_new_cluster::{self, ForceError};
+use crate::bootstrap::join::{JoinError, Joining};
 use crate::config::Config;
+use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError, Disk, Done};
-use crate::driver::{Driver, End, Published};
-use crate::forcing::{self, ForceError};
 use crate::grpc::{Routes, Services};
-use crate::host::{Host, Task};
-use crate::http;
-use crate::inbox::Inbox;
-use crate::joining::{JoinError, Joining};
-use crate::metrics::Metrics;
+use crate::net::client_port::{self, connections, memory};
+use crate::net::port::Port;
+use crate::net::tls::{Tls, TlsConfig, TlsError};
+use crate::observe::http;
+use crate::observe::log_rate_limit::Seldom;
+use crate::observe::metrics::Metrics;
+use crate::observe::probes::Probes;
 use crate::peers::{Dialer, Links, Outboxes};
-use crate::port::Port;
-use crate::probes::Probes;
-use crate::real_body::{self, RealBody};
-use crate::recording::RecordConfig;
-use crate::seldom::Seldom;
-use crate::serve::{self, connections, memory};
-use crate::tls::{Tls, TlsConfig, TlsError};
-use crate::urls::Url;
+use crate::runtime::calls::Calls;
+use crate::runtime::driver::{Driver, End, Published};
+use crate::runtime::host::{Host, Task};
+use crate::runtime::inbox::Inbox;
+use crate::runtime::real_backend::{self, RealBody};
+use crate::runtime::recording::RecordConfig;
 use crate::users::{JwtError, Users};
 
 /// How long a node may take to stop cleanly: less than orchestrators wait before they kill it, and enough for a slow
@@ -111,7 +111,7 @@ impl Member {
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
-        forcing::check(&config)?;
+        force_new_cluster::check(&config)?;
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
         let joining = Joining::begin(&config, &dialer).await?;
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
@@ -120,7 +120,7 @@ impl Member {
             joining.keep(&dir)?;
             node = joining.configure(node);
         }
-        forcing::begin(&config, &node, &dir, &dialer).await?;
+        force_new_cluster::begin(&config, &node, &dir, &dialer).await?;
         let inbox = Arc::new(Inbox::default());
         let (timeout, calls_max) = (node.request_timeout(), node.calls_waiting_max);
         let metrics = Metrics::new(node.node_id, config.quota_bytes);
@@ -147,10 +147,10 @@ impl Member {
             (http::router(Arc::clone(&calls), metrics.clone()), memory(), connections(host.files_max()));
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
-        tasks.extend(serve::all(&host, probe_ports, probes, serve::probes(), &stops));
+        tasks.extend(client_port::all(&host, probe_ports, probes, client_port::probes(), &stops));
         let routes = Routes::new(&config, services, http::with_variables(plain, Arc::clone(&calls)), refuses, &metrics);
         let server = Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory);
-        tasks.extend(serve::all(&host, client_ports, server, Arc::clone(&connections.0), &stops));
+        tasks.extend(client_port::all(&host, client_ports, server, Arc::clone(&connections.0), &stops));
         Ok(Member { host, calls, inbox, published, end, stopping, refusing, connections, client_addresses, tasks })
     }
 
@@ -272,7 +272,7 @@ fn start_driver(
         let life = || {
             let driver = Driver::open_recorded(config, listing, body, recorder.zip(Some(epoch_ns)));
             opened.send(driver.published()).expect("the starter waits for it");
-            real_body::run(driver, &end);
+            real_backend::run(driver, &end);
         };
         if catch_unwind(AssertUnwindSafe(life)).is_err() {
             inbox.close();

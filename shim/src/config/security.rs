@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Config, ConfigError, names, number, switch, text, u32_of, wrong};
-use crate::flags::Given;
-use crate::tls::{Named, Pair, Suites, TlsConfig, Versions};
-use crate::urls::Url;
+use crate::config::flags::Given;
+use crate::config::urls::Url;
+use crate::net::tls::{Named, Pair, Suites, TlsConfig, Versions};
 use crate::users::{JwtConfig, UsersConfig};
 
 /// The flags for one kind of port.

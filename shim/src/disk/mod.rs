@@ -6,9 +6,9 @@
 //! have a lane, too.
 
 mod data_dir;
-mod lane;
 mod read_only;
-mod remains;
+mod reclaim;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,11 +21,11 @@ use detcd_core::wal::MARKS_FILE;
 use detcd_core::{DiskAction, DiskError, DiskReply};
 
 pub use data_dir::{DataDir, DataDirError};
-use lane::Lane;
 pub use read_only::ReadOnlyDir;
-use remains::Remains;
+use reclaim::Remains;
+use worker::Lane;
 
-use crate::host::Host;
+use crate::runtime::host::Host;
 
 /// Takes the result of an operation; called on a lane's thread.
 pub type Done = Arc<dyn Fn(DiskOp, Result<DiskReply, DiskError>) + Send + Sync>;

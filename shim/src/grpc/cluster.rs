@@ -5,8 +5,8 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_wire::grpc::Status;
 
 use super::{Services, Terms, status};
-use crate::ids;
-use crate::urls::Url;
+use crate::bootstrap::ids;
+use crate::config::urls::Url;
 
 impl Services {
     /// Gives a new member an id. Members that had these URLs before had other ones, and are never to be taken for it.

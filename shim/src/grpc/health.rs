@@ -7,7 +7,7 @@ use detcd_wire::grpc::{Code, Status};
 use futures_util::{StreamExt, stream};
 use tokio_stream::Stream;
 
-use super::ending::Ending;
+use super::abortable::Ending;
 use super::{Services, Terms};
 
 /// Of which service the status is asked.

@@ -1,21 +1,21 @@
 //! The client contract's services over gRPC: each request becomes a call, each answer a message. [`routes`] says which
 //! method is answered by what.
 
+mod abortable;
 mod auth;
 mod backup;
+mod call_stats;
 mod cluster;
-mod conversation;
-mod credit;
-mod ending;
 mod gateway;
 mod health;
-mod kv;
-mod lease;
-mod ledger;
-mod pushes;
+mod lease_keepalive;
+mod lock_election;
+mod range_stream;
 mod routes;
 pub mod status;
 mod watch;
+mod watch_credit;
+mod watch_responses;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +30,8 @@ use tokio::sync::watch::Receiver;
 
 pub use self::routes::Routes;
 
-use crate::calls::Calls;
-use crate::leadership::Leadership;
+use crate::runtime::calls::Calls;
+use crate::runtime::require_leader::Leadership;
 use crate::users::{Credentials, Users};
 
 /// The metadata with which a client asks for a member that knows a leader (contract, section 1).

@@ -12,14 +12,14 @@ use detcd_wire::{Answers, Asks, Body, Call, Messages, Method, Report, Service};
 use futures_util::future::Either;
 use tokio::sync::watch::Receiver;
 
+use super::call_stats::Ledger;
 use super::gateway::{self, Gateway};
-use super::ledger::Ledger;
 use super::status::to_grpc;
 use super::{Services, Terms};
-use crate::access::Access;
 use crate::config::Config;
-use crate::metrics::{Counted, Metrics};
-use crate::seldom::Seldom;
+use crate::net::cors::Access;
+use crate::observe::log_rate_limit::Seldom;
+use crate::observe::metrics::{Counted, Metrics};
 
 /// What answers a method.
 enum Answering {
@@ -242,13 +242,13 @@ impl Routes {
             Some(gateway) if gateway::call(request.uri().path()).is_some() => {
                 let answer = self.takes_calls().then(|| Arc::clone(gateway).answer(request));
                 Either::Left(async move {
-                    crate::http::boxed(match answer {
+                    crate::observe::http::boxed(match answer {
                         Some(answer) => answer.await,
                         None => gateway::refused(&to_grpc(api::Status::Stopped)),
                     })
                 })
             }
-            _ => Either::Right(crate::http::plain(&self.plain, request)),
+            _ => Either::Right(crate::observe::http::plain(&self.plain, request)),
         }
     }
 }
@@ -278,7 +278,7 @@ impl Service for Routes {
         let admission = self.access.admit(&request);
         let answer = match &admission {
             Ok(_) => Either::Left(self.answer(request)),
-            Err(refusal) => Either::Right(std::future::ready(crate::http::boxed(refusal.answer()))),
+            Err(refusal) => Either::Right(std::future::ready(crate::observe::http::boxed(refusal.answer()))),
         };
         async move {
             let mut answer = answer.await;

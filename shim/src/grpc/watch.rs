@@ -16,11 +16,11 @@ use futures_util::stream::poll_fn;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_stream::{Stream, StreamExt};
 
-use super::ending::Ending;
-use super::pushes::Pushes;
+use super::abortable::Ending;
+use super::watch_responses::Pushes;
 use super::{Services, Terms, status};
-use crate::host::Task;
-use crate::inbox::Item;
+use crate::runtime::host::Task;
+use crate::runtime::inbox::Item;
 use crate::users::audit;
 
 /// How many streams those may have who are not let in. They may open one, and hear that of each watcher.
@@ -139,5 +139,4 @@ fn responses(
 }
 
 #[cfg(test)]
-#[path = "watch_tests.rs"]
 mod tests;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
-use crate::host::{Host, Stream};
-use crate::tls::Tls;
-use crate::urls::Url;
+use crate::config::urls::Url;
+use crate::net::tls::Tls;
+use crate::runtime::host::{Host, Stream};
 
 /// A connection to another member.
 pub type Dialled = Either<Stream, Box<TlsStream<Stream>>>;

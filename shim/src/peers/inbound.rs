@@ -13,14 +13,14 @@ use tokio::sync::{Semaphore, watch};
 
 use super::wire::{FRAME_BYTES_MAX, Hello, Verdict, Welcome, read_frame, read_hello, write_welcome};
 use super::{Outboxes, introduction};
-use crate::driver::Published;
-use crate::host::{Host, Task};
-use crate::inbox::{Inbox, Item};
-use crate::port::{Admitted, Lobby, Port};
-use crate::seldom::Seldom;
-use crate::socket::origin;
-use crate::tls::Http;
-use crate::urls::Url;
+use crate::config::urls::Url;
+use crate::net::port::{Admitted, Lobby, Port};
+use crate::net::socket::origin;
+use crate::net::tls::Http;
+use crate::observe::log_rate_limit::Seldom;
+use crate::runtime::driver::Published;
+use crate::runtime::host::{Host, Task};
+use crate::runtime::inbox::{Inbox, Item};
 
 /// How long a connection may take to say who it is.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);

@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::dialer::{Dialer, Dialled};
 use super::wire::{Hello, Verdict, read_frame, read_welcome, write_frame, write_hello};
-use crate::host::{Host, Stream};
-use crate::urls::Url;
+use crate::config::urls::Url;
+use crate::runtime::host::{Host, Stream};
 
 /// How long one member may take to tell who is there.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ async fn ask_in_time(
     dialled: impl Future<Output = io::Result<Dialled>>,
 ) -> io::Result<pb::MemberListResponse> {
     let asked = host.within(ANSWER_TIME_MAX, async { ask(dialled.await?).await }).await;
-    asked.ok_or(io::ErrorKind::TimedOut)?.map_err(crate::tls::in_words)
+    asked.ok_or(io::ErrorKind::TimedOut)?.map_err(crate::net::tls::in_words)
 }
 
 async fn ask(mut stream: Dialled) -> io::Result<pb::MemberListResponse> {

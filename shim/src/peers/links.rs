@@ -8,13 +8,13 @@ use detcd_core::NodeStatus;
 use detcd_core::types::NodeId;
 use tokio::sync::watch;
 
-use super::probing::probe;
+use super::round_trip::probe;
 use super::{Dialer, Identity, Inbound, Outboxes, dial};
-use crate::driver::Published;
-use crate::host::Task;
-use crate::inbox::Inbox;
-use crate::port::Port;
-use crate::urls::Url;
+use crate::config::urls::Url;
+use crate::net::port::Port;
+use crate::runtime::driver::Published;
+use crate::runtime::host::Task;
+use crate::runtime::inbox::Inbox;
 
 /// The links of one member, both ways. To be used when the node takes part, and its store is published.
 #[derive(Clone)]

@@ -13,7 +13,7 @@ mod inbound;
 mod introduction;
 mod links;
 mod outbound;
-mod probing;
+mod round_trip;
 mod wire;
 
 use std::collections::HashMap;
@@ -32,8 +32,8 @@ pub use wire::FRAME_BYTES_MAX;
 
 use outbound::Outbox;
 
-use crate::metrics::{OfPeer, PeerMetrics};
-use crate::urls::Url;
+use crate::config::urls::Url;
+use crate::observe::metrics::{OfPeer, PeerMetrics};
 
 /// Who this member is.
 #[derive(Clone, Debug)]

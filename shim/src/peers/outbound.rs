@@ -15,12 +15,12 @@ use tokio::sync::{Notify, watch};
 use super::dialer::{Dialer, Dialled};
 use super::wire::{Hello, Verdict, prefix, read_welcome, write_hello};
 use super::{Identity, introduction};
-use crate::host::Stream;
-use crate::inbox::Inbox;
-use crate::metrics::OfPeer;
-use crate::socket::Shared;
-use crate::tls;
-use crate::urls::Url;
+use crate::config::urls::Url;
+use crate::net::socket::Shared;
+use crate::net::tls;
+use crate::observe::metrics::OfPeer;
+use crate::runtime::host::Stream;
+use crate::runtime::inbox::Inbox;
 
 /// The queue to one member holds at most so much; what comes beyond is dropped.
 const FRAMES_MAX: usize = 4_096;
@@ -57,7 +57,7 @@ pub struct Outbox {
 #[cfg(test)]
 impl Default for Outbox {
     fn default() -> Outbox {
-        Outbox::new(crate::metrics::PeerMetrics::default().of(NodeId(2)))
+        Outbox::new(crate::observe::metrics::PeerMetrics::default().of(NodeId(2)))
     }
 }
 

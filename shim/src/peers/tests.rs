@@ -10,12 +10,12 @@ use tokio::sync::watch;
 
 use super::wire::{FRAME_BYTES_MAX, Hello, Verdict, read_frame, read_hello, read_welcome, write_frame, write_hello};
 use super::*;
-use crate::driver::Published;
-use crate::host::Listener;
-use crate::host::{Host, Task};
-use crate::inbox::{Inbox, Item};
-use crate::port::{Door, Port};
-use crate::urls::Url;
+use crate::config::urls::Url;
+use crate::net::port::{Door, Port};
+use crate::runtime::driver::Published;
+use crate::runtime::host::Listener;
+use crate::runtime::host::{Host, Task};
+use crate::runtime::inbox::{Inbox, Item};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const A: NodeId = NodeId(0xa);

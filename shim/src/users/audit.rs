@@ -6,7 +6,7 @@ use detcd_core::api::{Caller, Code, Request, Status};
 use detcd_core::proto::etcdserverpb::TxnRequest;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 
-use crate::socket::origin;
+use crate::net::socket::origin;
 
 /// So much of a name or key is shown, and so many keys of a transaction: a line has a bound, whatever clients send.
 const SHOWN_BYTES_MAX: usize = 128;

@@ -18,9 +18,10 @@ use serde_json::json;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 use x509_parser::signature_value::EcdsaSigValue;
 
-use super::remembered::Remembered;
-use crate::host::Host;
-use crate::{durations, tls};
+use super::cache::Remembered;
+use crate::config::durations;
+use crate::net::tls;
+use crate::runtime::host::Host;
 
 /// How a token is signed.
 #[derive(Clone, Copy, Debug)]

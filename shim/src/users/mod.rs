@@ -1,9 +1,9 @@
 //! Who a client is (contract, section 1.6). Passwords, tokens and keys end here: the node gets a [`Caller`].
 
 pub(crate) mod audit;
+mod cache;
 mod jwt;
 mod passwords;
-mod remembered;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,10 +18,10 @@ use sha2::{Digest, Sha256};
 pub use self::jwt::{Jwt, JwtConfig, JwtError};
 pub(crate) use self::passwords::Password;
 
+use self::cache::Remembered;
 use self::passwords::Passwords;
-use self::remembered::Remembered;
-use crate::host::Host;
-use crate::tls;
+use crate::net::tls;
+use crate::runtime::host::Host;
 
 /// What flags say about users.
 #[derive(Clone, Debug, Default)]

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use detcd_core::api::Status;
 use tokio::sync::Semaphore;
 
-use crate::host::Host;
+use crate::runtime::host::Host;
 
 /// What bcrypt looks at.
 const PASSWORD_BYTES_MAX: usize = 72;

@@ -1,9 +1,9 @@
 //! The JSON gateway: calls as plain HTTP, for clients without gRPC (contract, section 3). Each is the same call as over
 //! gRPC; only its messages are translated.
 
-mod questions;
-mod translation;
-mod unique;
+mod duplicate_fields;
+mod json;
+mod request_body;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, Request, StatusCode, header};
 use serde_json::json;
 
-use self::questions::{Bodies, questions};
-use self::translation::Translation;
-use super::ending::Ending;
-use super::ledger::Ledger;
+use self::json::Translation;
+use self::request_body::{Bodies, questions};
+use super::abortable::Ending;
+use super::call_stats::Ledger;
 use super::routes::{METHODS, Row};
 use super::status::to_grpc;
 use super::{SHORT_BYTES_MAX, Services, Terms};
@@ -103,7 +103,7 @@ impl Gateway {
         {
             let deed = Deed { caller, from: peer.address, call: "gateway", what: request.uri().path() };
             deed.refused(api::Status::UserEmpty);
-            return crate::http::answer(StatusCode::BAD_REQUEST, NAME_DOES_NOT_COUNT);
+            return crate::observe::http::answer(StatusCode::BAD_REQUEST, NAME_DOES_NOT_COUNT);
         }
         // A browser shows its certificate for whichever page asks.
         let peer = Arc::new(Peer { address: peer.address, certificate: None });

@@ -1,0 +1,125 @@
+//! `--force-new-cluster`: a member whose cluster has lost its quorum for good goes on alone, with all that it has.
+//!
+//! Nothing can be undone that two halves of a cluster write on their own. So the flag is refused as long as another
+//! member answers, and it counts once: who leaves it in a unit file finds the cluster whole after the next start,
+//! however many members it has by then. It counts again after a start without it.
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_core::backup::Survivor;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::{ClusterId, NodeId};
+use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig};
+
+use crate::config::Config;
+use crate::config::urls::Url;
+use crate::disk::{DataDir, DataDirError, performer};
+use crate::peers::{Dialer, introduction_on};
+
+/// Who is there takes a connection within this time.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Why a member does not go on alone; one line for the operator. Its data is as it was.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ForceError {
+    /// There is nothing to go on with.
+    #[error("--force-new-cluster: {} holds no member that could go on alone", .0.display())]
+    NoMember(PathBuf),
+    /// The others are not lost.
+    #[error(
+        "--force-new-cluster: somebody answers at {url}, where member {member} listened, and this flag is for a \
+        cluster whose other members are lost for good; start this one without it, or stop the others first"
+    )]
+    IsAnswered {
+        /// Who is not known to be lost.
+        member: NodeId,
+        /// Where.
+        url: Url,
+    },
+    /// The data cannot be gone on with.
+    #[error("--force-new-cluster: {0}")]
+    Halted(HaltReason),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+}
+
+/// Refuses the flag where there is no data: the member would found a cluster without any.
+///
+/// # Errors
+/// There is none.
+pub fn check(config: &Config) -> Result<(), ForceError> {
+    let lacks_data = config.forces_new_cluster && !DataDir::holds_member(&config.data_dir);
+    if lacks_data { Err(ForceError::NoMember(config.data_dir.clone())) } else { Ok(()) }
+}
+
+/// Does what the flag says before the node is opened, if it is given and counts.
+///
+/// # Errors
+/// The member cannot go on alone, or is not to.
+pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result<(), ForceError> {
+    if !config.forces_new_cluster {
+        return Ok(dir.set_forced(false)?);
+    }
+    if dir.is_forced() {
+        tracing::warn!(
+            "--force-new-cluster was given at an earlier start and changes nothing now; take it away, so that it \
+             counts if it is ever needed again"
+        );
+        return Ok(());
+    }
+    let others = force(node, dir, dialer).await?;
+    dir.set_forced(true)?;
+    if others.is_empty() {
+        tracing::warn!("this member is the only one of its cluster, so --force-new-cluster changes nothing");
+    } else {
+        tracing::warn!(
+            without = others.join(","),
+            "this member goes on as the only one of a new cluster, with all that it has; do not start the others again \
+             with their data, and take --force-new-cluster away"
+        );
+    }
+    Ok(())
+}
+
+/// Makes the member the only one, if it is not; gives who were the others.
+async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result<Vec<String>, ForceError> {
+    let perform = RefCell::new(performer(Arc::clone(dir)));
+    let read = |file: &str, offset, len| {
+        let read = DiskAction::Read { file: file.into(), offset, len };
+        match perform.borrow_mut()(read)? {
+            DiskReply::Data(bytes) => Ok(bytes),
+            DiskReply::Done => unreachable!("a read gives data"),
+        }
+    };
+    let survivor = Survivor::find(node, &dir.listing()?, &read).map_err(ForceError::Halted)?;
+    let others: Vec<pb::Member> = survivor.others().cloned().collect();
+    if others.is_empty() {
+        return Ok(Vec::new());
+    }
+    for other in &others {
+        expect_silence(survivor.cluster_id(), other, dialer).await?;
+    }
+    survivor.go_on_alone(node, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
+    Ok(others
+        .iter()
+        .map(|other| if other.name.is_empty() { NodeId(other.id).to_string() } else { other.name.clone() })
+        .collect())
+}
+
+/// Makes sure that a member does not answer where it listened. Who takes a connection and says nothing may be that
+/// member, too, which loads its data; only one of another cluster is not.
+async fn expect_silence(cluster: ClusterId, other: &pb::Member, dialer: &Dialer) -> Result<(), ForceError> {
+    for url in other.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()) {
+        let Some(Ok(stream)) = dialer.host.within(CONNECT_TIME_MAX, dialer.host.connect(&url)).await else { continue };
+        let header = introduction_on(dialer, &url, stream).await.ok().and_then(|answer| answer.header);
+        if header.is_none_or(|header| header.cluster_id == cluster.0) {
+            return Err(ForceError::IsAnswered { member: NodeId(other.id), url });
+        }
+    }
+    Ok(())
+}

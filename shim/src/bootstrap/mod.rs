@@ -1,0 +1,5 @@
+//! Cluster bootstrap: computing member and cluster IDs, joining an existing cluster, and `--force-new-cluster`.
+
+pub(crate) mod force_new_cluster;
+pub mod ids;
+pub(crate) mod join;

@@ -1,0 +1,128 @@
+//! `detcd restore`: a data directory from a backup, detcd's or etcd's, or from what a stopped etcd left.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use detcd_core::NodeConfig;
+use detcd_core::backup::{self, BroughtIn, Revisions, StoppedEtcd};
+use detcd_core::state_machine::StateMachine;
+use sha2::{Digest as _, Sha256};
+
+use crate::config::Config;
+use crate::config::flags::Given;
+use crate::disk::{DataDir, ReadOnlyDir, performer};
+
+/// A backup ends with the SHA-256 of all before, which makes its length odd.
+const CHECKSUM_BYTES: u64 = 32;
+const PAGE_MULTIPLE: u64 = 512;
+
+/// What the command line asks for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restore {
+    /// The backup, or the data directory of an etcd.
+    pub file: PathBuf,
+    /// Whether to take a file without a checksum, such as the database of a stopped etcd.
+    pub skip_hash_check: bool,
+    /// How revisions go on.
+    pub revisions: Revisions,
+    /// The flags of the member.
+    pub given: Given,
+}
+
+/// Makes the data directory; gives the line that says what is in it, or the one that says why there is none.
+pub fn restore(asked: &Restore) -> Result<String, String> {
+    let config = Config::new(&asked.given).map_err(|error| error.to_string())?;
+    let dir = config.data_dir.display();
+    let is_taken = fs::read_dir(&config.data_dir).is_ok_and(|mut entries| entries.next().is_some());
+    if is_taken {
+        return Err(format!("--data-dir: {dir} is not empty"));
+    }
+    let node = config.node_config(0);
+    let cannot = |why: String| format!("cannot restore {}: {why}", asked.file.display());
+    let (state, remark) = if asked.file.is_dir() {
+        let BroughtIn { state, last: (term, index) } = stopped_etcd(asked, &node).map_err(cannot)?;
+        let remark = format!("; the log of that etcd ended in term {term} with entry {index}");
+        (state, remark)
+    } else {
+        (backup(asked, &node).map_err(cannot)?, String::new())
+    };
+    let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
+    let mut perform = performer(Arc::new(opened));
+    let view = state.view();
+    backup::write_member(&node, &view, &mut perform).map_err(|reason| {
+        // The directory was empty, and is so when it is tried again.
+        drop(fs::remove_dir_all(config.data_dir.join("member")));
+        reason.to_string()
+    })?;
+    let revision = view.revision();
+    Ok(format!("restored revision {revision} to {dir}; start each member with the same --initial-cluster{remark}"))
+}
+
+/// The state in a backup.
+fn backup(asked: &Restore, node: &NodeConfig) -> Result<StateMachine, String> {
+    let file = File::open(&asked.file).map_err(|error| error.to_string())?;
+    let length = file.metadata().map_err(|error| error.to_string())?.len();
+    check(&file, length, asked.skip_hash_check).map_err(|error| error.to_string())?;
+    backup::restore(&|offset, bytes| read_at(&file, length, offset, bytes), node, asked.revisions)
+        .map_err(|error| error.to_string())
+}
+
+/// The state that an etcd left in its data directory.
+fn stopped_etcd(asked: &Restore, node: &NodeConfig) -> Result<BroughtIn, String> {
+    let dir = ReadOnlyDir::open(&asked.file)?;
+    let path = asked.file.display();
+    let Some(store) = &dir.etcds_store else {
+        return Err(if dir.holds_member() {
+            format!("it is the data directory of a detcd; `detcd verify {path} --save FILE` makes a backup of it")
+        } else {
+            "there is no data of an etcd in this directory".to_owned()
+        });
+    };
+    let length = store.metadata().map_err(|error| error.to_string())?.len();
+    let etcd = StoppedEtcd {
+        store: &|offset, bytes| read_at(store, length, offset, bytes),
+        listing: &dir.listing,
+        read: &|file, offset, len| dir.read(file, offset, len),
+    };
+    backup::restore_stopped_etcd(&etcd, node, asked.revisions).map_err(|error| error.to_string())
+}
+
+/// So many bytes from there on, if a file of this length has them.
+fn read_at(file: &File, length: u64, offset: u64, bytes: usize) -> Option<Vec<u8>> {
+    let is_there = offset.checked_add(bytes as u64).is_some_and(|end| end <= length);
+    let mut read = if is_there { vec![0; bytes] } else { return None };
+    file.read_exact_at(&mut read, offset).ok().map(|()| read)
+}
+
+/// Compares the checksum at the end with the file.
+fn check(file: &File, length: u64, is_skipped: bool) -> io::Result<()> {
+    if is_skipped {
+        return Ok(());
+    }
+    if length % PAGE_MULTIPLE != CHECKSUM_BYTES {
+        let what = "it has no checksum; --skip-hash-check takes it all the same, if it is the database of an etcd";
+        return Err(io::Error::other(what));
+    }
+    let mut checksum = Sha256::new();
+    io::copy(&mut file.take(length - CHECKSUM_BYTES), &mut Hashing(&mut checksum))?;
+    let mut told = [0; CHECKSUM_BYTES as usize];
+    file.read_exact_at(&mut told, length - CHECKSUM_BYTES)?;
+    let is_right = checksum.finalize()[..] == told;
+    if is_right { Ok(()) } else { Err(io::Error::other("its checksum is wrong")) }
+}
+
+struct Hashing<'a>(&'a mut Sha256);
+
+impl io::Write for Hashing<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,165 @@
+//! `detcd gateway`: one address for many members, as etcd's command of that name. It passes bytes on, and knows nothing
+//! of what they mean.
+
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use detcd_core::Instant;
+use tokio::io::copy_bidirectional;
+
+use crate::config::urls::Url;
+use crate::net::client_port;
+use crate::observe::log_rate_limit::Seldom;
+use crate::runtime::host::{Host, Stream};
+
+/// How long to wait for a member that does not answer before another one is tried.
+const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long to wait after the operating system refuses a new connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// What the command line asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gateway {
+    /// The members.
+    pub endpoints: Vec<Url>,
+    /// Where clients reach them all.
+    pub listen: Url,
+    /// A member that could not be reached is only asked again after so long, if others can be.
+    pub retry_delay: Duration,
+}
+
+impl Default for Gateway {
+    fn default() -> Gateway {
+        let local = |port| Url::parse(&format!("http://127.0.0.1:{port}")).expect("a URL");
+        Gateway { endpoints: vec![local(2379)], listen: local(23790), retry_delay: Duration::from_secs(60) }
+    }
+}
+
+/// The members, and which of them could not be reached lately.
+struct Members {
+    host: Host,
+    asked: Gateway,
+    turn: AtomicUsize,
+    /// By the places of the endpoints.
+    unreached: Mutex<Vec<Option<Instant>>>,
+    told: Seldom,
+}
+
+impl Gateway {
+    /// Serves for as long as the process lives.
+    ///
+    /// # Errors
+    /// The port is not free.
+    pub async fn run(self, host: Host) -> io::Result<()> {
+        let listener = host.listen(&self.listen).await?;
+        let endpoints: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
+        tracing::info!(endpoints = endpoints.join(","), listen = %self.listen, "ready to proxy client requests");
+        // Each takes two files.
+        let (free, _) = client_port::connections(host.files_max() / 2);
+        let unreached = Mutex::new(vec![None; self.endpoints.len()]);
+        let members = Arc::new(Members {
+            host: host.clone(),
+            asked: self,
+            turn: AtomicUsize::new(0),
+            unreached,
+            told: Seldom::default(),
+        });
+        loop {
+            let permit = Arc::clone(&free).acquire_owned().await.expect("this semaphore is never closed");
+            let (mut client, from) = match host.accept(&listener).await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client's connection");
+                    host.sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let members = Arc::clone(&members);
+            host.spawn_detached(async move {
+                match members.connect().await {
+                    // However it ends, both sides see the end.
+                    Some(mut member) => drop(copy_bidirectional(&mut client, &mut member).await),
+                    None => tracing::debug!(?from, "no member can be reached"),
+                }
+                drop(permit);
+            });
+        }
+    }
+}
+
+impl Members {
+    /// A connection to the next member that can be reached. Those that could not be a while ago come last.
+    async fn connect(&self) -> Option<Stream> {
+        let count = self.asked.endpoints.len();
+        let first = self.turn.fetch_add(1, Ordering::Relaxed);
+        let mut places: Vec<usize> = (0..count).map(|next| (first + next) % count).collect();
+        let now = self.host.now();
+        let is_away = |place: &usize| {
+            let unreached = self.unreached.lock().unwrap_or_else(PoisonError::into_inner);
+            unreached[*place].is_some_and(|at| now.since(at) < self.asked.retry_delay)
+        };
+        places.sort_by_key(is_away);
+        for place in places {
+            let url = &self.asked.endpoints[place];
+            let connected = self.host.within(DIAL_TIME_MAX, self.host.connect(url)).await;
+            let stream = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
+            let failed = stream.is_err().then(|| self.host.now());
+            self.unreached.lock().unwrap_or_else(PoisonError::into_inner)[place] = failed;
+            match stream {
+                Ok(stream) => return Some(stream),
+                Err(error) => {
+                    if let Some(more) = self.told.ask(self.host.now()) {
+                        tracing::warn!(%url, %error, more, "cannot reach a member");
+                    }
+                }
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn free() -> (TcpListener, Url) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        (listener, Url::parse(&url).expect("a URL"))
+    }
+
+    #[tokio::test]
+    async fn clients_reach_the_members_in_turn_and_not_those_that_are_away() {
+        let (away, away_url) = free().await;
+        drop(away);
+        let (place, listen) = free().await;
+        drop(place);
+        let mut endpoints = vec![away_url];
+        for name in ["a", "b"] {
+            let (listener, url) = free().await;
+            endpoints.push(url);
+            tokio::spawn(async move {
+                while let Ok((mut stream, _)) = listener.accept().await {
+                    stream.write_all(name.as_bytes()).await.expect("written");
+                }
+            });
+        }
+        let host = Host::start();
+        let gateway = Gateway { endpoints, listen: listen.clone(), ..Gateway::default() };
+        let _running = host.spawn(async move { gateway.run(Host::start()).await.expect("a free port") });
+        let mut met = String::new();
+        while met.len() < 6 {
+            let Ok(mut stream) = host.connect(&listen).await else {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                continue;
+            };
+            stream.read_to_string(&mut met).await.expect("a name");
+        }
+        assert!(met.contains('a') && met.contains('b'), "{met}");
+    }
+}

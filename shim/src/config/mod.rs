@@ -1,0 +1,501 @@
+//! The configuration of a member, checked as etcd checks it (contract, section 4).
+
+pub mod config_file;
+pub(crate) mod durations;
+pub mod etcd_flags;
+pub mod flags;
+mod security;
+pub mod urls;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use detcd_core::api::quota;
+use detcd_core::config::{AutoCompaction, REVISIONS_EVERY};
+use detcd_core::state_machine::SWEEP_RECORDS_MAX;
+use detcd_core::types::ClusterId;
+use detcd_core::{Member, NodeConfig};
+use detcd_wire::Manners;
+use detcd_wire::limits::STREAMS_MAX;
+
+use crate::bootstrap::ids;
+use crate::config::flags::{FLAGS, Given};
+use crate::config::urls::Url;
+use crate::disk::DataDir;
+use crate::net::cors::Access;
+use crate::net::tls::TlsConfig;
+use crate::peers::FRAME_BYTES_MAX;
+use crate::runtime::recording::RecordConfig;
+use crate::users::UsersConfig;
+
+/// etcd's upper limit of `--election-timeout`.
+const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
+/// How many heartbeats an election timeout must have room for.
+const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
+/// No request may be longer: it travels to the other members in one frame, with what the log and Raft add to it.
+const REQUEST_BYTES_MAX: u64 = 32 << 20;
+const _: () = assert!(REQUEST_BYTES_MAX as usize <= FRAME_BYTES_MAX / 2, "a request and what is added fit in a frame");
+/// Automatic compaction takes ten samples in its period; more often is no use.
+const PERIOD_MIN: Duration = Duration::from_secs(1);
+/// What etcd adds to the request limit for gRPC's own bytes (contract, section 1).
+const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
+
+/// Everything that flags decide.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This member's name.
+    pub name: String,
+    /// Where its data is.
+    pub data_dir: PathBuf,
+    /// Where it listens for members.
+    pub listen_peer_urls: Vec<Url>,
+    /// Where it listens for clients.
+    pub listen_client_urls: Vec<Url>,
+    /// Where clients reach it.
+    pub advertise_client_urls: Vec<Url>,
+    /// The founding members, by name, each with its peer URLs; for a fresh data directory.
+    pub initial_cluster: Vec<(String, Vec<Url>)>,
+    /// Whether the flags say who they are. If not, the data directory has to.
+    pub names_founders: bool,
+    /// Whether a member without data joins a cluster that runs.
+    pub joins: bool,
+    /// Whether it is to go on as the only member of a new cluster.
+    pub forces_new_cluster: bool,
+    /// Whether it asks to be promoted, if it is a learner.
+    pub seeks_promotion: bool,
+    /// Whether changes of members are refused that might cost the quorum.
+    pub strict_reconfiguration: bool,
+    /// How many learners there may be.
+    pub learners_max: usize,
+    /// Tells clusters apart.
+    pub cluster_token: String,
+    /// Between two heartbeats.
+    pub heartbeat_interval: Duration,
+    /// Without a leader before an election.
+    pub election_timeout: Duration,
+    /// Entries between two checkpoints.
+    pub snapshot_count: u64,
+    /// Entries kept behind a checkpoint.
+    pub catchup_entries: u64,
+    /// Bytes that the store may take; negative for no quota.
+    pub quota_bytes: i64,
+    /// When to compact without being asked.
+    pub auto_compaction: AutoCompaction,
+    /// Records in one slice of a compaction.
+    pub sweep_records: u32,
+    /// Between two slices.
+    pub sweep_interval: Duration,
+    /// Whether the member compares its data with that of the others before it serves clients.
+    pub compares_itself: bool,
+    /// Between two comparisons of the members' histories, if there are any.
+    pub history_check_interval: Option<Duration>,
+    /// Between two comparisons of what compactions left behind, if there are any.
+    pub compaction_check_interval: Option<Duration>,
+    /// Between two notifications of the progress.
+    pub watch_progress_interval: Duration,
+    /// Operations in a transaction.
+    pub txn_ops_max: usize,
+    /// Bytes in a request.
+    pub request_bytes_max: usize,
+    /// What is worth a log line.
+    pub log_level: tracing::Level,
+    /// Whether log lines are text, and not JSON.
+    pub logs_for_people: bool,
+    /// Where it listens for probes alone.
+    pub listen_metrics_urls: Vec<Url>,
+    /// What one client may do.
+    pub manners: Manners,
+    /// What clients and this server show each other.
+    pub tls: TlsConfig,
+    /// What members show each other.
+    pub peer_tls: TlsConfig,
+    /// How callers are known.
+    pub users: UsersConfig,
+    /// Where the member records, if it does.
+    pub record: Option<RecordConfig>,
+    /// A simple token that is not used for so long ends.
+    pub token_ttl: Duration,
+    /// Whether it is counted how long calls take.
+    pub measures_calls: bool,
+    /// A call that takes longer is worth a log line.
+    pub slow_after: Duration,
+    /// Whether clients may call with JSON.
+    pub has_gateway: bool,
+    /// Which web pages may use the client port.
+    pub access: Access,
+}
+
+/// A flag whose value makes no sense: one line that names it and says what it takes.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("--{flag}: {what}")]
+pub struct ConfigError {
+    flag: &'static str,
+    what: String,
+}
+
+fn wrong(flag: &'static str, what: impl ToString) -> ConfigError {
+    ConfigError { flag, what: what.to_string() }
+}
+
+impl Config {
+    /// Checks what was given and fills in the defaults.
+    pub fn new(given: &Given) -> Result<Config, ConfigError> {
+        if let Some(flag) = given.undone.iter().find(|flag| flag.is_vital) {
+            return Err(wrong(flag.name, flag.why));
+        }
+        let name = text(given, "name").to_string();
+        let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
+        let advertise_peer_urls = urls(given, "initial-advertise-peer-urls", Url::parse_list)?;
+        if given.get("listen-client-urls").is_some() && given.get("advertise-client-urls").is_none() {
+            return Err(wrong("advertise-client-urls", "is required when --listen-client-urls is given"));
+        }
+        let (heartbeat_interval, election_timeout) = timing(given)?;
+        let request_bytes_max = number(given, "max-request-bytes", 1, REQUEST_BYTES_MAX)?;
+        let founders = founders(given, &name, &advertise_peer_urls);
+        // Who has data is a member already, whatever the flags say of the founding.
+        let (founders, names_founders) = match founders {
+            Err(_) if DataDir::holds_member(&data_dir) => (vec![(name.clone(), advertise_peer_urls)], false),
+            founders => (founders?, true),
+        };
+        let listen_client_urls =
+            [urls(given, "listen-client-urls", Url::parse_list_to_bind)?, more_urls(given, "listen-client-http-urls")?]
+                .concat();
+        let listen_metrics_urls = more_urls(given, "listen-metrics-urls")?;
+        let listen_peer_urls = urls(given, "listen-peer-urls", Url::parse_list_to_bind)?;
+        Ok(Config {
+            peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
+            users: security::users(given)?,
+            record: record(given)?,
+            token_ttl: security::token_ttl(given)?,
+            tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
+            initial_cluster: founders,
+            names_founders,
+            name,
+            data_dir,
+            listen_peer_urls,
+            listen_client_urls,
+            listen_metrics_urls,
+            manners: manners(given)?,
+            measures_calls: either(given, "metrics", ["basic", "extensive"])?,
+            slow_after: duration(given, "warning-unary-request-duration")?,
+            has_gateway: switch(given, "enable-grpc-gateway")?,
+            access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
+            advertise_client_urls: urls(given, "advertise-client-urls", Url::parse_list)?,
+            joins: either(given, "initial-cluster-state", ["new", "existing"])?,
+            forces_new_cluster: switch(given, "force-new-cluster")?,
+            seeks_promotion: switch(given, "auto-promote-learner")?,
+            strict_reconfiguration: switch(given, "strict-reconfig-check")?,
+            learners_max: usize_of(number(given, "max-learners", 0, u64::from(u32::MAX))?),
+            cluster_token: text(given, "initial-cluster-token").to_string(),
+            heartbeat_interval,
+            election_timeout,
+            snapshot_count: number(given, "snapshot-count", 1, u64::MAX)?,
+            catchup_entries: number(given, "snapshot-catchup-entries", 0, u64::MAX)?,
+            quota_bytes: quota(given)?,
+            auto_compaction: auto_compaction(given)?,
+            sweep_records: u32_of(number(given, "compaction-batch-limit", 1, u64::from(SWEEP_RECORDS_MAX))?),
+            sweep_interval: duration(given, "compaction-sleep-interval")?,
+            compares_itself: gate(given, INITIAL_CORRUPT_CHECK)? || switch(given, "initial-corrupt-check")?,
+            history_check_interval: Some(duration(given, "corrupt-check-time")?).filter(|time| !time.is_zero()),
+            compaction_check_interval: compaction_check(given)?,
+            watch_progress_interval: duration(given, "watch-progress-notify-interval")?,
+            txn_ops_max: usize_of(number(given, "max-txn-ops", 1, u64::from(u32::MAX))?),
+            request_bytes_max: usize_of(request_bytes_max),
+            log_level: log_level(given)?,
+            logs_for_people: either(given, "log-format", ["json", "console"])?,
+        })
+    }
+
+    /// The founding members with their ids, and the cluster's id.
+    pub fn members(&self) -> (ClusterId, Vec<Member>) {
+        let members: Vec<Member> = self.initial_cluster.iter().map(|(name, urls)| self.member(name, urls)).collect();
+        (ids::cluster_id(members.iter().map(|member| member.id)), members)
+    }
+
+    /// Where this member listens for others, sorted.
+    pub fn own_peer_urls(&self) -> &[Url] {
+        let own = self.initial_cluster.iter().find(|(name, _)| *name == self.name);
+        own.map_or(&[], |(_, urls)| urls)
+    }
+
+    /// Those of them at whose ports it does listen. The others may be left from the founding.
+    pub fn peer_urls_in_use(&self) -> Vec<Url> {
+        let is_in_use = |url: &&Url| self.listen_peer_urls.iter().any(|bound| bound.port() == url.port());
+        self.own_peer_urls().iter().filter(is_in_use).cloned().collect()
+    }
+
+    fn member(&self, name: &str, urls: &[Url]) -> Member {
+        let peer_urls: Vec<String> = urls.iter().map(Url::to_string).collect();
+        let id = ids::member_id(peer_urls.iter().map(String::as_str), &self.cluster_token);
+        Member { id, name: name.into(), peer_urls }
+    }
+
+    /// What the node is told; `seed` comes from the host.
+    pub fn node_config(&self, seed: u64) -> NodeConfig {
+        let (cluster_id, members) = self.members();
+        let own = members.iter().find(|member| member.name == self.name).expect("checked: the cluster has this member");
+        NodeConfig {
+            may_found: self.names_founders && !self.joins,
+            seeks_promotion: self.seeks_promotion,
+            strict_reconfiguration: self.strict_reconfiguration,
+            learners_max: self.learners_max,
+            client_urls: self.advertise_client_urls.iter().map(Url::to_string).collect(),
+            heartbeat_interval: self.heartbeat_interval,
+            election_timeout: self.election_timeout,
+            checkpoint_entries: self.snapshot_count,
+            catchup_entries: self.catchup_entries,
+            quota_bytes: self.quota_bytes,
+            auto_compaction: self.auto_compaction,
+            sweep_records: self.sweep_records,
+            sweep_interval: self.sweep_interval,
+            compares_itself: self.compares_itself,
+            history_check_interval: self.history_check_interval,
+            compaction_check_interval: self.compaction_check_interval,
+            watch_progress_interval: self.watch_progress_interval,
+            request_bytes_max: self.request_bytes_max,
+            watch_fragment_bytes: self.grpc_receive_bytes_max(),
+            txn_ops_max: self.txn_ops_max,
+            token_ttl: self.token_ttl,
+            ..NodeConfig::with_etcd_defaults(cluster_id, own.id, members.clone(), seed)
+        }
+    }
+
+    /// The longest gRPC message that is accepted, in bytes (contract, section 1).
+    pub fn grpc_receive_bytes_max(&self) -> usize {
+        self.request_bytes_max + GRPC_OVERHEAD_BYTES
+    }
+}
+
+fn text<'a>(given: &'a Given, name: &str) -> &'a str {
+    let flag = FLAGS.iter().find(|flag| flag.name == name).expect("a flag of ours");
+    given.get(name).unwrap_or(flag.default)
+}
+
+/// A list with commas between.
+fn names(given: &Given, name: &str) -> Vec<String> {
+    text(given, name).split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_string).collect()
+}
+
+/// Whether a flag that takes one of two words has the second.
+fn either(given: &Given, name: &'static str, [first, second]: [&str; 2]) -> Result<bool, ConfigError> {
+    match text(given, name) {
+        value if value == first => Ok(false),
+        value if value == second => Ok(true),
+        other => Err(wrong(name, format!("takes {first} or {second}, not {other:?}"))),
+    }
+}
+
+fn switch(given: &Given, name: &'static str) -> Result<bool, ConfigError> {
+    let value = text(given, name);
+    flags::switch(value).ok_or_else(|| wrong(name, format!("takes true or false, not {value:?}")))
+}
+
+fn number(given: &Given, name: &'static str, min: u64, max: u64) -> Result<u64, ConfigError> {
+    let value = text(given, name);
+    match value.parse() {
+        Ok(number) if (min..=max).contains(&number) => Ok(number),
+        _ if max == u64::MAX => Err(wrong(name, format!("takes a whole number from {min} on, not {value:?}"))),
+        _ => Err(wrong(name, format!("takes a whole number from {min} to {max}, not {value:?}"))),
+    }
+}
+
+/// 0 stands for etcd's default (contract, section 4).
+fn quota(given: &Given) -> Result<i64, ConfigError> {
+    const FLAG: &str = "quota-backend-bytes";
+    let value = text(given, FLAG);
+    match value.parse() {
+        Ok(0) => Ok(quota::DEFAULT_BYTES),
+        Ok(bytes) => Ok(bytes),
+        Err(_) => Err(wrong(FLAG, format!("takes a whole number of bytes, not {value:?}"))),
+    }
+}
+
+fn duration(given: &Given, flag: &'static str) -> Result<Duration, ConfigError> {
+    let value = text(given, flag);
+    durations::parse(value).ok_or_else(|| wrong(flag, format!("takes a time like 10ms or 1h30m, not {value:?}")))
+}
+
+/// The features that `--feature-gates` knows. The first two are off unless it says otherwise; the others are etcd's,
+/// and mean nothing here.
+const GATES: [&str; 11] = [
+    COMPACT_HASH_CHECK,
+    INITIAL_CORRUPT_CHECK,
+    "AllAlpha",
+    "AllBeta",
+    "FastLeaseKeepAlive",
+    "LeaseCheckpoint",
+    "LeaseCheckpointPersist",
+    "PriorityRequest",
+    "SetMemberLocalAddr",
+    "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
+];
+const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
+const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
+
+/// Whether a feature is on.
+fn gate(given: &Given, name: &str) -> Result<bool, ConfigError> {
+    const FLAG: &str = "feature-gates";
+    // Both of ours are among etcd's alphas.
+    let (mut is_on, mut all_are) = (None, false);
+    for setting in text(given, FLAG).split(',').map(str::trim).filter(|setting| !setting.is_empty()) {
+        let known = setting.split_once('=').filter(|(gate, _)| GATES.contains(gate));
+        let read = known.and_then(|(gate, value)| Some((gate, flags::switch(value)?)));
+        let what = || format!("takes name=true or name=false of {}, not {setting:?}", GATES.join(", "));
+        let (gate, value) = read.ok_or_else(|| wrong(FLAG, what()))?;
+        match gate {
+            "AllAlpha" => all_are = value,
+            _ if gate == name => is_on = Some(value),
+            _ => {}
+        }
+    }
+    Ok(is_on.unwrap_or(all_are))
+}
+
+/// How often to compare what compactions left behind. The gate decides whether; the time has to make sense in any case.
+fn compaction_check(given: &Given) -> Result<Option<Duration>, ConfigError> {
+    const FLAG: &str = "compact-hash-check-time";
+    let time = duration(given, FLAG)?;
+    if time.is_zero() {
+        return Err(wrong(FLAG, "takes a time that is longer than 0"));
+    }
+    let is_on = gate(given, COMPACT_HASH_CHECK)? || switch(given, "compact-hash-check-enabled")?;
+    Ok(is_on.then_some(time))
+}
+
+fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
+    const MODE: &str = "auto-compaction-mode";
+    const RETENTION: &str = "auto-compaction-retention";
+    let value = text(given, RETENTION);
+    match text(given, MODE) {
+        "periodic" => {
+            let hours = value.parse::<u32>().ok().map(|hours| Duration::from_secs(3600 * u64::from(hours)));
+            match hours.or_else(|| durations::parse(value)) {
+                Some(Duration::ZERO) => Ok(AutoCompaction::Off),
+                Some(period) if period >= PERIOD_MIN => Ok(AutoCompaction::Periodic(period)),
+                _ => {
+                    let what =
+                        format!("takes hours, or a time like 30m from 1s on, with --{MODE}=periodic, not {value:?}");
+                    Err(wrong(RETENTION, what))
+                }
+            }
+        }
+        "revision" => match value.parse::<i64>() {
+            Ok(0) => Ok(AutoCompaction::Off),
+            Ok(kept) if kept > 0 => Ok(AutoCompaction::Revisions { kept, every: REVISIONS_EVERY }),
+            _ => Err(wrong(RETENTION, format!("takes a number of revisions with --{MODE}=revision, not {value:?}"))),
+        },
+        other => Err(wrong(MODE, format!("takes periodic or revision, not {other:?}"))),
+    }
+}
+
+fn record(given: &Given) -> Result<Option<RecordConfig>, ConfigError> {
+    let path = |flag| given.get(flag).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let (key, bytes_max) = (path("record-public-key"), number(given, "record-max-bytes", 1 << 20, u64::MAX)?);
+    match (path("record"), ["record-max-bytes", "record-public-key"].into_iter().find(|flag| path(flag).is_some())) {
+        (None, Some(flag)) => Err(wrong(flag, "takes effect with --record, which names the folder")),
+        (folder, _) => Ok(folder.map(|folder| RecordConfig { folder, bytes_max, key })),
+    }
+}
+
+fn u32_of(number: u64) -> u32 {
+    u32::try_from(number).expect("bounded by a type that fits")
+}
+
+fn usize_of(number: u64) -> usize {
+    usize::try_from(number).expect("bounded by a type that fits")
+}
+
+fn urls<E: ToString>(
+    given: &Given,
+    name: &'static str,
+    parse: impl Fn(&str) -> Result<Vec<Url>, E>,
+) -> Result<Vec<Url>, ConfigError> {
+    parse(text(given, name)).map_err(|error| wrong(name, error))
+}
+
+/// The same for a flag that may be empty.
+fn more_urls(given: &Given, name: &'static str) -> Result<Vec<Url>, ConfigError> {
+    given.get(name).map_or(Ok(Vec::new()), |value| Url::parse_list_to_bind(value).map_err(|error| wrong(name, error)))
+}
+
+fn log_level(given: &Given) -> Result<tracing::Level, ConfigError> {
+    Ok(match text(given, "log-level") {
+        "debug" => tracing::Level::DEBUG,
+        "info" => tracing::Level::INFO,
+        "warn" => tracing::Level::WARN,
+        "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
+        other => return Err(wrong("log-level", format!("takes debug, info, warn or error, not {other:?}"))),
+    })
+}
+
+fn manners(given: &Given) -> Result<Manners, ConfigError> {
+    const STREAMS: &str = "max-concurrent-streams";
+    let streams: u64 = text(given, STREAMS)
+        .parse()
+        .ok()
+        .filter(|streams| *streams > 0)
+        .ok_or_else(|| wrong(STREAMS, format!("takes a whole number from 1 on, not {:?}", text(given, STREAMS))))?;
+    Ok(Manners {
+        streams_max: usize_of(streams.min(STREAMS_MAX as u64)),
+        ping_pause_min: duration(given, "grpc-keepalive-min-time")?,
+        silence_max: Some(duration(given, "grpc-keepalive-interval")?).filter(|time| !time.is_zero()),
+        sign_time_max: duration(given, "grpc-keepalive-timeout")?,
+    })
+}
+
+fn timing(given: &Given) -> Result<(Duration, Duration), ConfigError> {
+    let heartbeat_ms = number(given, "heartbeat-interval", 1, ELECTION_TIMEOUT_MS_MAX)?;
+    let election_ms = number(given, "election-timeout", 1, ELECTION_TIMEOUT_MS_MAX)?;
+    let least_ms = HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms;
+    if election_ms < least_ms {
+        let what = format!(
+            "takes at least 5 times --heartbeat-interval ({heartbeat_ms} ms), so {least_ms} ms, not {election_ms} ms"
+        );
+        return Err(wrong("election-timeout", what));
+    }
+    Ok((Duration::from_millis(heartbeat_ms), Duration::from_millis(election_ms)))
+}
+
+/// The founding members. This one has to be among them, with the URLs that it advertises.
+fn founders(given: &Given, name: &str, advertised: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
+    let founders = initial_cluster(given, name, advertised)?;
+    let Some((_, own)) = founders.iter().find(|(founder, _)| founder == name) else {
+        return Err(wrong("initial-cluster", format!("must name this member, {name:?}, as --name gives it")));
+    };
+    if own != advertised {
+        let what = format!("is {}, but --initial-cluster says {} of {name:?}", list(advertised), list(own));
+        return Err(wrong("initial-advertise-peer-urls", what));
+    }
+    Ok(founders)
+}
+
+fn initial_cluster(given: &Given, own: &str, own_urls: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
+    const FLAG: &str = "initial-cluster";
+    let Some(value) = given.get(FLAG) else {
+        return Ok(vec![(own.to_string(), own_urls.to_vec())]);
+    };
+    let mut members: Vec<(String, Vec<Url>)> = Vec::new();
+    for part in value.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
+            return Err(wrong(FLAG, format!("takes name=url with commas between, not {part:?}")));
+        };
+        let url = Url::parse(url).map_err(|error| wrong(FLAG, error))?;
+        if members.iter().any(|(_, urls)| urls.contains(&url)) {
+            return Err(wrong(FLAG, format!("has {url} twice")));
+        }
+        match members.iter_mut().find(|(known, _)| known == name) {
+            Some((_, urls)) => urls.push(url),
+            None => members.push((name.to_string(), vec![url])),
+        }
+    }
+    members.iter_mut().for_each(|(_, urls)| urls.sort());
+    Ok(members)
+}
+
+fn list(urls: &[Url]) -> String {
+    urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests;

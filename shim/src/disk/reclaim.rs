@@ -1,0 +1,123 @@
+//! The room of removed files, which is given back piece by piece, beside the lanes: many a file system holds up every
+//! sync until it has given back all that a large file took.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::runtime::host::Host;
+
+/// So much goes at once.
+const PIECE_BYTES: u64 = 8 << 20;
+/// So long the file system is left to others between two pieces.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// What removed files still take.
+#[derive(Clone)]
+pub struct Remains {
+    host: Host,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// Held by whoever gives room back: one file at a time.
+    turn: Mutex<()>,
+    files: AtomicUsize,
+    /// How many wait for the room.
+    waiting: AtomicUsize,
+}
+
+impl Remains {
+    /// Nothing was removed yet.
+    pub fn new(host: Host) -> Remains {
+        Remains { host, shared: Arc::default() }
+    }
+
+    /// Gives back what a file takes that was removed; nothing, if it has another name.
+    pub fn take(&self, file: File) {
+        let Ok((bytes, names)) = file.metadata().map(|metadata| (metadata.len(), metadata.nlink())) else { return };
+        if bytes <= PIECE_BYTES || names > 0 {
+            return;
+        }
+        self.shared.files.fetch_add(1, Ordering::SeqCst);
+        let Remains { host, shared } = self.clone();
+        let thread = self.host.thread("disk-remains", move || {
+            let turn = shared.turn.lock().unwrap_or_else(PoisonError::into_inner);
+            give_back(&file, bytes, || {
+                if shared.waiting.load(Ordering::SeqCst) == 0 {
+                    host.pause_thread(PAUSE);
+                }
+            });
+            drop(file);
+            drop(turn);
+            shared.files.fetch_sub(1, Ordering::SeqCst);
+        });
+        if thread.is_err() {
+            // It went with the function that nobody will call: all at once, then.
+            self.shared.files.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Waits until all room is given back, without any more pauses. Whether there was something to wait for.
+    pub fn settle(&self) -> bool {
+        if self.shared.files.load(Ordering::SeqCst) == 0 {
+            return false;
+        }
+        self.shared.waiting.fetch_add(1, Ordering::SeqCst);
+        while self.shared.files.load(Ordering::SeqCst) > 0 {
+            self.host.pause_thread(Duration::from_millis(1));
+        }
+        self.shared.waiting.fetch_sub(1, Ordering::SeqCst);
+        true
+    }
+}
+
+/// Shortens a file to nothing; `pause` is called between two pieces.
+fn give_back(file: &File, bytes: u64, pause: impl Fn()) {
+    let mut left = bytes;
+    while left > 0 {
+        left = left.saturating_sub(PIECE_BYTES);
+        if file.set_len(left).is_err() {
+            // The rest goes when the file is closed.
+            return;
+        }
+        pause();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whoever_settles_finds_the_room_of_large_files_given_back() {
+        let remains = Remains::new(Host::start());
+        let files: Vec<File> = (0..3).map(|_| tempfile::tempfile().expect("a temporary file")).collect();
+        for file in &files {
+            file.set_len(5 * PIECE_BYTES + 1).expect("room");
+            remains.take(file.try_clone().expect("a second handle"));
+        }
+        remains.settle();
+        for file in &files {
+            assert_eq!(file.metadata().expect("metadata").len(), 0);
+        }
+        assert!(!remains.settle(), "nothing is left to wait for");
+    }
+
+    #[test]
+    fn a_file_with_another_name_keeps_what_it_holds() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (name, copy) = (folder.path().join("name"), folder.path().join("copy"));
+        let file = File::create(&name).expect("a file");
+        file.set_len(2 * PIECE_BYTES).expect("room");
+        std::fs::hard_link(&name, &copy).expect("a second name");
+        std::fs::remove_file(&name).expect("removed");
+        let remains = Remains::new(Host::start());
+        remains.take(file);
+        remains.settle();
+        assert_eq!(std::fs::metadata(&copy).expect("metadata").len(), 2 * PIECE_BYTES);
+    }
+}

@@ -1,0 +1,231 @@
+//! The messages of a request as they stand in its body: JSON objects, one behind the other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use detcd_core::Instant;
+use detcd_core::api;
+use detcd_wire::Body;
+use detcd_wire::grpc::{Code, Status};
+use futures_util::stream::try_unfold;
+use http_body_util::BodyExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_stream::Stream;
+
+use super::SHORT_BYTES_MAX;
+use super::json::Translation;
+use crate::grpc::status::to_grpc;
+use crate::runtime::calls::Calls;
+
+/// How much text is kept for all clients together: objects that are not whole, and answers that nobody takes.
+const TEXT_BYTES_MAX: usize = 512 << 20;
+/// How long a client may take for an object that it has begun.
+const TEXT_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// What all bodies share.
+#[derive(Clone)]
+pub struct Bodies {
+    calls: Arc<Calls>,
+    message_bytes_max: usize,
+    /// A permit for each byte.
+    free: Arc<Semaphore>,
+}
+
+impl Bodies {
+    /// Bodies with messages of at most so many bytes.
+    pub fn new(calls: Arc<Calls>, message_bytes_max: usize) -> Bodies {
+        Bodies { calls, message_bytes_max, free: Arc::new(Semaphore::new(TEXT_BYTES_MAX)) }
+    }
+
+    /// Holds an answer until it is taken.
+    pub fn hold(&self, text: Vec<u8>) -> Result<Bytes, Status> {
+        struct Held(Vec<u8>, #[expect(dead_code, reason = "it is given back with the text")] OwnedSemaphorePermit);
+        impl AsRef<[u8]> for Held {
+            fn as_ref(&self) -> &[u8] {
+                &self.0
+            }
+        }
+        let room = self.room(text.len())?;
+        Ok(Bytes::from_owner(Held(text, room)))
+    }
+
+    fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
+        let room = u32::try_from(bytes).ok().map(|bytes| Arc::clone(&self.free).try_acquire_many_owned(bytes));
+        room.and_then(Result::ok).ok_or_else(|| to_grpc(api::Status::TooManyRequests))
+    }
+}
+
+/// What is read of a body, and where in it the next object ends.
+struct Reading {
+    body: Body,
+    bodies: Bodies,
+    /// The room that `read` takes, and since when.
+    room: Option<(OwnedSemaphorePermit, Instant)>,
+    read: BytesMut,
+    /// How much of `read` was looked at.
+    seen: usize,
+    place: Place,
+}
+
+/// Where one is in a text of JSON.
+#[derive(Clone, Copy, Debug, Default)]
+struct Place {
+    depth: usize,
+    is_in_text: bool,
+    is_escaped: bool,
+}
+
+impl Place {
+    /// Goes on by one byte; whether an object has ended with it.
+    fn go_on(&mut self, byte: u8) -> bool {
+        if self.is_in_text {
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' => self.is_escaped = true,
+                b'"' => self.is_in_text = false,
+                _ => {}
+            }
+            return false;
+        }
+        match byte {
+            b'"' => self.is_in_text = true,
+            b'{' | b'[' => self.depth += 1,
+            b'}' | b']' => {
+                self.depth = self.depth.saturating_sub(1);
+                return self.depth == 0;
+            }
+            _ => {}
+        }
+        false
+    }
+}
+
+/// The messages of a body. Whoever takes them gets each as soon as it is whole.
+pub fn questions(
+    body: Body,
+    translation: Translation,
+    bodies: Bodies,
+) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
+    let begin = Reading { body, bodies, room: None, read: BytesMut::new(), seen: 0, place: Place::default() };
+    try_unfold((begin, translation), async |(mut reading, translation)| {
+        let Some(text) = reading.next().await? else { return Ok(None) };
+        let question = match text.len() <= SHORT_BYTES_MAX {
+            true => translation.question(&text),
+            false => {
+                let translation = translation.clone();
+                reading.bodies.calls.apart(move || translation.question(&text), ()).await
+            }
+        }?;
+        let (length, bytes_max) = (question.len(), reading.bodies.message_bytes_max);
+        if length > bytes_max {
+            return Err(Status::too_long("", length, bytes_max));
+        }
+        Ok(Some((question, (reading, translation))))
+    })
+}
+
+impl Reading {
+    /// The text of the next object, or what is there instead of one.
+    async fn next(&mut self) -> Result<Option<BytesMut>, Status> {
+        loop {
+            while let Some(byte) = self.read.get(self.seen) {
+                self.seen += 1;
+                if self.place.go_on(*byte) {
+                    return Ok(Some(self.take()));
+                }
+            }
+            let frame = match &self.room {
+                Some((_, since)) => {
+                    let left = TEXT_TIME_MAX.saturating_sub(self.bodies.calls.host().now().since(*since));
+                    let frame = self.bodies.calls.host().within(left, self.body.frame()).await;
+                    frame.ok_or_else(|| to_grpc(api::Status::DeadlineExceeded))?
+                }
+                None => self.body.frame().await,
+            };
+            match frame {
+                Some(Ok(frame)) => self.keep(&frame.into_data().unwrap_or_default())?,
+                Some(Err(error)) => return Err(Status::new(Code::Cancelled, error.to_string())),
+                None if self.read.trim_ascii().is_empty() => return Ok(None),
+                None => return Ok(Some(self.take())),
+            }
+        }
+    }
+
+    fn take(&mut self) -> BytesMut {
+        let text = self.read.split_to(std::mem::take(&mut self.seen));
+        let blank = self.read.len() - self.read.trim_ascii_start().len();
+        self.read.advance(blank);
+        self.room = self.room.take().filter(|_| !self.read.is_empty()).map(|(mut room, _)| {
+            drop(room.split(room.num_permits() - self.read.len()));
+            (room, self.bodies.calls.host().now())
+        });
+        text
+    }
+
+    fn keep(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        // Many end each object with a new line, and the next one may be long in coming.
+        let bytes = if self.read.is_empty() { bytes.trim_ascii_start() } else { bytes };
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let length = self.read.len() + bytes.len();
+        // In base64, three bytes are four letters.
+        if length > 2 * self.bodies.message_bytes_max {
+            return Err(Status::too_long("", length, self.bodies.message_bytes_max));
+        }
+        let room = self.bodies.room(bytes.len())?;
+        match &mut self.room {
+            Some((own, _)) => own.merge(room),
+            None => self.room = Some((room, self.bodies.calls.host().now())),
+        }
+        self.read.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{StreamExt, stream};
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+
+    use super::*;
+    use crate::runtime::fake_node::Played;
+
+    #[test]
+    fn objects_end_where_their_last_bracket_is_and_not_in_texts() {
+        let text = br#" {"a":{"b":"}\"}"},"c":[{}]}{} nonsense"#;
+        let mut place = Place::default();
+        let ends: Vec<usize> = (0..text.len()).filter(|at| place.go_on(text[*at])).collect();
+        assert_eq!(ends, [27, 29]);
+    }
+
+    /// A client that ends its objects with a new line may take its time for the next one.
+    #[tokio::test]
+    async fn only_what_is_not_whole_takes_room() {
+        let pieces = ["{} ", "{}\n", "\n", "\r\n {}{", "}"];
+        let frames = stream::iter(pieces.map(|piece| Ok(Frame::data(Bytes::from(piece)))));
+        let bodies = Bodies::new(Arc::clone(&Played::new(1).calls), 1_000);
+        let reading = Reading {
+            body: Body::new(StreamBody::new(frames)),
+            bodies: bodies.clone(),
+            room: None,
+            read: BytesMut::new(),
+            seen: 0,
+            place: Place::default(),
+        };
+        let texts = stream::unfold(reading, async |mut reading| {
+            let text = reading.next().await.expect("whole objects")?;
+            let held = TEXT_BYTES_MAX - reading.bodies.free.available_permits();
+            assert_eq!((held, reading.room.is_some()), (reading.read.len(), !reading.read.is_empty()));
+            Some((text, reading))
+        });
+        assert_eq!(texts.count().await, 4);
+        assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);
+        let answer = bodies.hold(vec![0; 10]).expect("there is room");
+        assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX - 10);
+        drop(answer);
+        assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);
+    }
+}

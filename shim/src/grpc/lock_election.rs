@@ -1,0 +1,209 @@
+//! Drives the conversations of the Lock and Election services over the member's own calls and watches.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_core::api::{Response, Status};
+use detcd_core::locks::{Ask, Conversation, Left, Observe, undo_may_succeed_later};
+use detcd_core::proto::etcdserverpb::WatchCreateRequest;
+use detcd_core::proto::v3electionpb as pb;
+use detcd_wire::grpc;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::watch_responses::Pushes;
+use super::{Services, Terms, status};
+
+/// For how long it is tried to undo what a client left behind who went away. A lease that the member made for it, and
+/// that nobody keeps alive, has ended by then.
+const UNDO_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long to wait before it is tried again.
+const UNDO_PAUSE: Duration = Duration::from_millis(200);
+
+type Leaders = mpsc::Sender<Result<pb::LeaderResponse, grpc::Status>>;
+
+impl Services {
+    /// Holds the conversation that a request begins, and answers its client. A client that goes away before ends it,
+    /// and what would stay behind is undone.
+    pub(super) async fn converse<C>(self: Arc<Self>, terms: Terms, conversation: C) -> Result<C::Answer, grpc::Status>
+    where
+        C: Conversation + Send + 'static,
+        C::Answer: Send + 'static,
+    {
+        self.admit(&terms).await?;
+        let (caller, answer) = oneshot::channel();
+        // It outlives this call, so that it can clean up.
+        let services = Arc::clone(&self);
+        self.calls.host().spawn_detached(async move { hold(&services, &terms, conversation, caller).await });
+        tokio::select! {
+            // Without a word it is gone with the runtime.
+            answer = answer => answer.unwrap_or(Err(Status::Stopped)).map_err(to_grpc),
+            // As if the client had gone away: there is time to take back what it would leave behind.
+            () = self.stops() => Err(status::to_grpc(Status::Stopped)),
+        }
+    }
+
+    /// Opens the watchers of a conversation, in the name of its client.
+    fn watching(&self, terms: &Terms, watchers: Vec<WatchCreateRequest>) -> Result<Pushes, Status> {
+        Pushes::watching(&self.calls, &self.users.caller(&terms.credentials), watchers)
+    }
+
+    /// Follows the leader of an election.
+    pub(super) async fn observe(
+        self: Arc<Self>,
+        terms: Terms,
+        request: pb::LeaderRequest,
+    ) -> Result<ReceiverStream<Result<pb::LeaderResponse, grpc::Status>>, grpc::Status> {
+        self.admit(&terms).await?;
+        let observe = Observe::new(&request);
+        // One response may wait; more is watched when it has been taken.
+        let (leaders, stream) = mpsc::channel(1);
+        let services = Arc::clone(&self);
+        self.calls.host().spawn_detached(async move {
+            let why = tokio::select! {
+                why = follow(&services, &terms, observe, &leaders) => to_grpc(why),
+                why = services.cut_off(&terms) => why,
+                () = leaders.closed() => return,
+            };
+            // A client that is gone needs no reason.
+            let _ = leaders.send(Err(why)).await;
+        });
+        Ok(ReceiverStream::new(stream))
+    }
+}
+
+/// Holds a conversation until it is over or its caller has gone.
+async fn hold<C: Conversation>(
+    services: &Services,
+    terms: &Terms,
+    mut conversation: C,
+    mut caller: oneshot::Sender<Result<C::Answer, Status>>,
+) {
+    let mut ask = conversation.begin();
+    // Who has entered was allowed its key, and its token may have ended since: the member takes the key back itself.
+    let mut owner = Some(terms);
+    loop {
+        ask = match ask {
+            Ask::Done(result) => {
+                if caller.send(result).is_err() {
+                    clean_up(services, owner, conversation.leave(), no_call()).await;
+                }
+                return;
+            }
+            Ask::Call(request) => {
+                let mut call = Box::pin(services.call(terms, request));
+                tokio::select! {
+                    biased;
+                    result = &mut call => match result {
+                        Err(why) if why.refuses_caller() && owner.is_none() => {
+                            clean_up(services, owner, conversation.leave(), no_call()).await;
+                            return drop(caller.send(Err(why)));
+                        }
+                        result => {
+                            owner = owner.filter(|_| !matches!(result, Ok(Response::Txn(_))));
+                            conversation.answered(result)
+                        }
+                    },
+                    () = caller.closed() => return clean_up(services, owner, conversation.leave(), call).await,
+                }
+            }
+            Ask::Watch(watchers) => match services.watching(terms, watchers) {
+                Err(why) => conversation.interrupted(why),
+                Ok(mut watching) => loop {
+                    let told = tokio::select! {
+                        biased;
+                        told = watching.next() => told,
+                        () = caller.closed() => {
+                            drop(watching);
+                            return clean_up(services, owner, conversation.leave(), no_call()).await;
+                        }
+                    };
+                    match told.map(|response| conversation.watched(response)) {
+                        Ok(None) => {}
+                        Ok(Some(next)) => break next,
+                        Err(why) => break conversation.interrupted(why),
+                    }
+                },
+            },
+        };
+    }
+}
+
+/// Undoes what a caller left behind, in its name or the member's; `call` is the call under way.
+async fn clean_up(
+    services: &Services,
+    owner: Option<&Terms>,
+    left: Left,
+    call: impl Future<Output = Result<Response, Status>>,
+) {
+    let request = match left {
+        Left::Nothing => return,
+        Left::Undo(request) => {
+            drop(call);
+            request
+        }
+        Left::Undecided(pending) => match pending.answered(call.await) {
+            Some(request) => request,
+            None => return,
+        },
+    };
+    let undone = async {
+        while let Err(why) = match owner {
+            Some(terms) => services.call(terms, request.clone()).await,
+            None => services.calls.call(services.calls.view().member_as_caller(), request.clone()).await,
+        } && undo_may_succeed_later(why)
+        {
+            services.calls.host().sleep(UNDO_PAUSE).await;
+        }
+    };
+    if services.calls.host().within(UNDO_TIME_MAX, undone).await.is_none() {
+        tracing::warn!("a client that waited for a lock has gone, and its key could not be deleted");
+    }
+}
+
+/// What is under way when a conversation does not wait for an answer.
+async fn no_call() -> Result<Response, Status> {
+    unreachable!("a conversation awaits the answer only of a call that it asked for")
+}
+
+/// Tells who leads, until that is impossible: the reason is returned.
+async fn follow(services: &Services, terms: &Terms, mut observe: Observe, leaders: &Leaders) -> Status {
+    let mut ask = observe.begin();
+    loop {
+        ask = match ask {
+            Ask::Done(Err(why)) => return why,
+            Ask::Call(request) => observe.answered(services.call(terms, request).await),
+            Ask::Watch(watchers) => match services.watching(terms, watchers) {
+                Err(why) => observe.interrupted(why),
+                Ok(mut watching) => loop {
+                    tell(&mut observe, leaders).await;
+                    match watching.next().await.map(|response| observe.watched(response)) {
+                        Ok(None) => {}
+                        Ok(Some(next)) => break next,
+                        Err(why) => break observe.interrupted(why),
+                    }
+                },
+            },
+        };
+        tell(&mut observe, leaders).await;
+    }
+}
+
+async fn tell(observe: &mut Observe, leaders: &Leaders) {
+    for leader in observe.take() {
+        // Whoever calls this ends it when the client has gone.
+        let _ = leaders.send(Ok(leader)).await;
+    }
+}
+
+/// The gRPC status of a failed conversation. etcd lets these services' errors pass as they come from its own client
+/// library, and so they have no code; only that the member stops is said with one, so that clients go elsewhere.
+fn to_grpc(why: Status) -> grpc::Status {
+    match why {
+        Status::Stopped => status::to_grpc(why),
+        _ => grpc::Status::new(grpc::Code::Unknown, why.message()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

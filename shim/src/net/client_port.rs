@@ -1,0 +1,130 @@
+//! The client port: gRPC over HTTP/2 and plain HTTP on one listener.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_wire::{Memory, Server, Service};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use crate::net::port::{Door, Lobby, Port};
+use crate::net::tls::Http;
+use crate::observe::log_rate_limit::Seldom;
+use crate::runtime::host::{Host, Stream, Task};
+
+/// How many clients may be about to agree on keys, if that leaves as many connections for others; and for how long.
+const HANDSHAKES_MAX: u32 = 1_024;
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(30);
+/// How many client connections are served at once, if the process may have enough files; further ones wait in the
+/// operating system's queue.
+const CONNECTIONS_MAX: usize = 32_768;
+/// How many files are kept for the disk and the other members. Where there are few, they have half.
+const FILES_KEPT: usize = 512;
+/// How many connections of probes are served at once, beside those of clients.
+const PROBES_MAX: usize = 64;
+/// How much is kept for all of them together: requests that are not whole, and answers that nobody takes.
+const MEMORY_BYTES_MAX: usize = 512 << 20;
+/// How long to wait after the operating system refuses a new connection, say for want of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The budget of memory for all connections.
+pub fn memory() -> Arc<Memory> {
+    Memory::new(MEMORY_BYTES_MAX)
+}
+
+/// Serves ports until `stopping` turns true. `open` counts their connections: it has all its permits when none is left.
+pub fn all<S: Service>(
+    host: &Host,
+    ports: Vec<Port>,
+    server: Server<S>,
+    open: Arc<Semaphore>,
+    stopping: &watch::Receiver<bool>,
+) -> Vec<Task> {
+    let half = u32::try_from(open.available_permits().div_ceil(2)).expect("a small number");
+    let lobby = Lobby::new(host.clone(), half.min(HANDSHAKES_MAX), HANDSHAKE_TIME_MAX);
+    let (stopping, refused) = (stopping.clone(), Seldom::default());
+    let serving = Arc::new(Serving { host: host.clone(), server, open, lobby, stopping, refused });
+    ports.into_iter().map(|port| host.spawn(Arc::clone(&serving).serve(port))).collect()
+}
+
+/// What serves the connections of some ports.
+struct Serving<S> {
+    host: Host,
+    server: Server<S>,
+    open: Arc<Semaphore>,
+    lobby: Arc<Lobby>,
+    stopping: watch::Receiver<bool>,
+    /// Log lines about clients that are not let in.
+    refused: Seldom,
+}
+
+impl<S: Service> Serving<S> {
+    /// Serves a port until the member stops; then the open connections finish what they have begun.
+    async fn serve(self: Arc<Self>, port: Port) {
+        loop {
+            let permit = Arc::clone(&self.open).acquire_owned().await.expect("this semaphore is never closed");
+            let accepted = tokio::select! {
+                accepted = self.host.accept(&port.listener) => accepted,
+                _ = wait_for_end(self.stopping.clone()) => return,
+            };
+            match accepted {
+                Ok((stream, address)) => self.attend(port.door.clone(), stream, address, permit).await,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client's connection");
+                    self.host.sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Has a client served, once it is let in.
+    async fn attend(
+        self: &Arc<Self>,
+        door: Door,
+        stream: Stream,
+        address: Option<SocketAddr>,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let (serving, place) = (Arc::clone(self), self.lobby.enter().await);
+        self.host.spawn_detached(async move {
+            let (server, end) = (&serving.server, wait_for_end(serving.stopping.clone()));
+            // Until there are calls HTTP/2 is closed, so that their clients go elsewhere. Probes speak both.
+            let preferred = if server.service().takes_calls() { Http::Two } else { Http::One };
+            let served = match place.during(door.admit(stream, address, preferred)).await {
+                Ok((stream, peer)) => server.serve(stream, peer, end).await,
+                // Load balancers look whether a port is open, and say nothing.
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(error),
+                Err(error) => {
+                    if let Some(more) = serving.refused.ask(serving.host.now()) {
+                        let from = crate::net::socket::origin(address);
+                        tracing::warn!(from, %error, more, "rejected connection on client endpoint");
+                    }
+                    Ok(())
+                }
+            };
+            if let Err(error) = served {
+                tracing::debug!(?address, %error, "a client's connection ended");
+            }
+            drop(permit);
+        });
+    }
+}
+
+async fn wait_for_end(mut stopping: watch::Receiver<bool>) {
+    // Without a word the member is gone.
+    drop(stopping.wait_for(|stopping| *stopping).await);
+}
+
+/// The budget of connections for clients in a process that may have so many files open.
+pub fn connections(files_max: usize) -> (Arc<Semaphore>, u32) {
+    let max = (files_max - FILES_KEPT.min(files_max / 2)).min(CONNECTIONS_MAX);
+    (Arc::new(Semaphore::new(max)), u32::try_from(max).expect("a small number"))
+}
+
+/// The same for probes.
+pub fn probes() -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(PROBES_MAX))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,136 @@
+//! Which web pages may use the client port. A browser sends a page's requests wherever the page wants, with the host
+//! that the page believes to talk to, and tells which page it is; gRPC's clients are not asked.
+
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+
+use crate::observe::http::answer;
+
+/// What stands for every host, and for every page.
+const ALL: &str = "*";
+
+/// Who is let in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Access {
+    /// Hosts by which clients may call the member.
+    pub hosts: Vec<String>,
+    /// Pages, as scheme, host and port, that may read answers.
+    pub origins: Vec<String>,
+}
+
+impl Default for Access {
+    fn default() -> Access {
+        Access { hosts: vec![ALL.into()], origins: vec![ALL.into()] }
+    }
+}
+
+/// Whom the answer may be shown to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shown(Option<HeaderValue>);
+
+/// Why a request goes no further.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The page only asks whether it may ask.
+    Asks(Shown),
+    /// This host is not ours.
+    Host(String),
+}
+
+impl Access {
+    /// Looks who asks.
+    pub fn admit<B>(&self, request: &Request<B>) -> Result<Shown, Refusal> {
+        let has = |list: &[String], one: &str| list.iter().any(|known| known == ALL || known == one);
+        let field = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+        let host = field(header::HOST).or(request.uri().host()).unwrap_or_default();
+        if !has(&self.hosts, without_port(host)) {
+            return Err(Refusal::Host(without_port(host).into()));
+        }
+        let origin = match field(header::ORIGIN) {
+            _ if has(&self.origins, ALL) => Some(HeaderValue::from_static(ALL)),
+            Some(origin) if has(&self.origins, origin) => request.headers().get(header::ORIGIN).cloned(),
+            _ => None,
+        };
+        match request.method() == Method::OPTIONS {
+            true => Err(Refusal::Asks(Shown(origin))),
+            false => Ok(Shown(origin)),
+        }
+    }
+}
+
+/// `::1` of `[::1]:2379`, and `a` of `a:2379`.
+fn without_port(host: &str) -> &str {
+    match host.strip_prefix('[').and_then(|host| host.split_once(']')) {
+        Some((host, _)) => host,
+        None => host.rsplit_once(':').map_or(host, |(host, _)| host),
+    }
+}
+
+impl Shown {
+    /// Says so to the browser.
+    pub fn allow(&self, fields: &mut HeaderMap) {
+        let Some(origin) = &self.0 else { return };
+        let (methods, names) = ("POST, GET, OPTIONS, PUT, DELETE", "accept, content-type, authorization");
+        fields.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(methods));
+        fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        fields.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(names));
+    }
+}
+
+impl Refusal {
+    /// The answer instead.
+    pub fn answer(&self) -> Response {
+        match self {
+            Refusal::Asks(shown) => {
+                let mut response = StatusCode::OK.into_response();
+                shown.allow(response.headers_mut());
+                response
+            }
+            Refusal::Host(host) => {
+                let words = format!(
+                    "This member is not called {host:?}. If you call it so, add the name to --host-whitelist.\n\
+                     (A web page may give its own name this member's address, and ask with your browser.)\n"
+                );
+                answer(StatusCode::MISDIRECTED_REQUEST, words)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(method: &str, host: &str, origin: &str) -> Request<()> {
+        let fields = Request::builder().method(method).uri("/health").header("host", host);
+        fields.header("origin", origin).body(()).expect("a request")
+    }
+
+    #[test]
+    fn only_the_hosts_of_the_list_are_answered() {
+        let access = Access { hosts: vec!["a".into(), "::1".into()], ..Access::default() };
+        for (host, expected) in [("a", true), ("a:2379", true), ("[::1]:2379", true), ("b", false), ("b:1", false)] {
+            let admitted = access.admit(&request("GET", host, "http://page"));
+            assert_eq!(admitted.is_ok(), expected, "{host}");
+            if let Err(refusal) = admitted {
+                assert_eq!(refusal.answer().status(), 421);
+            }
+            assert!(Access::default().admit(&request("GET", host, "http://page")).is_ok(), "{host}");
+        }
+    }
+
+    #[test]
+    fn pages_of_the_list_may_read_answers() {
+        let access = Access { origins: vec!["http://page".into()], ..Access::default() };
+        let shown = |access: &Access, origin| {
+            let mut fields = HeaderMap::new();
+            access.admit(&request("POST", "a", origin)).expect("any host").allow(&mut fields);
+            fields.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN).map(|value| value.to_str().expect("a text").to_string())
+        };
+        assert_eq!(shown(&access, "http://page").as_deref(), Some("http://page"));
+        assert_eq!(shown(&access, "http://other"), None);
+        assert_eq!(shown(&Access::default(), "http://other").as_deref(), Some("*"));
+        let asks = access.admit(&request("OPTIONS", "a", "http://page"));
+        assert_eq!(asks.expect_err("it goes no further").answer().status(), 200);
+    }
+}

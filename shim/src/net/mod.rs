@@ -1,0 +1,7 @@
+//! Listeners, sockets and TLS for client, peer and metrics ports, and the CORS and `Host` checks of the client port.
+
+pub(crate) mod client_port;
+pub mod cors;
+pub(crate) mod port;
+pub(crate) mod socket;
+pub mod tls;

@@ -1,0 +1,70 @@
+//! What a certificate says of its owner, beyond that it counts.
+
+use std::io;
+use std::net::IpAddr;
+
+use rustls::pki_types::{CertificateDer, ServerName};
+use webpki::EndEntityCert;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::runtime::host::Host;
+
+/// Looks whether a certificate is used from where it may be: one that names addresses or hosts, from those alone.
+pub async fn check_origin(host: &Host, certificate: &[u8], from: IpAddr) -> io::Result<()> {
+    let (addresses, names) = named(certificate)?;
+    let names_none = addresses.is_empty() && names.is_empty();
+    if names_none || addresses.contains(&from) || (!names.is_empty() && is_one_of(host, from, &names).await) {
+        return Ok(());
+    }
+    let all: Vec<String> = addresses.iter().map(IpAddr::to_string).chain(names).collect();
+    Err(io::Error::other(format!(
+        "x509: certificate is valid for {}, not {from}, from where it is used",
+        all.join(", ")
+    )))
+}
+
+/// Its common name, if it has one. Of several the last counts, as in Go.
+pub fn common_name(certificate: &[u8]) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
+    (!name.is_empty()).then(|| name.to_string())
+}
+
+/// Whether it is valid for one of these hosts or addresses.
+pub fn has_one_of(certificate: &[u8], hostnames: &[String]) -> bool {
+    let der = CertificateDer::from(certificate);
+    let Ok(certificate) = EndEntityCert::try_from(&der) else { return false };
+    let names = hostnames.iter().filter_map(|name| ServerName::try_from(name.as_str()).ok());
+    names.into_iter().any(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok())
+}
+
+/// The addresses and the host names for which a certificate is.
+fn named(certificate: &[u8]) -> io::Result<(Vec<IpAddr>, Vec<String>)> {
+    let (_, parsed) = X509Certificate::from_der(certificate).map_err(io::Error::other)?;
+    let names = parsed.subject_alternative_name().map_err(io::Error::other)?;
+    let (mut addresses, mut hosts) = (Vec::new(), Vec::new());
+    for name in names.iter().flat_map(|names| &names.value.general_names) {
+        match name {
+            GeneralName::DNSName(host) => hosts.push((*host).to_string()),
+            GeneralName::IPAddress(bytes) => {
+                let four = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                addresses.extend(four.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)));
+            }
+            _ => {}
+        }
+    }
+    Ok((addresses, hosts))
+}
+
+/// Whether an address belongs to one of these hosts. Of a name for many, `*.example.com`, only the address can tell.
+async fn is_one_of(host: &Host, address: IpAddr, names: &[String]) -> bool {
+    for name in names.iter().filter(|name| !name.starts_with("*.")) {
+        if host.addresses(name).await.contains(&address) {
+            return true;
+        }
+    }
+    let Some(own) = host.name(address).await else { return false };
+    let own = own.trim_end_matches('.');
+    names.iter().any(|name| name == own || name.strip_prefix('*').is_some_and(|end| own.ends_with(end)))
+}

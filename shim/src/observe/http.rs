@@ -1,0 +1,175 @@
+//! The plain HTTP side of the client port: `/health`, `/version`, `/metrics` and the probes (contract, section 3).
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{RawQuery, State};
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get};
+use bytes::Bytes;
+use detcd_core::api::{Caller, Request, Status};
+use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
+use detcd_core::types::NodeId;
+use detcd_core::{Phase, Unheard};
+use detcd_wire::Body;
+use http_body_util::BodyExt;
+use serde_json::json;
+use tower::ServiceExt;
+
+use crate::observe::metrics::Metrics;
+use crate::observe::probes::with_probes;
+use crate::observe::version;
+use crate::runtime::calls::Calls;
+
+/// The key that a health check reads; it need not exist.
+const HEALTH_KEY: &[u8] = b"health";
+
+/// Everything that is served without gRPC.
+pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
+    let counted = metrics.clone();
+    let healthy = async move |state: State<Arc<Calls>>, query: RawQuery, method: Method| {
+        health(state, query, method, &counted).await
+    };
+    let measured = async move |State(calls): State<Arc<Calls>>| {
+        ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.text(&calls))
+    };
+    let router =
+        Router::new().route("/health", any(healthy)).route("/version", any(version)).route("/metrics", any(measured));
+    with_probes(router).fallback(async || answer(StatusCode::NOT_FOUND, "404 page not found\n")).with_state(calls)
+}
+
+/// What only ports for clients have: `/debug/vars`, without what etcd tells there of Go and of its command line.
+pub fn with_variables(router: Router, calls: Arc<Calls>) -> Router {
+    let variables = async move || {
+        let status = calls.status();
+        let raft = json!({
+            "id": format!("{:x}", status.member.0), "lead": format!("{:x}", status.leader.0), "term": status.term.0,
+            "commit": status.commit.0, "applied": status.applied.0, "raftState": format!("State{:?}", status.role),
+        });
+        let all = json!({"file_descriptor_limit": calls.host().files_max(), "raft.status": raft});
+        ([(header::CONTENT_TYPE, "application/json; charset=utf-8")], all.to_string())
+    };
+    router.route("/debug/vars", get(variables))
+}
+
+/// Has a router answer a request.
+pub fn plain(router: &Router, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + use<> {
+    let answer = router.clone().oneshot(request.map(axum::body::Body::new));
+    async move { boxed(answer.await.unwrap_or_else(|never| match never {})) }
+}
+
+/// An answer as the server takes it.
+pub fn boxed(response: Response) -> http::Response<Body> {
+    response.map(|body| Body::new(body.map_err(axum::Error::into_inner)))
+}
+
+/// An answer in words, as Go's library makes it.
+pub fn answer(status: StatusCode, words: impl Into<String>) -> Response {
+    let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    (status, headers, words.into()).into_response()
+}
+
+async fn health(
+    State(calls): State<Arc<Calls>>,
+    RawQuery(query): RawQuery,
+    method: Method,
+    counted: &Metrics,
+) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    let query = query.unwrap_or_default();
+    let serializable = parameters(&query).any(|part| part == ("serializable", "true"));
+    let excluded: Vec<&str> =
+        parameters(&query).filter(|(name, _)| *name == "exclude").map(|(_, alarm)| alarm).collect();
+    let checked = check(&calls, serializable, &excluded).await;
+    counted.told_health(checked.is_ok());
+    match checked {
+        Ok(()) => (StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()).into_response(),
+        Err(reason) => {
+            tracing::warn!(%reason, "/health error");
+            let body = json!({"health": "false", "reason": reason}).to_string() + "\n";
+            (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
+        }
+    }
+}
+
+/// Looks for alarms that are not excluded, and reads, through a quorum unless `serializable`; the reason if something
+/// is wrong.
+async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(), String> {
+    let name = |alarm: &AlarmMember| AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
+    let alarms = calls.view().alarms();
+    if let Some(alarm) = alarms.iter().map(name).find(|alarm| !excluded.contains(alarm)) {
+        return Err(format!("ALARM {alarm}"));
+    }
+    let status = calls.status();
+    // Old manifests ask this to find out whether the member lives, and would end one that reads its data.
+    if serializable && matches!(status.phase, Phase::Loading { .. }) {
+        return Ok(());
+    }
+    if let Some((peer, why @ (Unheard::OtherFounding | Unheard::OtherHistory | Unheard::LostHistory))) = status.unheard
+    {
+        return Err(format!("TWO HISTORIES: MEMBER {peer}: {why}"));
+    }
+    // Whoever restarts members that are not healthy leaves out what a restart does not mend: this as well as the alarm.
+    if status.is_disk_full && !excluded.contains(&AlarmType::Nospace.as_str_name()) {
+        return Err("DISK FULL".into());
+    }
+    if !serializable && status.leader == NodeId(0) {
+        return Err("RAFT NO LEADER".into());
+    }
+    read(calls, serializable).await.map_err(|error| format!("RANGE ERROR:{error}"))
+}
+
+/// Reads something, through a quorum unless `serializable`. Probes have no user, and learn only whether that works.
+pub async fn read(calls: &Calls, serializable: bool) -> Result<(), Status> {
+    let key = Bytes::from_static(HEALTH_KEY);
+    let request = RangeRequest { key, limit: 1, keys_only: true, serializable, ..RangeRequest::default() };
+    calls.call(Caller::Member, Request::Range(request)).await.map(drop)
+}
+
+/// What stands behind the question mark of a URL: names, each with its value or none.
+pub fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    query.split('&').map(|part| part.split_once('=').unwrap_or((part, "")))
+}
+
+async fn version(method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    let body = format!(
+        r#"{{"etcdserver":"{}","etcdcluster":"{}","storage":"{}"}}"#,
+        version::SERVER,
+        version::CLUSTER,
+        version::STORAGE
+    );
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+/// What is told to who does not ask with GET.
+pub fn method_not_allowed() -> Response {
+    let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::runtime::fake_node::Played;
+
+    #[tokio::test]
+    async fn a_full_disk_is_told_unless_want_of_space_is_left_out() {
+        let played = Played::new(1);
+        played.fill_disk();
+        for excluded in [&[][..], &["CORRUPT"]] {
+            assert_eq!(check(&played.calls, true, excluded).await, Err("DISK FULL".to_string()));
+        }
+        let mut reads = Box::pin(check(&played.calls, true, &["NOSPACE"]));
+        assert!(tokio::time::timeout(Duration::ZERO, &mut reads).await.is_err());
+        assert_eq!(played.take().len(), 1, "it goes on to read");
+    }
+}

@@ -1,0 +1,169 @@
+//! What a member counts and measures, under etcd's names, so that etcd's dashboard and alert rules work as they are
+//! (contract, section 3).
+
+mod calls;
+mod peers;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_core::types::NodeId;
+use detcd_core::{NodeStatus, Role};
+use prometheus::core::Collector;
+use prometheus::process_collector::ProcessCollector;
+use prometheus::{Encoder, Histogram, HistogramOpts, IntCounter, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+
+pub use self::calls::{CallMetrics, Counted};
+pub use self::peers::{OfPeer, PeerMetrics};
+
+use crate::disk::Synced;
+use crate::observe::version;
+use crate::runtime::calls::Calls;
+
+/// Everything that is counted. Cheap to clone.
+#[derive(Clone)]
+pub struct Metrics {
+    registry: Registry,
+    /// Of the log, and of what stands beside it.
+    syncs: [Histogram; 2],
+    /// What is counted between members.
+    pub peers: PeerMetrics,
+    standing: Arc<Standing>,
+    leader_changes: IntCounter,
+    failed: IntCounter,
+    /// How often `/health` has said that something is wrong, and that all is well.
+    health: [IntCounter; 2],
+}
+
+/// What follows from how the node stands when somebody looks.
+struct Standing {
+    has_leader: IntGauge,
+    is_leader: IntGauge,
+    is_learner: IntGauge,
+    committed: IntGauge,
+    applied: IntGauge,
+    pending: IntGauge,
+    quota: IntGauge,
+    size: IntGauge,
+    size_in_use: IntGauge,
+    revision: IntGauge,
+    compacted: IntGauge,
+    auth_revision: IntGauge,
+    watch_streams: IntGauge,
+    watchers: IntGauge,
+}
+
+fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
+    add(registry, IntGauge::new(name, help).expect("a right name"))
+}
+
+fn add<C: Collector + Clone + 'static>(registry: &Registry, metric: C) -> C {
+    registry.register(Box::new(metric.clone())).expect("each name is there once");
+    metric
+}
+
+/// The ends of as many buckets, each twice the one before.
+fn powers_of_two(first: f64, count: i32) -> Vec<f64> {
+    (0..count).map(|place| first * 2f64.powi(place)).collect()
+}
+
+/// A gauge that is 1 and says something in its label.
+fn fact(registry: &Registry, name: &str, help: &str, label: &str, value: &str) {
+    let fact = add(registry, IntGaugeVec::new(Opts::new(name, help), &[label]).expect("a right name"));
+    fact.with_label_values(&[value]).set(1);
+}
+
+impl Metrics {
+    /// Nothing has happened yet to the member with this id, whose store may take so many bytes.
+    pub fn new(member: NodeId, quota_bytes: i64) -> Metrics {
+        let registry = Registry::new();
+        let new = |name, help| gauge(&registry, name, help);
+        let standing = Standing {
+            has_leader: new("etcd_server_has_leader", "Whether the member knows a leader."),
+            is_leader: new("etcd_server_is_leader", "Whether the member leads."),
+            is_learner: new("etcd_server_is_learner", "Whether the member is a learner."),
+            committed: new("etcd_server_proposals_committed_total", "The last entry that is committed."),
+            applied: new("etcd_server_proposals_applied_total", "The last entry that is applied."),
+            pending: new("etcd_server_proposals_pending", "Calls that wait for the node."),
+            quota: new("etcd_server_quota_backend_bytes", "Bytes that the store may take."),
+            size: new("etcd_mvcc_db_total_size_in_bytes", "Bytes that the store takes."),
+            size_in_use: new("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of it that hold something."),
+            revision: new("etcd_debugging_mvcc_current_revision", "The store's revision."),
+            compacted: new("etcd_debugging_mvcc_compact_revision", "The last revision that was compacted away."),
+            auth_revision: new("etcd_debugging_auth_revision", "The revision of users and roles."),
+            watch_streams: new("etcd_debugging_mvcc_watch_stream_total", "Open watch streams."),
+            watchers: new("etcd_debugging_mvcc_watcher_total", "Watchers on them."),
+        };
+        standing.quota.set(quota_bytes);
+        fact(&registry, "etcd_server_id", "The member's id.", "server_id", &member.to_string());
+        fact(&registry, "etcd_server_version", "The server's version.", "server_version", version::SERVER);
+        fact(&registry, "etcd_cluster_version", "The cluster's version.", "cluster_version", version::CLUSTER);
+        let times = |name: &str, help: &str| {
+            let times = HistogramOpts::new(name, help).buckets(powers_of_two(0.001, 14));
+            add(&registry, Histogram::with_opts(times).expect("a right name"))
+        };
+        let counter = |name: &str, help: &str| add(&registry, IntCounter::new(name, help).expect("a right name"));
+        // Nothing is counted where there is no /proc.
+        let _ = registry.register(Box::new(ProcessCollector::for_self()));
+        Metrics {
+            syncs: [
+                times("etcd_disk_wal_fsync_duration_seconds", "How long syncs of the log take."),
+                times("etcd_disk_backend_commit_duration_seconds", "How long syncs of the log's marks take."),
+            ],
+            peers: PeerMetrics::new(&registry),
+            leader_changes: counter("etcd_server_leader_changes_seen_total", "Changes of the leader that were seen."),
+            health: [
+                counter("etcd_server_health_failures", "How often /health has said that something is wrong."),
+                counter("etcd_server_health_success", "How often /health has said that all is well."),
+            ],
+            failed: counter("etcd_server_proposals_failed_total", "Writes whose time was over before they were done."),
+            standing: Arc::new(standing),
+            registry,
+        }
+    }
+
+    /// A sync took so long.
+    pub fn synced(&self, what: Synced, time: Duration) {
+        self.syncs[what as usize].observe(time.as_secs_f64());
+    }
+
+    /// Somebody was told by `/health` whether all is well.
+    pub fn told_health(&self, is_well: bool) {
+        self.health[usize::from(is_well)].inc();
+    }
+
+    /// The member has seen another leader.
+    pub fn leader_changed(&self) {
+        self.leader_changes.inc();
+    }
+
+    /// All of it, as Prometheus reads it.
+    pub fn text(&self, calls: &Calls) -> Vec<u8> {
+        let (status, view) = (calls.status(), calls.view());
+        let NodeStatus { role, leader, commit, applied, .. } = status;
+        let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let (size, _) = view.logical_bytes();
+        let standing = &self.standing;
+        for (gauge, value) in [
+            (&standing.has_leader, i64::from(leader != NodeId(0))),
+            (&standing.is_leader, i64::from(role == Role::Leader)),
+            (&standing.is_learner, i64::from(calls.is_learner())),
+            (&standing.committed, number(commit.0)),
+            (&standing.applied, number(applied.0)),
+            (&standing.pending, calls.waiting().try_into().unwrap_or(i64::MAX)),
+            (&standing.size, size),
+            // Nothing is kept for later.
+            (&standing.size_in_use, size),
+            (&standing.revision, view.revision()),
+            (&standing.compacted, view.compacted()),
+            (&standing.auth_revision, view.auth().revision().cast_signed()),
+            (&standing.watch_streams, calls.streams_open().try_into().unwrap_or(i64::MAX)),
+            (&standing.watchers, calls.published().watchers().try_into().unwrap_or(i64::MAX)),
+        ] {
+            gauge.set(value);
+        }
+        let mut text = Vec::new();
+        TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("into memory");
+        text
+    }
+}

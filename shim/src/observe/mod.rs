@@ -1,0 +1,9 @@
+//! Observability: health endpoints, Prometheus metrics, logging, systemd notifications and version reporting.
+
+pub(crate) mod http;
+pub mod log_format;
+pub(crate) mod log_rate_limit;
+pub(crate) mod metrics;
+pub(crate) mod probes;
+pub mod systemd;
+pub mod version;

@@ -1,0 +1,147 @@
+//! What orchestrators ask: whether a member lives (`/livez`), and whether clients may be sent to it (`/readyz`), each
+//! as a whole and check by check (contract, section 3). They are answered from the first moment on a port of their own.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{RawQuery, State};
+use axum::http::{self as plain, StatusCode};
+use axum::response::Response;
+use axum::routing::any;
+use bytes::Bytes;
+use detcd_core::proto::etcdserverpb::AlarmType;
+use detcd_core::types::NodeId;
+use detcd_core::{Phase, Readiness};
+use detcd_wire::grpc::Status;
+use detcd_wire::{Answers, Body, Call, Messages, Method, Service};
+
+use crate::observe::http::{answer, method_not_allowed, parameters, read};
+use crate::runtime::calls::Calls;
+
+/// One thing that can be wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+const LIVES: &[Check] = &[Check::SerializableRead];
+const IS_READY: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+
+impl Check {
+    fn name(self) -> &'static str {
+        match self {
+            Check::DataCorruption => "data_corruption",
+            Check::SerializableRead => "serializable_read",
+            Check::LinearizableRead => "linearizable_read",
+            Check::NonLearner => "non_learner",
+        }
+    }
+
+    async fn run(self, calls: &Calls) -> Result<(), String> {
+        let read =
+            async |serializable| read(calls, serializable).await.map_err(|error| format!("range error: {error}"));
+        match self {
+            Check::DataCorruption => {
+                let is_corrupt = |alarm: i32| alarm == i32::from(AlarmType::Corrupt);
+                match calls.view().alarms().iter().any(|alarm| is_corrupt(alarm.alarm)) {
+                    true => Err("alarm activated: CORRUPT".into()),
+                    false => Ok(()),
+                }
+            }
+            Check::SerializableRead => read(true).await,
+            Check::LinearizableRead => read(false).await,
+            Check::NonLearner if calls.is_learner() => Err("not supported for learner".into()),
+            Check::NonLearner => Ok(()),
+        }
+    }
+}
+
+/// Adds the paths.
+pub fn with_probes(mut router: Router<Arc<Calls>>) -> Router<Arc<Calls>> {
+    for (path, checks, waits) in [("/livez", LIVES, true), ("/readyz", IS_READY, false)] {
+        let probe = move |checks: &'static [Check]| {
+            any(move |State(calls): State<Arc<Calls>>, RawQuery(query): RawQuery, method: plain::Method| async move {
+                let query = query.unwrap_or_default();
+                match method {
+                    plain::Method::GET => run(&calls, checks, &query, waits).await,
+                    _ => method_not_allowed(),
+                }
+            })
+        };
+        router = router.route(path, probe(checks));
+        for check in checks {
+            router = router.route(&format!("{path}/{}", check.name()), probe(std::slice::from_ref(check)));
+        }
+    }
+    router
+}
+
+/// Makes the checks that `query` does not leave out. A member that still reads its data lives, if it is asked only
+/// that, and is not ready.
+async fn run(calls: &Calls, checks: &[Check], query: &str, lives_while_loading: bool) -> Response {
+    let is_left_out = |check: &Check| parameters(query).any(|part| part == ("exclude", check.name()));
+    let status = calls.status();
+    let is_behind = status.readiness == Readiness::CatchingUp && status.phase.takes_part();
+    let not_yet = match status.phase {
+        Phase::Loading { .. } => Some("the member reads its data"),
+        _ if is_behind && status.leader == NodeId(0) => Some("the member has not found a leader yet"),
+        _ if is_behind => Some("the member catches up with what it had shown before"),
+        _ => None,
+    };
+    let (mut told, mut is_well) = (String::new(), true);
+    for check in checks.iter().filter(|check| !is_left_out(check)) {
+        let result = match not_yet {
+            Some(_) if lives_while_loading => Ok(()),
+            Some(why) => Err(why.to_string()),
+            None => check.run(calls).await,
+        };
+        match result {
+            Ok(()) => told.push_str(&format!("[+]{} ok\n", check.name())),
+            Err(why) => {
+                is_well = false;
+                told.push_str(&format!("[-]{} failed: {why}\n", check.name()));
+            }
+        }
+    }
+    if !is_well {
+        match not_yet {
+            Some(_) => tracing::debug!(%told, "a probe failed"),
+            None => tracing::warn!(%told, "a probe failed"),
+        }
+        return answer(StatusCode::SERVICE_UNAVAILABLE, told + "\n");
+    }
+    let is_verbose = parameters(query).any(|(name, _)| name == "verbose");
+    answer(StatusCode::OK, if is_verbose { told + "ok\n" } else { "ok\n".into() })
+}
+
+/// A port for probes alone: it answers no call.
+pub struct Probes(Router);
+
+impl Probes {
+    /// Answers with what `router` has.
+    pub fn new(router: Router) -> Probes {
+        Probes(router)
+    }
+}
+
+impl Service for Probes {
+    fn find(&self, path: &[u8]) -> Result<Method, Status> {
+        Err(Status::unknown_method(path, false))
+    }
+
+    fn one(&self, _: Call, _: Bytes) -> Answers {
+        unreachable!("there are no methods")
+    }
+
+    fn many(&self, _: Call, _: Messages) -> Answers {
+        unreachable!("there are no methods")
+    }
+
+    fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
+        crate::observe::http::plain(&self.0, request)
+    }
+}

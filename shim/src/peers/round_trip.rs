@@ -1,0 +1,48 @@
+//! How long other members take to answer, for who watches the network: each is asked on a connection of its own, since
+//! those between members carry frames one way.
+
+use std::time::Duration;
+
+use detcd_core::types::NodeId;
+use prometheus::Histogram;
+use tokio::sync::watch;
+
+use super::Dialer;
+use super::wire::{Hello, read_welcome, write_hello};
+use crate::config::urls::Url;
+use crate::runtime::driver::Published;
+
+/// Between two questions, as etcd has it.
+const EVERY: Duration = Duration::from_secs(4);
+/// Who takes longer is not waited for. The links tell of that by themselves.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// Members of clusters of an earlier version would write each question down as a fault.
+const ANSWERED_SINCE: u64 = 3;
+
+/// Asks a member again and again, for as long as the future lives.
+pub async fn probe(
+    dialer: Dialer,
+    published: std::sync::Arc<Published>,
+    urls: watch::Receiver<Vec<Url>>,
+    round_trips: Histogram,
+) {
+    let host = &dialer.host;
+    loop {
+        host.sleep(EVERY).await;
+        let url = urls.borrow().first().cloned();
+        let knows_the_question = published.status().borrow().version >= ANSWERED_SINCE;
+        if let Some(url) = url.filter(|_| knows_the_question)
+            && let Some(Some(time)) = host.within(ANSWER_TIME_MAX, ask(&dialer, &url)).await
+        {
+            round_trips.observe(time.as_secs_f64());
+        }
+    }
+}
+
+async fn ask(dialer: &Dialer, url: &Url) -> Option<Duration> {
+    let mut stream = dialer.connect(url).await.ok()?;
+    let begun = dialer.host.now();
+    write_hello(&mut stream, Hello::WHO_IS_THERE).await.ok()?;
+    let welcome = read_welcome(&mut stream).await.ok()?;
+    (welcome.own != NodeId(0)).then(|| dialer.host.now() - begun)
+}

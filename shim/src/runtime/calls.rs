@@ -1,0 +1,349 @@
+//! Calls into the node, from the asynchronous side.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use detcd_core::api::read_stream::{self, RangeChunks};
+use detcd_core::api::{self, Caller, ReadRequest, Request, Response, Status};
+use detcd_core::proto::etcdserverpb::RangeRequest;
+use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::types::{CallId, StreamId};
+use detcd_core::{Input, NodeStatus, Phase, Readiness, StoreView};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use crate::runtime::driver::Published;
+use crate::runtime::host::Host;
+use crate::runtime::inbox::{Answer, Inbox, Item, Waiting};
+
+/// How many watch streams a member serves at once.
+const STREAMS_MAX: usize = 65_536;
+
+/// How many reads run at once that may touch many keys. They do not run among the tasks, where they could hold up the
+/// links between members.
+const LONG_READS_MAX: usize = 4;
+
+/// How many ranges are told in chunks at once. Each holds on to the store as it was when it began.
+const CHUNKED_RANGES_MAX: usize = 256;
+
+/// Or so many that have to be sorted, and hold every key.
+const SORTED_RANGES_MAX: usize = 4;
+
+/// The way from the services to the node.
+pub struct Calls {
+    host: Host,
+    inbox: Arc<Inbox>,
+    published: Arc<Published>,
+    /// How long the contract waits (contract, section 1).
+    timeout: Duration,
+    next_call: AtomicU64,
+    next_stream: AtomicU64,
+    calls_max: usize,
+    calls_free: Arc<Semaphore>,
+    long_reads_free: Arc<Semaphore>,
+    chunked_ranges_free: Arc<Semaphore>,
+    /// One permit for each watch stream that may still be opened.
+    pub streams_free: Arc<Semaphore>,
+}
+
+/// A call that the node was handed. If this is dropped before the answer has come, the node is told that nobody waits.
+struct Asked<'a> {
+    inbox: &'a Inbox,
+    call: Option<CallId>,
+    answered: oneshot::Receiver<(Answer, OwnedSemaphorePermit)>,
+}
+
+impl Future for Asked<'_> {
+    type Output = Result<(Answer, OwnedSemaphorePermit), Status>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = ready!(Pin::new(&mut self.answered).poll(cx));
+        self.call = None;
+        // The node's thread may be gone.
+        Poll::Ready(answer.map_err(|oneshot::error::RecvError { .. }| Status::Stopped))
+    }
+}
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call {
+            self.inbox.put(Input::Cancel { call }.into());
+        }
+    }
+}
+
+impl Calls {
+    /// Calls through `inbox`; at most `calls_max` wait at once, each for at most `timeout`.
+    pub fn new(host: Host, inbox: Arc<Inbox>, published: Arc<Published>, timeout: Duration, calls_max: usize) -> Calls {
+        Calls {
+            host,
+            inbox,
+            published,
+            timeout,
+            next_call: AtomicU64::new(1),
+            next_stream: AtomicU64::new(1),
+            calls_max,
+            calls_free: Arc::new(Semaphore::new(calls_max)),
+            long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            chunked_ranges_free: Arc::new(Semaphore::new(CHUNKED_RANGES_MAX)),
+            streams_free: Arc::new(Semaphore::new(STREAMS_MAX)),
+        }
+    }
+
+    /// Asks the node at once; the future waits for its answer. Dropping it cancels the call: so who waits no longer
+    /// than its client ends it.
+    ///
+    /// It is no `async fn`, which would keep room for the request, as would each one that it is called from.
+    pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
+        let asked = self.ask(caller, request);
+        async move {
+            let long_read = match asked?.await? {
+                (Answer::Reply(result), _) => return result,
+                (Answer::Read { request, view, header }, _) if is_short(&request) => {
+                    return api::read::execute(&view, &request, header);
+                }
+                (Answer::Read { request, view, header }, place) => {
+                    Box::pin(self.apart(move || api::read::execute(&view, &request, header), place))
+                }
+            };
+            long_read.await
+        }
+    }
+
+    /// Asks the node for a range, which is answered in chunks of about so many bytes; and the place that it takes among
+    /// such ranges as long as there are more.
+    pub async fn range_in_chunks(
+        &self,
+        caller: Caller,
+        request: RangeRequest,
+        chunk_bytes: usize,
+    ) -> Result<(RangeChunks, OwnedSemaphorePermit), Status> {
+        let places = if read_stream::is_sorted(&request) { CHUNKED_RANGES_MAX / SORTED_RANGES_MAX } else { 1 };
+        let places = u32::try_from(places).expect("a small number");
+        let place = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(places);
+        let place = place.map_err(|_| Status::TooManyRequests)?;
+        match self.ask(caller, Request::Range(request))?.await? {
+            (Answer::Read { request: ReadRequest::Range(request), view, header }, _) => {
+                Ok((RangeChunks::new(view, request, header, chunk_bytes), place))
+            }
+            (Answer::Reply(Err(status)), _) => Err(status),
+            (other, _) => unreachable!("a range is read, or refused, not {other:?}"),
+        }
+    }
+
+    /// Runs what may take long apart from the tasks. It runs to its end, even if nobody waits for it any more; so long
+    /// `place` is kept.
+    pub async fn apart<T: Send + 'static, P: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+        place: P,
+    ) -> T {
+        let permit = Arc::clone(&self.long_reads_free).acquire_owned().await.expect("this semaphore is never closed");
+        let kept = move || {
+            let result = work();
+            drop((permit, place));
+            result
+        };
+        self.host.apart(kept).await
+    }
+
+    fn ask(&self, caller: Caller, request: Request) -> Result<Asked<'_>, Status> {
+        let place = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
+        let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
+        let deadline = self.host.now() + self.timeout;
+        let (waiting, answered) = Waiting::new(place);
+        self.inbox.put(Item::Call { call, caller, deadline, request, waiting });
+        Ok(Asked { inbox: &self.inbox, call: Some(call), answered })
+    }
+
+    /// How long the contract waits.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// A number for a new watch stream.
+    pub fn new_stream(&self) -> StreamId {
+        StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// How many calls wait for the node.
+    pub fn waiting(&self) -> usize {
+        self.calls_max.saturating_sub(self.calls_free.available_permits())
+    }
+
+    /// How many watch streams are open.
+    pub fn streams_open(&self) -> usize {
+        STREAMS_MAX.saturating_sub(self.streams_free.available_permits())
+    }
+
+    /// Hands an item to the node.
+    pub fn put(&self, item: impl Into<Item>) {
+        self.inbox.put(item.into());
+    }
+
+    /// How the node stands.
+    pub fn status(&self) -> NodeStatus {
+        *self.published.status().borrow()
+    }
+
+    /// What the node shows to others on its host.
+    pub fn published(&self) -> &Published {
+        &self.published
+    }
+
+    /// Whether this member is a learner.
+    pub fn is_learner(&self) -> bool {
+        let own = self.status().member;
+        self.view().members().any(|member| member.id == own.0 && member.is_learner)
+    }
+
+    /// The store as this member has applied it.
+    pub fn view(&self) -> StoreView {
+        self.published.view()
+    }
+
+    /// Waits until the node serves whoever reads; for ever, if it does not come so far.
+    pub async fn caught_up(&self) {
+        let mut status = self.published.status();
+        if status.wait_for(|status| status.readiness >= Readiness::CaughtUp).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until the node will do nothing more.
+    pub async fn gone(&self) {
+        // Without a word it is gone, too.
+        let _ = self.published.status().wait_for(|status| status.phase == Phase::Halted).await;
+    }
+
+    /// Where tasks and time come from.
+    pub fn host(&self) -> &Host {
+        &self.host
+    }
+}
+
+/// Whether a read is known to touch few keys. A limit does not help: all keys of a range are counted.
+fn is_short(request: &ReadRequest) -> bool {
+    match request {
+        ReadRequest::Range(range) => range.range_end.is_empty(),
+        ReadRequest::Txn(txn) => txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
+            Some(Op::RequestRange(range)) => range.range_end.is_empty(),
+            // Nested ones are rare enough to be taken for long.
+            _ => false,
+        }),
+        ReadRequest::LeaseLeases { .. } => false,
+        ReadRequest::LeaseTimeToLive { request, .. } => !request.keys,
+        ReadRequest::MemberList | ReadRequest::Alarm(_) | ReadRequest::Hash | ReadRequest::Downgrade => true,
+        ReadRequest::AuthStatus | ReadRequest::UserGet(_) | ReadRequest::RoleGet(_) => true,
+        ReadRequest::HashKv(_) | ReadRequest::UserList | ReadRequest::RoleList => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fake_node::Played;
+    use detcd_core::StoreView;
+    use detcd_core::proto::etcdserverpb::{RequestOp, TxnRequest};
+
+    #[tokio::test]
+    async fn a_call_that_is_dropped_is_cancelled_and_one_too_many_is_refused() {
+        let played = Played::new(1);
+        let request = || Request::Status(Default::default());
+        let mut first = Box::pin(played.calls.call(Caller::Nobody, request()));
+        assert!(tokio::time::timeout(Duration::ZERO, &mut first).await.is_err());
+        assert_eq!(played.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
+        drop(first);
+        let items = played.take();
+        let [Item::Call { call, .. }, Item::Input { input: Input::Cancel { call: cancelled }, .. }] = &items[..] else {
+            panic!("{items:?}");
+        };
+        assert_eq!(call, cancelled);
+    }
+
+    #[tokio::test]
+    async fn calls_of_clients_that_went_away_keep_their_places_until_the_node_knows() {
+        let played = Played::new(3);
+        let request = || Request::Status(Default::default());
+        for _ in 0..10 {
+            let mut call = Box::pin(played.calls.call(Caller::Nobody, request()));
+            // It waits, or is refused for want of a place; either way its client goes away.
+            let _ = tokio::time::timeout(Duration::ZERO, &mut call).await;
+        }
+        let items = played.take();
+        assert_eq!(items.len(), 6, "three calls and their ends, whatever clients do: {items:?}");
+        assert_eq!(played.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
+        drop(items);
+        assert_eq!(played.calls.calls_free.available_permits(), 3);
+    }
+
+    #[test]
+    fn a_long_read_counts_until_it_has_ended_even_if_its_client_went_away() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build();
+        runtime.expect("a runtime").block_on(async {
+            let played = Played::new(1);
+            // Nothing else runs apart from the tasks as long as this does.
+            let (finish, finished) = std::sync::mpsc::channel::<()>();
+            let busy = tokio::task::spawn_blocking(move || finished.recv());
+            let range = RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
+            let mut call = Box::pin(played.calls.call(Caller::Nobody, Request::Range(range.clone())));
+            assert!(asked_once(&mut call).is_none());
+            let Some(Item::Call { waiting, .. }) = played.take().pop() else { panic!("a call is expected") };
+            let (request, view) = (ReadRequest::Range(range), StoreView::default());
+            waiting.answer(Answer::Read { request, view, header: Default::default() });
+            assert!(asked_once(&mut call).is_none(), "it waits for a thread");
+            drop(call);
+            let free =
+                || (played.calls.long_reads_free.available_permits(), played.calls.calls_free.available_permits());
+            assert_eq!(free(), (LONG_READS_MAX - 1, 0), "the read still has to run");
+            finish.send(()).expect("it waits for this");
+            busy.await.expect("no panic").expect("told to finish");
+            // The only thread took what came first, so this comes after the read.
+            tokio::task::spawn_blocking(|| {}).await.expect("no panic");
+            assert_eq!(free(), (LONG_READS_MAX, 1));
+        });
+    }
+
+    /// What a future gives if it is asked once.
+    fn asked_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        match std::pin::Pin::new(future).poll(&mut context) {
+            std::task::Poll::Ready(output) => Some(output),
+            std::task::Poll::Pending => None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_that_waits_keeps_no_room_for_its_request() {
+        let played = Played::new(1);
+        let call = played.calls.call(Caller::Nobody, Request::Status(Default::default()));
+        assert!(matches!(played.take()[..], [Item::Call { .. }]), "the node has it already");
+        assert!(size_of_val(&call) < size_of::<Request>(), "{} bytes", size_of_val(&call));
+    }
+
+    #[tokio::test]
+    async fn an_answered_call_is_not_cancelled_and_frees_its_place() {
+        let played = Played::new(1);
+        for _ in 0..3 {
+            let mut call = Box::pin(played.calls.call(Caller::Nobody, Request::Status(Default::default())));
+            assert!(tokio::time::timeout(Duration::ZERO, &mut call).await.is_err());
+            let Some(Item::Call { waiting, .. }) = played.take().pop() else { panic!("a call is expected") };
+            waiting.answer(Answer::Reply(Err(Status::NoLeader)));
+            assert_eq!(call.await, Err(Status::NoLeader));
+            assert!(played.take().is_empty());
+        }
+    }
+
+    #[test]
+    fn reads_of_single_keys_are_short_and_those_of_ranges_are_not() {
+        for (end, expected) in [("", true), ("z", false)] {
+            let request = RangeRequest { range_end: end.into(), limit: 1, ..Default::default() };
+            let op = RequestOp { request: Some(Op::RequestRange(request.clone())) };
+            let txn = TxnRequest { success: vec![op], ..Default::default() };
+            assert_eq!(is_short(&ReadRequest::Range(request)), expected, "{end:?}");
+            assert_eq!(is_short(&ReadRequest::Txn(txn)), expected, "{end:?}");
+        }
+    }
+}

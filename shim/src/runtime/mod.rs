@@ -1,0 +1,11 @@
+//! Runs the node: the event loop that steps it, its input queue, and its access to the clock, the disk and the network.
+
+pub(crate) mod calls;
+pub mod driver;
+#[cfg(test)]
+pub(crate) mod fake_node;
+pub mod host;
+pub mod inbox;
+pub(crate) mod real_backend;
+pub mod recording;
+pub(crate) mod require_leader;

@@ -1,0 +1,198 @@
+//! The body of a member that is deployed: a thread that blocks, lanes for the disk, connections to the others.
+
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use detcd_core::effect::{Garbage, HashWork};
+use detcd_core::types::{DiskOp, NodeId};
+use detcd_core::{DiskAction, Instant, NodeStatus, Note, StoreView};
+use tokio::sync::watch;
+
+use crate::disk::Disk;
+use crate::observe::log_rate_limit::Seldom;
+use crate::peers::Outboxes;
+use crate::runtime::driver::{Body, Driver, End};
+use crate::runtime::host::Host;
+use crate::runtime::inbox::{Inbox, Item};
+
+/// How long disk actions that were issued may take after a node that must not go on has said so.
+const DISK_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// What so many steps have sent goes out together at the most, so that no heartbeat waits for long.
+const STEPS_TOGETHER_MAX: u32 = 32;
+
+/// What the thread of a node works with.
+pub struct RealBody {
+    /// Clock and threads.
+    pub host: Host,
+    /// Where inputs come from.
+    pub inbox: Arc<Inbox>,
+    /// Where disk actions go.
+    pub disk: Disk,
+    /// Where messages go.
+    pub peers: Outboxes,
+    /// How many steps were made since the first message that was not written yet; `None` without one.
+    pub unsent: Option<u32>,
+    /// Where hashes are taken.
+    pub hashes: mpsc::Sender<HashWork>,
+    /// Where large things are dropped.
+    pub garbage: mpsc::Sender<Garbage>,
+    /// Log lines about compactions.
+    pub compactions: Seldom,
+}
+
+impl Body for RealBody {
+    fn now(&self) -> Instant {
+        self.host.now()
+    }
+
+    /// Blocks the thread, which has nothing else to do; so it is never pending.
+    async fn take(&mut self, patience: Duration, into: &mut Vec<Item>) {
+        self.flush();
+        self.inbox.take(patience, into);
+    }
+
+    fn send(&mut self, to: NodeId, frame: Bytes) {
+        self.peers.send(to, frame);
+        self.unsent.get_or_insert(0);
+    }
+
+    fn issue(&mut self, op: DiskOp, action: DiskAction) {
+        self.disk.issue(op, action);
+    }
+
+    fn hash(&mut self, work: HashWork) {
+        // Its thread lives as long as this body.
+        let _ = self.hashes.send(work);
+    }
+
+    fn discard(&mut self, garbage: Garbage) {
+        // Without its thread the garbage is dropped here, late but right.
+        let _ = self.garbage.send(garbage);
+    }
+
+    fn stepped(&mut self, notes: &[Note], _: &NodeStatus, _: &StoreView) {
+        if let Some(steps) = &mut self.unsent {
+            *steps += 1;
+            if *steps == STEPS_TOGETHER_MAX {
+                self.flush();
+            }
+        }
+        for note in notes {
+            match note {
+                Note::Damaged(what) => tracing::error!("{what}; the member gets everything back from the others"),
+                Note::MembersDiffer { revision, corrupt } => {
+                    let corrupt = corrupt.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+                    tracing::error!(revision, corrupt, "members have different data; see \"etcdctl alarm list\"");
+                }
+                Note::StateDiffers { member } => tracing::error!(
+                    %member,
+                    "a member has made something else of the log; if it has the same keys, then other leases: compare \
+                     what `detcd verify` says of each, and replace the one that is wrong"
+                ),
+                Note::Installed { index, .. } => tracing::info!(%index, "has taken over another member's snapshot"),
+                Note::Configured { conf, .. } => {
+                    let names = |ids: &[NodeId]| ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+                    let (voters, learners) = (names(&conf.voters), names(&conf.learners));
+                    tracing::info!(voters, learners, "the members of the cluster");
+                }
+                Note::Compacted { revision, .. } => {
+                    if let Some(more) = self.compactions.ask(self.host.now()) {
+                        tracing::info!(revision, more, "compacted the store");
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn close(&mut self) {
+        self.flush();
+        self.inbox.close();
+    }
+}
+
+impl RealBody {
+    /// Writes what was sent since the last time: one call for each member.
+    fn flush(&mut self) {
+        if self.unsent.take().is_some() {
+            self.peers.flush();
+        }
+    }
+}
+
+/// Runs a node on this thread until it stops or halts, and tells `end`.
+///
+/// A node that has stopped leaves no disk action behind. One that has halted says so first: it may have halted for
+/// a disk that never answers.
+pub fn run(mut driver: Driver<RealBody>, end: &watch::Sender<Option<End>>) {
+    let how = at_once(driver.run());
+    let (body, _node) = driver.into_parts();
+    if how == End::Stopped {
+        body.disk.close();
+        end.send_replace(Some(how));
+    } else {
+        end.send_replace(Some(how));
+        body.disk.close_within(DISK_TIME_MAX);
+    }
+}
+
+/// The output of a future that is never pending.
+fn at_once<F: Future>(future: F) -> F::Output {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => unreachable!("the loop waits for its body alone, and this body blocks"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::config::flags::{self, Command};
+    use crate::disk::{DataDir, Done};
+    use detcd_core::{DiskError, Input};
+    use std::sync::Mutex;
+
+    #[test]
+    fn a_node_that_halts_says_why_before_it_waits_for_a_disk_that_hangs() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let dir = Arc::new(DataDir::open(folder.path()).expect("a data directory"));
+        let Ok(Command::Run(given)) = flags::parse([], []) else { panic!("no flags at all make a member") };
+        let config = Config::new(&given).expect("a configuration").node_config(1);
+        let listing = dir.listing().expect("a listing");
+        let (host, inbox) = (Host::start(), Arc::new(Inbox::default()));
+        // The first action fails, and then the disk does not come back.
+        let (release, released) = mpsc::channel::<()>();
+        let released = Mutex::new(released);
+        let done: Done = {
+            let inbox = Arc::clone(&inbox);
+            Arc::new(move |op, _| {
+                inbox.put(Input::DiskDone { op, result: Err(DiskError::Io("broken".into())) }.into());
+                let _ = released.lock().expect("nobody panics with the lock").recv();
+            })
+        };
+        let disk = Disk::new(host.clone(), dir, done, Arc::new(|_, _| {}));
+        let (garbage, _garbage_of) = mpsc::channel();
+        let (hashes, _hashes_of) = mpsc::channel();
+        let peers = Outboxes::default();
+        let (end, ended) = watch::channel(None);
+        let driver = Driver::open(
+            config,
+            listing,
+            RealBody { host, inbox, disk, peers, unsent: None, hashes, garbage, compactions: Seldom::default() },
+        );
+        let thread = std::thread::spawn(move || run(driver, &end));
+        let begin = std::time::Instant::now();
+        while ended.borrow().is_none() && begin.elapsed() < DISK_TIME_MAX * 4 / 5 {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        let told = ended.borrow().clone();
+        assert!(matches!(told, Some(End::Halted(_))), "{told:?}, and the disk still hangs");
+        drop(release);
+        thread.join().expect("no panic");
+    }
+}

@@ -1,0 +1,106 @@
+//! Whether clients that ask for a member with a leader find one here (contract, section 1).
+//!
+//! Nobody leads for a moment when a leader dies, and when a member has just been started. Clients wait for that long;
+//! etcd's client library ends a watch for good that is refused for want of a leader.
+
+use std::time::Duration;
+
+use detcd_core::NodeStatus;
+use detcd_core::types::NodeId;
+use tokio::sync::watch;
+
+use crate::runtime::driver::Published;
+use crate::runtime::host::Host;
+
+/// Follows who leads, as far as this member knows; cheap to clone.
+#[derive(Clone)]
+pub struct Leadership {
+    status: watch::Receiver<NodeStatus>,
+    /// Nobody has led for too long.
+    is_lost: watch::Receiver<bool>,
+}
+
+impl Leadership {
+    /// Takes it for lost when nobody has led for `patience`, without a break, or the node is gone.
+    pub fn follow(host: &Host, published: &Published, patience: Duration) -> Leadership {
+        let (lost, is_lost) = watch::channel(false);
+        let status = published.status();
+        host.spawn_detached(watch_leaders(host.clone(), status.clone(), patience, lost));
+        Leadership { status, is_lost }
+    }
+
+    /// Waits until somebody leads; false if nobody has for too long.
+    pub async fn is_there(&self) -> bool {
+        let mut status = self.status.clone();
+        tokio::select! {
+            biased;
+            led = status.wait_for(|status| status.leader != NodeId(0)) => led.is_ok(),
+            () = self.lost() => false,
+        }
+    }
+
+    /// Waits until nobody has led for too long.
+    pub async fn lost(&self) {
+        // Without a word there is no node any more.
+        let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
+    }
+}
+
+async fn watch_leaders(
+    host: Host,
+    mut status: watch::Receiver<NodeStatus>,
+    patience: Duration,
+    lost: watch::Sender<bool>,
+) {
+    let leads = |status: &NodeStatus| status.leader != NodeId(0);
+    // Nobody can be heard of while the data is being read.
+    if status.wait_for(|status| status.phase.takes_part()).await.is_err() {
+        return;
+    }
+    while status.wait_for(|status| !leads(status)).await.is_ok() {
+        let led_again = host.within(patience, status.wait_for(leads)).await.map(|led| led.is_ok());
+        if led_again.is_none() {
+            lost.send_replace(true);
+        }
+        if led_again == Some(false) || status.wait_for(leads).await.is_err() {
+            return;
+        }
+        lost.send_replace(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fake_node::Played;
+
+    #[tokio::test]
+    async fn only_a_long_time_without_a_leader_counts_as_leaderless() {
+        let played = Played::new(1);
+        let patience = Duration::from_secs(2);
+        let follow = || Leadership::follow(played.calls.host(), played.published(), patience);
+        let mut leadership = follow();
+        let mut rounds = 0;
+        while rounds < 3 {
+            let begin = played.calls.host().now();
+            played.lead(0);
+            let short = tokio::time::timeout(Duration::from_millis(700), leadership.is_there()).await;
+            played.lead(2);
+            if played.calls.host().now().since(begin) >= patience {
+                // The machine stood still, so this was no short time: once more from the start.
+                leadership = follow();
+                rounds = 0;
+                continue;
+            }
+            assert!(short.is_err(), "it is neither there nor lost");
+            assert!(leadership.is_there().await);
+            assert!(tokio::time::timeout(Duration::from_millis(10), leadership.lost()).await.is_err());
+            rounds += 1;
+        }
+        played.lead(0);
+        assert!(!tokio::time::timeout(Duration::from_secs(60), leadership.is_there()).await.expect("nobody leads"));
+        assert!(!leadership.is_there().await, "now it is known at once");
+        played.lead(3);
+        assert!(leadership.is_there().await);
+    }
+}
