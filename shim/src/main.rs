@@ -84,7 +84,7 @@ fn run(given: &Given) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(connection_threads()).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&format!("the operating system refuses: {error}"), EXIT_FAILED),
+        Err(error) => return failed(&format!("cannot start the async runtime: {error}"), EXIT_FAILED),
     };
     let outcome = runtime.block_on(live(config, levels));
     // Whatever still runs, say a client that does not take its answer, is not waited for.
@@ -128,7 +128,7 @@ fn allow_many_files() {
 /// Runs a member until a signal; the signal, or the line that says why the member could not go on. Neither, if it was
 /// removed from its cluster: whoever starts what has failed is not to start it again.
 async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, String> {
-    let listening = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
+    let listening = |kind| signal(kind).map_err(|error| format!("cannot register for signals: {error}"));
     let mut interrupt = listening(SignalKind::interrupt())?;
     let mut terminate = listening(SignalKind::terminate())?;
     let (mut more, mut usual) = (listening(SignalKind::user_defined1())?, listening(SignalKind::user_defined2())?);
@@ -184,9 +184,9 @@ fn over(end: Result<std::convert::Infallible, End>) -> Result<(), String> {
         }
         Err(End::Halted(reason)) => reason.to_string(),
         Err(End::Panicked) => {
-            "a fault of detcd itself, described above; the member stopped before it could spread".into()
+            "internal error (see the panic above); the member stopped to protect the cluster's data".into()
         }
-        Err(End::Stopped) => "the node stopped without being asked to".into(),
+        Err(End::Stopped) => "the member stopped unexpectedly".into(),
     })
 }
 
@@ -197,7 +197,7 @@ fn die_by(signal: SignalKind) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match signal_hook::low_level::emulate_default_handler(signal.as_raw_value()) {
-        Ok(()) => failed(&"the signal did not end the process", EXIT_FAILED),
-        Err(error) => failed(&format!("cannot die by the signal: {error}"), EXIT_FAILED),
+        Ok(()) => failed(&"re-raising the signal did not terminate the process", EXIT_FAILED),
+        Err(error) => failed(&format!("cannot re-raise the signal: {error}"), EXIT_FAILED),
     }
 }

@@ -77,7 +77,7 @@ pub enum StartError {
     #[error("{0}")]
     Recording(String),
     /// No entropy or no thread.
-    #[error("the operating system refuses: {0}")]
+    #[error("operating system error: {0}")]
     System(#[from] io::Error),
 }
 
@@ -279,7 +279,7 @@ fn start_driver(
             end.send_replace(Some(End::Panicked));
         }
     })?;
-    let published = published.recv().map_err(|_| io::Error::other("the node could not be opened"))?;
+    let published = published.recv().map_err(|_| io::Error::other("the node thread failed during startup"))?;
     Ok((published, ended))
 }
 

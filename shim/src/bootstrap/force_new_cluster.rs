@@ -27,12 +27,12 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 #[non_exhaustive]
 pub enum ForceError {
     /// There is nothing to go on with.
-    #[error("--force-new-cluster: {} holds no member that could go on alone", .0.display())]
+    #[error("--force-new-cluster: {} contains no member data to start a new cluster from", .0.display())]
     NoMember(PathBuf),
     /// The others are not lost.
     #[error(
-        "--force-new-cluster: somebody answers at {url}, where member {member} listened, and this flag is for a \
-        cluster whose other members are lost for good; start this one without it, or stop the others first"
+        "--force-new-cluster: member {member} may still be running: its peer URL {url} accepts connections. Use this \
+        flag only if the other members are permanently lost; start without it, or stop them first"
     )]
     IsAnswered {
         /// Who is not known to be lost.

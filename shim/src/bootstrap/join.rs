@@ -26,24 +26,24 @@ const FOUNDERS_PATIENCE: Duration = Duration::from_millis(200);
 pub enum JoinError {
     /// Nobody can be asked.
     #[error(
-        "--initial-cluster-state: existing is for a data-dir that holds a member, or for one that joins others, and \
-        --initial-cluster names no other member"
+        "--initial-cluster-state: existing requires either member data in --data-dir or another member to join in \
+        --initial-cluster"
     )]
     NobodyToAsk,
     /// Nobody answered.
-    #[error("--initial-cluster: no member of the cluster that is to be joined answers: {0}")]
+    #[error("--initial-cluster: cannot reach any member of the cluster to join: {0}")]
     NoAnswer(String),
     /// The cluster does not have this member.
-    #[error("--initial-advertise-peer-urls: the cluster has no member at {0}; add it first, with `etcdctl member add`")]
+    #[error("--initial-advertise-peer-urls: no member has peer URLs {0}; add it first, with `etcdctl member add`")]
     NotAdded(String),
     /// It was started before, with other data.
     #[error(
-        "member {0} has already been bootstrapped, and --data-dir is empty: bring its data back, or remove the member \
-        and add it anew"
+        "member {0} has already been bootstrapped, but --data-dir is empty; restore its data, or remove the member \
+        and add it again"
     )]
     Bootstrapped(NodeId),
     /// What was kept cannot be read.
-    #[error("--data-dir: what the member was told of its cluster cannot be read: {0}")]
+    #[error("--data-dir: cannot read the member list saved in member/introduction: {0}")]
     Damaged(String),
     /// The data directory cannot be read.
     #[error(transparent)]
@@ -97,7 +97,7 @@ impl Joining {
         let id = list.header.as_ref().map_or(0, |header| header.member_id);
         let own = listed_at(&list, config.own_peer_urls()).map_or(id, |own| own.id);
         if list.members.iter().all(|member| member.id != own) {
-            return Err(JoinError::Damaged(format!("it has no member {}", NodeId(own))));
+            return Err(JoinError::Damaged(format!("it does not contain member {}", NodeId(own))));
         }
         Ok(Joining::of(list, NodeId(own), &config.name))
     }

@@ -44,7 +44,7 @@ pub fn restore(asked: &Restore) -> Result<String, String> {
     let cannot = |why: String| format!("cannot restore {}: {why}", asked.file.display());
     let (state, remark) = if asked.file.is_dir() {
         let BroughtIn { state, last: (term, index) } = stopped_etcd(asked, &node).map_err(cannot)?;
-        let remark = format!("; the log of that etcd ended in term {term} with entry {index}");
+        let remark = format!("; the last entry in etcd's WAL has term {term} and index {index}");
         (state, remark)
     } else {
         (backup(asked, &node).map_err(cannot)?, String::new())
@@ -76,9 +76,9 @@ fn stopped_etcd(asked: &Restore, node: &NodeConfig) -> Result<BroughtIn, String>
     let path = asked.file.display();
     let Some(store) = &dir.etcds_store else {
         return Err(if dir.holds_member() {
-            format!("it is the data directory of a detcd; `detcd verify {path} --save FILE` makes a backup of it")
+            format!("it is a detcd data directory; run `detcd verify {path} --save FILE` to back it up")
         } else {
-            "there is no data of an etcd in this directory".to_owned()
+            "the directory contains no etcd data".to_owned()
         });
     };
     let length = store.metadata().map_err(|error| error.to_string())?.len();
@@ -103,7 +103,7 @@ fn check(file: &File, length: u64, is_skipped: bool) -> io::Result<()> {
         return Ok(());
     }
     if length % PAGE_MULTIPLE != CHECKSUM_BYTES {
-        let what = "it has no checksum; --skip-hash-check takes it all the same, if it is the database of an etcd";
+        let what = "the file has no checksum; if it was copied from an etcd data directory, use --skip-hash-check";
         return Err(io::Error::other(what));
     }
     let mut checksum = Sha256::new();
@@ -111,7 +111,7 @@ fn check(file: &File, length: u64, is_skipped: bool) -> io::Result<()> {
     let mut told = [0; CHECKSUM_BYTES as usize];
     file.read_exact_at(&mut told, length - CHECKSUM_BYTES)?;
     let is_right = checksum.finalize()[..] == told;
-    if is_right { Ok(()) } else { Err(io::Error::other("its checksum is wrong")) }
+    if is_right { Ok(()) } else { Err(io::Error::other("checksum mismatch")) }
 }
 
 struct Hashing<'a>(&'a mut Sha256);

@@ -48,15 +48,13 @@ pub fn verify(asked: &Verify) -> Result<Verified, String> {
     let path = asked.dir.display();
     let dir = ReadOnlyDir::open(&asked.dir)?;
     if dir.etcds_store.is_some() {
-        return Err(format!(
-            "{path} holds the data of etcd itself: `detcd restore {path} --data-dir NEW` brings it in"
-        ));
+        return Err(format!("{path} is an etcd data directory; import it with `detcd restore {path} --data-dir NEW`"));
     }
     if !dir.holds_member() {
-        return Err(format!("{path} holds no member"));
+        return Err(format!("{path} contains no member data"));
     }
     if let Some(file) = asked.save.as_ref().filter(|file| dir.would_hold(file)) {
-        return Err(format!("--save: {} is in the directory that stays as it is", file.display()));
+        return Err(format!("--save: {} must be outside the data directory", file.display()));
     }
     let found = inspect(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
     let wrong = match (trial(&dir, &found), &found.damage) {

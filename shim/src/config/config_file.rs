@@ -25,7 +25,7 @@ pub enum FileError {
         error: io::Error,
     },
     /// It is no YAML, or no list of names and values.
-    #[error("--config-file: {} takes lines like \"name: value\": {error}", .path.display())]
+    #[error("--config-file: {} is not a YAML map of flag names to values: {error}", .path.display())]
     NotYaml {
         /// The file.
         path: PathBuf,
@@ -33,7 +33,7 @@ pub enum FileError {
         error: String,
     },
     /// A value is neither a word, a number, nor a list of them.
-    #[error("--config-file: {name} takes a single value, not {value}")]
+    #[error("--config-file: {name} must be a scalar or a list, got {value}")]
     NotAValue {
         /// The flag.
         name: String,
@@ -173,7 +173,7 @@ snapshot-count: 10000
         }
         assert_eq!(parse("# nothing\n"), Ok(Map::new()));
         let error = given(parse("name: {a: b}").expect("YAML")).expect_err("a map is no name");
-        assert_eq!(error.to_string(), "--config-file: name takes a single value, not {\"a\":\"b\"}");
+        assert_eq!(error.to_string(), "--config-file: name must be a scalar or a list, got {\"a\":\"b\"}");
         let missing = read(Path::new("/nowhere/etcd.yaml")).expect_err("it is not there").to_string();
         assert!(missing.starts_with("--config-file: cannot read /nowhere/etcd.yaml: "), "{missing}");
     }

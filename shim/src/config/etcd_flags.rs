@@ -23,12 +23,12 @@ const GROUPS: &[Group] = &[
     Group {
         flags: &[("ca-file", EMPTY), ("peer-ca-file", EMPTY)],
         is_vital: true,
-        why: "they are called --trusted-ca-file and --peer-trusted-ca-file since etcd 3.4",
+        why: "removed in etcd 3.4; use --trusted-ca-file and --peer-trusted-ca-file",
     },
     Group {
         flags: &[("wal-dir", EMPTY)],
         is_vital: true,
-        why: "detcd keeps its log in --data-dir; a link or a mount there leads to another disk",
+        why: "the WAL is always in --data-dir; to use another disk, make member/wal a symlink or a mount point",
     },
     Group {
         flags: &[
@@ -40,12 +40,12 @@ const GROUPS: &[Group] = &[
             ("proxy", &["", "off"]),
         ],
         is_vital: true,
-        why: "detcd finds the members of its cluster by --initial-cluster alone",
+        why: "discovery and the v2 proxy are not supported; list the members in --initial-cluster",
     },
     Group {
         flags: &[("client-cert-file", EMPTY), ("client-key-file", EMPTY)],
         is_vital: false,
-        why: "the JSON gateway needs no connection to its own member",
+        why: "the JSON gateway runs in-process and needs no client certificate",
     },
     Group {
         flags: &[
@@ -69,7 +69,7 @@ const GROUPS: &[Group] = &[
             ("proxy-read-timeout", EMPTY),
         ],
         is_vital: false,
-        why: "there is no discovery",
+        why: "discovery and the v2 proxy are not supported",
     },
     Group {
         flags: &[
@@ -82,17 +82,17 @@ const GROUPS: &[Group] = &[
             ("max-wals", EMPTY),
         ],
         is_vital: false,
-        why: "the store is in memory, and files go when they are not needed any more",
+        why: "there is no bbolt backend: the store is in memory, and obsolete files are deleted automatically",
     },
     Group {
         flags: &[("raft-read-timeout", EMPTY), ("raft-write-timeout", EMPTY)],
         is_vital: false,
-        why: "members talk to each other in detcd's own protocol",
+        why: "peers use detcd's own protocol, which has fixed timeouts",
     },
     Group {
         flags: &[("pre-vote", ON), ("initial-election-tick-advance", ON), ("unsafe-no-fsync", OFF)],
         is_vital: false,
-        why: "detcd always does what is safe here",
+        why: "not configurable: detcd always uses the safe setting",
     },
     Group {
         flags: &[
@@ -106,7 +106,7 @@ const GROUPS: &[Group] = &[
             ("txn-mode-write-with-shared-buffer", ON),
         ],
         is_vital: false,
-        why: "detcd has nothing that it would change",
+        why: "detcd does not have the feature that this flag controls",
     },
     Group {
         flags: &[
@@ -119,7 +119,7 @@ const GROUPS: &[Group] = &[
             ("warning-apply-duration", EMPTY),
         ],
         is_vital: false,
-        why: "there are no profiles and traces; --warning-unary-request-duration tells of slow calls",
+        why: "pprof and tracing are not supported; --warning-unary-request-duration logs slow requests",
     },
     Group {
         flags: &[
@@ -131,12 +131,12 @@ const GROUPS: &[Group] = &[
             ("debug", OFF),
         ],
         is_vital: false,
-        why: "the log goes to stderr; --log-level says how much",
+        why: "logs always go to stderr; use --log-level to set the verbosity",
     },
     Group {
         flags: &[("socket-reuse-port", OFF), ("socket-reuse-address", OFF)],
         is_vital: false,
-        why: "ports are opened as the operating system does it",
+        why: "socket options are not configurable",
     },
 ];
 

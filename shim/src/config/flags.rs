@@ -32,80 +32,160 @@ macro_rules! flags {
 }
 
 flags! {
-    "config-file", "", "a YAML file with the names of the flags; then other flags and variables do not count";
-    "name", "default", "name of this member";
-    "data-dir", "${name}.etcd", "folder of this member's data";
-    "listen-peer-urls", "http://localhost:2380", "URLs to listen on for other members";
-    "listen-client-urls", "http://localhost:2379", "URLs to listen on for clients, gRPC and HTTP";
-    "initial-advertise-peer-urls", "http://localhost:2380", "URLs at which other members reach this one";
-    "advertise-client-urls", "http://localhost:2379", "URLs at which clients reach this member";
-    "initial-cluster", "", "founders of a fresh data-dir, name=url with commas between; by default this member alone";
-    "initial-cluster-state", "new", "new, or existing to join a running cluster, which --initial-cluster names";
-    "initial-cluster-token", "etcd-cluster", "word that tells clusters apart whose members have the same URLs";
-    "force-new-cluster", "false", "go on as the only member of a new cluster, as the others are lost for good; once";
-    "auto-promote-learner", "false", "whether this member asks for its promotion if it is a learner and has caught up";
-    "max-learners", "1", "how many learners the cluster may have";
-    "strict-reconfig-check", "true", "whether to refuse changes of members that might cost the cluster its quorum";
-    "heartbeat-interval", "100", "milliseconds between two heartbeats of the leader";
-    "election-timeout", "1000", "milliseconds without a leader before an election, at least 5 heartbeat intervals";
-    "snapshot-count", "10000", "entries applied between two checkpoints";
-    "snapshot-catchup-entries", "5000", "entries kept behind a checkpoint for members that lag";
-    "quota-backend-bytes", "0", "bytes that the store may take, as dbSize counts; 0 for 2 GiB, less for no quota";
-    "auto-compaction-mode", "periodic", "periodic or revision: what --auto-compaction-retention counts";
-    "auto-compaction-retention", "0", "hours, or a time like 30m, or revisions, that are kept; 0 for all";
-    "compaction-batch-limit", "1000", "records looked at in one slice of a compaction, at most 10000";
-    "compaction-sleep-interval", "10ms", "time between two slices of a compaction";
-    "corrupt-check-time", "0s", "time between two comparisons of all data between the members; 0s for none";
-    "compact-hash-check-time", "1m", "time between those of what compactions left, with the gate CompactHashCheck";
-    "feature-gates", "", "CompactHashCheck=true, InitialCorruptCheck=true to compare data before clients are served";
-    "initial-corrupt-check", "false", "the same as --feature-gates InitialCorruptCheck=true";
-    "compact-hash-check-enabled", "false", "the same as --feature-gates CompactHashCheck=true";
-    "watch-progress-notify-interval", "10m", "time between two notifications of watchers that ask for progress";
-    "max-txn-ops", "128", "operations in one transaction";
-    "max-request-bytes", "1572864", "bytes in one request, at most 32 MiB";
-    "log-level", "info", "debug, info, warn or error; panic and fatal count as error";
-    "log-format", "json", "json, or console for people";
-    "warning-unary-request-duration", "300ms", "time after which a call is worth a log line";
-    "metrics", "basic", "basic, or extensive to count how long calls take, too";
-    "listen-client-http-urls", "", "more URLs to listen on for clients";
-    "listen-metrics-urls", "", "URLs to listen on for probes alone";
-    "cert-file", "", "certificates of this server for clients, in PEM; its own first";
-    "key-file", "", "the key of the first one";
-    "trusted-ca-file", "", "who signs clients' certificates; with it, each client has to have one";
-    "client-cert-auth", "false", "whether the common name in a client's certificate is its user";
-    "client-crl-file", "", "list of certificates that do not count any more";
-    "client-cert-allowed-hostname", "", "names, with commas between, of which a client's certificate has to have one";
-    "client-cert-allowed-cn", "", "common names, with commas between, of which a client's certificate has to have one";
-    "auto-tls", "false", "whether this member makes a certificate for clients itself, which proves nothing";
-    "peer-cert-file", "", "certificates of this member for the others, in PEM; its own first";
-    "peer-key-file", "", "the key of the first one";
-    "peer-client-cert-file", "", "certificates that it shows when it dials, if they are others";
-    "peer-client-key-file", "", "the key of the first one";
-    "peer-trusted-ca-file", "", "who signs members' certificates; with it, each member has to have one";
-    "peer-client-cert-auth", "false", "whether each member has to have a certificate; needs the authorities";
-    "peer-crl-file", "", "list of members' certificates that do not count any more";
-    "peer-cert-allowed-cn", "", "common names, with commas between, of which a member's certificate has to have one";
-    "peer-cert-allowed-hostname", "", "names, with commas between, of which a member's certificate has to have one";
-    "peer-skip-client-san-verification", "false", "whether a member may come from where its certificate does not say";
-    "peer-auto-tls", "false", "whether this member makes a certificate for members itself, and takes any";
-    "self-signed-cert-validity", "1", "years for which such a certificate counts";
-    "cipher-suites", "", "cipher suites of TLS 1.2 by Go's names, with commas between; by default all that are there";
-    "tls-min-version", "TLS1.2", "TLS1.2 or TLS1.3";
-    "tls-max-version", "", "TLS1.2 or TLS1.3; by default the newest";
-    "auth-token", "simple", "simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m with one key or both";
-    "auth-token-ttl", "300", "seconds for which a simple token counts after its last use";
-    "bcrypt-cost", "10", "how dear it is to try a password, from 4 to 31; each step doubles it";
-    "record", "", "folder in which to record all that the member takes and does, for detcd-replay";
-    "record-max-bytes", "1073741824", "bytes that the recording may take; then its oldest stretch goes";
-    "record-public-key", "", "PEM file with the X25519 key to which the recording is encrypted";
-    "enable-grpc-gateway", "true", "whether clients may call with JSON over HTTP";
-    "cors", "*", "web pages that may read answers, as http://host:port with commas between; * for all";
-    "host-whitelist", "*", "hosts by which clients may call this member over HTTP, with commas between; * for all";
-    "max-concurrent-streams", "16384", "calls and streams that one connection may have open, at most 16384";
-    "grpc-keepalive-min-time", "5s", "time between two pings of a client; one that asks more often has to go";
-    "grpc-keepalive-interval", "2h", "silence after which a client is asked for a sign of life; 0s for never";
-    "grpc-keepalive-timeout", "20s", "time to give it";
+    "config-file", "",
+        "Path to a YAML file that maps flag names to values. If set, all other flags and environment variables are \
+         ignored";
+    "name", "default", "Human-readable name for this member";
+    "data-dir", "${name}.etcd", "Path to the data directory";
+    "listen-peer-urls", "http://localhost:2380", "Comma-separated list of URLs to listen on for peer traffic";
+    "listen-client-urls", "http://localhost:2379",
+        "Comma-separated list of URLs to listen on for client gRPC and HTTP traffic";
+    "listen-client-http-urls", "",
+        "Additional client URLs to listen on. Unlike in etcd, they serve gRPC as well as HTTP";
+    "heartbeat-interval", "100", "Time (in milliseconds) between leader heartbeats";
+    "election-timeout", "1000",
+        "Time (in milliseconds) a follower waits without hearing from the leader before it starts an election. Must \
+         be at least 5 heartbeat intervals";
+    "snapshot-count", "10000", "Number of applied entries that triggers a checkpoint (a snapshot of the store on disk)";
+    "snapshot-catchup-entries", "5000",
+        "Number of Raft log entries to keep after a checkpoint, so that slow followers can catch up without a \
+         snapshot";
+    "quota-backend-bytes", "0",
+        "Raise the NOSPACE alarm when the store's size (dbSize) exceeds this many bytes. 0 means 2 GiB; a negative \
+         value disables the quota";
+
+    "initial-advertise-peer-urls", "http://localhost:2380",
+        "Comma-separated list of this member's peer URLs to advertise to the rest of the cluster";
+    "advertise-client-urls", "http://localhost:2379",
+        "Comma-separated list of this member's client URLs to advertise to clients";
+    "initial-cluster", "",
+        "Initial cluster configuration, as comma-separated name=url pairs. Used only when the data directory is \
+         empty. Defaults to this member alone";
+    "initial-cluster-state", "new",
+        "'new' to bootstrap a cluster, or 'existing' to join the running cluster listed in --initial-cluster";
+    "initial-cluster-token", "etcd-cluster",
+        "Token used at bootstrap to give distinct IDs to clusters whose members have the same URLs";
+    "force-new-cluster", "false",
+        "Force a new one-member cluster from this member's data, after the other members are permanently lost. Takes \
+         effect once, until the member is started without it";
+    "auto-promote-learner", "false",
+        "If this member is a learner, request its promotion to voter once it has caught up";
+    "max-learners", "1", "Maximum number of learners in the cluster";
+    "strict-reconfig-check", "true", "Reject membership changes that could cause quorum loss";
+
+    "max-txn-ops", "128", "Maximum number of operations in a transaction";
+    "max-request-bytes", "1572864", "Maximum client request size in bytes, at most 32 MiB";
+    "max-concurrent-streams", "16384",
+        "Maximum number of concurrent gRPC streams per client connection. Values above 16384 are treated as 16384";
+    "grpc-keepalive-min-time", "5s",
+        "Minimum interval between a client's keepalive pings. Clients that ping more often are disconnected";
+    "grpc-keepalive-interval", "2h",
+        "Idle time after which the server pings a client to check that the connection is alive. 0s disables pings";
+    "grpc-keepalive-timeout", "20s", "How long to wait for a reply to a keepalive ping before closing the connection";
+    "watch-progress-notify-interval", "10m", "Interval between progress notifications to watchers that request them";
+    "enable-grpc-gateway", "true", "Enable the JSON-over-HTTP gateway to the gRPC API";
+
+    "auto-compaction-mode", "periodic",
+        "How to interpret --auto-compaction-retention: 'periodic' (by time) or 'revision' (by number of revisions)";
+    "auto-compaction-retention", "0",
+        "MVCC history that auto-compaction keeps: hours or a duration such as 30m in periodic mode, a number of \
+         revisions in revision mode. 0 disables auto-compaction";
+    "compaction-batch-limit", "1000", "Maximum number of key versions examined in each compaction batch, at most 10000";
+    "compaction-sleep-interval", "10ms", "Pause between compaction batches";
+    "corrupt-check-time", "0s",
+        "Interval between corruption checks, which compare a hash of all data across members. 0s disables them";
+    "compact-hash-check-time", "1m",
+        "Interval between comparisons of the members' compaction hashes. Requires the CompactHashCheck feature gate";
+    "feature-gates", "",
+        "Comma-separated NAME=true or NAME=false pairs. InitialCorruptCheck compares data with the peers before \
+         serving clients, CompactHashCheck compares compaction hashes periodically, and AllAlpha enables both. etcd's \
+         other gates are accepted and ignored";
+    "initial-corrupt-check", "false",
+        "Compare this member's data with its peers before serving clients. Equivalent to --feature-gates \
+         InitialCorruptCheck=true";
+    "compact-hash-check-enabled", "false",
+        "Periodically compare the members' compaction hashes. Equivalent to --feature-gates CompactHashCheck=true";
+
+    "cert-file", "", "Path to the PEM certificate chain presented to clients, leaf certificate first";
+    "key-file", "", "Path to the private key for --cert-file";
+    "trusted-ca-file", "",
+        "Path to the CA certificates for verifying clients. If set, every TLS client must present a certificate \
+         signed by one of them";
+    "client-cert-auth", "false",
+        "Authenticate a TLS client as the user named by its certificate's Common Name. Requires --trusted-ca-file";
+    "client-crl-file", "", "Path to the certificate revocation list for client certificates";
+    "client-cert-allowed-hostname", "",
+        "Comma-separated list of host names or IP addresses. A client's certificate must be valid for one of them";
+    "client-cert-allowed-cn", "", "Comma-separated list of Common Names allowed in client certificates";
+    "auto-tls", "false",
+        "Use a generated self-signed certificate for client TLS. This encrypts traffic but does not authenticate the \
+         server";
+    "cors", "*", "Comma-separated list of origins (http://host:port) allowed by CORS. '*' allows all";
+    "host-whitelist", "*",
+        "Comma-separated list of host names accepted in the Host header of HTTP requests. '*' allows all";
+
+    "peer-cert-file", "", "Path to the PEM certificate chain presented to peers, leaf certificate first";
+    "peer-key-file", "", "Path to the private key for --peer-cert-file";
+    "peer-client-cert-file", "",
+        "Path to the PEM certificate chain presented on outgoing peer connections. Defaults to --peer-cert-file";
+    "peer-client-key-file", "", "Path to the private key for --peer-client-cert-file";
+    "peer-trusted-ca-file", "",
+        "Path to the CA certificates for verifying peers. If set, every peer must present a certificate signed by one \
+         of them";
+    "peer-client-cert-auth", "false",
+        "Require a valid client certificate on incoming peer connections. Requires --peer-trusted-ca-file";
+    "peer-crl-file", "", "Path to the certificate revocation list for peer certificates";
+    "peer-cert-allowed-cn", "", "Comma-separated list of Common Names allowed in peer certificates";
+    "peer-cert-allowed-hostname", "",
+        "Comma-separated list of host names or IP addresses. A peer's certificate must be valid for one of them";
+    "peer-skip-client-san-verification", "false",
+        "Do not check that a peer connects from an address listed in its certificate's SAN field";
+    "peer-auto-tls", "false",
+        "Use a generated self-signed certificate for peer TLS, and accept any peer certificate unless \
+         --peer-trusted-ca-file is set";
+
+    "self-signed-cert-validity", "1",
+        "Validity period (in years) of the certificates generated by --auto-tls and --peer-auto-tls";
+    "cipher-suites", "",
+        "Comma-separated list of TLS 1.2 cipher suites, by their Go names. Defaults to all supported suites";
+    "tls-min-version", "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3";
+    "tls-max-version", "", "Maximum TLS version: TLS1.2 or TLS1.3. Defaults to the newest";
+
+    "auth-token", "simple",
+        "Auth token type: 'simple', or 'jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m' with one or both \
+         keys";
+    "auth-token-ttl", "300", "Time (in seconds) after its last use at which a simple token expires";
+    "bcrypt-cost", "10",
+        "Cost factor of bcrypt for hashing passwords, from 4 to 31. Each increment doubles the hashing time";
+
+    "log-level", "info", "Log level: debug, info, warn or error. 'panic' and 'fatal' are treated as error";
+    "log-format", "json", "Log format: 'json', or 'console' for plain text";
+    "warning-unary-request-duration", "300ms", "Log a warning when a unary request takes longer than this";
+    "metrics", "basic", "Level of detail of the metrics: 'basic', or 'extensive' to add gRPC latency histograms";
+    "listen-metrics-urls", "",
+        "Comma-separated list of additional URLs that serve only /metrics, /version and the health endpoints";
+
+    "record", "",
+        "Directory in which to record every input of this member and a summary of its outputs, for debugging with \
+         detcd-replay";
+    "record-max-bytes", "1073741824",
+        "Maximum size of the recording in bytes. When it is reached, the oldest segment is deleted";
+    "record-public-key", "", "Path to a PEM X25519 public key with which to encrypt the recording";
 }
+
+// The headings in `--help`, each with the first flag of its section.
+const SECTIONS: [(&str, &str); 10] = [
+    ("config-file", "Member"),
+    ("initial-advertise-peer-urls", "Clustering"),
+    ("max-txn-ops", "Client requests"),
+    ("auto-compaction-mode", "Compaction and corruption checks"),
+    ("cert-file", "Client security"),
+    ("peer-cert-file", "Peer security"),
+    ("self-signed-cert-validity", "TLS"),
+    ("auth-token", "Auth"),
+    ("log-level", "Logging and monitoring"),
+    ("record", "Flight recorder"),
+];
 
 /// Flags that are either on or off, and may stand without a value.
 const SWITCHES: [&str; 11] = [
@@ -156,10 +236,10 @@ pub enum Command {
 #[non_exhaustive]
 pub enum FlagsError {
     /// There is no such flag.
-    #[error("unknown flag --{0}; detcd --help lists the flags")]
+    #[error("unknown flag --{0}; see detcd --help")]
     Unknown(String),
     /// Something is no flag at all.
-    #[error("{0:?} is not a flag; detcd --help lists the flags")]
+    #[error("{0:?} is not a flag; see detcd --help")]
     NotAFlag(String),
     /// A flag stands at the end without its value.
     #[error("--{name} needs a value: {about}")]
@@ -170,16 +250,16 @@ pub enum FlagsError {
         about: &'static str,
     },
     /// `detcd restore` without a file.
-    #[error("restore needs a backup: detcd restore FILE --data-dir DIR")]
+    #[error("restore needs a backup file; usage: detcd restore FILE --data-dir DIR")]
     NoBackup,
     /// `detcd verify` without a directory.
-    #[error("verify needs the data directory of a stopped member: detcd verify DIR")]
+    #[error("verify needs the data directory of a stopped member; usage: detcd verify DIR")]
     NoDirectory,
     /// `--write-out yaml`.
-    #[error("--write-out takes simple or json, not {0:?}")]
+    #[error("--write-out must be simple or json, got {0:?}")]
     NotAFormat(String),
     /// A number that is none.
-    #[error("--{name} takes a whole number, not {value:?}")]
+    #[error("--{name} must be a non-negative integer, got {value:?}")]
     NotANumber {
         /// The flag.
         name: &'static str,
@@ -187,7 +267,7 @@ pub enum FlagsError {
         value: String,
     },
     /// A time that is none.
-    #[error("--{name} takes a time like 1m30s, not {value:?}")]
+    #[error("--{name} must be a duration such as 1m30s, got {value:?}")]
     NotATime {
         /// The flag.
         name: &'static str,
@@ -195,7 +275,7 @@ pub enum FlagsError {
         value: String,
     },
     /// `detcd gateway --endpoints nonsense`.
-    #[error("--{name} takes host:port, not {value:?}")]
+    #[error("--{name} must be host:port, got {value:?}")]
     NotAnAddress {
         /// The flag.
         name: &'static str,
@@ -203,7 +283,7 @@ pub enum FlagsError {
         value: String,
     },
     /// `--version=maybe`.
-    #[error("--{name} takes true or false, not {value:?}")]
+    #[error("--{name} must be true or false, got {value:?}")]
     NotABoolean {
         /// The flag.
         name: &'static str,
@@ -320,7 +400,7 @@ fn known(name: &str) -> Option<(&'static str, &'static str, bool)> {
     if let Some(flag) = FLAGS.iter().find(|flag| flag.name == name) {
         return Some((flag.name, flag.about, SWITCHES.contains(&flag.name)));
     }
-    etcd_flags::find(name).map(|flag| (flag.name, "as in etcd", flag.is_switch))
+    etcd_flags::find(name).map(|flag| (flag.name, "see etcd --help", flag.is_switch))
 }
 
 /// The name of a flag, and its value if that stands in the same argument.
@@ -347,9 +427,9 @@ fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsE
         let mut value_of =
             |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
         match name {
-            "save" => asked.save = Some(value_of("save", "the file for a backup")?.into()),
+            "save" => asked.save = Some(value_of("save", "Path of the backup file to write")?.into()),
             "write-out" | "w" => {
-                let format = value_of("write-out", "simple or json")?;
+                let format = value_of("write-out", "Output format: simple or json")?;
                 asked.as_json = match format.as_str() {
                     "json" => true,
                     "simple" => false,
@@ -372,15 +452,15 @@ fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, Flags
             |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
         match name {
             "endpoints" => {
-                let about = "members, as host:port with commas between";
+                let about = "Comma-separated list of member endpoints (host:port)";
                 asked.endpoints = addresses("endpoints", &value_of("endpoints", about)?)?;
             }
             "listen-addr" => {
-                let value = value_of("listen-addr", "an address to listen on, as host:port")?;
+                let value = value_of("listen-addr", "Address to listen on (host:port)")?;
                 asked.listen = addresses("listen-addr", &value)?.swap_remove(0);
             }
             "retry-delay" => {
-                let value = value_of("retry-delay", "a time like 1m0s")?;
+                let value = value_of("retry-delay", "Duration, such as 1m0s")?;
                 asked.retry_delay =
                     durations::parse(&value).ok_or(FlagsError::NotATime { name: "retry-delay", value })?;
             }
@@ -414,7 +494,7 @@ impl Restore {
             "skip-hash-check" => self.skip_hash_check = boolean("skip-hash-check", value.clone())?,
             "mark-compacted" => self.revisions.mark_compacted = boolean("mark-compacted", value.clone())?,
             "bump-revision" => {
-                let (name, about) = ("bump-revision", "by how much revisions go on higher");
+                let (name, about) = ("bump-revision", "Amount to add to the restored revision");
                 let value = value.clone().or_else(|| rest.next()).ok_or(FlagsError::MissingValue { name, about })?;
                 let number = value.parse().ok().filter(|number| *number >= 0);
                 self.revisions.bump = number.ok_or(FlagsError::NotANumber { name, value })?;
@@ -457,50 +537,67 @@ pub fn switch(value: &str) -> Option<bool> {
 }
 
 /// What `--help` says of the other commands.
-const OTHERS: &str = "detcd restore FILE|DIR [flags]
-    Make a data directory from a backup, detcd's or etcd's, or from the data directory of a stopped etcd, with --name,
-    --data-dir and the --initial-... flags.
-  --skip-hash-check
-      Take a file without a checksum: the database of an etcd without its log.
+const SUBCOMMANDS: &str = "Flags of detcd restore (it also takes --name, --data-dir and the --initial-* flags):
+  --skip-hash-check 'false'
+    Do not verify the backup's checksum. Required for a db file copied from an etcd data directory.
   --bump-revision '0'
-      By how much revisions go on higher, so that clients who have seen later ones notice.
-  --mark-compacted
-      Compact all that is before, so that watchers begin anew.
+    Amount to add to the restored revision, so that revisions do not go backwards for existing clients.
+  --mark-compacted 'false'
+    Mark all earlier revisions as compacted, so that watchers get a compaction error and resynchronize.
 
-detcd verify DIR [flags]
-    Say what the data directory of a stopped member holds, and change nothing there. The exit status is 0 if it is
-    whole.
-  --save FILE
-      Write a backup of the newest state that can be made from it, also if it is damaged.
+Flags of detcd verify:
+  --save ''
+    Write a backup of the newest recoverable state to this file, even if the data directory is damaged.
   -w, --write-out 'simple'
-      simple or json.
+    Output format: simple or json.
 
-detcd gateway start [flags]
-    Be one address for many members.
+Flags of detcd gateway start:
   --endpoints '127.0.0.1:2379'
-      The members, with commas between.
+    Comma-separated list of member endpoints (host:port) to forward connections to.
   --listen-addr '127.0.0.1:23790'
-      Where clients reach them.
+    Address to listen on for client connections.
   --retry-delay '1m0s'
-      Time after which a member that could not be reached is tried again.
+    How long to avoid an unreachable endpoint before trying it again.
+";
 
+// The start of `--help`.
+const USAGE: &str = "Usage:
+
+  detcd [flags]
+    Start a cluster member. Every flag can also be set in the environment: ETCD_NAME, ETCD_DATA_DIR and so on.
+
+  detcd restore FILE|DIR [flags]
+    Create a data directory from a backup (etcdctl snapshot save) of detcd or etcd, or from a stopped etcd's data.
+
+  detcd verify DIR [flags]
+    Check the data directory of a stopped member without modifying it. Exits with status 0 if it is undamaged.
+
+  detcd gateway start [flags]
+    Run a TCP proxy that spreads client connections over the members.
+
+  detcd --version
+    Print the version and exit.
+
+  detcd -h | --help
+    Print this help and exit.
 ";
 
 /// The text of `--help`.
 pub fn help() -> String {
-    let mut text = String::from("detcd [flags]\n    Run one member of a cluster.\n\nFlags:\n");
+    let mut text = String::from(USAGE);
     for flag in FLAGS {
-        text.push_str(&format!("  --{} '{}'\n      {}.\n", flag.name, flag.default, flag.about));
+        if let Some((_, heading)) = SECTIONS.iter().find(|(first, _)| *first == flag.name) {
+            text.push_str(&format!("\n{heading}:\n"));
+        }
+        text.push_str(&format!("  --{} '{}'\n    {}.\n", flag.name, flag.default, flag.about));
     }
-    text.push_str("  --version\n      Print the version and exit.\n\n");
-    text.push_str("etcd's other flags are taken, and the log says what is not done. These end the start instead:\n");
+    text.push_str("\nOther etcd flags are accepted and ignored with a warning. Setting any of these is an error:\n");
     let vital: Vec<&str> = etcd_flags::all().filter(|flag| flag.is_vital).map(|flag| flag.name).collect();
     for line in vital.chunks(4) {
         text.push_str(&format!("  --{}\n", line.join(", --")));
     }
     text.push('\n');
-    text.push_str(OTHERS);
-    text.push_str("Each flag is also read from the environment, as ETCD_NAME, ETCD_DATA_DIR and so on.\n");
+    text.push_str(SUBCOMMANDS);
     text
 }
 

@@ -281,21 +281,21 @@ fn either(given: &Given, name: &'static str, [first, second]: [&str; 2]) -> Resu
     match text(given, name) {
         value if value == first => Ok(false),
         value if value == second => Ok(true),
-        other => Err(wrong(name, format!("takes {first} or {second}, not {other:?}"))),
+        other => Err(wrong(name, format!("must be {first} or {second}, got {other:?}"))),
     }
 }
 
 fn switch(given: &Given, name: &'static str) -> Result<bool, ConfigError> {
     let value = text(given, name);
-    flags::switch(value).ok_or_else(|| wrong(name, format!("takes true or false, not {value:?}")))
+    flags::switch(value).ok_or_else(|| wrong(name, format!("must be true or false, got {value:?}")))
 }
 
 fn number(given: &Given, name: &'static str, min: u64, max: u64) -> Result<u64, ConfigError> {
     let value = text(given, name);
     match value.parse() {
         Ok(number) if (min..=max).contains(&number) => Ok(number),
-        _ if max == u64::MAX => Err(wrong(name, format!("takes a whole number from {min} on, not {value:?}"))),
-        _ => Err(wrong(name, format!("takes a whole number from {min} to {max}, not {value:?}"))),
+        _ if max == u64::MAX => Err(wrong(name, format!("must be an integer of at least {min}, got {value:?}"))),
+        _ => Err(wrong(name, format!("must be an integer from {min} to {max}, got {value:?}"))),
     }
 }
 
@@ -306,13 +306,14 @@ fn quota(given: &Given) -> Result<i64, ConfigError> {
     match value.parse() {
         Ok(0) => Ok(quota::DEFAULT_BYTES),
         Ok(bytes) => Ok(bytes),
-        Err(_) => Err(wrong(FLAG, format!("takes a whole number of bytes, not {value:?}"))),
+        Err(_) => Err(wrong(FLAG, format!("must be an integer number of bytes, got {value:?}"))),
     }
 }
 
 fn duration(given: &Given, flag: &'static str) -> Result<Duration, ConfigError> {
     let value = text(given, flag);
-    durations::parse(value).ok_or_else(|| wrong(flag, format!("takes a time like 10ms or 1h30m, not {value:?}")))
+    durations::parse(value)
+        .ok_or_else(|| wrong(flag, format!("must be a duration such as 10ms or 1h30m, got {value:?}")))
 }
 
 /// The features that `--feature-gates` knows. The first two are off unless it says otherwise; the others are etcd's,
@@ -341,7 +342,7 @@ fn gate(given: &Given, name: &str) -> Result<bool, ConfigError> {
     for setting in text(given, FLAG).split(',').map(str::trim).filter(|setting| !setting.is_empty()) {
         let known = setting.split_once('=').filter(|(gate, _)| GATES.contains(gate));
         let read = known.and_then(|(gate, value)| Some((gate, flags::switch(value)?)));
-        let what = || format!("takes name=true or name=false of {}, not {setting:?}", GATES.join(", "));
+        let what = || format!("must be NAME=true or NAME=false, got {setting:?}; known gates: {}", GATES.join(", "));
         let (gate, value) = read.ok_or_else(|| wrong(FLAG, what()))?;
         match gate {
             "AllAlpha" => all_are = value,
@@ -357,7 +358,7 @@ fn compaction_check(given: &Given) -> Result<Option<Duration>, ConfigError> {
     const FLAG: &str = "compact-hash-check-time";
     let time = duration(given, FLAG)?;
     if time.is_zero() {
-        return Err(wrong(FLAG, "takes a time that is longer than 0"));
+        return Err(wrong(FLAG, "must be greater than 0"));
     }
     let is_on = gate(given, COMPACT_HASH_CHECK)? || switch(given, "compact-hash-check-enabled")?;
     Ok(is_on.then_some(time))
@@ -375,7 +376,7 @@ fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
                 Some(period) if period >= PERIOD_MIN => Ok(AutoCompaction::Periodic(period)),
                 _ => {
                     let what =
-                        format!("takes hours, or a time like 30m from 1s on, with --{MODE}=periodic, not {value:?}");
+                        format!("must be hours or a duration of at least 1s with --{MODE}=periodic, got {value:?}");
                     Err(wrong(RETENTION, what))
                 }
             }
@@ -383,9 +384,9 @@ fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
         "revision" => match value.parse::<i64>() {
             Ok(0) => Ok(AutoCompaction::Off),
             Ok(kept) if kept > 0 => Ok(AutoCompaction::Revisions { kept, every: REVISIONS_EVERY }),
-            _ => Err(wrong(RETENTION, format!("takes a number of revisions with --{MODE}=revision, not {value:?}"))),
+            _ => Err(wrong(RETENTION, format!("must be a number of revisions with --{MODE}=revision, got {value:?}"))),
         },
-        other => Err(wrong(MODE, format!("takes periodic or revision, not {other:?}"))),
+        other => Err(wrong(MODE, format!("must be periodic or revision, got {other:?}"))),
     }
 }
 
@@ -393,7 +394,7 @@ fn record(given: &Given) -> Result<Option<RecordConfig>, ConfigError> {
     let path = |flag| given.get(flag).filter(|path| !path.is_empty()).map(PathBuf::from);
     let (key, bytes_max) = (path("record-public-key"), number(given, "record-max-bytes", 1 << 20, u64::MAX)?);
     match (path("record"), ["record-max-bytes", "record-public-key"].into_iter().find(|flag| path(flag).is_some())) {
-        (None, Some(flag)) => Err(wrong(flag, "takes effect with --record, which names the folder")),
+        (None, Some(flag)) => Err(wrong(flag, "requires --record")),
         (folder, _) => Ok(folder.map(|folder| RecordConfig { folder, bytes_max, key })),
     }
 }
@@ -425,17 +426,16 @@ fn log_level(given: &Given) -> Result<tracing::Level, ConfigError> {
         "info" => tracing::Level::INFO,
         "warn" => tracing::Level::WARN,
         "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
-        other => return Err(wrong("log-level", format!("takes debug, info, warn or error, not {other:?}"))),
+        other => return Err(wrong("log-level", format!("must be debug, info, warn or error, got {other:?}"))),
     })
 }
 
 fn manners(given: &Given) -> Result<Manners, ConfigError> {
     const STREAMS: &str = "max-concurrent-streams";
-    let streams: u64 = text(given, STREAMS)
-        .parse()
-        .ok()
-        .filter(|streams| *streams > 0)
-        .ok_or_else(|| wrong(STREAMS, format!("takes a whole number from 1 on, not {:?}", text(given, STREAMS))))?;
+    let streams: u64 =
+        text(given, STREAMS).parse().ok().filter(|streams| *streams > 0).ok_or_else(|| {
+            wrong(STREAMS, format!("must be an integer of at least 1, got {:?}", text(given, STREAMS)))
+        })?;
     Ok(Manners {
         streams_max: usize_of(streams.min(STREAMS_MAX as u64)),
         ping_pause_min: duration(given, "grpc-keepalive-min-time")?,
@@ -450,7 +450,7 @@ fn timing(given: &Given) -> Result<(Duration, Duration), ConfigError> {
     let least_ms = HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms;
     if election_ms < least_ms {
         let what = format!(
-            "takes at least 5 times --heartbeat-interval ({heartbeat_ms} ms), so {least_ms} ms, not {election_ms} ms"
+            "must be at least 5 times --heartbeat-interval ({heartbeat_ms} ms), i.e. {least_ms} ms, got {election_ms} ms"
         );
         return Err(wrong("election-timeout", what));
     }
@@ -461,10 +461,10 @@ fn timing(given: &Given) -> Result<(Duration, Duration), ConfigError> {
 fn founders(given: &Given, name: &str, advertised: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
     let founders = initial_cluster(given, name, advertised)?;
     let Some((_, own)) = founders.iter().find(|(founder, _)| founder == name) else {
-        return Err(wrong("initial-cluster", format!("must name this member, {name:?}, as --name gives it")));
+        return Err(wrong("initial-cluster", format!("must include this member, {name:?} (the value of --name)")));
     };
     if own != advertised {
-        let what = format!("is {}, but --initial-cluster says {} of {name:?}", list(advertised), list(own));
+        let what = format!("is {}, but --initial-cluster lists {} for {name:?}", list(advertised), list(own));
         return Err(wrong("initial-advertise-peer-urls", what));
     }
     Ok(founders)
@@ -478,11 +478,11 @@ fn initial_cluster(given: &Given, own: &str, own_urls: &[Url]) -> Result<Vec<(St
     let mut members: Vec<(String, Vec<Url>)> = Vec::new();
     for part in value.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-            return Err(wrong(FLAG, format!("takes name=url with commas between, not {part:?}")));
+            return Err(wrong(FLAG, format!("must be a comma-separated list of name=url, got {part:?}")));
         };
         let url = Url::parse(url).map_err(|error| wrong(FLAG, error))?;
         if members.iter().any(|(_, urls)| urls.contains(&url)) {
-            return Err(wrong(FLAG, format!("has {url} twice")));
+            return Err(wrong(FLAG, format!("contains duplicate URL {url}")));
         }
         match members.iter_mut().find(|(known, _)| known == name) {
             Some((_, urls)) => urls.push(url),

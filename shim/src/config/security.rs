@@ -66,13 +66,13 @@ impl Side {
         let own = |name: &str| Named { flag: self.auto, path: data_dir.join(self.folder).join(name) };
         let shown = shown.or_else(|| makes_its_own.then(|| Pair { certificate: own("cert.pem"), key: own("key.pem") }));
         if shown.is_none() && !hosts.is_empty() {
-            return Err(wrong(self.pair[0], format!("is needed for TLS; --{} does without", self.auto)));
+            return Err(wrong(self.pair[0], format!("is required for TLS URLs, unless --{} is set", self.auto)));
         }
         let (hostnames, common_names) = (names(given, self.hostnames), names(given, self.common_names));
         let authorities = file(given, self.authorities);
         let is_choosy = switch(given, self.wants_certificates)? || !hostnames.is_empty() || !common_names.is_empty();
         if is_choosy && authorities.is_none() && !hosts.is_empty() {
-            return Err(wrong(self.authorities, "is needed to know whose certificates count"));
+            return Err(wrong(self.authorities, "is required to verify the certificates of incoming connections"));
         }
         let versions = Versions::between(text(given, "tls-min-version"), text(given, "tls-max-version"));
         let years = u32_of(number(given, "self-signed-cert-validity", 1, 1_000)?);
@@ -87,7 +87,7 @@ impl Side {
             checks_origin: false,
             suites: Suites::parse(text(given, "cipher-suites")).map_err(|error| wrong("cipher-suites", error))?,
             versions: versions
-                .ok_or_else(|| wrong("tls-min-version", "takes TLS1.2 or TLS1.3, not above the other"))?,
+                .ok_or_else(|| wrong("tls-min-version", "must be TLS1.2 or TLS1.3 and not exceed --tls-max-version"))?,
             made_for: makes_its_own.then_some((hosts, years)),
         })
     }
@@ -100,8 +100,8 @@ fn file(given: &Given, flag: &'static str) -> Option<Named> {
 fn pair(given: &Given, flags @ [certificate, key]: [&'static str; 2]) -> Result<Option<Pair>, ConfigError> {
     match flags.map(|flag| file(given, flag)) {
         [Some(certificate), Some(key)] => Ok(Some(Pair { certificate, key })),
-        [Some(_), None] => Err(wrong(key, format!("is needed for TLS with --{certificate}"))),
-        [None, Some(_)] => Err(wrong(certificate, format!("is needed for TLS with --{key}"))),
+        [Some(_), None] => Err(wrong(key, format!("is required for TLS with --{certificate}"))),
+        [None, Some(_)] => Err(wrong(certificate, format!("is required for TLS with --{key}"))),
         [None, None] => Ok(None),
     }
 }
@@ -113,7 +113,7 @@ pub(super) fn users(given: &Given) -> Result<UsersConfig, ConfigError> {
     let jwt = match value.split_once(',').unwrap_or((value, "")) {
         ("simple" | "", "") => None,
         ("jwt", options) => Some(JwtConfig::parse(options).map_err(|what| wrong(FLAG, what))?),
-        _ => return Err(wrong(FLAG, "takes simple, or jwt with its options")),
+        _ => return Err(wrong(FLAG, "must be simple, or jwt followed by its options")),
     };
     let bcrypt_cost = u32_of(number(given, "bcrypt-cost", 0, u32::MAX.into())?);
     Ok(UsersConfig { jwt, bcrypt_cost, by_certificate: switch(given, CLIENTS.wants_certificates)? })

@@ -88,12 +88,10 @@ fn gates_are_off_until_they_are_named_and_only_those_that_exist_can_be() {
     );
     for wrong in ["Other=true", "CompactHashCheck", "CompactHashCheck=perhaps"] {
         let text = refusal(&format!("--feature-gates={wrong}"));
-        assert!(text.starts_with("--feature-gates: takes name=true or name=false of CompactHashCheck, "), "{text}");
+        assert!(text.starts_with("--feature-gates: must be NAME=true or NAME=false, got "), "{text}");
+        assert!(text.contains("; known gates: CompactHashCheck, "), "{text}");
     }
-    assert_eq!(
-        refusal("--compact-hash-check-time=0s"),
-        "--compact-hash-check-time: takes a time that is longer than 0"
-    );
+    assert_eq!(refusal("--compact-hash-check-time=0s"), "--compact-hash-check-time: must be greater than 0");
 }
 
 #[test]
@@ -121,37 +119,40 @@ fn quota_and_retention_read_as_in_etcd() {
 #[test]
 fn a_bad_value_gives_one_line_that_names_the_flag_and_what_it_takes() {
     let table = [
-        ("--election-timeout 499", "--election-timeout: takes at least 5 times --heartbeat-interval (100 ms)"),
-        ("--election-timeout 50001", "--election-timeout: takes a whole number from 1 to 50000, not \"50001\""),
-        ("--heartbeat-interval 0", "--heartbeat-interval: takes a whole number from 1"),
-        ("--heartbeat-interval soon", "--heartbeat-interval: takes a whole number from 1"),
-        ("--snapshot-count -1", "--snapshot-count: takes a whole number from 1 on, not \"-1\""),
-        ("--max-txn-ops 0", "--max-txn-ops: takes a whole number"),
+        ("--election-timeout 499", "--election-timeout: must be at least 5 times --heartbeat-interval (100 ms)"),
+        ("--election-timeout 50001", "--election-timeout: must be an integer from 1 to 50000, got \"50001\""),
+        ("--heartbeat-interval 0", "--heartbeat-interval: must be an integer from 1"),
+        ("--heartbeat-interval soon", "--heartbeat-interval: must be an integer from 1"),
+        ("--snapshot-count -1", "--snapshot-count: must be an integer of at least 1, got \"-1\""),
+        ("--max-txn-ops 0", "--max-txn-ops: must be an integer"),
         (
             "--max-request-bytes 33554433",
-            "--max-request-bytes: takes a whole number from 1 to 33554432, not \"33554433\"",
+            "--max-request-bytes: must be an integer from 1 to 33554432, got \"33554433\"",
         ),
-        ("--quota-backend-bytes 2G", "--quota-backend-bytes: takes a whole number of bytes, not \"2G\""),
-        ("--auto-compaction-mode daily", "--auto-compaction-mode: takes periodic or revision, not \"daily\""),
+        ("--quota-backend-bytes 2G", "--quota-backend-bytes: must be an integer number of bytes, got \"2G\""),
+        ("--auto-compaction-mode daily", "--auto-compaction-mode: must be periodic or revision, got \"daily\""),
         (
             "--auto-compaction-retention 1d",
-            "--auto-compaction-retention: takes hours, or a time like 30m from 1s on, with --auto-compaction-mode",
+            "--auto-compaction-retention: must be hours or a duration of at least 1s with --auto-compaction-mode",
         ),
-        ("--auto-compaction-retention 10ms", "--auto-compaction-retention: takes hours, or a time like 30m from 1s on"),
+        ("--auto-compaction-retention 10ms", "--auto-compaction-retention: must be hours or a duration of at least 1s"),
         (
             "--auto-compaction-mode revision --auto-compaction-retention 1h",
-            "--auto-compaction-retention: takes a number of revisions with --auto-compaction-mode=revision, not \"1h\"",
+            "--auto-compaction-retention: must be a number of revisions with --auto-compaction-mode=revision, got \"1h\"",
         ),
-        ("--compaction-batch-limit 0", "--compaction-batch-limit: takes a whole number from 1 to 10000, not \"0\""),
-        ("--compaction-sleep-interval 10", "--compaction-sleep-interval: takes a time like 10ms or 1h30m, not \"10\""),
-        ("--log-level loud", "--log-level: takes debug, info, warn or error, not \"loud\""),
-        ("--initial-cluster-state old", "--initial-cluster-state: takes new or existing, not \"old\""),
-        ("--listen-peer-urls https://localhost:1", "--peer-cert-file: is needed for TLS"),
+        ("--compaction-batch-limit 0", "--compaction-batch-limit: must be an integer from 1 to 10000, got \"0\""),
+        (
+            "--compaction-sleep-interval 10",
+            "--compaction-sleep-interval: must be a duration such as 10ms or 1h30m, got \"10\"",
+        ),
+        ("--log-level loud", "--log-level: must be debug, info, warn or error, got \"loud\""),
+        ("--initial-cluster-state old", "--initial-cluster-state: must be new or existing, got \"old\""),
+        ("--listen-peer-urls https://localhost:1", "--peer-cert-file: is required for TLS"),
         ("--listen-client-urls http://localhost:1", "--advertise-client-urls: is required when --listen-client-urls"),
-        ("--initial-cluster a=http://localhost:2380", "--initial-cluster: must name this member, \"default\""),
-        ("--initial-cluster http://localhost:2380", "--initial-cluster: takes name=url with commas between"),
+        ("--initial-cluster a=http://localhost:2380", "--initial-cluster: must include this member, \"default\""),
+        ("--initial-cluster http://localhost:2380", "--initial-cluster: must be a comma-separated list of name=url"),
         ("--initial-cluster default=http://h:1", "--initial-advertise-peer-urls: is http://localhost:2380, but"),
-        ("--initial-cluster default=http://h:1,b=http://h:1", "--initial-cluster: has http://h:1 twice"),
+        ("--initial-cluster default=http://h:1,b=http://h:1", "--initial-cluster: contains duplicate URL http://h:1"),
     ];
     for (line, expected) in table {
         let refusal = refusal(line);
@@ -187,5 +188,5 @@ fn what_clients_may_do_is_as_the_flags_say() {
     let expected = Manners { streams_max: 7, ping_pause_min: second, silence_max: None, sign_time_max };
     assert_eq!(manners(line), expected);
     assert_eq!(manners("--max-concurrent-streams 4294967295"), Manners::default(), "etcd's default");
-    assert!(refusal("--max-concurrent-streams 0").contains("takes a whole number"));
+    assert!(refusal("--max-concurrent-streams 0").contains("must be an integer"));
 }

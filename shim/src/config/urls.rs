@@ -31,13 +31,13 @@ pub enum UrlError {
     #[error("{0:?} must begin with http://, https://, unix:// or unixs://")]
     Scheme(String),
     /// Host or port is missing or malformed, or something follows them.
-    #[error("{0:?} must be http://host:port with nothing behind")]
+    #[error("{0:?} must have the form http://host:port, without a path")]
     Shape(String),
     /// A name stands where one listens.
     #[error("{0:?} must have an IP address or localhost as its host")]
     NotLocal(String),
     /// Nothing was given.
-    #[error("at least one URL is wanted")]
+    #[error("at least one URL is required")]
     Empty,
 }
 

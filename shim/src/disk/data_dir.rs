@@ -46,8 +46,8 @@ pub enum DataDirError {
     InUse(PathBuf),
     /// The data of an etcd, which has another format.
     #[error(
-        "--data-dir: {path} holds the data of etcd itself; nothing was written. When that etcd has stopped, `detcd \
-        restore {path}` brings its keys into another directory",
+        "--data-dir: {path} is an etcd data directory; nothing was written. Stop etcd, then import it with `detcd \
+        restore {path} --data-dir NEW`",
         path = .0.display()
     )]
     Etcds(PathBuf),
@@ -162,7 +162,7 @@ pub(super) fn files_of(root: &Path) -> Result<Vec<(String, u64)>, DataDirError> 
             let entry = entry.map_err(refused("list", &folder))?;
             // What has no UTF-8 name is not a file of ours.
             let Ok(file) = entry.file_name().into_string() else { continue };
-            let metadata = fs::metadata(entry.path()).map_err(refused("look at", &entry.path()))?;
+            let metadata = fs::metadata(entry.path()).map_err(refused("stat", &entry.path()))?;
             if metadata.is_file() {
                 files.push((format!("{name}/{file}"), metadata.len()));
             }

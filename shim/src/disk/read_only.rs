@@ -73,7 +73,7 @@ fn opened_and_locked(path: &Path) -> Result<File, String> {
     let opened = File::open(path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
     match rustix::fs::flock(&opened, FlockOperation::NonBlockingLockShared) {
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            Err(format!("{} is in use by another process: stop that member first", path.display()))
+            Err(format!("{} is in use by another process; stop that member first", path.display()))
         }
         // Where there are no locks, nobody holds one.
         Ok(()) | Err(_) => Ok(opened),

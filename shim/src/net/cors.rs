@@ -88,8 +88,8 @@ impl Refusal {
             }
             Refusal::Host(host) => {
                 let words = format!(
-                    "This member is not called {host:?}. If you call it so, add the name to --host-whitelist.\n\
-                     (A web page may give its own name this member's address, and ask with your browser.)\n"
+                    "Host {host:?} is not allowed. To reach this member by that name, add it to --host-whitelist.\n\
+                     (This check protects against DNS rebinding attacks.)\n"
                 );
                 answer(StatusCode::MISDIRECTED_REQUEST, words)
             }

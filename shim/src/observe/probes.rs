@@ -87,9 +87,9 @@ async fn run(calls: &Calls, checks: &[Check], query: &str, lives_while_loading: 
     let status = calls.status();
     let is_behind = status.readiness == Readiness::CatchingUp && status.phase.takes_part();
     let not_yet = match status.phase {
-        Phase::Loading { .. } => Some("the member reads its data"),
+        Phase::Loading { .. } => Some("the member is still loading its data"),
         _ if is_behind && status.leader == NodeId(0) => Some("the member has not found a leader yet"),
-        _ if is_behind => Some("the member catches up with what it had shown before"),
+        _ if is_behind => Some("the member is catching up to the state it served before its restart"),
         _ => None,
     };
     let (mut told, mut is_well) = (String::new(), true);

@@ -64,7 +64,7 @@ async fn ask(mut stream: Dialled) -> io::Result<pb::MemberListResponse> {
     write_hello(&mut stream, Hello::WHO_IS_THERE).await?;
     match read_welcome(&mut stream).await?.verdict {
         Verdict::Members => read(&mut stream, &mut BytesMut::new()).await,
-        _ => Err(io::Error::other("it is of a version that tells nobody who its members are")),
+        _ => Err(io::Error::other("the peer's version is too old to send its member list")),
     }
 }
 

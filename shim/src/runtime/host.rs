@@ -79,7 +79,7 @@ impl Host {
         let mut bytes = [0; N];
         let length = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
         if length < bytes.len() {
-            return Err(io::Error::other("the operating system gave fewer random bytes than asked for"));
+            return Err(io::Error::other("getrandom returned fewer bytes than requested"));
         }
         Ok(bytes)
     }
@@ -213,5 +213,8 @@ fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
 async fn resolve(url: &Url) -> io::Result<SocketAddr> {
     let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host((url.host(), url.port())).await?.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
-    addresses.first().copied().ok_or_else(|| io::Error::other(format!("{} has no address", url.host())))
+    addresses
+        .first()
+        .copied()
+        .ok_or_else(|| io::Error::other(format!("{} does not resolve to any address", url.host())))
 }

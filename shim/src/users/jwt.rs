@@ -68,12 +68,13 @@ impl JwtConfig {
                 Some(("priv-key", path)) => private = Some(path.into()),
                 Some(("pub-key", path)) => public = Some(path.into()),
                 Some(("ttl", time)) => {
-                    ttl = durations::parse(time).ok_or(format!("ttl takes a time like 5m, not {time:?}"))?
+                    ttl = durations::parse(time).ok_or(format!("ttl must be a duration such as 5m, got {time:?}"))?
                 }
-                _ => return Err(format!("jwt takes sign-method=, priv-key=, pub-key= and ttl=, not {option:?}")),
+                _ => return Err(format!("unknown jwt option {option:?}; use sign-method, priv-key, pub-key, ttl")),
             }
         }
-        let method = *method.ok_or(format!("sign-method takes one of {}", METHODS.map(|(name, _)| name).join(", ")))?;
+        let method =
+            *method.ok_or(format!("sign-method must be one of {}", METHODS.map(|(name, _)| name).join(", ")))?;
         Ok(JwtConfig { method, private, public, ttl })
     }
 }
@@ -115,7 +116,7 @@ impl Jwt {
         let read = |path: &PathBuf| std::fs::read(path).map_err(|why| JwtError(format!("{}: {why}", path.display())));
         let private = config.private.as_ref().map(read).transpose()?;
         let public = config.public.as_ref().map(read).transpose()?;
-        let lacks = |option: &str| JwtError(format!("{option} has to name a file with a key for {name}"));
+        let lacks = |option: &str| JwtError(format!("{option} must be the path of a key file for {name}"));
         let keys = match method {
             Method::Secret(algorithm) => {
                 let secret = private.filter(|secret| !secret.is_empty()).ok_or(lacks("priv-key"))?;
@@ -126,7 +127,7 @@ impl Jwt {
                 let public = public.map(|pem| public_key(&pem).ok_or(lacks("pub-key"))).transpose()?;
                 let (signer, its_public) = private.unzip();
                 if public.is_some() && its_public.is_some() && public != its_public {
-                    return Err(JwtError("pub-key and priv-key do not belong together".into()));
+                    return Err(JwtError("pub-key does not match priv-key".into()));
                 }
                 let public = public.or(its_public).ok_or(lacks("priv-key or pub-key"))?;
                 Keys::Pair(signer, UnparsedPublicKey::new(algorithm, public))

@@ -83,51 +83,52 @@ impl Report<'_> {
         };
         if let Some((id, member)) = self.own() {
             let name = member.map(|member| member.name.as_str()).filter(|name| !name.is_empty());
-            line("member", format!("{} ({id})", name.unwrap_or("without a name")));
+            line("member", format!("{} ({id})", name.unwrap_or("unnamed")));
         }
         if let Some((id, cluster_id)) = self.found.log.owner {
             let newest = self.found.newest.as_ref().map(|newest| &newest.view);
             let told = newest.map(|view| {
                 let (version, founding, directory) = (view.version(), view.founding(), view.directory_of(id));
-                format!(", version {version}, founding {founding:x}, data directory {directory:x}")
+                format!(", version {version}, incarnation ID {founding:x}, data directory ID {directory:x}")
             });
             line("cluster", format!("{cluster_id}{}", told.unwrap_or_default()));
         }
         for member in self.found.newest.iter().flat_map(|newest| newest.view.members()) {
             let pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner } = member;
             let role = if *is_learner { ", learner" } else { "" };
-            let urls = format!("peers {}, clients {}", listed(peer_ur_ls.clone()), listed(client_ur_ls.clone()));
-            line("has member", format!("{name} ({id:x}){role}: {urls}"));
+            let urls =
+                format!("peer URLs {}, client URLs {}", listed(peer_ur_ls.clone()), listed(client_ur_ls.clone()));
+            line("member list", format!("{name} ({id:x}){role}: {urls}"));
         }
         for part in &self.found.log.parts {
             let commit = part.hard_state.commit;
             line(
-                "log",
+                "wal",
                 match (part.entries.first(), part.entries.last()) {
                     (Some(first), Some(last)) => format!(
-                        "entry {} of term {} to entry {} of term {}, committed up to {commit}",
+                        "index {} (term {}) to index {} (term {}), commit index {commit}",
                         first.index, first.term, last.index, last.term
                     ),
-                    _ => format!("goes on with entry {}, committed up to {commit}", part.first_index),
+                    _ => format!("no entries, next index {}, commit index {commit}", part.first_index),
                 },
             );
         }
         for file in &self.found.checkpoints {
             let damage = if file.damage.is_some() { ", damaged" } else { "" };
-            line(
-                "checkpoint",
-                format!("entry {} of term {}, {} bytes{damage}", file.index, file.term, file.size_bytes),
-            );
+            line("checkpoint", format!("index {} (term {}), {} bytes{damage}", file.index, file.term, file.size_bytes));
         }
         if let Some(Newest { view, .. }) = &self.found.newest {
             let (keys, hash) = keys_and_hash(view);
             let (revision, compacted, leases) = (view.revision(), view.compacted(), view.leases().count());
-            line("state", format!("entry {}, revision {revision}, compacted {compacted}", view.applied()));
             line(
-                "holds",
+                "state",
+                format!("applied index {}, revision {revision}, compact revision {compacted}", view.applied()),
+            );
+            line(
+                "contents",
                 format!("{keys} keys, {leases} leases, alarms: {}", listed(view.alarms().iter().map(alarm_name))),
             );
-            line("hash", format!("{hash} of all keys at revision {revision}"));
+            line("hash", format!("{hash} (HashKV) at revision {revision}"));
         }
         self.verdict(&mut line);
         text
@@ -137,7 +138,9 @@ impl Report<'_> {
     fn verdict(&self, line: &mut dyn FnMut(&str, String)) {
         let dir = self.dir.display();
         match &self.wrong {
-            None => line("whole", "a member that starts here has all of that".to_owned()),
+            None => {
+                line("ok", "no damage found; a member started on this directory recovers all of the above".to_owned())
+            }
             Some(wrong) => {
                 let (place, what) = wrong.place();
                 let place = place.map(|(file, offset)| format!("{file} at offset {offset}: ")).unwrap_or_default();
@@ -145,19 +148,19 @@ impl Report<'_> {
             }
         }
         if let Some(Wrong::Repairable(_)) = self.wrong {
-            line("repair", "a member that starts here gets what is missing from the others".to_owned());
+            line("repair", "a member started on this directory will fetch the lost data from its peers".to_owned());
         }
         let revision = self.found.newest.as_ref().map(|newest| newest.view.revision());
         match (self.saved, revision) {
             (Some(file), Some(revision)) => {
                 let file = file.display();
-                line("saved", format!("everything up to revision {revision}; `detcd restore {file}` brings it in"));
+                line("saved", format!("all data up to revision {revision}; restore it with `detcd restore {file}`"));
             }
             (None, Some(revision)) if self.wrong.is_some() => {
-                let how = format!("`detcd verify {dir} --save FILE` makes a backup of it");
-                line("intact", format!("everything up to revision {revision}; {how}"));
+                let how = format!("back it up with `detcd verify {dir} --save FILE`");
+                line("intact", format!("all data up to revision {revision}; {how}"));
             }
-            (_, None) => line("intact", "nothing from which a state could be made".to_owned()),
+            (_, None) => line("intact", "nothing; no state can be recovered from this directory".to_owned()),
             _ => {}
         }
     }
@@ -232,7 +235,7 @@ mod tests {
         let refused = report(Wrong::Refused(damage.clone()));
         assert!(refused.lines().starts_with("damaged     f at offset 7: it is torn\nintact      nothing"));
         let repairable = report(Wrong::Repairable(damage));
-        assert!(repairable.lines().contains("\nrepair      a member that starts here gets"));
+        assert!(repairable.lines().contains("\nrepair      a member started on this directory will fetch"));
         let place = json!({ "file": "f", "offset": 7, "what": "it is torn", "repairable": true });
         assert_eq!(repairable.json()["damage"], place);
         let unknown = report(Wrong::Unknown(LogIndex(9)));

@@ -69,7 +69,7 @@ fn a_flag_without_its_value_says_what_it_takes() {
     assert_eq!(error.exit_status(), 1);
     assert_eq!(
         error.to_string(),
-        "--heartbeat-interval needs a value: milliseconds between two heartbeats of the leader"
+        "--heartbeat-interval needs a value: Time (in milliseconds) between leader heartbeats"
     );
 }
 
@@ -100,8 +100,8 @@ fn verify_takes_a_directory_and_its_own_flags() {
         assert_eq!(verify(line), ("d".into(), Some("f".into()), true), "{line}");
     }
     assert_eq!(error("verify"), FlagsError::NoDirectory);
-    assert_eq!(error("verify d --save").to_string(), "--save needs a value: the file for a backup");
-    assert_eq!(error("verify d -w yaml").to_string(), "--write-out takes simple or json, not \"yaml\"");
+    assert_eq!(error("verify d --save").to_string(), "--save needs a value: Path of the backup file to write");
+    assert_eq!(error("verify d -w yaml").to_string(), "--write-out must be simple or json, got \"yaml\"");
     assert_eq!(error("verify d e").exit_status(), 2);
     assert_eq!(error("verify d --data-dir e"), FlagsError::Unknown("data-dir".into()));
     assert_eq!(parse(words("verify --help"), []), Ok(Command::Help));

@@ -54,7 +54,7 @@ impl<'de> Visitor<'de> for Unique {
         let mut names = BTreeSet::new();
         while let Some((name, Unique)) = fields.next_entry::<String, Unique>()? {
             if !names.insert(name.clone()) {
-                return Err(A::Error::custom(format_args!("field {name:?} is there twice")));
+                return Err(A::Error::custom(format_args!("duplicate field {name:?}")));
             }
         }
         Ok(self)

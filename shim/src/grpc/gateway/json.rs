@@ -37,7 +37,9 @@ impl Translation {
         let wrong = |error: serde_json::Error| {
             // The error quotes what it found.
             let words = match self.question.get_field_by_name("password") {
-                Some(_) => format!("no {} at line {} column {}", self.question.name(), error.line(), error.column()),
+                Some(_) => {
+                    format!("invalid {} at line {} column {}", self.question.name(), error.line(), error.column())
+                }
                 None => error.to_string(),
             };
             Status::new(Code::InvalidArgument, words)

@@ -50,10 +50,10 @@ pub struct Suites {
 #[non_exhaustive]
 pub enum SuitesError {
     /// There is no such suite.
-    #[error("there is no cipher suite {0:?}")]
+    #[error("unknown cipher suite {0:?}")]
     Unknown(String),
     /// None of them is there.
-    #[error("detcd has none of these, as they are too weak: {0}")]
+    #[error("all listed cipher suites are insecure and unsupported: {0}")]
     AllWeak(String),
 }
 

@@ -117,13 +117,15 @@ impl Pair {
         let certificates = self.certificate.certificates()?;
         // The error itself may quote the file.
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes()?);
-        let key = key.map_err(|_| self.key.wrong(&"it has no private key in PEM, or one with a passphrase"))?;
+        let key = key.map_err(|_| self.key.wrong(&"no unencrypted PEM private key found"))?;
         let key = provider().key_provider.load_private_key(key);
-        let key = key.map_err(|_| self.key.wrong(&"takes RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519"))?;
+        let key = key.map_err(|_| self.key.wrong(&"key must be RSA (2048 to 4096 bits), P-256, P-384 or Ed25519"))?;
         let (_, first) =
             x509_parser::parse_x509_certificate(&certificates[0]).map_err(|why| self.certificate.wrong(&why))?;
         if key.public_key().is_some_and(|public| &public[..] != first.public_key().raw) {
-            return Err(self.key.wrong(&format!("it is not the key of {}", self.certificate.path.display())));
+            return Err(self
+                .key
+                .wrong(&format!("private key does not match certificate {}", self.certificate.path.display())));
         }
         if !first.validity().is_valid() {
             let (file, from, until) =
@@ -147,9 +149,9 @@ impl Named {
 
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         match CertificateDer::pem_slice_iter(&self.bytes()?).collect::<Result<Vec<_>, _>>() {
-            Ok(none) if none.is_empty() => Err(self.wrong(&"it has no certificate")),
+            Ok(none) if none.is_empty() => Err(self.wrong(&"no PEM certificate found")),
             Ok(certificates) => Ok(certificates),
-            Err(_) => Err(self.wrong(&"its PEM is cut off or damaged")),
+            Err(_) => Err(self.wrong(&"PEM data is truncated or malformed")),
         }
     }
 
@@ -160,7 +162,8 @@ impl Named {
         let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
         let mut serials = BTreeSet::new();
         for list in lists.ok().filter(|lists| !lists.is_empty()).unwrap_or_else(|| vec![bytes.into()]) {
-            let (_, list) = x509_parser::parse_x509_crl(&list).map_err(|_| self.wrong(&"it is no revocation list"))?;
+            let (_, list) = x509_parser::parse_x509_crl(&list)
+                .map_err(|_| self.wrong(&"not a valid certificate revocation list"))?;
             serials.extend(list.iter_revoked_certificates().map(|one| one.serial().clone()));
         }
         Ok(serials)

@@ -187,7 +187,7 @@ pub(crate) fn in_words(error: io::Error) -> io::Error {
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             "its certificate is signed by an unknown authority".to_string()
         }
-        Some(Error::InvalidMessage(_)) => "the other end speaks no TLS".to_string(),
+        Some(Error::InvalidMessage(_)) => "the remote end did not send a TLS handshake".to_string(),
         Some(Error::AlertReceived(
             alert @ (Alert::BadCertificate
             | Alert::CertificateUnknown
@@ -195,7 +195,7 @@ pub(crate) fn in_words(error: io::Error) -> io::Error {
             | Alert::CertificateRevoked
             | Alert::CertificateRequired
             | Alert::UnknownCA),
-        )) => format!("remote error: tls: bad certificate ({alert:?}); the other end does not take this member's"),
+        )) => format!("remote error: tls: bad certificate ({alert:?}); this member's certificate was rejected"),
         _ => return error,
     })
 }

@@ -63,11 +63,12 @@ impl Metrics {
         let counters = |name: &str, help: &str, labels: &[&str]| {
             add(&self.registry, IntCounterVec::new(Opts::new(name, help), labels).expect("a right name"))
         };
-        let started = counters("grpc_server_started_total", "Calls that were begun.", &labels);
+        let started = counters("grpc_server_started_total", "Total number of RPCs started.", &labels);
         let with_code = [&labels[..], &["grpc_code"]].concat();
-        let handled = counters("grpc_server_handled_total", "Calls that have ended, with how.", &with_code);
+        let handled =
+            counters("grpc_server_handled_total", "Total number of RPCs completed, by status code.", &with_code);
         let times = is_extensive.then(|| {
-            let times = HistogramOpts::new("grpc_server_handling_seconds", "How long calls take.");
+            let times = HistogramOpts::new("grpc_server_handling_seconds", "Latency of RPCs in seconds.");
             add(&self.registry, HistogramVec::new(times, &labels).expect("a right name"))
         });
         let bytes = |name, help| add(&self.registry, IntCounter::new(name, help).expect("a right name"));
@@ -88,12 +89,12 @@ impl Metrics {
                 times: times.as_ref().map(|times| times.with_label_values(&[kind, service, method])),
             }
         });
-        let ranges = HistogramOpts::new("etcd_server_range_duration_seconds", "How long ranges take.");
+        let ranges = HistogramOpts::new("etcd_server_range_duration_seconds", "Latency of Range RPCs in seconds.");
         let ranges = HistogramVec::new(ranges.buckets(powers_of_two(0.0001, 20)), &["success"]).expect("a right name");
         let ranges = add(&self.registry, ranges);
         let asked = counters(
             "etcd_server_client_requests_total",
-            "Calls by the version of the client.",
+            "Total number of client requests, by client API version.",
             &["type", "client_api_version"],
         );
         CallMetrics {
@@ -103,8 +104,8 @@ impl Metrics {
             versions: RwLock::default(),
             failed: self.failed.clone(),
             methods: methods.collect(),
-            received: bytes("etcd_network_client_grpc_received_bytes_total", "Bytes of clients' messages."),
-            sent: bytes("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages to clients."),
+            received: bytes("etcd_network_client_grpc_received_bytes_total", "Total bytes received from gRPC clients."),
+            sent: bytes("etcd_network_client_grpc_sent_bytes_total", "Total bytes sent to gRPC clients."),
         }
     }
 }

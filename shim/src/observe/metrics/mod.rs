@@ -80,19 +80,19 @@ impl Metrics {
         let new = |name, help| gauge(&registry, name, help);
         let standing = Standing {
             has_leader: new("etcd_server_has_leader", "Whether the member knows a leader."),
-            is_leader: new("etcd_server_is_leader", "Whether the member leads."),
+            is_leader: new("etcd_server_is_leader", "Whether the member is the leader."),
             is_learner: new("etcd_server_is_learner", "Whether the member is a learner."),
-            committed: new("etcd_server_proposals_committed_total", "The last entry that is committed."),
-            applied: new("etcd_server_proposals_applied_total", "The last entry that is applied."),
-            pending: new("etcd_server_proposals_pending", "Calls that wait for the node."),
-            quota: new("etcd_server_quota_backend_bytes", "Bytes that the store may take."),
-            size: new("etcd_mvcc_db_total_size_in_bytes", "Bytes that the store takes."),
-            size_in_use: new("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of it that hold something."),
+            committed: new("etcd_server_proposals_committed_total", "The commit index."),
+            applied: new("etcd_server_proposals_applied_total", "The applied index."),
+            pending: new("etcd_server_proposals_pending", "Number of pending requests."),
+            quota: new("etcd_server_quota_backend_bytes", "Storage quota in bytes."),
+            size: new("etcd_mvcc_db_total_size_in_bytes", "Size of the store in bytes."),
+            size_in_use: new("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the store in use, in bytes."),
             revision: new("etcd_debugging_mvcc_current_revision", "The store's revision."),
-            compacted: new("etcd_debugging_mvcc_compact_revision", "The last revision that was compacted away."),
-            auth_revision: new("etcd_debugging_auth_revision", "The revision of users and roles."),
-            watch_streams: new("etcd_debugging_mvcc_watch_stream_total", "Open watch streams."),
-            watchers: new("etcd_debugging_mvcc_watcher_total", "Watchers on them."),
+            compacted: new("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction."),
+            auth_revision: new("etcd_debugging_auth_revision", "The revision of the auth store."),
+            watch_streams: new("etcd_debugging_mvcc_watch_stream_total", "Number of open watch streams."),
+            watchers: new("etcd_debugging_mvcc_watcher_total", "Number of watchers."),
         };
         standing.quota.set(quota_bytes);
         fact(&registry, "etcd_server_id", "The member's id.", "server_id", &member.to_string());
@@ -107,16 +107,16 @@ impl Metrics {
         let _ = registry.register(Box::new(ProcessCollector::for_self()));
         Metrics {
             syncs: [
-                times("etcd_disk_wal_fsync_duration_seconds", "How long syncs of the log take."),
-                times("etcd_disk_backend_commit_duration_seconds", "How long syncs of the log's marks take."),
+                times("etcd_disk_wal_fsync_duration_seconds", "Latency of WAL fsyncs."),
+                times("etcd_disk_backend_commit_duration_seconds", "Latency of durability watermark fsyncs."),
             ],
             peers: PeerMetrics::new(&registry),
-            leader_changes: counter("etcd_server_leader_changes_seen_total", "Changes of the leader that were seen."),
+            leader_changes: counter("etcd_server_leader_changes_seen_total", "Number of leader changes seen."),
             health: [
-                counter("etcd_server_health_failures", "How often /health has said that something is wrong."),
-                counter("etcd_server_health_success", "How often /health has said that all is well."),
+                counter("etcd_server_health_failures", "Number of failed /health checks."),
+                counter("etcd_server_health_success", "Number of successful /health checks."),
             ],
-            failed: counter("etcd_server_proposals_failed_total", "Writes whose time was over before they were done."),
+            failed: counter("etcd_server_proposals_failed_total", "Writes that timed out or ended as Unavailable."),
             standing: Arc::new(standing),
             registry,
         }

@@ -32,13 +32,16 @@ impl PeerMetrics {
         let counters = |name: &str, help: &str, label: &str| {
             add(registry, IntCounterVec::new(Opts::new(name, help), &[label]).expect("a right name"))
         };
-        let times =
-            HistogramOpts::new("etcd_network_peer_round_trip_time_seconds", "How long a member takes to answer.");
+        let times = HistogramOpts::new("etcd_network_peer_round_trip_time_seconds", "Round-trip time to each peer.");
         let times = times.buckets(powers_of_two(0.0001, 16));
         PeerMetrics {
-            sent: counters("etcd_network_peer_sent_bytes_total", "Bytes to each member.", "To"),
-            received: counters("etcd_network_peer_received_bytes_total", "Bytes from each member.", "From"),
-            failed: counters("etcd_network_peer_sent_failures_total", "Messages that were lost here.", "To"),
+            sent: counters("etcd_network_peer_sent_bytes_total", "Total bytes sent to each peer.", "To"),
+            received: counters(
+                "etcd_network_peer_received_bytes_total",
+                "Total bytes received from each peer.",
+                "From",
+            ),
+            failed: counters("etcd_network_peer_sent_failures_total", "Messages dropped before sending.", "To"),
             round_trips: add(registry, HistogramVec::new(times, &["To"]).expect("a right name")),
         }
     }
