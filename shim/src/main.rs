@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use detcd::config::Config;
-use detcd::flags::{self, Command, Given};
+use detcd::flags::{self, Command, FlagValues};
 use detcd::gateway::Gateway;
 use detcd::host::Host;
 use detcd::log_format::Levels;
@@ -29,62 +29,62 @@ fn main() -> ExitCode {
             let file = given.get("config-file").map(|path| config_file::read(path.as_ref()));
             match file.unwrap_or(Ok(given)) {
                 Ok(given) => run(&given),
-                Err(why) => failed(&why, EXIT_FAILED),
+                Err(why) => fail(&why, EXIT_FAILED),
             }
         }
-        Ok(Command::Restore(asked)) => match restore::restore(&asked) {
-            Ok(done) => told(&(done + "\n")),
-            Err(why) => failed(&why, EXIT_FAILED),
+        Ok(Command::Restore(args)) => match restore::restore(&args) {
+            Ok(done) => print(&(done + "\n")),
+            Err(why) => fail(&why, EXIT_FAILED),
         },
-        Ok(Command::Verify(asked)) => match verify::verify(&asked) {
-            Ok(found) if found.is_whole => told(&found.text),
+        Ok(Command::Verify(args)) => match verify::verify(&args) {
+            Ok(found) if found.is_undamaged => print(&found.text),
             Ok(found) => {
-                told(&found.text);
+                print(&found.text);
                 ExitCode::from(EXIT_FAILED)
             }
-            Err(why) => failed(&why, EXIT_FAILED),
+            Err(why) => fail(&why, EXIT_FAILED),
         },
-        Ok(Command::Gateway(asked)) => proxy(asked),
+        Ok(Command::Gateway(args)) => proxy(args),
         Ok(Command::Version) => {
-            told(&format!("etcd Version: {}\ndetcd Version: {}\n", version::SERVER, env!("CARGO_PKG_VERSION")))
+            print(&format!("etcd Version: {}\ndetcd Version: {}\n", version::SERVER, env!("CARGO_PKG_VERSION")))
         }
-        Ok(Command::Help) => told(&flags::help()),
-        Err(error) => failed(&error, error.exit_status()),
+        Ok(Command::Help) => print(&flags::help()),
+        Err(error) => fail(&error, error.exit_status()),
     }
 }
 
 /// What was asked for, on stdout. Whoever asked may have read enough.
-fn told(text: &str) -> ExitCode {
+fn print(text: &str) -> ExitCode {
     let _ = io::stdout().write_all(text.as_bytes());
     ExitCode::SUCCESS
 }
 
 /// One line on stderr, if that takes it, and the exit status.
-fn failed(why: &dyn std::fmt::Display, status: u8) -> ExitCode {
+fn fail(why: &dyn std::fmt::Display, status: u8) -> ExitCode {
     let _ = writeln!(io::stderr(), "detcd: {why}");
     ExitCode::from(status)
 }
 
-fn run(given: &Given) -> ExitCode {
+fn run(given: &FlagValues) -> ExitCode {
     let config = match Config::new(given) {
         Ok(config) => config,
-        Err(error) => return failed(&error, EXIT_FAILED),
+        Err(error) => return fail(&error, EXIT_FAILED),
     };
-    let levels = log_format::install(config.log_level, config.logs_for_people);
+    let levels = log_format::install(config.log_level, config.console_logs);
     for variable in &given.unknown_variables {
         tracing::warn!(variable, "unrecognized environment variable");
     }
     for field in &given.unknown_fields {
         tracing::warn!(field, "unrecognized field in the configuration file");
     }
-    for flag in &given.undone {
+    for flag in &given.ignored {
         tracing::warn!(flag = flag.name, why = flag.why, "a flag changes nothing");
     }
     allow_many_files();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(connection_threads()).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&format!("cannot start the async runtime: {error}"), EXIT_FAILED),
+        Err(error) => return fail(&format!("cannot start the async runtime: {error}"), EXIT_FAILED),
     };
     let outcome = runtime.block_on(live(config, levels));
     // Whatever still runs, say a client that does not take its answer, is not waited for.
@@ -92,22 +92,22 @@ fn run(given: &Given) -> ExitCode {
     match outcome {
         Ok(Some(signal)) => die_by(signal),
         Ok(None) => ExitCode::SUCCESS,
-        Err(why) => failed(&why, EXIT_FAILED),
+        Err(why) => fail(&why, EXIT_FAILED),
     }
 }
 
 /// Passes clients on to members until a signal ends the process.
-fn proxy(asked: Gateway) -> ExitCode {
+fn proxy(args: Gateway) -> ExitCode {
     log_format::install(tracing::Level::INFO, false);
     allow_many_files();
     let served = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(connection_threads())
         .enable_all()
         .build()
-        .and_then(|runtime| runtime.block_on(asked.run(Host::start())));
+        .and_then(|runtime| runtime.block_on(args.run(Host::start())));
     match served {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failed(&format!("--listen-addr: {error}"), EXIT_FAILED),
+        Err(error) => fail(&format!("--listen-addr: {error}"), EXIT_FAILED),
     }
 }
 
@@ -137,8 +137,8 @@ async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Stri
     let _levels = host.spawn(async move {
         loop {
             tokio::select! {
-                _ = more.recv() => levels.tell(true),
-                _ = usual.recv() => levels.tell(false),
+                _ = more.recv() => levels.set_debug(true),
+                _ = usual.recv() => levels.set_debug(false),
             }
         }
     });
@@ -149,11 +149,11 @@ async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Stri
         systemd::ready();
         tokio::select! {
             end = member.ended() => Err(end),
-            () = systemd::live(&host, &member) => unreachable!("it goes on for ever"),
+            () = systemd::watchdog(&host, &member) => unreachable!("it goes on for ever"),
         }
     };
     let signal = tokio::select! {
-        end = lives => return over(end).map(|()| None),
+        end = lives => return exit_result(end).map(|()| None),
         signal = first(&mut interrupt, &mut terminate) => signal,
     };
     tracing::info!(signal = signal.as_raw_value(), "received signal; shutting down");
@@ -161,7 +161,7 @@ async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Stri
     tokio::select! {
         end = member.stop() => match end {
             Some(End::Stopped) | None => Ok(Some(signal)),
-            Some(end) => over(Err(end)).map(|()| Some(signal)),
+            Some(end) => exit_result(Err(end)).map(|()| Some(signal)),
         },
         again = first(&mut interrupt, &mut terminate) => Ok(Some(again)),
     }
@@ -175,7 +175,7 @@ async fn first(interrupt: &mut Signal, terminate: &mut Signal) -> SignalKind {
 }
 
 /// What the end of a node means: an error, unless it was removed.
-fn over(end: Result<std::convert::Infallible, End>) -> Result<(), String> {
+fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), String> {
     Err(match end {
         Ok(never) => match never {},
         Err(End::Halted(reason @ HaltReason::Removed)) => {
@@ -197,7 +197,7 @@ fn die_by(signal: SignalKind) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match signal_hook::low_level::emulate_default_handler(signal.as_raw_value()) {
-        Ok(()) => failed(&"re-raising the signal did not terminate the process", EXIT_FAILED),
-        Err(error) => failed(&format!("cannot re-raise the signal: {error}"), EXIT_FAILED),
+        Ok(()) => fail(&"re-raising the signal did not terminate the process", EXIT_FAILED),
+        Err(error) => fail(&format!("cannot re-raise the signal: {error}"), EXIT_FAILED),
     }
 }

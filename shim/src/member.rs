@@ -24,7 +24,7 @@ use crate::net::client_port::{self, connections, memory};
 use crate::net::port::Port;
 use crate::net::tls::{Tls, TlsConfig, TlsError};
 use crate::observe::http;
-use crate::observe::log_rate_limit::Seldom;
+use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::observe::metrics::Metrics;
 use crate::observe::probes::Probes;
 use crate::peers::{Dialer, Links, Outboxes};
@@ -32,7 +32,7 @@ use crate::runtime::calls::Calls;
 use crate::runtime::driver::{Driver, End, Published};
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::Inbox;
-use crate::runtime::real_backend::{self, RealBody};
+use crate::runtime::real_backend::{self, RealBackend};
 use crate::runtime::recording::RecordConfig;
 use crate::users::{JwtError, Users};
 
@@ -40,7 +40,7 @@ use crate::users::{JwtError, Users};
 /// disk to finish what it has begun. Who cannot wait sends a second signal.
 const STOP_TIME_MAX: Duration = Duration::from_secs(25);
 /// How long clients are kept while another member begins to lead.
-const HAND_ON_TIME_MAX: Duration = Duration::from_millis(300);
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long clients' open requests may take before that, and again after it.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -72,7 +72,7 @@ pub enum StartError {
     Joining(#[from] JoinError),
     /// It is not to go on alone.
     #[error(transparent)]
-    Forcing(#[from] ForceError),
+    ForceNewCluster(#[from] ForceError),
     /// It cannot record as the flags say.
     #[error("{0}")]
     Recording(String),
@@ -117,7 +117,7 @@ impl Member {
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
         let mut node = config.node_config(host.seed()?);
         if let Some(joining) = joining {
-            joining.keep(&dir)?;
+            joining.save(&dir)?;
             node = joining.configure(node);
         }
         force_new_cluster::begin(&config, &node, &dir, &dialer).await?;
@@ -141,8 +141,8 @@ impl Member {
         let calls = Arc::new(calls);
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
-        let (patience, chunk_bytes) = (config.election_timeout, config.request_bytes_max);
-        let services = Services::new(Arc::clone(&calls), users, stops.clone(), patience, chunk_bytes);
+        let (timeout, chunk_bytes) = (config.election_timeout, config.request_bytes_max);
+        let services = Services::new(Arc::clone(&calls), users, stops.clone(), timeout, chunk_bytes);
         let (plain, memory, connections) =
             (http::router(Arc::clone(&calls), metrics.clone()), memory(), connections(host.files_max()));
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
@@ -177,7 +177,7 @@ impl Member {
     }
 
     /// Whether the node answers, wherever the others are.
-    pub async fn answers(&self) -> bool {
+    pub async fn is_responsive(&self) -> bool {
         self.calls.call(Caller::Member, Request::Status(Default::default())).await.is_ok()
     }
 
@@ -192,12 +192,12 @@ impl Member {
     /// Stops cleanly: clients are sent to the others and have their answers, leadership is handed on, writes are
     /// finished. `None` if the node took longer than it may; what it acknowledged is durable all the same.
     pub async fn stop(self) -> Option<End> {
-        self.hand_on().await;
+        self.transfer_leadership().await;
         // Only a receiver that is gone could refuse, and then nobody is left to be told.
         let _ = self.stopping.send(true);
         self.drain().await;
         self.refusing.send_replace(true);
-        self.inbox.put(Input::Stop.into());
+        self.inbox.enqueue(Input::Stop.into());
         let end = self.host.within(STOP_TIME_MAX, self.ended()).await;
         // Who was not answered before is told now.
         self.drain().await;
@@ -208,14 +208,14 @@ impl Member {
     }
 
     /// Lets another member lead, if one can: clients that are sent away find a leader.
-    async fn hand_on(&self) {
+    async fn transfer_leadership(&self) {
         let mut status = self.published.status();
         let leads = status.borrow().role == Role::Leader;
         if leads && self.published.view().members().count() > 1 {
-            self.inbox.put(Input::HandOn.into());
+            self.inbox.enqueue(Input::HandOn.into());
             let is_done = |status: &NodeStatus| status.role != Role::Leader && status.leader != NodeId(0);
             // Where nobody can, the node looks once more when it stops.
-            let _ = self.host.within(HAND_ON_TIME_MAX, status.wait_for(is_done)).await;
+            let _ = self.host.within(LEADERSHIP_TRANSFER_TIMEOUT, status.wait_for(is_done)).await;
         }
     }
 
@@ -247,17 +247,17 @@ fn start_driver(
     let listing = dir.listing()?;
     let done: Done = {
         let inbox = Arc::clone(inbox);
-        Arc::new(move |op, result| inbox.put(Input::DiskDone { op, result }.into()))
+        Arc::new(move |op, result| inbox.enqueue(Input::DiskDone { op, result }.into()))
     };
     let disk = Disk::new(host.clone(), dir, done, Arc::new(move |what, time| metrics.synced(what, time)));
     let (garbage, garbage_of) = mpsc::channel::<Garbage>();
     host.thread("garbage", move || garbage_of.into_iter().for_each(drop))?;
     let (hashes, hashes_of) = mpsc::channel::<HashWork>();
     let hashed = Arc::clone(inbox);
-    host.thread("hashes", move || hashes_of.into_iter().for_each(|work| hashed.put(work.execute().into())))?;
+    host.thread("hashes", move || hashes_of.into_iter().for_each(|work| hashed.enqueue(work.execute().into())))?;
     let (end, ended) = watch::channel(None);
     let inbox = Arc::clone(inbox);
-    let body = RealBody {
+    let backend = RealBackend {
         host: host.clone(),
         inbox: Arc::clone(&inbox),
         disk,
@@ -265,12 +265,12 @@ fn start_driver(
         unsent: None,
         hashes,
         garbage,
-        compactions: Seldom::default(),
+        compactions: LogRateLimiter::default(),
     };
     let (opened, published) = std::sync::mpsc::sync_channel(1);
     host.thread("node", move || {
         let life = || {
-            let driver = Driver::open_recorded(config, listing, body, recorder.zip(Some(epoch_ns)));
+            let driver = Driver::open_recorded(config, listing, backend, recorder.zip(Some(epoch_ns)));
             opened.send(driver.published()).expect("the starter waits for it");
             real_backend::run(driver, &end);
         };
@@ -293,27 +293,27 @@ async fn after_loading(mut status: watch::Receiver<NodeStatus>, task: impl Futur
 /// Tells the operator who leads, which version the cluster has, and whom the member does not listen to.
 async fn log_changes(mut status: watch::Receiver<NodeStatus>, metrics: Metrics) {
     let mut led_by = NodeId(0);
-    let (mut told_version, mut told_unheard, mut told) = (0, None, None);
+    let (mut logged_version, mut logged_rejection, mut logged) = (0, None, None);
     loop {
         let NodeStatus { phase, role, term, leader, unheard, version, .. } = *status.borrow_and_update();
-        if let Some((peer, why)) = unheard.filter(|_| told_unheard != unheard) {
+        if let Some((peer, why)) = unheard.filter(|_| logged_rejection != unheard) {
             tracing::error!(%peer, %why, "this member does not listen to another one");
         }
-        if version > told_version {
+        if version > logged_version {
             tracing::info!(version, "this member is listed in a cluster of this version");
         }
-        (told_version, told_unheard) = (version, unheard);
+        (logged_version, logged_rejection) = (version, unheard);
         if phase == Phase::Halted {
             return;
         }
         if leader != NodeId(0) && leader != std::mem::replace(&mut led_by, leader) {
             metrics.leader_changed();
         }
-        let standing = Some((phase, role, term, leader));
-        if told != standing {
+        let soft_state = Some((phase, role, term, leader));
+        if logged != soft_state {
             tracing::info!(?phase, ?role, term = term.0, %leader, "node status");
         }
-        told = standing;
+        logged = soft_state;
         if status.changed().await.is_err() {
             return;
         }

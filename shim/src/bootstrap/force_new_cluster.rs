@@ -102,7 +102,7 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
         return Ok(Vec::new());
     }
     for other in &others {
-        expect_silence(survivor.cluster_id(), other, dialer).await?;
+        check_unreachable(survivor.cluster_id(), other, dialer).await?;
     }
     survivor.go_on_alone(node, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
     Ok(others
@@ -113,7 +113,7 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
 
 /// Makes sure that a member does not answer where it listened. Who takes a connection and says nothing may be that
 /// member, too, which loads its data; only one of another cluster is not.
-async fn expect_silence(cluster: ClusterId, other: &pb::Member, dialer: &Dialer) -> Result<(), ForceError> {
+async fn check_unreachable(cluster: ClusterId, other: &pb::Member, dialer: &Dialer) -> Result<(), ForceError> {
     for url in other.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()) {
         let Some(Ok(stream)) = dialer.host.within(CONNECT_TIME_MAX, dialer.host.connect(&url)).await else { continue };
         let header = introduction_on(dialer, &url, stream).await.ok().and_then(|answer| answer.header);

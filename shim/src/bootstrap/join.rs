@@ -14,11 +14,11 @@ use crate::disk::{DataDir, DataDirError};
 use crate::peers::{Dialer, introduction};
 
 /// How long the others are asked: somebody who lags may not have heard yet that this member was added.
-const PATIENCE: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a founder waits for somebody who knows it already. When all begin together, nobody answers so early.
-const FOUNDERS_PATIENCE: Duration = Duration::from_millis(200);
+const BOOTSTRAP_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a member cannot join; one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,7 @@ pub struct Joining {
     own: NodeId,
     members: Vec<Member>,
     /// The whole answer, to be kept.
-    told: Vec<u8>,
+    member_list: Vec<u8>,
 }
 
 impl Joining {
@@ -67,14 +67,15 @@ impl Joining {
     /// It is to join, and cannot; or it is to found a cluster that runs, and has been there before.
     pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Option<Joining>, JoinError> {
         if DataDir::holds_member(&config.data_dir) {
-            let told = DataDir::introduction(&config.data_dir)?;
-            return told.map(|told| Joining::again(&told, config)).transpose();
+            let member_list = DataDir::introduction(&config.data_dir)?;
+            return member_list.map(|member_list| Joining::from_saved(&member_list, config)).transpose();
         }
         let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
         let others: Vec<&Url> = others.flat_map(|(_, urls)| urls).collect();
         if !config.joins {
             // Whoever does not answer in time finds out later.
-            let met = dialer.host.within(FOUNDERS_PATIENCE, is_met_again(config, dialer, &others)).await;
+            let met =
+                dialer.host.within(BOOTSTRAP_CHECK_TIMEOUT, check_not_bootstrapped(config, dialer, &others)).await;
             return met.unwrap_or(Ok(())).map(|()| None);
         }
         if others.is_empty() {
@@ -82,20 +83,21 @@ impl Joining {
         }
         let begun = dialer.host.now();
         loop {
-            match ask(config, dialer, &others).await {
+            match fetch_member_list(config, dialer, &others).await {
                 Ok(joining) => return Ok(Some(joining)),
                 Err(error @ JoinError::Bootstrapped(_)) => return Err(error),
-                Err(error) if dialer.host.now() - begun > PATIENCE => return Err(error),
+                Err(error) if dialer.host.now() - begun > JOIN_TIMEOUT => return Err(error),
                 Err(_) => dialer.host.sleep(PAUSE).await,
             }
         }
     }
 
     /// What a member was told when it joined. It may listen elsewhere by now, but its id stays.
-    fn again(told: &[u8], config: &Config) -> Result<Joining, JoinError> {
-        let list = pb::MemberListResponse::decode(told).map_err(|error| JoinError::Damaged(error.to_string()))?;
+    fn from_saved(member_list: &[u8], config: &Config) -> Result<Joining, JoinError> {
+        let list =
+            pb::MemberListResponse::decode(member_list).map_err(|error| JoinError::Damaged(error.to_string()))?;
         let id = list.header.as_ref().map_or(0, |header| header.member_id);
-        let own = listed_at(&list, config.own_peer_urls()).map_or(id, |own| own.id);
+        let own = listed_at(&list, config.advertised_peer_urls()).map_or(id, |own| own.id);
         if list.members.iter().all(|member| member.id != own) {
             return Err(JoinError::Damaged(format!("it does not contain member {}", NodeId(own))));
         }
@@ -109,20 +111,20 @@ impl Joining {
         let cluster = ClusterId(header.cluster_id);
         let mut members: Vec<Member> = list.members.iter().map(Member::from).collect();
         members.iter_mut().filter(|member| member.id == own).for_each(|own| own.name = name.to_string());
-        Joining { cluster, own, members, told: list.encode_to_vec() }
+        Joining { cluster, own, members, member_list: list.encode_to_vec() }
     }
 
     /// Keeps it in the data directory, for the case that the member is killed before it has the data.
     ///
     /// # Errors
     /// The operating system refuses.
-    pub fn keep(&self, dir: &DataDir) -> Result<(), DataDirError> {
-        dir.introduce(&self.told)
+    pub fn save(&self, dir: &DataDir) -> Result<(), DataDirError> {
+        dir.introduce(&self.member_list)
     }
 
     /// The configuration of a node that joins.
     pub fn configure(self, node: NodeConfig) -> NodeConfig {
-        let Joining { cluster: cluster_id, own: node_id, members, told: _ } = self;
+        let Joining { cluster: cluster_id, own: node_id, members, member_list: _ } = self;
         NodeConfig { cluster_id, node_id, members, may_found: false, joins: true, ..node }
     }
 }
@@ -138,8 +140,8 @@ fn listed_at<'a>(list: &'a pb::MemberListResponse, own_urls: &[Url]) -> Option<&
 
 /// Asks one after the other until one knows this member as one that is to join. Some may not have heard of it yet, or
 /// may know another member that had its URLs before; they count only if nobody knows better.
-async fn ask(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<Joining, JoinError> {
-    let own_urls = config.own_peer_urls();
+async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<Joining, JoinError> {
+    let own_urls = config.advertised_peer_urls();
     let (mut unknown, mut bootstrapped, mut silent) = (None, None, String::new());
     for url in others {
         let list = match introduction(dialer, url).await {
@@ -163,7 +165,7 @@ async fn ask(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<Joinin
 
 /// Asks the other founders whether this one, which has no data, was there before. It may have lost its data; or it runs
 /// elsewhere, and then nothing that the others tell this one would reach it.
-async fn is_met_again(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<(), JoinError> {
+async fn check_not_bootstrapped(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<(), JoinError> {
     let (cluster, founders) = config.members();
     let Some(own) = founders.iter().find(|founder| founder.name == config.name) else { return Ok(()) };
     for url in others {

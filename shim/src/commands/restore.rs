@@ -12,7 +12,7 @@ use detcd_core::state_machine::StateMachine;
 use sha2::{Digest as _, Sha256};
 
 use crate::config::Config;
-use crate::config::flags::Given;
+use crate::config::flags::FlagValues;
 use crate::disk::{DataDir, ReadOnlyDir, performer};
 
 /// A backup ends with the SHA-256 of all before, which makes its length odd.
@@ -29,25 +29,25 @@ pub struct Restore {
     /// How revisions go on.
     pub revisions: Revisions,
     /// The flags of the member.
-    pub given: Given,
+    pub given: FlagValues,
 }
 
 /// Makes the data directory; gives the line that says what is in it, or the one that says why there is none.
-pub fn restore(asked: &Restore) -> Result<String, String> {
-    let config = Config::new(&asked.given).map_err(|error| error.to_string())?;
+pub fn restore(args: &Restore) -> Result<String, String> {
+    let config = Config::new(&args.given).map_err(|error| error.to_string())?;
     let dir = config.data_dir.display();
     let is_taken = fs::read_dir(&config.data_dir).is_ok_and(|mut entries| entries.next().is_some());
     if is_taken {
         return Err(format!("--data-dir: {dir} is not empty"));
     }
     let node = config.node_config(0);
-    let cannot = |why: String| format!("cannot restore {}: {why}", asked.file.display());
-    let (state, remark) = if asked.file.is_dir() {
-        let BroughtIn { state, last: (term, index) } = stopped_etcd(asked, &node).map_err(cannot)?;
+    let cannot = |why: String| format!("cannot restore {}: {why}", args.file.display());
+    let (state, remark) = if args.file.is_dir() {
+        let BroughtIn { state, last: (term, index) } = stopped_etcd(args, &node).map_err(cannot)?;
         let remark = format!("; the last entry in etcd's WAL has term {term} and index {index}");
         (state, remark)
     } else {
-        (backup(asked, &node).map_err(cannot)?, String::new())
+        (backup(args, &node).map_err(cannot)?, String::new())
     };
     let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
     let mut perform = performer(Arc::new(opened));
@@ -62,18 +62,18 @@ pub fn restore(asked: &Restore) -> Result<String, String> {
 }
 
 /// The state in a backup.
-fn backup(asked: &Restore, node: &NodeConfig) -> Result<StateMachine, String> {
-    let file = File::open(&asked.file).map_err(|error| error.to_string())?;
+fn backup(args: &Restore, node: &NodeConfig) -> Result<StateMachine, String> {
+    let file = File::open(&args.file).map_err(|error| error.to_string())?;
     let length = file.metadata().map_err(|error| error.to_string())?.len();
-    check(&file, length, asked.skip_hash_check).map_err(|error| error.to_string())?;
-    backup::restore(&|offset, bytes| read_at(&file, length, offset, bytes), node, asked.revisions)
+    check(&file, length, args.skip_hash_check).map_err(|error| error.to_string())?;
+    backup::restore(&|offset, bytes| read_at(&file, length, offset, bytes), node, args.revisions)
         .map_err(|error| error.to_string())
 }
 
 /// The state that an etcd left in its data directory.
-fn stopped_etcd(asked: &Restore, node: &NodeConfig) -> Result<BroughtIn, String> {
-    let dir = ReadOnlyDir::open(&asked.file)?;
-    let path = asked.file.display();
+fn stopped_etcd(args: &Restore, node: &NodeConfig) -> Result<BroughtIn, String> {
+    let dir = ReadOnlyDir::open(&args.file)?;
+    let path = args.file.display();
     let Some(store) = &dir.etcds_store else {
         return Err(if dir.holds_member() {
             format!("it is a detcd data directory; run `detcd verify {path} --save FILE` to back it up")
@@ -87,7 +87,7 @@ fn stopped_etcd(asked: &Restore, node: &NodeConfig) -> Result<BroughtIn, String>
         listing: &dir.listing,
         read: &|file, offset, len| dir.read(file, offset, len),
     };
-    backup::restore_stopped_etcd(&etcd, node, asked.revisions).map_err(|error| error.to_string())
+    backup::restore_stopped_etcd(&etcd, node, args.revisions).map_err(|error| error.to_string())
 }
 
 /// So many bytes from there on, if a file of this length has them.
@@ -108,9 +108,9 @@ fn check(file: &File, length: u64, is_skipped: bool) -> io::Result<()> {
     }
     let mut checksum = Sha256::new();
     io::copy(&mut file.take(length - CHECKSUM_BYTES), &mut Hashing(&mut checksum))?;
-    let mut told = [0; CHECKSUM_BYTES as usize];
-    file.read_exact_at(&mut told, length - CHECKSUM_BYTES)?;
-    let is_right = checksum.finalize()[..] == told;
+    let mut stored = [0; CHECKSUM_BYTES as usize];
+    file.read_exact_at(&mut stored, length - CHECKSUM_BYTES)?;
+    let is_right = checksum.finalize()[..] == stored;
     if is_right { Ok(()) } else { Err(io::Error::other("checksum mismatch")) }
 }
 

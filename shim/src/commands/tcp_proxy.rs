@@ -11,7 +11,7 @@ use tokio::io::copy_bidirectional;
 
 use crate::config::urls::Url;
 use crate::net::client_port;
-use crate::observe::log_rate_limit::Seldom;
+use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::runtime::host::{Host, Stream};
 
 /// How long to wait for a member that does not answer before another one is tried.
@@ -40,11 +40,11 @@ impl Default for Gateway {
 /// The members, and which of them could not be reached lately.
 struct Members {
     host: Host,
-    asked: Gateway,
+    args: Gateway,
     turn: AtomicUsize,
     /// By the places of the endpoints.
     unreached: Mutex<Vec<Option<Instant>>>,
-    told: Seldom,
+    log_limiter: LogRateLimiter,
 }
 
 impl Gateway {
@@ -61,10 +61,10 @@ impl Gateway {
         let unreached = Mutex::new(vec![None; self.endpoints.len()]);
         let members = Arc::new(Members {
             host: host.clone(),
-            asked: self,
+            args: self,
             turn: AtomicUsize::new(0),
             unreached,
-            told: Seldom::default(),
+            log_limiter: LogRateLimiter::default(),
         });
         loop {
             let permit = Arc::clone(&free).acquire_owned().await.expect("this semaphore is never closed");
@@ -92,25 +92,25 @@ impl Gateway {
 impl Members {
     /// A connection to the next member that can be reached. Those that could not be a while ago come last.
     async fn connect(&self) -> Option<Stream> {
-        let count = self.asked.endpoints.len();
+        let count = self.args.endpoints.len();
         let first = self.turn.fetch_add(1, Ordering::Relaxed);
-        let mut places: Vec<usize> = (0..count).map(|next| (first + next) % count).collect();
+        let mut indexes: Vec<usize> = (0..count).map(|next| (first + next) % count).collect();
         let now = self.host.now();
-        let is_away = |place: &usize| {
+        let is_away = |index: &usize| {
             let unreached = self.unreached.lock().unwrap_or_else(PoisonError::into_inner);
-            unreached[*place].is_some_and(|at| now.since(at) < self.asked.retry_delay)
+            unreached[*index].is_some_and(|at| now.since(at) < self.args.retry_delay)
         };
-        places.sort_by_key(is_away);
-        for place in places {
-            let url = &self.asked.endpoints[place];
+        indexes.sort_by_key(is_away);
+        for index in indexes {
+            let url = &self.args.endpoints[index];
             let connected = self.host.within(DIAL_TIME_MAX, self.host.connect(url)).await;
             let stream = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
             let failed = stream.is_err().then(|| self.host.now());
-            self.unreached.lock().unwrap_or_else(PoisonError::into_inner)[place] = failed;
+            self.unreached.lock().unwrap_or_else(PoisonError::into_inner)[index] = failed;
             match stream {
                 Ok(stream) => return Some(stream),
                 Err(error) => {
-                    if let Some(more) = self.told.ask(self.host.now()) {
+                    if let Some(more) = self.log_limiter.allow(self.host.now()) {
                         tracing::warn!(%url, %error, more, "cannot reach a member");
                     }
                 }
@@ -137,8 +137,8 @@ mod tests {
     async fn clients_reach_the_members_in_turn_and_not_those_that_are_away() {
         let (away, away_url) = free().await;
         drop(away);
-        let (place, listen) = free().await;
-        drop(place);
+        let (index, listen) = free().await;
+        drop(index);
         let mut endpoints = vec![away_url];
         for name in ["a", "b"] {
             let (listener, url) = free().await;

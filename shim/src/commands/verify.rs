@@ -13,7 +13,7 @@ use detcd_core::{Member, Node, NodeConfig, Trial};
 use sha2::{Digest as _, Sha256};
 
 use crate::disk::ReadOnlyDir;
-use report::{Report, Wrong};
+use report::{Problem, Report};
 
 /// How much of a backup is made at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -37,47 +37,47 @@ pub struct Verified {
     /// Lines for people, or one of JSON.
     pub text: String,
     /// Whether a member that is started there has everything.
-    pub is_whole: bool,
+    pub is_undamaged: bool,
 }
 
 /// Looks at a data directory and changes nothing in it.
 ///
 /// # Errors
 /// One line: it is no stopped member's, or the backup cannot be written.
-pub fn verify(asked: &Verify) -> Result<Verified, String> {
-    let path = asked.dir.display();
-    let dir = ReadOnlyDir::open(&asked.dir)?;
+pub fn verify(args: &Verify) -> Result<Verified, String> {
+    let path = args.dir.display();
+    let dir = ReadOnlyDir::open(&args.dir)?;
     if dir.etcds_store.is_some() {
         return Err(format!("{path} is an etcd data directory; import it with `detcd restore {path} --data-dir NEW`"));
     }
     if !dir.holds_member() {
         return Err(format!("{path} contains no member data"));
     }
-    if let Some(file) = asked.save.as_ref().filter(|file| dir.would_hold(file)) {
+    if let Some(file) = args.save.as_ref().filter(|file| dir.would_hold(file)) {
         return Err(format!("--save: {} must be outside the data directory", file.display()));
     }
     let found = inspect(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
-    let wrong = match (trial(&dir, &found), &found.damage) {
-        (Trial::Halts(reason), _) => Some(Wrong::Refused(reason)),
-        (Trial::BeginsAnew(damage), _) => Some(Wrong::Repairable(damage)),
-        (Trial::GoesOn, Some(damage)) => Some(Wrong::Repairable(damage.clone())),
-        (Trial::GoesOn, None) => found.newest.as_ref().and_then(|newest| newest.unknown).map(Wrong::Unknown),
+    let problem = match (recovery_outcome(&dir, &found), &found.damage) {
+        (Trial::Halts(reason), _) => Some(Problem::Refused(reason)),
+        (Trial::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
+        (Trial::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
+        (Trial::GoesOn, None) => found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown),
     };
-    let saved = match (&asked.save, &found.newest) {
+    let saved = match (&args.save, &found.newest) {
         (Some(file), Some(newest)) => {
             save(file, newest).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
             Some(file.as_path())
         }
         _ => None,
     };
-    let is_whole = wrong.is_none();
-    let report = Report { dir: &asked.dir, found: &found, wrong, saved };
-    let text = if asked.as_json { format!("{}\n", report.json()) } else { report.lines() };
-    Ok(Verified { text, is_whole })
+    let is_undamaged = problem.is_none();
+    let report = Report { dir: &args.dir, found: &found, problem, saved };
+    let text = if args.as_json { format!("{}\n", report.json()) } else { report.lines() };
+    Ok(Verified { text, is_undamaged })
 }
 
 /// What the member whose directory it is would make of it.
-fn trial(dir: &ReadOnlyDir, found: &Inspected) -> Trial {
+fn recovery_outcome(dir: &ReadOnlyDir, found: &Inspected) -> Trial {
     let (id, cluster_id) = found.log.owner.unwrap_or((NodeId(0), ClusterId(0)));
     let mut members: Vec<Member> =
         found.newest.iter().flat_map(|newest| newest.view.members()).map(Member::from).collect();

@@ -7,7 +7,7 @@ use std::{fs, io};
 use serde_json::{Map, Value};
 
 use crate::config::durations;
-use crate::config::flags::{FLAGS, Given};
+use crate::config::flags::{FLAGS, FlagValues};
 
 /// The groups, and what stands before the names in them.
 const GROUPS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
@@ -46,7 +46,7 @@ pub enum FileError {
 ///
 /// # Errors
 /// [`FileError`].
-pub fn read(path: &Path) -> Result<Given, FileError> {
+pub fn read(path: &Path) -> Result<FlagValues, FileError> {
     let text = fs::read_to_string(path).map_err(|error| FileError::Unreadable { path: path.into(), error })?;
     let fields = parse(&text).map_err(|error| FileError::NotYaml { path: path.into(), error })?;
     given(fields)
@@ -58,7 +58,7 @@ fn parse(text: &str) -> Result<Map<String, Value>, String> {
     Ok(fields.unwrap_or_default())
 }
 
-fn given(fields: Map<String, Value>) -> Result<Given, FileError> {
+fn given(fields: Map<String, Value>) -> Result<FlagValues, FileError> {
     let mut values = Vec::new();
     for (name, value) in fields {
         match (GROUPS.iter().find(|(group, _)| *group == name), value) {
@@ -74,7 +74,7 @@ fn given(fields: Map<String, Value>) -> Result<Given, FileError> {
             pairs.push((name, text));
         }
     }
-    Ok(Given::of_file(pairs))
+    Ok(FlagValues::of_file(pairs))
 }
 
 /// The flag that a name in a group stands for.
@@ -89,7 +89,7 @@ fn flag_of(before: &str, name: &str) -> String {
 
 /// A value as a flag has it; `None` if there is none.
 fn text_of(name: &str, value: &Value) -> Result<Option<String>, FileError> {
-    let wrong = || FileError::NotAValue { name: name.into(), value: value.clone() };
+    let invalid = || FileError::NotAValue { name: name.into(), value: value.clone() };
     Ok(Some(match value {
         Value::Null => return Ok(None),
         Value::Bool(value) => value.to_string(),
@@ -98,10 +98,10 @@ fn text_of(name: &str, value: &Value) -> Result<Option<String>, FileError> {
         Value::String(text) => text.clone(),
         Value::Array(list) => {
             let texts: Result<Vec<String>, _> =
-                list.iter().map(|value| text_of(name, value)?.ok_or_else(wrong)).collect();
+                list.iter().map(|value| text_of(name, value)?.ok_or_else(invalid)).collect();
             texts?.join(",")
         }
-        Value::Object(_) => return Err(wrong()),
+        Value::Object(_) => return Err(invalid()),
     }))
 }
 
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    fn read_text(text: &str) -> Given {
+    fn read_text(text: &str) -> FlagValues {
         given(parse(text).expect("YAML")).expect("values")
     }
 
@@ -148,8 +148,8 @@ peer-transport-security:
 snapshot-count: 10000
 ";
         let given = read_text(text);
-        let undone: Vec<&str> = given.undone.iter().map(|flag| flag.name).collect();
-        assert_eq!(undone, [""; 0]);
+        let ignored: Vec<&str> = given.ignored.iter().map(|flag| flag.name).collect();
+        assert_eq!(ignored, [""; 0]);
         let config = Config::new(&given).expect("a configuration");
         assert!(config.compares_itself);
         assert_eq!((config.name.as_str(), config.election_timeout.as_millis()), ("node-1", 5_000));
@@ -162,7 +162,7 @@ snapshot-count: 10000
         let group = "{cert-file: c, key-file: k, trusted-ca-file: a, client-cert-auth: true, allowed-cn: [member]}";
         let given = read_text(&format!("peer-transport-security: {group}\nstrange: 1\n"));
         let tls = Config::new(&given).expect("a member").peer_tls;
-        assert!(tls.authorities.is_some() && tls.common_names == ["member"], "{tls:?}");
+        assert!(tls.trusted_cas.is_some() && tls.common_names == ["member"], "{tls:?}");
         assert_eq!(given.unknown_fields, ["strange"]);
     }
 

@@ -156,7 +156,7 @@ pub struct EtcdFlag {
 
 impl EtcdFlag {
     /// Whether this value asks for something.
-    pub fn asks_for_something(&self, value: &str) -> bool {
+    pub fn requests_feature(&self, value: &str) -> bool {
         match self.is_switch {
             true => crate::config::flags::switch(value) != crate::config::flags::switch(self.neutral[0]),
             false => !self.neutral.contains(&value),
@@ -187,15 +187,15 @@ mod tests {
     #[test]
     fn each_flag_is_either_ours_or_only_taken() {
         let names: Vec<&str> = all().map(|flag| flag.name).collect();
-        for (place, name) in names.iter().enumerate() {
-            assert!(!names[..place].contains(name), "--{name} is there twice");
+        for (index, name) in names.iter().enumerate() {
+            assert!(!names[..index].contains(name), "--{name} is there twice");
             assert!(FLAGS.iter().all(|flag| flag.name != *name), "--{name} does something");
         }
     }
 
     #[test]
     fn what_asks_for_nothing_is_no_matter() {
-        let asks = |name: &str, value: &str| find(name).expect("a flag of etcd's").asks_for_something(value);
+        let asks = |name: &str, value: &str| find(name).expect("a flag of etcd's").requests_feature(value);
         for (name, nothing, something) in [
             ("enable-v2", "0", "true"),
             ("pre-vote", "T", "false"),

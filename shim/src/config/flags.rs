@@ -204,21 +204,23 @@ const SWITCHES: [&str; 11] = [
 
 /// What the command line and the environment gave.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct FlagValues {
     values: BTreeMap<&'static str, String>,
     /// Variables that look like flags and are none; worth a warning.
     pub unknown_variables: Vec<String>,
     /// The same in a configuration file.
     pub unknown_fields: Vec<String>,
     /// Flags of etcd's that ask for something that is not done.
-    pub undone: Vec<EtcdFlag>,
+    pub ignored: Vec<EtcdFlag>,
 }
+
+pub use self::FlagValues as Given;
 
 /// What the user wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Run a member.
-    Run(Given),
+    Run(FlagValues),
     /// Make a data directory from a backup.
     Restore(Restore),
     /// Say what a data directory holds.
@@ -309,7 +311,7 @@ impl FlagsError {
     }
 }
 
-impl Given {
+impl FlagValues {
     /// The value of a flag, if one was given and is not empty.
     ///
     /// # Panics
@@ -321,23 +323,23 @@ impl Given {
     }
 
     /// What a configuration file gave.
-    pub(crate) fn of_file(pairs: impl IntoIterator<Item = (String, String)>) -> Given {
-        let mut given = Given::default();
+    pub(crate) fn of_file(pairs: impl IntoIterator<Item = (String, String)>) -> FlagValues {
+        let mut given = FlagValues::default();
         for (name, value) in pairs {
             match known(&name) {
                 Some((name, ..)) => drop(given.values.insert(name, value)),
                 None => given.unknown_fields.push(name),
             }
         }
-        given.set_apart_undone();
+        given.extract_ignored();
         given
     }
 
     /// Takes out what is not done.
-    fn set_apart_undone(&mut self) {
+    fn extract_ignored(&mut self) {
         self.values.retain(|name, value| {
             let flag = etcd_flags::find(name);
-            self.undone.extend(flag.filter(|flag| flag.asks_for_something(value)));
+            self.ignored.extend(flag.filter(|flag| flag.requests_feature(value)));
             flag.is_none()
         });
     }
@@ -348,7 +350,7 @@ pub fn parse(
     arguments: impl IntoIterator<Item = String>,
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Command, FlagsError> {
-    let mut given = Given::default();
+    let mut given = FlagValues::default();
     let mut command = None;
     let mut arguments = arguments.into_iter().peekable();
     let mut restore = None;
@@ -384,7 +386,7 @@ pub fn parse(
         }
     }
     add_environment(&mut given, environment);
-    given.set_apart_undone();
+    given.extract_ignored();
     Ok(match (command, restore) {
         (Some(command), _) => command,
         (None, None) => Command::Run(given),
@@ -417,20 +419,20 @@ fn flag(argument: &str) -> Result<(&str, Option<String>), FlagsError> {
 
 /// Reads what stands behind `detcd verify`. Flags and environment of a member mean nothing to it.
 fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
-    let mut asked = Verify::default();
+    let mut args = Verify::default();
     while let Some(argument) = arguments.next() {
-        if !argument.starts_with('-') && asked.dir.as_os_str().is_empty() {
-            asked.dir = argument.into();
+        if !argument.starts_with('-') && args.dir.as_os_str().is_empty() {
+            args.dir = argument.into();
             continue;
         }
         let (name, value) = flag(&argument)?;
         let mut value_of =
             |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
         match name {
-            "save" => asked.save = Some(value_of("save", "Path of the backup file to write")?.into()),
+            "save" => args.save = Some(value_of("save", "Path of the backup file to write")?.into()),
             "write-out" | "w" => {
                 let format = value_of("write-out", "Output format: simple or json")?;
-                asked.as_json = match format.as_str() {
+                args.as_json = match format.as_str() {
                     "json" => true,
                     "simple" => false,
                     _ => return Err(FlagsError::NotAFormat(format)),
@@ -440,12 +442,12 @@ fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsE
             _ => return Err(FlagsError::Unknown(name.into())),
         }
     }
-    if asked.dir.as_os_str().is_empty() { Err(FlagsError::NoDirectory) } else { Ok(Command::Verify(asked)) }
+    if args.dir.as_os_str().is_empty() { Err(FlagsError::NoDirectory) } else { Ok(Command::Verify(args)) }
 }
 
 /// Reads what stands behind `detcd gateway start`.
 fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
-    let mut asked = Gateway::default();
+    let mut args = Gateway::default();
     while let Some(argument) = arguments.next() {
         let (name, value) = flag(&argument)?;
         let mut value_of =
@@ -453,22 +455,22 @@ fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, Flags
         match name {
             "endpoints" => {
                 let about = "Comma-separated list of member endpoints (host:port)";
-                asked.endpoints = addresses("endpoints", &value_of("endpoints", about)?)?;
+                args.endpoints = addresses("endpoints", &value_of("endpoints", about)?)?;
             }
             "listen-addr" => {
                 let value = value_of("listen-addr", "Address to listen on (host:port)")?;
-                asked.listen = addresses("listen-addr", &value)?.swap_remove(0);
+                args.listen = addresses("listen-addr", &value)?.swap_remove(0);
             }
             "retry-delay" => {
                 let value = value_of("retry-delay", "Duration, such as 1m0s")?;
-                asked.retry_delay =
+                args.retry_delay =
                     durations::parse(&value).ok_or(FlagsError::NotATime { name: "retry-delay", value })?;
             }
             "help" | "h" if boolean("help", value.clone())? => return Ok(Command::Help),
             _ => return Err(FlagsError::Unknown(name.into())),
         }
     }
-    Ok(Command::Gateway(asked))
+    Ok(Command::Gateway(args))
 }
 
 /// Addresses with or without `http://`.
@@ -505,7 +507,7 @@ impl Restore {
     }
 }
 
-fn add_environment(given: &mut Given, environment: impl IntoIterator<Item = (String, String)>) {
+fn add_environment(given: &mut FlagValues, environment: impl IntoIterator<Item = (String, String)>) {
     for (variable, value) in environment {
         let Some(rest) = variable.strip_prefix("ETCD_") else { continue };
         let name = rest.to_ascii_lowercase().replace('_', "-");

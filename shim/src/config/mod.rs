@@ -19,7 +19,7 @@ use detcd_wire::Manners;
 use detcd_wire::limits::STREAMS_MAX;
 
 use crate::bootstrap::ids;
-use crate::config::flags::{FLAGS, Given};
+use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::urls::Url;
 use crate::disk::DataDir;
 use crate::net::cors::Access;
@@ -56,7 +56,7 @@ pub struct Config {
     /// The founding members, by name, each with its peer URLs; for a fresh data directory.
     pub initial_cluster: Vec<(String, Vec<Url>)>,
     /// Whether the flags say who they are. If not, the data directory has to.
-    pub names_founders: bool,
+    pub has_valid_initial_cluster: bool,
     /// Whether a member without data joins a cluster that runs.
     pub joins: bool,
     /// Whether it is to go on as the only member of a new cluster.
@@ -100,7 +100,7 @@ pub struct Config {
     /// What is worth a log line.
     pub log_level: tracing::Level,
     /// Whether log lines are text, and not JSON.
-    pub logs_for_people: bool,
+    pub console_logs: bool,
     /// Where it listens for probes alone.
     pub listen_metrics_urls: Vec<Url>,
     /// What one client may do.
@@ -116,7 +116,7 @@ pub struct Config {
     /// A simple token that is not used for so long ends.
     pub token_ttl: Duration,
     /// Whether it is counted how long calls take.
-    pub measures_calls: bool,
+    pub extensive_metrics: bool,
     /// A call that takes longer is worth a log line.
     pub slow_after: Duration,
     /// Whether clients may call with JSON.
@@ -133,27 +133,27 @@ pub struct ConfigError {
     what: String,
 }
 
-fn wrong(flag: &'static str, what: impl ToString) -> ConfigError {
+fn invalid(flag: &'static str, what: impl ToString) -> ConfigError {
     ConfigError { flag, what: what.to_string() }
 }
 
 impl Config {
     /// Checks what was given and fills in the defaults.
-    pub fn new(given: &Given) -> Result<Config, ConfigError> {
-        if let Some(flag) = given.undone.iter().find(|flag| flag.is_vital) {
-            return Err(wrong(flag.name, flag.why));
+    pub fn new(given: &FlagValues) -> Result<Config, ConfigError> {
+        if let Some(flag) = given.ignored.iter().find(|flag| flag.is_vital) {
+            return Err(invalid(flag.name, flag.why));
         }
         let name = text(given, "name").to_string();
         let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
         let advertise_peer_urls = urls(given, "initial-advertise-peer-urls", Url::parse_list)?;
         if given.get("listen-client-urls").is_some() && given.get("advertise-client-urls").is_none() {
-            return Err(wrong("advertise-client-urls", "is required when --listen-client-urls is given"));
+            return Err(invalid("advertise-client-urls", "is required when --listen-client-urls is given"));
         }
         let (heartbeat_interval, election_timeout) = timing(given)?;
         let request_bytes_max = number(given, "max-request-bytes", 1, REQUEST_BYTES_MAX)?;
         let founders = founders(given, &name, &advertise_peer_urls);
         // Who has data is a member already, whatever the flags say of the founding.
-        let (founders, names_founders) = match founders {
+        let (founders, has_valid_initial_cluster) = match founders {
             Err(_) if DataDir::holds_member(&data_dir) => (vec![(name.clone(), advertise_peer_urls)], false),
             founders => (founders?, true),
         };
@@ -169,14 +169,14 @@ impl Config {
             token_ttl: security::token_ttl(given)?,
             tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
             initial_cluster: founders,
-            names_founders,
+            has_valid_initial_cluster,
             name,
             data_dir,
             listen_peer_urls,
             listen_client_urls,
             listen_metrics_urls,
             manners: manners(given)?,
-            measures_calls: either(given, "metrics", ["basic", "extensive"])?,
+            extensive_metrics: either(given, "metrics", ["basic", "extensive"])?,
             slow_after: duration(given, "warning-unary-request-duration")?,
             has_gateway: switch(given, "enable-grpc-gateway")?,
             access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
@@ -202,7 +202,7 @@ impl Config {
             txn_ops_max: usize_of(number(given, "max-txn-ops", 1, u64::from(u32::MAX))?),
             request_bytes_max: usize_of(request_bytes_max),
             log_level: log_level(given)?,
-            logs_for_people: either(given, "log-format", ["json", "console"])?,
+            console_logs: either(given, "log-format", ["json", "console"])?,
         })
     }
 
@@ -213,7 +213,7 @@ impl Config {
     }
 
     /// Where this member listens for others, sorted.
-    pub fn own_peer_urls(&self) -> &[Url] {
+    pub fn advertised_peer_urls(&self) -> &[Url] {
         let own = self.initial_cluster.iter().find(|(name, _)| *name == self.name);
         own.map_or(&[], |(_, urls)| urls)
     }
@@ -221,7 +221,7 @@ impl Config {
     /// Those of them at whose ports it does listen. The others may be left from the founding.
     pub fn peer_urls_in_use(&self) -> Vec<Url> {
         let is_in_use = |url: &&Url| self.listen_peer_urls.iter().any(|bound| bound.port() == url.port());
-        self.own_peer_urls().iter().filter(is_in_use).cloned().collect()
+        self.advertised_peer_urls().iter().filter(is_in_use).cloned().collect()
     }
 
     fn member(&self, name: &str, urls: &[Url]) -> Member {
@@ -235,7 +235,7 @@ impl Config {
         let (cluster_id, members) = self.members();
         let own = members.iter().find(|member| member.name == self.name).expect("checked: the cluster has this member");
         NodeConfig {
-            may_found: self.names_founders && !self.joins,
+            may_found: self.has_valid_initial_cluster && !self.joins,
             seeks_promotion: self.seeks_promotion,
             strict_reconfiguration: self.strict_reconfiguration,
             learners_max: self.learners_max,
@@ -266,54 +266,54 @@ impl Config {
     }
 }
 
-fn text<'a>(given: &'a Given, name: &str) -> &'a str {
+fn text<'a>(given: &'a FlagValues, name: &str) -> &'a str {
     let flag = FLAGS.iter().find(|flag| flag.name == name).expect("a flag of ours");
     given.get(name).unwrap_or(flag.default)
 }
 
 /// A list with commas between.
-fn names(given: &Given, name: &str) -> Vec<String> {
+fn names(given: &FlagValues, name: &str) -> Vec<String> {
     text(given, name).split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_string).collect()
 }
 
 /// Whether a flag that takes one of two words has the second.
-fn either(given: &Given, name: &'static str, [first, second]: [&str; 2]) -> Result<bool, ConfigError> {
+fn either(given: &FlagValues, name: &'static str, [first, second]: [&str; 2]) -> Result<bool, ConfigError> {
     match text(given, name) {
         value if value == first => Ok(false),
         value if value == second => Ok(true),
-        other => Err(wrong(name, format!("must be {first} or {second}, got {other:?}"))),
+        other => Err(invalid(name, format!("must be {first} or {second}, got {other:?}"))),
     }
 }
 
-fn switch(given: &Given, name: &'static str) -> Result<bool, ConfigError> {
+fn switch(given: &FlagValues, name: &'static str) -> Result<bool, ConfigError> {
     let value = text(given, name);
-    flags::switch(value).ok_or_else(|| wrong(name, format!("must be true or false, got {value:?}")))
+    flags::switch(value).ok_or_else(|| invalid(name, format!("must be true or false, got {value:?}")))
 }
 
-fn number(given: &Given, name: &'static str, min: u64, max: u64) -> Result<u64, ConfigError> {
+fn number(given: &FlagValues, name: &'static str, min: u64, max: u64) -> Result<u64, ConfigError> {
     let value = text(given, name);
     match value.parse() {
         Ok(number) if (min..=max).contains(&number) => Ok(number),
-        _ if max == u64::MAX => Err(wrong(name, format!("must be an integer of at least {min}, got {value:?}"))),
-        _ => Err(wrong(name, format!("must be an integer from {min} to {max}, got {value:?}"))),
+        _ if max == u64::MAX => Err(invalid(name, format!("must be an integer of at least {min}, got {value:?}"))),
+        _ => Err(invalid(name, format!("must be an integer from {min} to {max}, got {value:?}"))),
     }
 }
 
 /// 0 stands for etcd's default (contract, section 4).
-fn quota(given: &Given) -> Result<i64, ConfigError> {
+fn quota(given: &FlagValues) -> Result<i64, ConfigError> {
     const FLAG: &str = "quota-backend-bytes";
     let value = text(given, FLAG);
     match value.parse() {
         Ok(0) => Ok(quota::DEFAULT_BYTES),
         Ok(bytes) => Ok(bytes),
-        Err(_) => Err(wrong(FLAG, format!("must be an integer number of bytes, got {value:?}"))),
+        Err(_) => Err(invalid(FLAG, format!("must be an integer number of bytes, got {value:?}"))),
     }
 }
 
-fn duration(given: &Given, flag: &'static str) -> Result<Duration, ConfigError> {
+fn duration(given: &FlagValues, flag: &'static str) -> Result<Duration, ConfigError> {
     let value = text(given, flag);
     durations::parse(value)
-        .ok_or_else(|| wrong(flag, format!("must be a duration such as 10ms or 1h30m, got {value:?}")))
+        .ok_or_else(|| invalid(flag, format!("must be a duration such as 10ms or 1h30m, got {value:?}")))
 }
 
 /// The features that `--feature-gates` knows. The first two are off unless it says otherwise; the others are etcd's,
@@ -335,7 +335,7 @@ const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
 const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 
 /// Whether a feature is on.
-fn gate(given: &Given, name: &str) -> Result<bool, ConfigError> {
+fn gate(given: &FlagValues, name: &str) -> Result<bool, ConfigError> {
     const FLAG: &str = "feature-gates";
     // Both of ours are among etcd's alphas.
     let (mut is_on, mut all_are) = (None, false);
@@ -343,7 +343,7 @@ fn gate(given: &Given, name: &str) -> Result<bool, ConfigError> {
         let known = setting.split_once('=').filter(|(gate, _)| GATES.contains(gate));
         let read = known.and_then(|(gate, value)| Some((gate, flags::switch(value)?)));
         let what = || format!("must be NAME=true or NAME=false, got {setting:?}; known gates: {}", GATES.join(", "));
-        let (gate, value) = read.ok_or_else(|| wrong(FLAG, what()))?;
+        let (gate, value) = read.ok_or_else(|| invalid(FLAG, what()))?;
         match gate {
             "AllAlpha" => all_are = value,
             _ if gate == name => is_on = Some(value),
@@ -354,17 +354,17 @@ fn gate(given: &Given, name: &str) -> Result<bool, ConfigError> {
 }
 
 /// How often to compare what compactions left behind. The gate decides whether; the time has to make sense in any case.
-fn compaction_check(given: &Given) -> Result<Option<Duration>, ConfigError> {
+fn compaction_check(given: &FlagValues) -> Result<Option<Duration>, ConfigError> {
     const FLAG: &str = "compact-hash-check-time";
     let time = duration(given, FLAG)?;
     if time.is_zero() {
-        return Err(wrong(FLAG, "must be greater than 0"));
+        return Err(invalid(FLAG, "must be greater than 0"));
     }
     let is_on = gate(given, COMPACT_HASH_CHECK)? || switch(given, "compact-hash-check-enabled")?;
     Ok(is_on.then_some(time))
 }
 
-fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
+fn auto_compaction(given: &FlagValues) -> Result<AutoCompaction, ConfigError> {
     const MODE: &str = "auto-compaction-mode";
     const RETENTION: &str = "auto-compaction-retention";
     let value = text(given, RETENTION);
@@ -377,24 +377,26 @@ fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
                 _ => {
                     let what =
                         format!("must be hours or a duration of at least 1s with --{MODE}=periodic, got {value:?}");
-                    Err(wrong(RETENTION, what))
+                    Err(invalid(RETENTION, what))
                 }
             }
         }
         "revision" => match value.parse::<i64>() {
             Ok(0) => Ok(AutoCompaction::Off),
             Ok(kept) if kept > 0 => Ok(AutoCompaction::Revisions { kept, every: REVISIONS_EVERY }),
-            _ => Err(wrong(RETENTION, format!("must be a number of revisions with --{MODE}=revision, got {value:?}"))),
+            _ => {
+                Err(invalid(RETENTION, format!("must be a number of revisions with --{MODE}=revision, got {value:?}")))
+            }
         },
-        other => Err(wrong(MODE, format!("must be periodic or revision, got {other:?}"))),
+        other => Err(invalid(MODE, format!("must be periodic or revision, got {other:?}"))),
     }
 }
 
-fn record(given: &Given) -> Result<Option<RecordConfig>, ConfigError> {
+fn record(given: &FlagValues) -> Result<Option<RecordConfig>, ConfigError> {
     let path = |flag| given.get(flag).filter(|path| !path.is_empty()).map(PathBuf::from);
     let (key, bytes_max) = (path("record-public-key"), number(given, "record-max-bytes", 1 << 20, u64::MAX)?);
     match (path("record"), ["record-max-bytes", "record-public-key"].into_iter().find(|flag| path(flag).is_some())) {
-        (None, Some(flag)) => Err(wrong(flag, "requires --record")),
+        (None, Some(flag)) => Err(invalid(flag, "requires --record")),
         (folder, _) => Ok(folder.map(|folder| RecordConfig { folder, bytes_max, key })),
     }
 }
@@ -408,33 +410,33 @@ fn usize_of(number: u64) -> usize {
 }
 
 fn urls<E: ToString>(
-    given: &Given,
+    given: &FlagValues,
     name: &'static str,
     parse: impl Fn(&str) -> Result<Vec<Url>, E>,
 ) -> Result<Vec<Url>, ConfigError> {
-    parse(text(given, name)).map_err(|error| wrong(name, error))
+    parse(text(given, name)).map_err(|error| invalid(name, error))
 }
 
 /// The same for a flag that may be empty.
-fn more_urls(given: &Given, name: &'static str) -> Result<Vec<Url>, ConfigError> {
-    given.get(name).map_or(Ok(Vec::new()), |value| Url::parse_list_to_bind(value).map_err(|error| wrong(name, error)))
+fn more_urls(given: &FlagValues, name: &'static str) -> Result<Vec<Url>, ConfigError> {
+    given.get(name).map_or(Ok(Vec::new()), |value| Url::parse_list_to_bind(value).map_err(|error| invalid(name, error)))
 }
 
-fn log_level(given: &Given) -> Result<tracing::Level, ConfigError> {
+fn log_level(given: &FlagValues) -> Result<tracing::Level, ConfigError> {
     Ok(match text(given, "log-level") {
         "debug" => tracing::Level::DEBUG,
         "info" => tracing::Level::INFO,
         "warn" => tracing::Level::WARN,
         "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
-        other => return Err(wrong("log-level", format!("must be debug, info, warn or error, got {other:?}"))),
+        other => return Err(invalid("log-level", format!("must be debug, info, warn or error, got {other:?}"))),
     })
 }
 
-fn manners(given: &Given) -> Result<Manners, ConfigError> {
+fn manners(given: &FlagValues) -> Result<Manners, ConfigError> {
     const STREAMS: &str = "max-concurrent-streams";
     let streams: u64 =
         text(given, STREAMS).parse().ok().filter(|streams| *streams > 0).ok_or_else(|| {
-            wrong(STREAMS, format!("must be an integer of at least 1, got {:?}", text(given, STREAMS)))
+            invalid(STREAMS, format!("must be an integer of at least 1, got {:?}", text(given, STREAMS)))
         })?;
     Ok(Manners {
         streams_max: usize_of(streams.min(STREAMS_MAX as u64)),
@@ -444,7 +446,7 @@ fn manners(given: &Given) -> Result<Manners, ConfigError> {
     })
 }
 
-fn timing(given: &Given) -> Result<(Duration, Duration), ConfigError> {
+fn timing(given: &FlagValues) -> Result<(Duration, Duration), ConfigError> {
     let heartbeat_ms = number(given, "heartbeat-interval", 1, ELECTION_TIMEOUT_MS_MAX)?;
     let election_ms = number(given, "election-timeout", 1, ELECTION_TIMEOUT_MS_MAX)?;
     let least_ms = HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms;
@@ -452,25 +454,25 @@ fn timing(given: &Given) -> Result<(Duration, Duration), ConfigError> {
         let what = format!(
             "must be at least 5 times --heartbeat-interval ({heartbeat_ms} ms), i.e. {least_ms} ms, got {election_ms} ms"
         );
-        return Err(wrong("election-timeout", what));
+        return Err(invalid("election-timeout", what));
     }
     Ok((Duration::from_millis(heartbeat_ms), Duration::from_millis(election_ms)))
 }
 
 /// The founding members. This one has to be among them, with the URLs that it advertises.
-fn founders(given: &Given, name: &str, advertised: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
+fn founders(given: &FlagValues, name: &str, advertised: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
     let founders = initial_cluster(given, name, advertised)?;
     let Some((_, own)) = founders.iter().find(|(founder, _)| founder == name) else {
-        return Err(wrong("initial-cluster", format!("must include this member, {name:?} (the value of --name)")));
+        return Err(invalid("initial-cluster", format!("must include this member, {name:?} (the value of --name)")));
     };
     if own != advertised {
         let what = format!("is {}, but --initial-cluster lists {} for {name:?}", list(advertised), list(own));
-        return Err(wrong("initial-advertise-peer-urls", what));
+        return Err(invalid("initial-advertise-peer-urls", what));
     }
     Ok(founders)
 }
 
-fn initial_cluster(given: &Given, own: &str, own_urls: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
+fn initial_cluster(given: &FlagValues, own: &str, own_urls: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
     const FLAG: &str = "initial-cluster";
     let Some(value) = given.get(FLAG) else {
         return Ok(vec![(own.to_string(), own_urls.to_vec())]);
@@ -478,11 +480,11 @@ fn initial_cluster(given: &Given, own: &str, own_urls: &[Url]) -> Result<Vec<(St
     let mut members: Vec<(String, Vec<Url>)> = Vec::new();
     for part in value.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-            return Err(wrong(FLAG, format!("must be a comma-separated list of name=url, got {part:?}")));
+            return Err(invalid(FLAG, format!("must be a comma-separated list of name=url, got {part:?}")));
         };
-        let url = Url::parse(url).map_err(|error| wrong(FLAG, error))?;
+        let url = Url::parse(url).map_err(|error| invalid(FLAG, error))?;
         if members.iter().any(|(_, urls)| urls.contains(&url)) {
-            return Err(wrong(FLAG, format!("contains duplicate URL {url}")));
+            return Err(invalid(FLAG, format!("contains duplicate URL {url}")));
         }
         match members.iter_mut().find(|(known, _)| known == name) {
             Some((_, urls)) => urls.push(url),

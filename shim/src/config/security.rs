@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Config, ConfigError, names, number, switch, text, u32_of, wrong};
-use crate::config::flags::Given;
+use super::{Config, ConfigError, invalid, names, number, switch, text, u32_of};
+use crate::config::flags::FlagValues;
 use crate::config::urls::Url;
-use crate::net::tls::{Named, Pair, Suites, TlsConfig, Versions};
+use crate::net::tls::{FlagFile, Pair, Suites, TlsConfig, Versions};
 use crate::users::{JwtConfig, UsersConfig};
 
 /// The flags for one kind of port.
@@ -15,7 +15,7 @@ struct Side {
     folder: &'static str,
     pair: [&'static str; 2],
     auto: &'static str,
-    authorities: &'static str,
+    trusted_cas: &'static str,
     wants_certificates: &'static str,
     revoked: &'static str,
     hostnames: &'static str,
@@ -26,7 +26,7 @@ const CLIENTS: Side = Side {
     folder: "fixtures/client",
     pair: ["cert-file", "key-file"],
     auto: "auto-tls",
-    authorities: "trusted-ca-file",
+    trusted_cas: "trusted-ca-file",
     wants_certificates: "client-cert-auth",
     revoked: "client-crl-file",
     hostnames: "client-cert-allowed-hostname",
@@ -37,7 +37,7 @@ const MEMBERS: Side = Side {
     folder: "fixtures/peer",
     pair: ["peer-cert-file", "peer-key-file"],
     auto: "peer-auto-tls",
-    authorities: "peer-trusted-ca-file",
+    trusted_cas: "peer-trusted-ca-file",
     wants_certificates: "peer-client-cert-auth",
     revoked: "peer-crl-file",
     hostnames: "peer-cert-allowed-hostname",
@@ -45,82 +45,85 @@ const MEMBERS: Side = Side {
 };
 
 /// TLS at these ports for clients and probes.
-pub(super) fn with_clients(given: &Given, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
+pub(super) fn with_clients(given: &FlagValues, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
     CLIENTS.read(given, data_dir, urls)
 }
 
 /// TLS at these ports for members, and towards theirs.
-pub(super) fn with_members(given: &Given, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
+pub(super) fn with_members(given: &FlagValues, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
     Ok(TlsConfig {
-        shown_as_client: pair(given, ["peer-client-cert-file", "peer-client-key-file"])?,
-        checks_origin: !switch(given, "peer-skip-client-san-verification")?,
+        client_identity: pair(given, ["peer-client-cert-file", "peer-client-key-file"])?,
+        checks_client_san: !switch(given, "peer-skip-client-san-verification")?,
         ..MEMBERS.read(given, data_dir, urls)?
     })
 }
 
 impl Side {
-    fn read(&self, given: &Given, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
+    fn read(&self, given: &FlagValues, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
         let hosts: Vec<String> = urls.iter().filter(|url| url.is_tls()).map(|url| url.server_name().into()).collect();
-        let shown = pair(given, self.pair)?;
-        let makes_its_own = switch(given, self.auto)? && shown.is_none();
-        let own = |name: &str| Named { flag: self.auto, path: data_dir.join(self.folder).join(name) };
-        let shown = shown.or_else(|| makes_its_own.then(|| Pair { certificate: own("cert.pem"), key: own("key.pem") }));
-        if shown.is_none() && !hosts.is_empty() {
-            return Err(wrong(self.pair[0], format!("is required for TLS URLs, unless --{} is set", self.auto)));
+        let identity = pair(given, self.pair)?;
+        let makes_its_own = switch(given, self.auto)? && identity.is_none();
+        let own = |name: &str| FlagFile { flag: self.auto, path: data_dir.join(self.folder).join(name) };
+        let identity =
+            identity.or_else(|| makes_its_own.then(|| Pair { certificate: own("cert.pem"), key: own("key.pem") }));
+        if identity.is_none() && !hosts.is_empty() {
+            return Err(invalid(self.pair[0], format!("is required for TLS URLs, unless --{} is set", self.auto)));
         }
         let (hostnames, common_names) = (names(given, self.hostnames), names(given, self.common_names));
-        let authorities = file(given, self.authorities);
-        let is_choosy = switch(given, self.wants_certificates)? || !hostnames.is_empty() || !common_names.is_empty();
-        if is_choosy && authorities.is_none() && !hosts.is_empty() {
-            return Err(wrong(self.authorities, "is required to verify the certificates of incoming connections"));
+        let trusted_cas = file(given, self.trusted_cas);
+        let requires_client_cert =
+            switch(given, self.wants_certificates)? || !hostnames.is_empty() || !common_names.is_empty();
+        if requires_client_cert && trusted_cas.is_none() && !hosts.is_empty() {
+            return Err(invalid(self.trusted_cas, "is required to verify the certificates of incoming connections"));
         }
         let versions = Versions::between(text(given, "tls-min-version"), text(given, "tls-max-version"));
         let years = u32_of(number(given, "self-signed-cert-validity", 1, 1_000)?);
         Ok(TlsConfig {
-            shown,
-            shown_as_client: None,
-            authorities,
+            identity,
+            client_identity: None,
+            trusted_cas,
             revoked: file(given, self.revoked),
             hostnames,
             common_names,
-            is_choosy,
-            checks_origin: false,
-            suites: Suites::parse(text(given, "cipher-suites")).map_err(|error| wrong("cipher-suites", error))?,
-            versions: versions
-                .ok_or_else(|| wrong("tls-min-version", "must be TLS1.2 or TLS1.3 and not exceed --tls-max-version"))?,
-            made_for: makes_its_own.then_some((hosts, years)),
+            requires_client_cert,
+            checks_client_san: false,
+            suites: Suites::parse(text(given, "cipher-suites")).map_err(|error| invalid("cipher-suites", error))?,
+            versions: versions.ok_or_else(|| {
+                invalid("tls-min-version", "must be TLS1.2 or TLS1.3 and not exceed --tls-max-version")
+            })?,
+            auto_tls: makes_its_own.then_some((hosts, years)),
         })
     }
 }
 
-fn file(given: &Given, flag: &'static str) -> Option<Named> {
-    given.get(flag).filter(|path| !path.is_empty()).map(|path| Named { flag, path: path.into() })
+fn file(given: &FlagValues, flag: &'static str) -> Option<FlagFile> {
+    given.get(flag).filter(|path| !path.is_empty()).map(|path| FlagFile { flag, path: path.into() })
 }
 
-fn pair(given: &Given, flags @ [certificate, key]: [&'static str; 2]) -> Result<Option<Pair>, ConfigError> {
+fn pair(given: &FlagValues, flags @ [certificate, key]: [&'static str; 2]) -> Result<Option<Pair>, ConfigError> {
     match flags.map(|flag| file(given, flag)) {
         [Some(certificate), Some(key)] => Ok(Some(Pair { certificate, key })),
-        [Some(_), None] => Err(wrong(key, format!("is required for TLS with --{certificate}"))),
-        [None, Some(_)] => Err(wrong(certificate, format!("is required for TLS with --{key}"))),
+        [Some(_), None] => Err(invalid(key, format!("is required for TLS with --{certificate}"))),
+        [None, Some(_)] => Err(invalid(certificate, format!("is required for TLS with --{key}"))),
         [None, None] => Ok(None),
     }
 }
 
 /// How callers are known.
-pub(super) fn users(given: &Given) -> Result<UsersConfig, ConfigError> {
+pub(super) fn users(given: &FlagValues) -> Result<UsersConfig, ConfigError> {
     const FLAG: &str = "auth-token";
     let value = text(given, FLAG);
     let jwt = match value.split_once(',').unwrap_or((value, "")) {
         ("simple" | "", "") => None,
-        ("jwt", options) => Some(JwtConfig::parse(options).map_err(|what| wrong(FLAG, what))?),
-        _ => return Err(wrong(FLAG, "must be simple, or jwt followed by its options")),
+        ("jwt", options) => Some(JwtConfig::parse(options).map_err(|what| invalid(FLAG, what))?),
+        _ => return Err(invalid(FLAG, "must be simple, or jwt followed by its options")),
     };
     let bcrypt_cost = u32_of(number(given, "bcrypt-cost", 0, u32::MAX.into())?);
     Ok(UsersConfig { jwt, bcrypt_cost, by_certificate: switch(given, CLIENTS.wants_certificates)? })
 }
 
 /// 0 stands for etcd's default.
-pub(super) fn token_ttl(given: &Given) -> Result<Duration, ConfigError> {
+pub(super) fn token_ttl(given: &FlagValues) -> Result<Duration, ConfigError> {
     let seconds = number(given, "auth-token-ttl", 0, u32::MAX.into())?;
     Ok(Duration::from_secs(if seconds == 0 { 300 } else { seconds }))
 }
@@ -129,17 +132,16 @@ impl Config {
     /// Tells the operator where flags about TLS do less than they seem to.
     pub(crate) fn warn_of_tls(&self) {
         for (tls, urls) in [(&self.tls, &self.listen_client_urls), (&self.peer_tls, &self.listen_peer_urls)] {
-            for url in urls
-                .iter()
-                .filter(|url| !url.is_tls() && (tls.shown.is_some() || tls.authorities.is_some() || tls.is_choosy))
-            {
+            for url in urls.iter().filter(|url| {
+                !url.is_tls() && (tls.identity.is_some() || tls.trusted_cas.is_some() || tls.requires_client_cert)
+            }) {
                 tracing::warn!(%url, "flags speak of certificates, but this URL has no TLS: anybody may use it");
             }
-            if let (Some(Named { flag, .. }), None) = (&tls.revoked, &tls.authorities) {
+            if let (Some(FlagFile { flag, .. }), None) = (&tls.revoked, &tls.trusted_cas) {
                 tracing::warn!(flag, "without authorities nobody is asked for a certificate, revoked or not");
             }
         }
-        if self.peer_tls.authorities.is_none() && self.listen_peer_urls.iter().any(Url::is_tls) {
+        if self.peer_tls.trusted_cas.is_none() && self.listen_peer_urls.iter().any(Url::is_tls) {
             tracing::warn!("without --peer-trusted-ca-file, whoever reaches the port for members can act as one");
         }
         if !self.tls.suites.left_out.is_empty() {

@@ -86,8 +86,8 @@ fn gates_are_off_until_they_are_named_and_only_those_that_exist_can_be() {
         gates("--feature-gates=InitialCorruptCheck=false,AllAlpha=true,FastLeaseKeepAlive=true"),
         (false, Some(60))
     );
-    for wrong in ["Other=true", "CompactHashCheck", "CompactHashCheck=perhaps"] {
-        let text = refusal(&format!("--feature-gates={wrong}"));
+    for invalid in ["Other=true", "CompactHashCheck", "CompactHashCheck=perhaps"] {
+        let text = refusal(&format!("--feature-gates={invalid}"));
         assert!(text.starts_with("--feature-gates: must be NAME=true or NAME=false, got "), "{text}");
         assert!(text.contains("; known gates: CompactHashCheck, "), "{text}");
     }

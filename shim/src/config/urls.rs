@@ -114,7 +114,7 @@ impl Url {
     }
 
     /// Whether both are one place, with TLS or without. Each port 0 is another one.
-    pub fn shares_place_with(&self, other: &Url) -> bool {
+    pub fn same_address(&self, other: &Url) -> bool {
         (&self.host, self.port) == (&other.host, other.port) && (self.port != 0 || self.socket().is_some())
     }
 

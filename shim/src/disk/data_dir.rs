@@ -94,19 +94,19 @@ impl DataDir {
     pub fn introduction(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
         let file = path.join(INTRODUCTION);
         match fs::read(&file) {
-            Ok(told) => Ok(Some(told)),
+            Ok(member_list) => Ok(Some(member_list)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(refused("read", &file)(error)),
         }
     }
 
     /// Keeps that, durably. What is kept already needs no room on a disk that may be full.
-    pub fn introduce(&self, told: &[u8]) -> Result<(), DataDirError> {
+    pub fn introduce(&self, member_list: &[u8]) -> Result<(), DataDirError> {
         let (file, new) = (self.path.join(INTRODUCTION), self.path.join(format!("{INTRODUCTION}.tmp")));
-        if fs::read(&file).is_ok_and(|kept| kept == told) {
+        if fs::read(&file).is_ok_and(|kept| kept == member_list) {
             return Ok(());
         }
-        fs::write(&new, told).map_err(refused("write", &new))?;
+        fs::write(&new, member_list).map_err(refused("write", &new))?;
         File::open(&new).and_then(|written| written.sync_all()).map_err(refused("sync", &new))?;
         fs::rename(&new, &file).map_err(refused("rename", &new))?;
         self.sync_member()

@@ -22,8 +22,8 @@ use detcd_core::{DiskAction, DiskError, DiskReply};
 
 pub use data_dir::{DataDir, DataDirError};
 pub use read_only::ReadOnlyDir;
-use reclaim::Remains;
-use worker::Lane;
+use reclaim::SpaceReclaimer;
+use worker::Worker;
 
 use crate::runtime::host::Host;
 
@@ -43,7 +43,7 @@ pub enum Synced {
 pub type Measure = Arc<dyn Fn(Synced, Duration) + Send + Sync>;
 
 /// More folders than this share the last lane.
-const LANES_MAX: usize = 4;
+const WORKERS_MAX: usize = 4;
 /// How often it is looked whether the threads have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -53,66 +53,66 @@ type Issued = (DiskOp, DiskAction);
 pub struct Disk {
     host: Host,
     dir: Arc<DataDir>,
-    remains: Remains,
+    reclaimer: SpaceReclaimer,
     done: Done,
     measure: Measure,
     /// The lane of each folder, or file that has one.
-    lane_of: BTreeMap<String, usize>,
-    lanes: Vec<(mpsc::Sender<Issued>, JoinHandle<()>)>,
+    worker_of: BTreeMap<String, usize>,
+    workers: Vec<(mpsc::Sender<Issued>, JoinHandle<()>)>,
 }
 
 impl Disk {
     /// A disk without threads yet; they start with the first action in a folder.
     pub fn new(host: Host, dir: Arc<DataDir>, done: Done, measure: Measure) -> Disk {
-        let (remains, lane_of) = (Remains::new(host.clone()), BTreeMap::new());
-        Disk { remains, host, dir, done, measure, lane_of, lanes: Vec::new() }
+        let (reclaimer, worker_of) = (SpaceReclaimer::new(host.clone()), BTreeMap::new());
+        Disk { reclaimer, host, dir, done, measure, worker_of, workers: Vec::new() }
     }
 
     /// Issues an action. Never blocks; the result goes to `done`, an error of starting a thread too.
     pub fn issue(&mut self, op: DiskOp, action: DiskAction) {
-        match self.lane_for(place(&action)) {
-            Ok(lane) => self.lanes[lane].0.send((op, action)).expect("a lane lives as long as its sender"),
+        match self.worker_for(worker_key(&action)) {
+            Ok(worker) => self.workers[worker].0.send((op, action)).expect("a lane lives as long as its sender"),
             Err(error) => (self.done)(op, Err(DiskError::Io(format!("cannot start a disk thread: {error}")))),
         }
     }
 
-    fn lane_for(&mut self, place: &str) -> io::Result<usize> {
-        if let Some(lane) = self.lane_of.get(place) {
-            return Ok(*lane);
+    fn worker_for(&mut self, worker_key: &str) -> io::Result<usize> {
+        if let Some(worker) = self.worker_of.get(worker_key) {
+            return Ok(*worker);
         }
-        if self.lanes.len() < LANES_MAX {
+        if self.workers.len() < WORKERS_MAX {
             let (sender, issued) = mpsc::channel::<Issued>();
-            let mut lane = Lane::new(self.host.clone(), Arc::clone(&self.dir), self.remains.clone());
+            let mut worker = Worker::new(self.host.clone(), Arc::clone(&self.dir), self.reclaimer.clone());
             let (done, measure, host) = (Arc::clone(&self.done), Arc::clone(&self.measure), self.host.clone());
-            let name = format!("disk-{}", self.lanes.len());
+            let name = format!("disk-{}", self.workers.len());
             let thread = self.host.thread(&name, move || {
                 for (op, action) in issued {
                     let begun = syncs(&action).map(|what| (what, host.now()));
-                    let result = lane.perform(action);
+                    let result = worker.perform(action);
                     begun.into_iter().for_each(|(what, begun)| measure(what, host.now() - begun));
                     done(op, result);
                 }
             })?;
-            self.lanes.push((sender, thread));
+            self.workers.push((sender, thread));
         }
-        let lane = self.lanes.len() - 1;
-        self.lane_of.insert(place.to_string(), lane);
-        Ok(lane)
+        let worker = self.workers.len() - 1;
+        self.worker_of.insert(worker_key.to_string(), worker);
+        Ok(worker)
     }
 
     /// Performs what was issued and ends the threads.
     pub fn close(self) {
-        for thread in self.end_lanes() {
+        for thread in self.stop_workers() {
             // A lane that panicked has told so on stderr; there is nothing left to do for it.
             let _ = thread.join();
         }
     }
 
-    /// As [`Disk::close`], but leaves threads alone that take longer than `patience`: a disk may never answer.
-    pub fn close_within(self, patience: Duration) {
+    /// As [`Disk::close`], but leaves threads alone that take longer than `timeout`: a disk may never answer.
+    pub fn close_within(self, timeout: Duration) {
         let host = self.host.clone();
-        let deadline = host.now() + patience;
-        let threads = self.end_lanes();
+        let deadline = host.now() + timeout;
+        let threads = self.stop_workers();
         while !threads.iter().all(JoinHandle::is_finished) {
             if host.now() >= deadline {
                 tracing::warn!("the disk has not answered yet; it is not waited for any longer");
@@ -123,21 +123,21 @@ impl Disk {
     }
 
     /// Issues nothing more.
-    fn end_lanes(self) -> Vec<JoinHandle<()>> {
-        self.lanes.into_iter().map(|(_sender, thread)| thread).collect()
+    fn stop_workers(self) -> Vec<JoinHandle<()>> {
+        self.workers.into_iter().map(|(_sender, thread)| thread).collect()
     }
 }
 
 /// Performs one action after the other, for whoever has nothing else to do.
 pub fn performer(dir: Arc<DataDir>) -> impl FnMut(DiskAction) -> Result<DiskReply, DiskError> {
     let host = Host::start();
-    let mut lane = Lane::new(host.clone(), dir, Remains::new(host));
-    move |action| lane.perform(action)
+    let mut worker = Worker::new(host.clone(), dir, SpaceReclaimer::new(host));
+    move |action| worker.perform(action)
 }
 
 /// What has the lane that performs the action: a folder, relative to the data directory, or the file of the marks under
 /// any of its names.
-fn place(action: &DiskAction) -> &str {
+fn worker_key(action: &DiskAction) -> &str {
     let file = match action {
         DiskAction::Allocate { file, .. }
         | DiskAction::Append { file, .. }

@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// What removed files still take.
 #[derive(Clone)]
-pub struct Remains {
+pub struct SpaceReclaimer {
     host: Host,
     shared: Arc<Shared>,
 }
@@ -30,20 +30,20 @@ struct Shared {
     waiting: AtomicUsize,
 }
 
-impl Remains {
+impl SpaceReclaimer {
     /// Nothing was removed yet.
-    pub fn new(host: Host) -> Remains {
-        Remains { host, shared: Arc::default() }
+    pub fn new(host: Host) -> SpaceReclaimer {
+        SpaceReclaimer { host, shared: Arc::default() }
     }
 
     /// Gives back what a file takes that was removed; nothing, if it has another name.
-    pub fn take(&self, file: File) {
+    pub fn reclaim(&self, file: File) {
         let Ok((bytes, names)) = file.metadata().map(|metadata| (metadata.len(), metadata.nlink())) else { return };
         if bytes <= PIECE_BYTES || names > 0 {
             return;
         }
         self.shared.files.fetch_add(1, Ordering::SeqCst);
-        let Remains { host, shared } = self.clone();
+        let SpaceReclaimer { host, shared } = self.clone();
         let thread = self.host.thread("disk-remains", move || {
             let turn = shared.turn.lock().unwrap_or_else(PoisonError::into_inner);
             give_back(&file, bytes, || {
@@ -62,7 +62,7 @@ impl Remains {
     }
 
     /// Waits until all room is given back, without any more pauses. Whether there was something to wait for.
-    pub fn settle(&self) -> bool {
+    pub fn wait_idle(&self) -> bool {
         if self.shared.files.load(Ordering::SeqCst) == 0 {
             return false;
         }
@@ -94,17 +94,17 @@ mod tests {
 
     #[test]
     fn whoever_settles_finds_the_room_of_large_files_given_back() {
-        let remains = Remains::new(Host::start());
+        let reclaimer = SpaceReclaimer::new(Host::start());
         let files: Vec<File> = (0..3).map(|_| tempfile::tempfile().expect("a temporary file")).collect();
         for file in &files {
             file.set_len(5 * PIECE_BYTES + 1).expect("room");
-            remains.take(file.try_clone().expect("a second handle"));
+            reclaimer.reclaim(file.try_clone().expect("a second handle"));
         }
-        remains.settle();
+        reclaimer.wait_idle();
         for file in &files {
             assert_eq!(file.metadata().expect("metadata").len(), 0);
         }
-        assert!(!remains.settle(), "nothing is left to wait for");
+        assert!(!reclaimer.wait_idle(), "nothing is left to wait for");
     }
 
     #[test]
@@ -115,9 +115,9 @@ mod tests {
         file.set_len(2 * PIECE_BYTES).expect("room");
         std::fs::hard_link(&name, &copy).expect("a second name");
         std::fs::remove_file(&name).expect("removed");
-        let remains = Remains::new(Host::start());
-        remains.take(file);
-        remains.settle();
+        let reclaimer = SpaceReclaimer::new(Host::start());
+        reclaimer.reclaim(file);
+        reclaimer.wait_idle();
         assert_eq!(std::fs::metadata(&copy).expect("metadata").len(), 2 * PIECE_BYTES);
     }
 }

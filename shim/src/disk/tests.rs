@@ -168,9 +168,9 @@ fn what_a_member_was_told_of_its_cluster_is_kept() {
     let path = folder.path().join("data");
     assert_eq!(DataDir::introduction(&path).expect("nothing"), None);
     let dir = DataDir::open(&path).expect("a data directory");
-    for told in [&b"first"[..], b"second"] {
-        dir.introduce(told).expect("kept");
-        assert_eq!(DataDir::introduction(&path).expect("readable").as_deref(), Some(told));
+    for member_list in [&b"first"[..], b"second"] {
+        dir.introduce(member_list).expect("kept");
+        assert_eq!(DataDir::introduction(&path).expect("readable").as_deref(), Some(member_list));
     }
     // A full disk does not keep a member from starting again.
     std::fs::create_dir(path.join("member/introduction.tmp")).expect("nothing can be written there");

@@ -14,7 +14,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::DataDir;
-use super::reclaim::Remains;
+use super::reclaim::SpaceReclaimer;
 use crate::runtime::host::Host;
 
 /// Only the owner may read a file.
@@ -48,10 +48,10 @@ enum Contents {
 }
 
 /// The files that one thread works on.
-pub struct Lane {
+pub struct Worker {
     host: Host,
     dir: Arc<DataDir>,
-    remains: Remains,
+    reclaimer: SpaceReclaimer,
     /// So much is written to a file before it goes to the disk.
     unsynced_bytes_max: u64,
     opened: BTreeMap<FileName, Opened>,
@@ -59,11 +59,11 @@ pub struct Lane {
     lacked_bytes: Option<u64>,
 }
 
-impl Lane {
+impl Worker {
     /// A lane in `dir` without open files.
-    pub fn new(host: Host, dir: Arc<DataDir>, remains: Remains) -> Lane {
+    pub fn new(host: Host, dir: Arc<DataDir>, reclaimer: SpaceReclaimer) -> Worker {
         let (unsynced_bytes_max, _) = UNSYNCED_BYTES;
-        Lane { host, dir, remains, unsynced_bytes_max, opened: BTreeMap::new(), lacked_bytes: None }
+        Worker { host, dir, reclaimer, unsynced_bytes_max, opened: BTreeMap::new(), lacked_bytes: None }
     }
 
     /// Performs one action.
@@ -72,10 +72,10 @@ impl Lane {
         match action {
             DiskAction::Allocate { file, size_bytes } => {
                 let mut allocated = self.allocate(&file, size_bytes);
-                if allocated == Err(DiskError::NoSpace) && self.remains.settle() {
+                if allocated == Err(DiskError::NoSpace) && self.reclaimer.wait_idle() {
                     allocated = self.allocate(&file, size_bytes);
                 }
-                self.tell_of_room(&file, size_bytes, &allocated);
+                self.log_disk_space(&file, size_bytes, &allocated);
                 return allocated.map(done);
             }
             DiskAction::Append { file, offset, bytes } => self.append(&file, offset, &bytes).map(done),
@@ -127,7 +127,7 @@ impl Lane {
     }
 
     /// Whoever runs the member has to know when its disk is full, and only once: it is tried again and again.
-    fn tell_of_room(&mut self, file: &FileName, bytes: u64, allocated: &Result<(), DiskError>) {
+    fn log_disk_space(&mut self, file: &FileName, bytes: u64, allocated: &Result<(), DiskError>) {
         match (allocated, self.lacked_bytes) {
             (Err(DiskError::NoSpace), None) => {
                 tracing::warn!(%file, bytes, "the disk has no room for a file; what needs it waits, or is refused");
@@ -184,7 +184,7 @@ impl Lane {
             other => other?,
         }
         if let Some(file) = file {
-            self.remains.take(file);
+            self.reclaimer.reclaim(file);
         }
         Ok(())
     }

@@ -7,20 +7,20 @@ use detcd_wire::grpc::Status;
 use tokio_stream::Stream;
 
 /// A stream that ends with its first error, or when there is a reason to.
-pub struct Ending<S, F> {
+pub struct Abortable<S, F> {
     answers: Pin<Box<S>>,
     /// `None` when it has ended.
     why: Option<Pin<Box<F>>>,
 }
 
-impl<S, F> Ending<S, F> {
+impl<S, F> Abortable<S, F> {
     /// Gives `answers` until `why` gives a reason to end.
-    pub fn new(answers: S, why: F) -> Ending<S, F> {
-        Ending { answers: Box::pin(answers), why: Some(Box::pin(why)) }
+    pub fn new(answers: S, why: F) -> Abortable<S, F> {
+        Abortable { answers: Box::pin(answers), why: Some(Box::pin(why)) }
     }
 }
 
-impl<M, S: Stream<Item = Result<M, Status>>, F: Future<Output = Status>> Stream for Ending<S, F> {
+impl<M, S: Stream<Item = Result<M, Status>>, F: Future<Output = Status>> Stream for Abortable<S, F> {
     type Item = Result<M, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -49,10 +49,10 @@ mod tests {
     #[tokio::test]
     async fn answers_end_with_an_error_or_for_a_reason() {
         let answers = || tokio_stream::iter([Ok(1), Err(to_grpc(Error::NoLeader)), Ok(2)]);
-        let all: Vec<_> = Ending::new(answers(), std::future::pending()).collect().await;
+        let all: Vec<_> = Abortable::new(answers(), std::future::pending()).collect().await;
         assert_eq!(all, [Ok(1), Err(to_grpc(Error::NoLeader))]);
         let (end, ended) = oneshot::channel();
-        let mut answers = Ending::new(answers(), async { ended.await.expect("a reason") });
+        let mut answers = Abortable::new(answers(), async { ended.await.expect("a reason") });
         assert_eq!(answers.next().await, Some(Ok(1)));
         end.send(to_grpc(Error::Stopped)).expect("it listens");
         assert_eq!(answers.next().await, Some(Err(to_grpc(Error::Stopped))));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use detcd_core::StoreView;
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_wire::grpc;
@@ -9,16 +10,16 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use super::status::to_grpc;
-use super::{Services, Terms};
+use super::{CallMetadata, Services};
 use crate::users::Password;
-use crate::users::audit::{self, Deed};
+use crate::users::audit::{self, AuditEvent};
 
 /// How often something is tried that changes of users and roles keep overtaking.
 const ATTEMPTS_MAX: usize = 8;
 
 /// A change that is written down however it ends, also if its client does not wait for that.
 struct Change<'a> {
-    deed: Deed<'a>,
+    event: AuditEvent<'a>,
     /// Its caller may change anything. Others who are no users are told "user name not found".
     is_root: bool,
     outcome: Option<Result<(), Status>>,
@@ -28,49 +29,64 @@ impl Drop for Change<'_> {
     fn drop(&mut self) {
         match self.outcome {
             Some(Err(why)) if why.refuses_caller() || (why == Status::UserNotFound && !self.is_root) => {
-                self.deed.refused(why)
+                self.event.refused(why)
             }
-            outcome => self.deed.changed(outcome),
+            outcome => self.event.changed(outcome),
         }
     }
 }
 
+// Returns whether `caller` has the root role, or auth is disabled. A backup is the request that needs exactly that.
+fn has_root_access(view: &StoreView, caller: &Caller) -> bool {
+    view.permits_backup(caller).is_ok()
+}
+
 impl Services {
     /// Calls the node for a client. What an audit wants to know of is written down.
-    pub(super) fn call(&self, terms: &Terms, request: Request) -> impl Future<Output = Result<Response, Status>> {
-        let caller = self.users.caller(&terms.credentials);
+    pub(super) fn call(
+        &self,
+        metadata: &CallMetadata,
+        request: Request,
+    ) -> impl Future<Output = Result<Response, Status>> {
+        let caller = self.users.caller(&metadata.credentials);
         let change = audit::change(&request);
-        if change.is_some() || self.calls.published().checks_users() || matches!(caller, Caller::Token(_)) {
+        if change.is_some() || self.calls.published().auth_enabled() || matches!(caller, Caller::Token(_)) {
             // In a box, or each call of a cluster without users would carry its room.
             return Either::Right(Box::pin(async move {
                 match change {
-                    Some(what) => self.change(terms, &what, request).await,
+                    Some(what) => self.change(metadata, &what, request).await,
                     None => {
-                        let result = self.insist(&caller, &request).await;
-                        result.inspect_err(|why| self.note(terms, request.name(), || audit::subject(&request), *why))
+                        let result = self.call_with_retry(&caller, &request).await;
+                        result.inspect_err(|why| {
+                            self.audit_refusal(metadata, request.name(), || audit::subject(&request), *why)
+                        })
                     }
                 }
             }));
         }
         // Only in the moment in which users are switched on is it refused, and that is not worth a copy of each.
         let call = request.name();
-        Either::Left(self.calls.call(caller, request).inspect_err(move |why| self.note(terms, call, String::new, *why)))
+        Either::Left(
+            self.calls
+                .call(caller, request)
+                .inspect_err(move |why| self.audit_refusal(metadata, call, String::new, *why)),
+        )
     }
 
-    async fn change(&self, terms: &Terms, what: &str, request: Request) -> Result<Response, Status> {
-        let caller = self.known_caller(terms).await;
+    async fn change(&self, metadata: &CallMetadata, what: &str, request: Request) -> Result<Response, Status> {
+        let caller = self.known_caller(metadata).await;
         // Now, as the change may end the caller's own token.
         let user = self.calls.view().auth().identify(&caller);
-        let deed = Deed { caller: &user, from: terms.credentials.address(), call: request.name(), what };
-        let mut change = Change { deed, is_root: self.calls.view().permits_backup(&user).is_ok(), outcome: None };
-        let result = self.insist(&caller, &request).await;
+        let event = AuditEvent { caller: &user, from: metadata.credentials.address(), call: request.name(), what };
+        let mut change = Change { event, is_root: has_root_access(&self.calls.view(), &user), outcome: None };
+        let result = self.call_with_retry(&caller, &request).await;
         change.outcome = Some(result.as_ref().map(drop).map_err(|why| *why));
         result
     }
 
     /// A simple token outlasts changes of users and roles. If one came between its member's look at it and the log,
     /// nothing was done, and the member looks again.
-    async fn insist(&self, caller: &Caller, request: &Request) -> Result<Response, Status> {
+    async fn call_with_retry(&self, caller: &Caller, request: &Request) -> Result<Response, Status> {
         let mut attempts = if matches!(caller, Caller::Token(_)) { ATTEMPTS_MAX } else { 1 };
         loop {
             attempts -= 1;
@@ -82,20 +98,26 @@ impl Services {
     }
 
     /// Writes an error down, if it says that the caller was not let in.
-    pub(super) fn note(&self, terms: &Terms, call: &str, what: impl FnOnce() -> String, why: Status) {
+    pub(super) fn audit_refusal(
+        &self,
+        metadata: &CallMetadata,
+        call: &str,
+        what: impl FnOnce() -> String,
+        why: Status,
+    ) {
         // What is for root alone tells who is no user so.
         if why.refuses_caller() || why == Status::UserNotFound {
             let view = self.calls.view();
-            let caller = view.auth().identify(&self.users.caller(&terms.credentials));
-            if why.refuses_caller() || view.permits_backup(&caller).is_err() {
-                Deed { caller: &caller, from: terms.credentials.address(), call, what: &what() }.refused(why);
+            let caller = view.auth().identify(&self.users.caller(&metadata.credentials));
+            if why.refuses_caller() || !has_root_access(&view, &caller) {
+                AuditEvent { caller: &caller, from: metadata.credentials.address(), call, what: &what() }.refused(why);
             }
         }
     }
 
     /// Who a client is, once this member has heard of its login, which may have been at another one a moment ago.
-    pub(super) async fn known_caller(&self, terms: &Terms) -> Caller {
-        let caller = self.users.caller(&terms.credentials);
+    pub(super) async fn known_caller(&self, metadata: &CallMetadata) -> Caller {
+        let caller = self.users.caller(&metadata.credentials);
         if matches!(self.calls.view().auth().identify(&caller), Caller::Token(_)) {
             self.catch_up(&caller).await;
         }
@@ -110,19 +132,19 @@ impl Services {
     /// Logs a user in.
     pub(super) async fn authenticate(
         self: Arc<Self>,
-        terms: Terms,
+        metadata: CallMetadata,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, grpc::Status> {
-        self.admit(&terms).await?;
+        self.admit(&metadata).await?;
         let (mut name, password) = (request.name, Password::from(request.password));
         let mut result = Err(Status::AuthOldRevision);
         for _ in 0..ATTEMPTS_MAX {
             if result == Err(Status::AuthOldRevision) {
-                result = self.log_in(&terms, &mut name, password.clone()).await;
+                result = self.log_in(&metadata, &mut name, password.clone()).await;
             }
         }
         if let Err(why @ (Status::AuthFailed | Status::NoPasswordUser | Status::TooManyRequests)) = result {
-            audit::login_failed(&name, terms.credentials.address(), why);
+            audit::login_failed(&name, metadata.credentials.address(), why);
         }
         result.map_err(to_grpc)
     }
@@ -130,7 +152,7 @@ impl Services {
     /// Checks the password against the newest state. [`Status::AuthOldRevision`] if it has changed meanwhile.
     async fn log_in(
         &self,
-        terms: &Terms,
+        metadata: &CallMetadata,
         name: &mut String,
         password: Password,
     ) -> Result<pb::AuthenticateResponse, Status> {
@@ -144,13 +166,14 @@ impl Services {
             // It may wait for long, and be a megabyte.
             *name = audit::short(name).to_string();
         }
-        let from = terms.credentials.address().map(|address| address.ip());
-        if !self.users.passwords.fits(from, name, password, hash).await? {
+        let from = metadata.credentials.address().map(|address| address.ip());
+        if !self.users.passwords.verify(from, name, password, hash).await? {
             return Err(Status::AuthFailed);
         }
         let view = self.calls.view();
         let Some(jwt) = &self.users.jwt else {
-            let (token, token_hash) = self.users.draw_token(view.applied()).expect("there was entropy at the start");
+            let (token, token_hash) =
+                self.users.new_simple_token(view.applied()).expect("there was entropy at the start");
             let caller = Caller::User { name: name.as_str().into(), auth_revision: auth.revision() };
             let agreed = self.calls.call(caller, Request::Login(pb::LoginRequest { token_hash })).await?;
             return Ok(pb::AuthenticateResponse { header: agreed.header().copied(), token });
@@ -165,12 +188,12 @@ impl Services {
     /// Puts the hash of a new user's password in its place.
     pub(super) async fn hash_first_password(
         &self,
-        terms: &Terms,
+        metadata: &CallMetadata,
         request: &mut pb::AuthUserAddRequest,
     ) -> Result<(), grpc::Status> {
         let password = std::mem::take(&mut request.password);
         if !request.options.unwrap_or_default().no_password {
-            request.hashed_password = self.hash(terms, Request::UserAdd(request.clone()), password).await?;
+            request.hashed_password = self.hash(metadata, Request::UserAdd(request.clone()), password).await?;
         }
         Ok(())
     }
@@ -178,30 +201,30 @@ impl Services {
     /// The same for a changed one. As with etcd, an empty one leaves the hash that the client gave, or none.
     pub(super) async fn hash_next_password(
         &self,
-        terms: &Terms,
+        metadata: &CallMetadata,
         request: &mut pb::AuthUserChangePasswordRequest,
     ) -> Result<(), grpc::Status> {
         let password = std::mem::take(&mut request.password);
         if !password.is_empty() {
             let asked = Request::UserChangePassword(request.clone());
-            request.hashed_password = self.hash(terms, asked, password).await?;
+            request.hashed_password = self.hash(metadata, asked, password).await?;
         }
         Ok(())
     }
 
     /// Nothing is hashed for who may not ask for it.
-    async fn hash(&self, terms: &Terms, request: Request, password: String) -> Result<String, grpc::Status> {
-        let permits = || self.calls.view().permits(&self.users.caller(&terms.credentials), &request);
+    async fn hash(&self, metadata: &CallMetadata, request: Request, password: String) -> Result<String, grpc::Status> {
+        let permits = || self.calls.view().permits(&self.users.caller(&metadata.credentials), &request);
         if permits().is_err() {
             self.calls.call(Caller::Nobody, Request::AuthStatus(pb::AuthStatusRequest {})).await.map_err(to_grpc)?;
             permits()
-                .inspect_err(|why| self.note(terms, request.name(), || audit::subject(&request), *why))
+                .inspect_err(|why| self.audit_refusal(metadata, request.name(), || audit::subject(&request), *why))
                 .map_err(to_grpc)?;
         }
-        let from = terms.credentials.address();
+        let from = metadata.credentials.address();
         self.users.passwords.hash(from.map(|address| address.ip()), password).await.map_err(|why| {
-            let caller = self.calls.view().auth().identify(&self.users.caller(&terms.credentials));
-            Deed { caller: &caller, from, call: request.name(), what: &audit::subject(&request) }
+            let caller = self.calls.view().auth().identify(&self.users.caller(&metadata.credentials));
+            AuditEvent { caller: &caller, from, call: request.name(), what: &audit::subject(&request) }
                 .changed(Some(Err(why)));
             to_grpc(why)
         })

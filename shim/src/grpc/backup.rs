@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Services, Terms, status};
+use super::{CallMetadata, Services, status};
 
 /// How many backups are made at once. Each holds on to the store as it was when it began.
 pub const BACKUPS_MAX: usize = 4;
@@ -20,7 +20,7 @@ pub const BACKUPS_MAX: usize = 4;
 const PIECE_BYTES: usize = 1 << 20;
 const BLOB_BYTES: usize = 32 << 10;
 /// A client that takes nothing for so long is given up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Blobs = mpsc::Sender<Result<pb::SnapshotResponse, Status>>;
 
@@ -28,20 +28,21 @@ impl Services {
     /// Begins a backup.
     pub(super) async fn snapshot(
         self: Arc<Self>,
-        terms: Terms,
+        metadata: CallMetadata,
         _: pb::SnapshotRequest,
     ) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Status> {
-        self.admit(&terms).await?;
+        self.admit(&metadata).await?;
         // What the member had shown before it was started belongs to it.
         let is_whole = self.calls.host().within(self.calls.timeout(), self.calls.caught_up()).await;
         is_whole.ok_or_else(|| status::to_grpc(api::Status::Timeout))?;
-        let caller = self.users.caller(&terms.credentials);
+        let caller = self.users.caller(&metadata.credentials);
         if matches!(caller, api::Caller::Token(_)) {
             self.catch_up(&caller).await;
         }
         let view = self.calls.view();
-        let permitted =
-            view.permits_backup(&caller).inspect_err(|why| self.note(&terms, "snapshot", String::new, *why));
+        let permitted = view
+            .permits_backup(&caller)
+            .inspect_err(|why| self.audit_refusal(&metadata, "snapshot", String::new, *why));
         permitted.map_err(status::to_grpc)?;
         self.back_up(view)
     }
@@ -51,8 +52,8 @@ impl Services {
         self: Arc<Self>,
         view: StoreView,
     ) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Status> {
-        let place = Arc::clone(&self.backups_free).try_acquire_owned();
-        let place = place.map_err(|_| status::to_grpc(api::Status::TooManyRequests))?;
+        let permit = Arc::clone(&self.backups_free).try_acquire_owned();
+        let permit = permit.map_err(|_| status::to_grpc(api::Status::TooManyRequests))?;
         let (blobs, stream) = mpsc::channel(1);
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move {
@@ -60,7 +61,7 @@ impl Services {
                 () = services.send_backup(view, &blobs) => {}
                 why = services.stopped() => drop(blobs.send(Err(why)).await),
             }
-            drop(place);
+            drop(permit);
         });
         Ok(ReceiverStream::new(stream))
     }
@@ -68,7 +69,7 @@ impl Services {
     /// Sends piece after piece as they are taken, and the checksum of all.
     async fn send_backup(&self, view: StoreView, blobs: &Blobs) {
         let term = self.calls.status().term;
-        let mut backup = self.calls.apart(move || BackupWriter::new(view, term), ()).await;
+        let mut backup = self.calls.spawn_blocking(move || BackupWriter::new(view, term), ()).await;
         let (mut checksum, mut left) = (Sha256::new(), backup.file_bytes());
         let blob = |blob, remaining_bytes| {
             let version = STORAGE_VERSION.to_string();
@@ -79,7 +80,7 @@ impl Services {
                 let piece = backup.next_piece(PIECE_BYTES);
                 (piece, backup)
             };
-            let (piece, rest) = self.calls.apart(make, ()).await;
+            let (piece, rest) = self.calls.spawn_blocking(make, ()).await;
             backup = rest;
             let Some(mut piece) = piece else { break };
             checksum.update(&piece);
@@ -95,6 +96,6 @@ impl Services {
     }
 
     async fn is_taken(&self, blobs: &Blobs, blob: pb::SnapshotResponse) -> bool {
-        matches!(self.calls.host().within(PATIENCE, blobs.send(Ok(blob))).await, Some(Ok(())))
+        matches!(self.calls.host().within(SEND_TIMEOUT, blobs.send(Ok(blob))).await, Some(Ok(())))
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use detcd_wire::{Asks, Call, Method, Report};
 
 use super::routes::METHODS;
-use crate::observe::log_rate_limit::Seldom;
+use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::observe::metrics::CallMetrics;
 use crate::runtime::host::Host;
 
 /// Writes it down.
-pub struct Ledger {
+pub struct CallStats {
     /// Whose clock counts.
     pub host: Host,
     /// The counters.
@@ -18,18 +18,18 @@ pub struct Ledger {
     /// A call that takes longer is worth a log line.
     pub slow_after: Duration,
     /// Those lines.
-    pub slow: Seldom,
+    pub slow: LogRateLimiter,
 }
 
-impl Ledger {
+impl CallStats {
     /// A call of this method has begun.
     pub fn begun(&self, method: usize) {
         self.counted.begun(method);
     }
 
     /// A client says what it is.
-    pub fn asked(&self, call: &Call) {
-        self.counted.asked(call);
+    pub fn count_client_version(&self, call: &Call) {
+        self.counted.count_client_version(call);
     }
 
     /// A call has ended.
@@ -41,7 +41,7 @@ impl Ledger {
         let (path, from) = (String::from_utf8_lossy(&path), peer.address);
         if took >= self.slow_after
             && method.is_some_and(is_short)
-            && let Some(more) = self.slow.ask(self.host.now())
+            && let Some(more) = self.slow.allow(self.host.now())
         {
             tracing::warn!(%path, ?took, ?code, ?from, received_bytes, sent_bytes, more, "request stats: a slow call");
         }

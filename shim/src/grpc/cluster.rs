@@ -4,14 +4,14 @@ use detcd_core::api::Status as Error;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_wire::grpc::Status;
 
-use super::{Services, Terms, status};
+use super::{CallMetadata, Services, status};
 use crate::bootstrap::ids;
 use crate::config::urls::Url;
 
 impl Services {
     /// Gives a new member an id. Members that had these URLs before had other ones, and are never to be taken for it.
     /// The last of them may have left a moment ago.
-    pub(super) async fn name_member(&self, _: &Terms, request: &mut pb::MemberAddRequest) -> Result<(), Status> {
+    pub(super) async fn name_member(&self, _: &CallMetadata, request: &mut pb::MemberAddRequest) -> Result<(), Status> {
         request.peer_ur_ls = sorted(&request.peer_ur_ls)?;
         let time = self.calls.host().calendar_nanos().to_string();
         request.id = ids::member_id(request.peer_ur_ls.iter().map(String::as_str), &time).0;
@@ -19,7 +19,11 @@ impl Services {
     }
 
     /// Sees that a member's new URLs are some.
-    pub(super) async fn check_update(&self, _: &Terms, request: &mut pb::MemberUpdateRequest) -> Result<(), Status> {
+    pub(super) async fn check_update(
+        &self,
+        _: &CallMetadata,
+        request: &mut pb::MemberUpdateRequest,
+    ) -> Result<(), Status> {
         request.peer_ur_ls = sorted(&request.peer_ur_ls)?;
         Ok(())
     }

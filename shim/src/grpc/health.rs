@@ -7,8 +7,8 @@ use detcd_wire::grpc::{Code, Status};
 use futures_util::{StreamExt, stream};
 use tokio_stream::Stream;
 
-use super::abortable::Ending;
-use super::{Services, Terms};
+use super::abortable::Abortable;
+use super::{CallMetadata, Services};
 
 /// Of which service the status is asked.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -41,12 +41,12 @@ impl Services {
     /// The status now, which changes no more until the member stops.
     pub(super) async fn watch_health(
         self: Arc<Self>,
-        _: Terms,
+        _: CallMetadata,
         request: HealthCheckRequest,
     ) -> Result<impl Stream<Item = Result<HealthCheckResponse, Status>>, Status> {
         let status = HealthCheckResponse { status: status_of(&request.service) };
         let stopped = async move { self.stopped().await };
-        Ok(Ending::new(stream::iter([Ok(status)]).chain(stream::pending()), stopped))
+        Ok(Abortable::new(stream::iter([Ok(status)]).chain(stream::pending()), stopped))
     }
 }
 

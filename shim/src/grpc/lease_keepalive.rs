@@ -10,8 +10,8 @@ use detcd_wire::grpc::{Status, decode};
 use futures_util::StreamExt;
 use tokio_stream::Stream;
 
-use super::abortable::Ending;
-use super::{Services, Terms, status};
+use super::abortable::Abortable;
+use super::{CallMetadata, Services, status};
 
 /// So many requests of one stream are answered together: they share the round in which a leader makes sure that it is
 /// one. A client with thousands of leases sends as many requests at once.
@@ -21,22 +21,22 @@ impl Services {
     /// Answers keepalives in their order until the client ends the stream, or one fails.
     pub(super) async fn keep_alive(
         self: Arc<Self>,
-        terms: Terms,
+        metadata: CallMetadata,
         requests: Messages,
     ) -> Result<impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>>, Status> {
-        self.admit(&terms).await?;
-        let (services, of_each) = (Arc::clone(&self), terms.clone());
+        self.admit(&metadata).await?;
+        let (services, of_each) = (Arc::clone(&self), metadata.clone());
         let answers = requests.map(move |request| Arc::clone(&services).keep_one_alive(of_each.clone(), request));
-        Ok(Ending::new(answers.buffered(TOGETHER_MAX), async move { self.cut_off(&terms).await }))
+        Ok(Abortable::new(answers.buffered(TOGETHER_MAX), async move { self.cut_off(&metadata).await }))
     }
 
     async fn keep_one_alive(
         self: Arc<Self>,
-        terms: Terms,
+        metadata: CallMetadata,
         request: Result<Bytes, Status>,
     ) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let request = decode(request?)?;
-        match self.call(&terms, Request::LeaseKeepAlive(request)).await {
+        match self.call(&metadata, Request::LeaseKeepAlive(request)).await {
             Ok(Response::LeaseKeepAlive(response)) => Ok(response),
             Ok(other) => unreachable!("a keepalive is answered by a keepalive, not {other:?}"),
             Err(error) => Err(status::to_grpc(error)),

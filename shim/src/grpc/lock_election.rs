@@ -11,8 +11,8 @@ use detcd_wire::grpc;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::watch_responses::Pushes;
-use super::{Services, Terms, status};
+use super::watch_responses::WatchResponses;
+use super::{CallMetadata, Services, status};
 
 /// For how long it is tried to undo what a client left behind who went away. A lease that the member made for it, and
 /// that nobody keeps alive, has ended by then.
@@ -25,16 +25,20 @@ type Leaders = mpsc::Sender<Result<pb::LeaderResponse, grpc::Status>>;
 impl Services {
     /// Holds the conversation that a request begins, and answers its client. A client that goes away before ends it,
     /// and what would stay behind is undone.
-    pub(super) async fn converse<C>(self: Arc<Self>, terms: Terms, conversation: C) -> Result<C::Answer, grpc::Status>
+    pub(super) async fn converse<C>(
+        self: Arc<Self>,
+        metadata: CallMetadata,
+        conversation: C,
+    ) -> Result<C::Answer, grpc::Status>
     where
         C: Conversation + Send + 'static,
         C::Answer: Send + 'static,
     {
-        self.admit(&terms).await?;
+        self.admit(&metadata).await?;
         let (caller, answer) = oneshot::channel();
         // It outlives this call, so that it can clean up.
         let services = Arc::clone(&self);
-        self.calls.host().spawn_detached(async move { hold(&services, &terms, conversation, caller).await });
+        self.calls.host().spawn_detached(async move { hold(&services, &metadata, conversation, caller).await });
         tokio::select! {
             // Without a word it is gone with the runtime.
             answer = answer => answer.unwrap_or(Err(Status::Stopped)).map_err(to_grpc),
@@ -44,25 +48,25 @@ impl Services {
     }
 
     /// Opens the watchers of a conversation, in the name of its client.
-    fn watching(&self, terms: &Terms, watchers: Vec<WatchCreateRequest>) -> Result<Pushes, Status> {
-        Pushes::watching(&self.calls, &self.users.caller(&terms.credentials), watchers)
+    fn watching(&self, metadata: &CallMetadata, watchers: Vec<WatchCreateRequest>) -> Result<WatchResponses, Status> {
+        WatchResponses::watching(&self.calls, &self.users.caller(&metadata.credentials), watchers)
     }
 
     /// Follows the leader of an election.
     pub(super) async fn observe(
         self: Arc<Self>,
-        terms: Terms,
+        metadata: CallMetadata,
         request: pb::LeaderRequest,
     ) -> Result<ReceiverStream<Result<pb::LeaderResponse, grpc::Status>>, grpc::Status> {
-        self.admit(&terms).await?;
+        self.admit(&metadata).await?;
         let observe = Observe::new(&request);
         // One response may wait; more is watched when it has been taken.
         let (leaders, stream) = mpsc::channel(1);
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move {
             let why = tokio::select! {
-                why = follow(&services, &terms, observe, &leaders) => to_grpc(why),
-                why = services.cut_off(&terms) => why,
+                why = follow(&services, &metadata, observe, &leaders) => to_grpc(why),
+                why = services.cut_off(&metadata) => why,
                 () = leaders.closed() => return,
             };
             // A client that is gone needs no reason.
@@ -75,13 +79,13 @@ impl Services {
 /// Holds a conversation until it is over or its caller has gone.
 async fn hold<C: Conversation>(
     services: &Services,
-    terms: &Terms,
+    metadata: &CallMetadata,
     mut conversation: C,
     mut caller: oneshot::Sender<Result<C::Answer, Status>>,
 ) {
     let mut ask = conversation.begin();
     // Who has entered was allowed its key, and its token may have ended since: the member takes the key back itself.
-    let mut owner = Some(terms);
+    let mut owner = Some(metadata);
     loop {
         ask = match ask {
             Ask::Done(result) => {
@@ -91,7 +95,7 @@ async fn hold<C: Conversation>(
                 return;
             }
             Ask::Call(request) => {
-                let mut call = Box::pin(services.call(terms, request));
+                let mut call = Box::pin(services.call(metadata, request));
                 tokio::select! {
                     biased;
                     result = &mut call => match result {
@@ -107,18 +111,18 @@ async fn hold<C: Conversation>(
                     () = caller.closed() => return clean_up(services, owner, conversation.leave(), call).await,
                 }
             }
-            Ask::Watch(watchers) => match services.watching(terms, watchers) {
+            Ask::Watch(watchers) => match services.watching(metadata, watchers) {
                 Err(why) => conversation.interrupted(why),
                 Ok(mut watching) => loop {
-                    let told = tokio::select! {
+                    let received = tokio::select! {
                         biased;
-                        told = watching.next() => told,
+                        received = watching.next() => received,
                         () = caller.closed() => {
                             drop(watching);
                             return clean_up(services, owner, conversation.leave(), no_call()).await;
                         }
                     };
-                    match told.map(|response| conversation.watched(response)) {
+                    match received.map(|response| conversation.watched(response)) {
                         Ok(None) => {}
                         Ok(Some(next)) => break next,
                         Err(why) => break conversation.interrupted(why),
@@ -132,7 +136,7 @@ async fn hold<C: Conversation>(
 /// Undoes what a caller left behind, in its name or the member's; `call` is the call under way.
 async fn clean_up(
     services: &Services,
-    owner: Option<&Terms>,
+    owner: Option<&CallMetadata>,
     left: Left,
     call: impl Future<Output = Result<Response, Status>>,
 ) {
@@ -149,7 +153,7 @@ async fn clean_up(
     };
     let undone = async {
         while let Err(why) = match owner {
-            Some(terms) => services.call(terms, request.clone()).await,
+            Some(metadata) => services.call(metadata, request.clone()).await,
             None => services.calls.call(services.calls.view().member_as_caller(), request.clone()).await,
         } && undo_may_succeed_later(why)
         {
@@ -167,16 +171,16 @@ async fn no_call() -> Result<Response, Status> {
 }
 
 /// Tells who leads, until that is impossible: the reason is returned.
-async fn follow(services: &Services, terms: &Terms, mut observe: Observe, leaders: &Leaders) -> Status {
+async fn follow(services: &Services, metadata: &CallMetadata, mut observe: Observe, leaders: &Leaders) -> Status {
     let mut ask = observe.begin();
     loop {
         ask = match ask {
             Ask::Done(Err(why)) => return why,
-            Ask::Call(request) => observe.answered(services.call(terms, request).await),
-            Ask::Watch(watchers) => match services.watching(terms, watchers) {
+            Ask::Call(request) => observe.answered(services.call(metadata, request).await),
+            Ask::Watch(watchers) => match services.watching(metadata, watchers) {
                 Err(why) => observe.interrupted(why),
                 Ok(mut watching) => loop {
-                    tell(&mut observe, leaders).await;
+                    send_leaders(&mut observe, leaders).await;
                     match watching.next().await.map(|response| observe.watched(response)) {
                         Ok(None) => {}
                         Ok(Some(next)) => break next,
@@ -185,11 +189,11 @@ async fn follow(services: &Services, terms: &Terms, mut observe: Observe, leader
                 },
             },
         };
-        tell(&mut observe, leaders).await;
+        send_leaders(&mut observe, leaders).await;
     }
 }
 
-async fn tell(observe: &mut Observe, leaders: &Leaders) {
+async fn send_leaders(observe: &mut Observe, leaders: &Leaders) {
     for leader in observe.take() {
         // Whoever calls this ends it when the client has gone.
         let _ = leaders.send(Ok(leader)).await;

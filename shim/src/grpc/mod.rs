@@ -51,29 +51,29 @@ pub struct Services {
     /// How large the chunks of a range become, in bytes.
     chunk_bytes: usize,
     backups_free: Arc<Semaphore>,
-    streams_of_strangers_free: Arc<Semaphore>,
+    unauthenticated_streams_free: Arc<Semaphore>,
 }
 
 /// What a client says beside its message.
 #[derive(Clone, Default)]
-struct Terms {
+struct CallMetadata {
     /// It wants a member that knows a leader.
     wants_leader: bool,
     /// Who it says it is.
     credentials: Credentials,
 }
 
-impl Terms {
+impl CallMetadata {
     /// Those of a client whose metadata has what `field` finds.
-    fn new<'a>(field: impl Fn(&str) -> Option<&'a [u8]>, peer: Arc<Peer>) -> Terms {
+    fn new<'a>(field: impl Fn(&str) -> Option<&'a [u8]>, peer: Arc<Peer>) -> CallMetadata {
         let token = field("token").or_else(|| field("authorization"));
-        Terms { wants_leader: field(HAS_LEADER) == Some(b"true"), credentials: Credentials::new(token, peer) }
+        CallMetadata { wants_leader: field(HAS_LEADER) == Some(b"true"), credentials: Credentials::new(token, peer) }
     }
 }
 
-impl From<Call> for Terms {
-    fn from(call: Call) -> Terms {
-        Terms::new(|name| call.request.field(name), call.peer)
+impl From<Call> for CallMetadata {
+    fn from(call: Call) -> CallMetadata {
+        CallMetadata::new(|name| call.request.field(name), call.peer)
     }
 }
 
@@ -86,33 +86,41 @@ impl Services {
         election_timeout: Duration,
         chunk_bytes: usize,
     ) -> Arc<Services> {
-        let patience = LEADERLESS_ELECTIONS_MAX * election_timeout;
-        let leadership = Leadership::follow(calls.host(), calls.published(), patience);
+        let timeout = LEADERLESS_ELECTIONS_MAX * election_timeout;
+        let leadership = Leadership::follow(calls.host(), calls.published(), timeout);
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
-        let streams_of_strangers_free = Arc::new(Semaphore::new(watch::STREAMS_OF_STRANGERS_MAX));
-        Arc::new(Services { calls, users, leadership, stopping, chunk_bytes, backups_free, streams_of_strangers_free })
+        let unauthenticated_streams_free = Arc::new(Semaphore::new(watch::UNAUTHENTICATED_STREAMS_MAX));
+        Arc::new(Services {
+            calls,
+            users,
+            leadership,
+            stopping,
+            chunk_bytes,
+            backups_free,
+            unauthenticated_streams_free,
+        })
     }
 
     /// Reads a message. A large one may have a hundred thousand operations, and is not read among the tasks.
     async fn read<M: Message + Default + 'static>(&self, message: Bytes) -> Result<M, Status> {
         match message.len() <= SHORT_BYTES_MAX {
             true => decode(message),
-            false => self.calls.apart(|| decode(message), ()).await,
+            false => self.calls.spawn_blocking(|| decode(message), ()).await,
         }
     }
 
     /// Refuses a client that asks for a leader when there has been none for too long.
-    async fn admit(&self, terms: &Terms) -> Result<(), Status> {
-        if terms.wants_leader && !self.leadership.is_there().await {
+    async fn admit(&self, metadata: &CallMetadata) -> Result<(), Status> {
+        if metadata.wants_leader && !self.leadership.is_there().await {
             return Err(status::to_grpc(api::Status::NoLeader));
         }
         Ok(())
     }
 
     /// Waits until a stream has to end although its client wants more, and says why.
-    async fn cut_off(&self, terms: &Terms) -> Status {
+    async fn cut_off(&self, metadata: &CallMetadata) -> Status {
         let why = tokio::select! {
-            () = self.leadership.lost(), if terms.wants_leader => api::Status::NoLeader,
+            () = self.leadership.lost(), if metadata.wants_leader => api::Status::NoLeader,
             () = self.stops() => api::Status::Stopped,
         };
         status::to_grpc(why)
@@ -120,7 +128,7 @@ impl Services {
 
     /// The same for a stream that needs no leader.
     async fn stopped(&self) -> Status {
-        self.cut_off(&Terms::default()).await
+        self.cut_off(&CallMetadata::default()).await
     }
 
     /// Waits until the member is to stop, or its node is gone.

@@ -9,7 +9,7 @@ use detcd_wire::grpc::{Code, Status};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Services, Terms, status};
+use super::{CallMetadata, Services, status};
 use crate::users::audit;
 
 /// What cannot be streamed, with etcd's texts.
@@ -27,26 +27,26 @@ impl Services {
     /// Begins to tell a range in chunks.
     pub(super) async fn range_stream(
         self: Arc<Self>,
-        terms: Terms,
+        metadata: CallMetadata,
         request: pb::RangeRequest,
     ) -> Result<ReceiverStream<Result<pb::RangeStreamResponse, Status>>, Status> {
-        self.admit(&terms).await?;
+        self.admit(&metadata).await?;
         check_streamed(&request)?;
-        let caller = self.users.caller(&terms.credentials);
+        let caller = self.users.caller(&metadata.credentials);
         let chunks = self.calls.range_in_chunks(caller, request.clone(), self.chunk_bytes).await;
         let keys = || audit::keys(&request.key, &request.range_end);
-        let chunks = chunks.inspect_err(|why| self.note(&terms, "range", keys, *why));
-        let (chunks, place) = chunks.map_err(status::to_grpc)?;
+        let chunks = chunks.inspect_err(|why| self.audit_refusal(&metadata, "range", keys, *why));
+        let (chunks, permit) = chunks.map_err(status::to_grpc)?;
         // One chunk may wait; the next is made when it has been taken.
         let (responses, stream) = mpsc::channel(1);
         let services = Arc::clone(&self);
-        self.calls.host().spawn_detached(async move { services.send_chunks(chunks, &responses, place).await });
+        self.calls.host().spawn_detached(async move { services.send_chunks(chunks, &responses, permit).await });
         Ok(ReceiverStream::new(stream))
     }
 
     /// Makes chunk after chunk as they are taken, to the end or until none was taken for as long as requests may wait:
     /// what is not told yet is of a store that nobody else may need any more.
-    async fn send_chunks(&self, mut chunks: RangeChunks, responses: &Chunks, place: OwnedSemaphorePermit) {
+    async fn send_chunks(&self, mut chunks: RangeChunks, responses: &Chunks, permit: OwnedSemaphorePermit) {
         loop {
             let taken = self.calls.host().within(self.calls.timeout(), responses.reserve()).await;
             let Some(Ok(taken)) = taken else { break };
@@ -54,12 +54,12 @@ impl Services {
                 let chunk = chunks.next_chunk();
                 (chunk, chunks)
             };
-            let (chunk, rest) = self.calls.apart(make, ()).await;
+            let (chunk, rest) = self.calls.spawn_blocking(make, ()).await;
             chunks = rest;
             let Some(chunk) = chunk else { break };
             let response = |range| pb::RangeStreamResponse { range_response: Some(range) };
             taken.send(chunk.map(response).map_err(status::to_grpc));
         }
-        drop(place);
+        drop(permit);
     }
 }

@@ -12,19 +12,19 @@ use detcd_wire::{Answers, Asks, Body, Call, Messages, Method, Report, Service};
 use futures_util::future::Either;
 use tokio::sync::watch::Receiver;
 
-use super::call_stats::Ledger;
+use super::call_stats::CallStats;
 use super::gateway::{self, Gateway};
 use super::status::to_grpc;
-use super::{Services, Terms};
+use super::{CallMetadata, Services};
 use crate::config::Config;
 use crate::net::cors::Access;
-use crate::observe::log_rate_limit::Seldom;
-use crate::observe::metrics::{Counted, Metrics};
+use crate::observe::log_rate_limit::LogRateLimiter;
+use crate::observe::metrics::{MethodInfo, Metrics};
 
 /// What answers a method.
 enum Answering {
-    One(fn(Arc<Services>, Terms, Bytes) -> Answers),
-    Many(fn(Arc<Services>, Terms, Messages) -> Answers),
+    One(fn(Arc<Services>, CallMetadata, Bytes) -> Answers),
+    Many(fn(Arc<Services>, CallMetadata, Messages) -> Answers),
 }
 
 /// A call of the node, whose answer has the request's name; `$ready` looks at the message first.
@@ -33,12 +33,12 @@ macro_rules! node {
         node!($name, |_, _, _| std::future::ready(Ok(())))
     };
     ($name:ident, $ready:expr) => {
-        Answering::One(|services, terms, message| {
+        Answering::One(|services, metadata, message| {
             Answers::one(async move {
                 let mut request = services.read(message).await?;
-                $ready(&services, &terms, &mut request).await?;
-                services.admit(&terms).await?;
-                match services.call(&terms, Request::$name(request)).await.map_err(to_grpc)? {
+                $ready(&services, &metadata, &mut request).await?;
+                services.admit(&metadata).await?;
+                match services.call(&metadata, Request::$name(request)).await.map_err(to_grpc)? {
                     Response::$name(answer) => Ok(answer),
                     other => unreachable!("an answer has the name of its request, and this is {other:?}"),
                 }
@@ -50,8 +50,8 @@ macro_rules! node {
 /// A conversation with the node, which begins with the message.
 macro_rules! conversation {
     ($about:expr) => {
-        Answering::One(|services, terms, message| {
-            Answers::one(async move { services.converse(terms, $about(decode(message)?)).await })
+        Answering::One(|services, metadata, message| {
+            Answers::one(async move { services.converse(metadata, $about(decode(message)?)).await })
         })
     };
 }
@@ -59,8 +59,8 @@ macro_rules! conversation {
 /// One answer to one message, which is not the node's alone.
 macro_rules! answer {
     ($answer:expr) => {
-        Answering::One(|services, terms, message| {
-            Answers::one(async move { $answer(services, terms, decode(message)?).await })
+        Answering::One(|services, metadata, message| {
+            Answers::one(async move { $answer(services, metadata, decode(message)?).await })
         })
     };
 }
@@ -68,8 +68,8 @@ macro_rules! answer {
 /// Many answers to one message.
 macro_rules! stream {
     ($answer:expr) => {
-        Answering::One(|services, terms, message| {
-            Answers::many(async move { $answer(services, terms, decode(message)?).await })
+        Answering::One(|services, metadata, message| {
+            Answers::many(async move { $answer(services, metadata, decode(message)?).await })
         })
     };
 }
@@ -94,21 +94,21 @@ impl Row {
 
     /// Whether its calls are answered at once.
     pub fn is_short(&self) -> bool {
-        !STREAMS.contains(&self.path) && !["lock/", "election/"].iter().any(|place| self.gateway.starts_with(place))
+        !STREAMS.contains(&self.path) && !["lock/", "election/"].iter().any(|prefix| self.gateway.starts_with(prefix))
     }
 
     /// Answers one message.
-    pub fn one(&self, services: Arc<Services>, terms: Terms, message: Bytes) -> Answers {
+    pub fn one(&self, services: Arc<Services>, metadata: CallMetadata, message: Bytes) -> Answers {
         match &self.answering {
-            Answering::One(answer) => answer(services, terms, message),
+            Answering::One(answer) => answer(services, metadata, message),
             Answering::Many(_) => unreachable!("this method was not found to take one message"),
         }
     }
 
     /// Answers many messages.
-    pub fn many(&self, services: Arc<Services>, terms: Terms, messages: Messages) -> Answers {
+    pub fn many(&self, services: Arc<Services>, metadata: CallMetadata, messages: Messages) -> Answers {
         match &self.answering {
-            Answering::Many(answer) => answer(services, terms, messages),
+            Answering::Many(answer) => answer(services, metadata, messages),
             Answering::One(_) => unreachable!("this method was not found to take many messages"),
         }
     }
@@ -122,12 +122,12 @@ pub static METHODS: [Row; 51] = [
     row(
         "/etcdserverpb.Lease/LeaseKeepAlive",
         "lease/keepalive",
-        Answering::Many(|services, terms, messages| Answers::many(services.keep_alive(terms, messages))),
+        Answering::Many(|services, metadata, messages| Answers::many(services.keep_alive(metadata, messages))),
     ),
     row(
         "/etcdserverpb.Watch/Watch",
         "watch",
-        Answering::Many(|services, terms, messages| Answers::many(services.watch(terms, messages))),
+        Answering::Many(|services, metadata, messages| Answers::many(services.watch(metadata, messages))),
     ),
     row("/etcdserverpb.KV/DeleteRange", "kv/deleterange", node!(DeleteRange)),
     row("/etcdserverpb.KV/Compact", "kv/compaction", node!(Compact)),
@@ -207,7 +207,7 @@ pub struct Routes {
     plain: Router,
     access: Access,
     refusing: Receiver<bool>,
-    ledger: Arc<Ledger>,
+    stats: Arc<CallStats>,
 }
 
 impl Routes {
@@ -222,18 +222,18 @@ impl Routes {
         let methods = METHODS.iter().map(|row| {
             let many = row.asks() == Asks::Often;
             let (streams, writes) = ((many, many || STREAMS.contains(&row.path)), WRITES.contains(&row.gateway));
-            Counted { path: row.path, streams, writes }
+            MethodInfo { path: row.path, streams, writes }
         });
-        let ledger = Arc::new(Ledger {
+        let stats = Arc::new(CallStats {
             host: services.calls.host().clone(),
-            counted: metrics.calls(methods, config.measures_calls),
+            counted: metrics.calls(methods, config.extensive_metrics),
             slow_after: config.slow_after,
-            slow: Seldom::default(),
+            slow: LogRateLimiter::default(),
         });
         let gateway = config
             .has_gateway
-            .then(|| Gateway::new(Arc::clone(&services), Arc::clone(&ledger), config.grpc_receive_bytes_max()));
-        Routes { services, gateway, plain, access: config.access.clone(), refusing, ledger }
+            .then(|| Gateway::new(Arc::clone(&services), Arc::clone(&stats), config.grpc_receive_bytes_max()));
+        Routes { services, gateway, plain, access: config.access.clone(), refusing, stats }
     }
 
     /// Answers what is no call of gRPC: with the gateway, or with what every port for probes has.
@@ -265,13 +265,13 @@ impl Service for Routes {
     }
 
     fn one(&self, call: Call, message: Bytes) -> Answers {
-        self.ledger.asked(&call);
-        METHODS[call.method.number].one(Arc::clone(&self.services), Terms::from(call), message)
+        self.stats.count_client_version(&call);
+        METHODS[call.method.number].one(Arc::clone(&self.services), CallMetadata::from(call), message)
     }
 
     fn many(&self, call: Call, messages: Messages) -> Answers {
-        self.ledger.asked(&call);
-        METHODS[call.method.number].many(Arc::clone(&self.services), Terms::from(call), messages)
+        self.stats.count_client_version(&call);
+        METHODS[call.method.number].many(Arc::clone(&self.services), CallMetadata::from(call), messages)
     }
 
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
@@ -298,10 +298,10 @@ impl Service for Routes {
     }
 
     fn begun(&self, method: Method) {
-        self.ledger.begun(method.number);
+        self.stats.begun(method.number);
     }
 
     fn ended(&self, report: Report) {
-        self.ledger.ended(report);
+        self.stats.ended(report);
     }
 }

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use detcd_core::api::{Caller, Status};
+use detcd_core::api::{self, Caller};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::StreamId;
@@ -19,46 +19,46 @@ use crate::runtime::calls::Calls;
 use crate::runtime::inbox::{Item, Pushed};
 
 /// A stream that is open; dropping it closes it.
-pub struct Pushes {
+pub struct WatchResponses {
     calls: Arc<Calls>,
     stream: StreamId,
     pushed: mpsc::UnboundedReceiver<Pushed>,
     batch: VecDeque<WatchMessage>,
     credit: Credit,
     /// The stream's place among those that are open; `None` when it was given to the node with the stream's end.
-    place: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Pushes {
+impl WatchResponses {
     /// Opens a stream.
     ///
     /// # Errors
-    /// [`Status::TooManyRequests`]: as many streams are open as may be.
-    pub fn open(calls: &Arc<Calls>) -> Result<Pushes, Status> {
-        let place = Arc::clone(&calls.streams_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
+    /// [`api::Status::TooManyRequests`]: as many streams are open as may be.
+    pub fn open(calls: &Arc<Calls>) -> Result<WatchResponses, api::Status> {
+        let permit = Arc::clone(&calls.streams_free).try_acquire_owned().map_err(|_| api::Status::TooManyRequests)?;
         let stream = calls.new_stream();
         let (pushes, pushed) = mpsc::unbounded_channel();
-        calls.put(Item::Open { stream, pushes });
+        calls.enqueue(Item::Open { stream, pushes });
         let share = share_bytes(calls.streams_open());
-        calls.put(Input::Stream { stream, op: StreamOp::Credit(share) });
+        calls.enqueue(Input::Stream { stream, op: StreamOp::Credit(share) });
         let (calls, credit) = (Arc::clone(calls), Credit::new(share));
-        Ok(Pushes { calls, stream, pushed, batch: VecDeque::new(), credit, place: Some(place) })
+        Ok(WatchResponses { calls, stream, pushed, batch: VecDeque::new(), credit, permit: Some(permit) })
     }
 
     /// Opens a stream with these watchers, for a service of this member. Their number is small, so the stream's place
     /// stands for all of them in the queue in front of the node.
     ///
     /// # Errors
-    /// As [`Pushes::open`].
+    /// As [`WatchResponses::open`].
     pub fn watching(
         calls: &Arc<Calls>,
         caller: &Caller,
         watchers: Vec<pb::WatchCreateRequest>,
-    ) -> Result<Pushes, Status> {
-        let pushes = Pushes::open(calls)?;
+    ) -> Result<WatchResponses, api::Status> {
+        let pushes = WatchResponses::open(calls)?;
         for watcher in watchers {
             let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watcher)) };
-            calls.put(Input::Stream { stream: pushes.stream, op: StreamOp::RequestBy(caller.clone(), create) });
+            calls.enqueue(Input::Stream { stream: pushes.stream, op: StreamOp::RequestBy(caller.clone(), create) });
         }
         Ok(pushes)
     }
@@ -69,7 +69,7 @@ impl Pushes {
     }
 
     /// The next response, or why there will be none. What is taken is given back as credit.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchMessage, Status>> {
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchMessage, api::Status>> {
         loop {
             if let Some(message) = self.batch.pop_front() {
                 self.taken(message.encoded_len() as u64);
@@ -78,7 +78,7 @@ impl Pushes {
             match self.pushed.poll_recv(context) {
                 Poll::Ready(Some(Pushed::Batch(batch))) => self.batch = batch.into(),
                 Poll::Ready(Some(Pushed::End(why))) => return Poll::Ready(Err(why)),
-                Poll::Ready(None) => return Poll::Ready(Err(Status::Stopped)),
+                Poll::Ready(None) => return Poll::Ready(Err(api::Status::Stopped)),
                 Poll::Pending => return Poll::Pending,
             }
         }
@@ -88,22 +88,22 @@ impl Pushes {
     ///
     /// # Errors
     /// Why there will be none.
-    pub async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
+    pub async fn next(&mut self) -> Result<pb::WatchResponse, api::Status> {
         poll_fn(|context| self.poll_next(context)).await.map(WatchMessage::into_response)
     }
 
     fn taken(&mut self, bytes: u64) {
         let calls = &self.calls;
         if let Some(bytes) = self.credit.taken(bytes, || share_bytes(calls.streams_open())) {
-            calls.put(Input::Stream { stream: self.stream, op: StreamOp::Credit(bytes) });
+            calls.enqueue(Input::Stream { stream: self.stream, op: StreamOp::Credit(bytes) });
         }
     }
 }
 
-impl Drop for Pushes {
+impl Drop for WatchResponses {
     fn drop(&mut self) {
         let input = Input::Stream { stream: self.stream, op: StreamOp::Close };
-        self.calls.put(Item::Input { input, permit: self.place.take() });
+        self.calls.enqueue(Item::Input { input, permit: self.permit.take() });
     }
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use detcd_wire::{Memory, Server, Service};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::net::port::{Door, Lobby, Port};
+use crate::net::port::{Acceptor, PendingHandshakes, Port};
 use crate::net::tls::Http;
-use crate::observe::log_rate_limit::Seldom;
+use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::runtime::host::{Host, Stream, Task};
 
 /// How many clients may be about to agree on keys, if that leaves as many connections for others; and for how long.
@@ -41,9 +41,9 @@ pub fn all<S: Service>(
     stopping: &watch::Receiver<bool>,
 ) -> Vec<Task> {
     let half = u32::try_from(open.available_permits().div_ceil(2)).expect("a small number");
-    let lobby = Lobby::new(host.clone(), half.min(HANDSHAKES_MAX), HANDSHAKE_TIME_MAX);
-    let (stopping, refused) = (stopping.clone(), Seldom::default());
-    let serving = Arc::new(Serving { host: host.clone(), server, open, lobby, stopping, refused });
+    let handshakes = PendingHandshakes::new(host.clone(), half.min(HANDSHAKES_MAX), HANDSHAKE_TIME_MAX);
+    let (stopping, refused) = (stopping.clone(), LogRateLimiter::default());
+    let serving = Arc::new(Serving { host: host.clone(), server, open, handshakes, stopping, refused });
     ports.into_iter().map(|port| host.spawn(Arc::clone(&serving).serve(port))).collect()
 }
 
@@ -52,10 +52,10 @@ struct Serving<S> {
     host: Host,
     server: Server<S>,
     open: Arc<Semaphore>,
-    lobby: Arc<Lobby>,
+    handshakes: Arc<PendingHandshakes>,
     stopping: watch::Receiver<bool>,
     /// Log lines about clients that are not let in.
-    refused: Seldom,
+    refused: LogRateLimiter,
 }
 
 impl<S: Service> Serving<S> {
@@ -68,7 +68,7 @@ impl<S: Service> Serving<S> {
                 _ = wait_for_end(self.stopping.clone()) => return,
             };
             match accepted {
-                Ok((stream, address)) => self.attend(port.door.clone(), stream, address, permit).await,
+                Ok((stream, address)) => self.attend(port.acceptor.clone(), stream, address, permit).await,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client's connection");
                     self.host.sleep(ACCEPT_PAUSE).await;
@@ -80,22 +80,22 @@ impl<S: Service> Serving<S> {
     /// Has a client served, once it is let in.
     async fn attend(
         self: &Arc<Self>,
-        door: Door,
+        acceptor: Acceptor,
         stream: Stream,
         address: Option<SocketAddr>,
         permit: OwnedSemaphorePermit,
     ) {
-        let (serving, place) = (Arc::clone(self), self.lobby.enter().await);
+        let (serving, slot) = (Arc::clone(self), self.handshakes.enter().await);
         self.host.spawn_detached(async move {
             let (server, end) = (&serving.server, wait_for_end(serving.stopping.clone()));
             // Until there are calls HTTP/2 is closed, so that their clients go elsewhere. Probes speak both.
             let preferred = if server.service().takes_calls() { Http::Two } else { Http::One };
-            let served = match place.during(door.admit(stream, address, preferred)).await {
+            let served = match slot.run(acceptor.admit(stream, address, preferred)).await {
                 Ok((stream, peer)) => server.serve(stream, peer, end).await,
                 // Load balancers look whether a port is open, and say nothing.
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(error),
                 Err(error) => {
-                    if let Some(more) = serving.refused.ask(serving.host.now()) {
+                    if let Some(more) = serving.refused.allow(serving.host.now()) {
                         let from = crate::net::socket::origin(address);
                         tracing::warn!(from, %error, more, "rejected connection on client endpoint");
                     }

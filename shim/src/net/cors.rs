@@ -26,20 +26,20 @@ impl Default for Access {
 
 /// Whom the answer may be shown to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown(Option<HeaderValue>);
+pub struct AllowedOrigin(Option<HeaderValue>);
 
 /// Why a request goes no further.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The page only asks whether it may ask.
-    Asks(Shown),
+    Preflight(AllowedOrigin),
     /// This host is not ours.
     Host(String),
 }
 
 impl Access {
     /// Looks who asks.
-    pub fn admit<B>(&self, request: &Request<B>) -> Result<Shown, Refusal> {
+    pub fn admit<B>(&self, request: &Request<B>) -> Result<AllowedOrigin, Refusal> {
         let has = |list: &[String], one: &str| list.iter().any(|known| known == ALL || known == one);
         let field = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host = field(header::HOST).or(request.uri().host()).unwrap_or_default();
@@ -52,8 +52,8 @@ impl Access {
             _ => None,
         };
         match request.method() == Method::OPTIONS {
-            true => Err(Refusal::Asks(Shown(origin))),
-            false => Ok(Shown(origin)),
+            true => Err(Refusal::Preflight(AllowedOrigin(origin))),
+            false => Ok(AllowedOrigin(origin)),
         }
     }
 }
@@ -66,7 +66,7 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-impl Shown {
+impl AllowedOrigin {
     /// Says so to the browser.
     pub fn allow(&self, fields: &mut HeaderMap) {
         let Some(origin) = &self.0 else { return };
@@ -81,9 +81,9 @@ impl Refusal {
     /// The answer instead.
     pub fn answer(&self) -> Response {
         match self {
-            Refusal::Asks(shown) => {
+            Refusal::Preflight(allowed) => {
                 let mut response = StatusCode::OK.into_response();
-                shown.allow(response.headers_mut());
+                allowed.allow(response.headers_mut());
                 response
             }
             Refusal::Host(host) => {
@@ -122,14 +122,14 @@ mod tests {
     #[test]
     fn pages_of_the_list_may_read_answers() {
         let access = Access { origins: vec!["http://page".into()], ..Access::default() };
-        let shown = |access: &Access, origin| {
+        let allowed = |access: &Access, origin| {
             let mut fields = HeaderMap::new();
             access.admit(&request("POST", "a", origin)).expect("any host").allow(&mut fields);
             fields.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN).map(|value| value.to_str().expect("a text").to_string())
         };
-        assert_eq!(shown(&access, "http://page").as_deref(), Some("http://page"));
-        assert_eq!(shown(&access, "http://other"), None);
-        assert_eq!(shown(&Access::default(), "http://other").as_deref(), Some("*"));
+        assert_eq!(allowed(&access, "http://page").as_deref(), Some("http://page"));
+        assert_eq!(allowed(&access, "http://other"), None);
+        assert_eq!(allowed(&Access::default(), "http://other").as_deref(), Some("*"));
         let asks = access.admit(&request("OPTIONS", "a", "http://page"));
         assert_eq!(asks.expect_err("it goes no further").answer().status(), 200);
     }

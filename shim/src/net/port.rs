@@ -1,4 +1,4 @@
-//! A port, for clients, probes or members, and the one way in: [`Door::admit`].
+//! A port, for clients, probes or members, and the one way in: [`Acceptor::admit`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,12 +30,12 @@ pub struct Port {
     /// Where connections come in.
     pub listener: Listener,
     /// What they have to pass.
-    pub door: Door,
+    pub acceptor: Acceptor,
 }
 
 /// What is spoken at a port.
 #[derive(Clone)]
-pub enum Door {
+pub enum Acceptor {
     /// No TLS.
     Plain,
     /// TLS alone.
@@ -52,20 +52,20 @@ impl Port {
     pub async fn open_all(host: &Host, urls: &[Url], tls: &Arc<Tls>) -> Result<Vec<Port>, (Url, io::Error)> {
         let mut ports = Vec::new();
         for url in urls {
-            let has_both = urls.iter().any(|other| other.shares_place_with(url) && other.is_tls() != url.is_tls());
-            let door = match (url.is_tls(), has_both) {
+            let has_both = urls.iter().any(|other| other.same_address(url) && other.is_tls() != url.is_tls());
+            let acceptor = match (url.is_tls(), has_both) {
                 (false, true) => continue,
-                (false, false) => Door::Plain,
-                (true, false) => Door::Tls(Arc::clone(tls)),
-                (true, true) => Door::Both(Arc::clone(tls)),
+                (false, false) => Acceptor::Plain,
+                (true, false) => Acceptor::Tls(Arc::clone(tls)),
+                (true, true) => Acceptor::Both(Arc::clone(tls)),
             };
-            ports.push(Port { listener: host.listen(url).await.map_err(|error| (url.clone(), error))?, door });
+            ports.push(Port { listener: host.listen(url).await.map_err(|error| (url.clone(), error))?, acceptor });
         }
         Ok(ports)
     }
 }
 
-impl Door {
+impl Acceptor {
     /// Lets a connection in, and says who it is.
     ///
     /// # Errors
@@ -77,9 +77,11 @@ impl Door {
         preferred: Http,
     ) -> io::Result<(Admitted, Peer)> {
         let tls = match self {
-            Door::Tls(tls) => tls,
-            Door::Both(tls) if Shared(&stream).peek().await? == Some(HANDSHAKE) => tls,
-            Door::Plain | Door::Both(_) => return Ok((Either::Left(stream), Peer { address, ..Peer::default() })),
+            Acceptor::Tls(tls) => tls,
+            Acceptor::Both(tls) if Shared(&stream).peek().await? == Some(HANDSHAKE) => tls,
+            Acceptor::Plain | Acceptor::Both(_) => {
+                return Ok((Either::Left(stream), Peer { address, ..Peer::default() }));
+            }
         };
         // Boxed, so that a connection does not keep room for a handshake all its life.
         let (stream, peer) = Box::pin(tls.accept(stream, address, preferred)).await?;
@@ -89,18 +91,18 @@ impl Door {
 
 /// Connections that have not shown yet who they are. When there are too many the oldest makes way, so that those which
 /// never finish keep nobody out.
-pub struct Lobby {
+pub struct PendingHandshakes {
     host: Host,
-    places: u32,
-    patience: Duration,
+    capacity: u32,
+    timeout: Duration,
     /// By arrival; who loses its sender has to go.
     waiting: Mutex<BTreeMap<(Instant, u64), oneshot::Sender<()>>>,
 }
 
-impl Lobby {
+impl PendingHandshakes {
     /// One with so many places, each for so long.
-    pub fn new(host: Host, places: u32, patience: Duration) -> Arc<Lobby> {
-        Arc::new(Lobby { host, places, patience, waiting: Mutex::default() })
+    pub fn new(host: Host, capacity: u32, timeout: Duration) -> Arc<PendingHandshakes> {
+        Arc::new(PendingHandshakes { host, capacity, timeout, waiting: Mutex::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(Instant, u64), oneshot::Sender<()>>> {
@@ -108,48 +110,48 @@ impl Lobby {
     }
 
     /// Waits for a place.
-    pub async fn enter(self: &Arc<Lobby>) -> Place {
+    pub async fn enter(self: &Arc<PendingHandshakes>) -> HandshakeSlot {
         loop {
-            if let Some(place) = self.try_enter() {
-                return place;
+            if let Some(slot) = self.try_enter() {
+                return slot;
             }
             self.host.sleep(TURN).await;
         }
     }
 
-    fn try_enter(self: &Arc<Lobby>) -> Option<Place> {
+    fn try_enter(self: &Arc<PendingHandshakes>) -> Option<HandshakeSlot> {
         let mut waiting = self.lock();
         let now = self.host.now();
-        if waiting.len() >= self.places as usize {
-            waiting.first_entry().filter(|oldest| now.since(oldest.key().0) >= TURN * self.places)?.remove();
+        if waiting.len() >= self.capacity as usize {
+            waiting.first_entry().filter(|oldest| now.since(oldest.key().0) >= TURN * self.capacity)?.remove();
         }
         let key = (now, waiting.last_key_value().map_or(0, |((_, number), _)| number + 1));
-        let (stays, has_to_go) = oneshot::channel();
+        let (stays, evicted) = oneshot::channel();
         waiting.insert(key, stays);
-        Some(Place { lobby: Arc::clone(self), key, has_to_go })
+        Some(HandshakeSlot { handshakes: Arc::clone(self), key, evicted })
     }
 }
 
 /// A place in a lobby.
-pub struct Place {
-    lobby: Arc<Lobby>,
+pub struct HandshakeSlot {
+    handshakes: Arc<PendingHandshakes>,
     key: (Instant, u64),
-    has_to_go: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
-impl Place {
+impl HandshakeSlot {
     /// Runs a greeting for as long as this place is its own.
-    pub async fn during<T>(mut self, greeting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    pub async fn run<T>(mut self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         tokio::select! {
             biased;
-            done = self.lobby.host.within(self.lobby.patience, greeting) => done.ok_or(io::ErrorKind::TimedOut)?,
-            _ = &mut self.has_to_go => Err(io::Error::other("it took too long while others waited")),
+            done = self.handshakes.host.within(self.handshakes.timeout, handshake) => done.ok_or(io::ErrorKind::TimedOut)?,
+            _ = &mut self.evicted => Err(io::Error::other("it took too long while others waited")),
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.lobby.lock().remove(&self.key);
+        self.handshakes.lock().remove(&self.key);
     }
 }

@@ -84,7 +84,7 @@ async fn health(
     let excluded: Vec<&str> =
         parameters(&query).filter(|(name, _)| *name == "exclude").map(|(_, alarm)| alarm).collect();
     let checked = check(&calls, serializable, &excluded).await;
-    counted.told_health(checked.is_ok());
+    counted.record_health_check(checked.is_ok());
     match checked {
         Ok(()) => (StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()).into_response(),
         Err(reason) => {
@@ -159,17 +159,17 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::runtime::fake_node::Played;
+    use crate::runtime::fake_node::FakeNode;
 
     #[tokio::test]
     async fn a_full_disk_is_told_unless_want_of_space_is_left_out() {
-        let played = Played::new(1);
-        played.fill_disk();
+        let fake = FakeNode::new(1);
+        fake.fill_disk();
         for excluded in [&[][..], &["CORRUPT"]] {
-            assert_eq!(check(&played.calls, true, excluded).await, Err("DISK FULL".to_string()));
+            assert_eq!(check(&fake.calls, true, excluded).await, Err("DISK FULL".to_string()));
         }
-        let mut reads = Box::pin(check(&played.calls, true, &["NOSPACE"]));
+        let mut reads = Box::pin(check(&fake.calls, true, &["NOSPACE"]));
         assert!(tokio::time::timeout(Duration::ZERO, &mut reads).await.is_err());
-        assert_eq!(played.take().len(), 1, "it goes on to read");
+        assert_eq!(fake.take().len(), 1, "it goes on to read");
     }
 }

@@ -81,7 +81,7 @@ pub struct Levels {
 
 impl Levels {
     /// Writes everything that may be of use, or as much as it was told at first.
-    pub fn tell(&self, all: bool) {
+    pub fn set_debug(&self, all: bool) {
         let level = if all { self.usual.max(LevelFilter::DEBUG) } else { self.usual };
         // It fails only when nothing is written any more.
         let _ = self.now.reload(level);
@@ -92,14 +92,14 @@ impl Levels {
 /// Sends log lines of `level` and above to stderr, for the rest of the process's life. A line that cannot be written,
 /// since nobody reads any more or a disk is full, is lost: a member does not stop for want of a reader.
 ///
-/// With `for_people`, lines are text and not etcd's JSON.
-pub fn install(level: tracing::Level, for_people: bool) -> Levels {
+/// With `console`, lines are text and not etcd's JSON.
+pub fn install(level: tracing::Level, console: bool) -> Levels {
     let usual = LevelFilter::from_level(level);
     let (filter, now) = reload::Layer::new(usual);
     // The default tells stderr of what stderr did not take, and panics when it does not take that either.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(std::io::stderr);
     let registry = tracing_subscriber::registry().with(filter);
-    match for_people {
+    match console {
         true => registry.with(lines.with_ansi(false)).init(),
         false => registry.with(lines.event_format(EtcdFormat)).init(),
     }

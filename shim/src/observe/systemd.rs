@@ -8,26 +8,26 @@ use crate::runtime::host::Host;
 
 /// Tells that the member serves.
 pub fn ready() {
-    tell(NotifyState::Ready);
+    notify(NotifyState::Ready);
 }
 
 /// Tells that it stops.
 pub fn stopping() {
-    tell(NotifyState::Stopping);
+    notify(NotifyState::Stopping);
 }
 
 /// Gives signs of life as often as they are wanted, for as long as the member answers; for ever, if none are.
-pub async fn live(host: &Host, member: &Member) {
-    let Some(patience) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+pub async fn watchdog(host: &Host, member: &Member) {
+    let Some(timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     loop {
-        if member.answers().await {
-            tell(NotifyState::Watchdog);
+        if member.is_responsive().await {
+            notify(NotifyState::Watchdog);
         }
-        host.sleep(patience / 2).await;
+        host.sleep(timeout / 2).await;
     }
 }
 
-fn tell(state: NotifyState<'_>) {
+fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot tell systemd how the member stands");
     }

@@ -11,13 +11,13 @@ use detcd_core::{Input, NodeStatus, StoreView};
 use prometheus::IntCounter;
 use tokio::sync::{Semaphore, watch};
 
-use super::wire::{FRAME_BYTES_MAX, Hello, Verdict, Welcome, read_frame, read_hello, write_welcome};
+use super::wire::{FRAME_BYTES_MAX, HandshakeStatus, Hello, Welcome, read_frame, read_hello, write_welcome};
 use super::{Outboxes, introduction};
 use crate::config::urls::Url;
-use crate::net::port::{Admitted, Lobby, Port};
+use crate::net::port::{Admitted, PendingHandshakes, Port};
 use crate::net::socket::origin;
 use crate::net::tls::Http;
-use crate::observe::log_rate_limit::Seldom;
+use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::runtime::driver::Published;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::{Inbox, Item};
@@ -25,7 +25,7 @@ use crate::runtime::inbox::{Inbox, Item};
 /// How long a connection may take to say who it is.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
 /// How many connections may be about to say who they are.
-const STRANGERS_MAX: u32 = 256;
+const HANDSHAKES_MAX: u32 = 256;
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Frames are counted in units of this size, rounded up, against a budget of each member.
@@ -51,7 +51,7 @@ pub struct Inbound {
     newcomers: watch::Sender<BTreeMap<NodeId, Vec<Url>>>,
     inbox: Arc<Inbox>,
     /// Log lines about connections that are not taken.
-    rejected: Seldom,
+    rejected: LogRateLimiter,
 }
 
 impl Inbound {
@@ -59,7 +59,7 @@ impl Inbound {
     /// who of them is reached.
     pub fn new(host: Host, published: Arc<Published>, inbox: Arc<Inbox>, outboxes: Outboxes) -> Arc<Inbound> {
         let (others, newcomers) = (Mutex::default(), watch::Sender::default());
-        Arc::new(Inbound { host, published, outboxes, others, newcomers, inbox, rejected: Seldom::default() })
+        Arc::new(Inbound { host, published, outboxes, others, newcomers, inbox, rejected: LogRateLimiter::default() })
     }
 
     /// The members that have introduced themselves, and where they listen, if this one does not know it.
@@ -74,17 +74,18 @@ impl Inbound {
 
     /// Accepts for as long as the future lives.
     pub async fn serve(self: Arc<Inbound>, port: Port) {
-        let strangers = Lobby::new(self.host.clone(), STRANGERS_MAX, HELLO_TIME_MAX);
+        let handshakes = PendingHandshakes::new(self.host.clone(), HANDSHAKES_MAX, HELLO_TIME_MAX);
         loop {
             match self.host.accept(&port.listener).await {
                 Ok((stream, from)) => {
-                    let (inbound, door, place) = (Arc::clone(&self), port.door.clone(), strangers.enter().await);
+                    let (inbound, acceptor, slot) =
+                        (Arc::clone(&self), port.acceptor.clone(), handshakes.enter().await);
                     self.host.spawn_detached(async move {
-                        let meeting = async { inbound.meet(door.admit(stream, from, Http::Two).await?.0).await };
+                        let meeting = async { inbound.meet(acceptor.admit(stream, from, Http::Two).await?.0).await };
                         // Who goes away by itself was not rejected.
-                        if let Err(error) = place.during(meeting).await
+                        if let Err(error) = slot.run(meeting).await
                             && error.kind() != io::ErrorKind::UnexpectedEof
-                            && let Some(more) = inbound.rejected.ask(inbound.host.now())
+                            && let Some(more) = inbound.rejected.allow(inbound.host.now())
                         {
                             tracing::warn!(from = origin(from), %error, more, "rejected connection on peer endpoint");
                         }
@@ -101,34 +102,36 @@ impl Inbound {
     /// Learns who dialled, answers, and starts to read.
     async fn meet(self: &Arc<Inbound>, mut stream: Admitted) -> io::Result<()> {
         let hello = read_hello(&mut stream).await?;
-        let NodeStatus { phase, member: own, .. } = *self.published.status().borrow();
+        let NodeStatus { phase, member: local, .. } = *self.published.status().borrow();
         if !phase.takes_part() {
             return Err(io::Error::other("this member is over"));
         }
         let view = self.published.view();
         let cluster = view.cluster_id();
-        let verdict = verdict(&view, own, hello, &self.outboxes);
-        let welcome = Welcome { verdict, cluster, own };
-        if verdict == Verdict::Members {
-            return tell_members(stream, welcome, &view).await;
+        let verdict = verdict(&view, local, hello, &self.outboxes);
+        let welcome = Welcome { verdict, cluster, local };
+        if verdict == HandshakeStatus::Members {
+            return send_member_list(stream, welcome, &view).await;
         }
         write_welcome(&mut stream, welcome).await?;
         let mut buffer = BytesMut::new();
         let refused = match verdict {
-            Verdict::Taken => None,
-            Verdict::Unknown => {
+            HandshakeStatus::Taken => None,
+            HandshakeStatus::Unknown => {
                 let urls = introduction::read_urls(&mut stream, &mut buffer).await?;
-                self.is_introduced(&view, hello.from, urls);
+                self.record_peer_urls(&view, hello.from, urls);
                 None
             }
-            Verdict::OtherCluster => {
+            HandshakeStatus::OtherCluster => {
                 Some(format!("member {} belongs to cluster {}, not to {cluster}", hello.from, hello.cluster))
             }
-            Verdict::OtherMember => {
-                Some(format!("member {} looks for member {}, and this is {own}", hello.from, hello.to))
+            HandshakeStatus::OtherMember => {
+                Some(format!("member {} looks for member {}, and this is {local}", hello.from, hello.to))
             }
-            Verdict::Members => unreachable!("told above"),
-            Verdict::Removed | Verdict::Stranger => Some(format!("member {} was removed", hello.from)),
+            HandshakeStatus::Members => unreachable!("told above"),
+            HandshakeStatus::Removed | HandshakeStatus::NotAMember => {
+                Some(format!("member {} was removed", hello.from))
+            }
         };
         if let Some(refused) = refused {
             return Err(io::Error::other(refused));
@@ -154,7 +157,7 @@ impl Inbound {
     }
 
     /// A member listens there.
-    fn is_introduced(&self, view: &StoreView, peer: NodeId, urls: Vec<Url>) {
+    fn record_peer_urls(&self, view: &StoreView, peer: NodeId, urls: Vec<Url>) {
         let said: Vec<String> = urls.iter().map(Url::to_string).collect();
         let is_known = view.members().any(|member| member.id == peer.0 && member.peer_ur_ls == said);
         self.newcomers.send_if_modified(|newcomers| {
@@ -171,29 +174,29 @@ impl Inbound {
     }
 }
 
-fn verdict(view: &StoreView, own: NodeId, hello: Hello, outboxes: &Outboxes) -> Verdict {
-    if hello == Hello::WHO_IS_THERE {
-        Verdict::Members
+fn verdict(view: &StoreView, local: NodeId, hello: Hello, outboxes: &Outboxes) -> HandshakeStatus {
+    if hello == Hello::MEMBER_LIST_REQUEST {
+        HandshakeStatus::Members
     } else if hello.cluster != view.cluster_id() {
-        Verdict::OtherCluster
+        HandshakeStatus::OtherCluster
     } else if view.has_removed(hello.from) {
-        Verdict::Removed
-    } else if hello.to != own {
-        Verdict::OtherMember
+        HandshakeStatus::Removed
+    } else if hello.to != local {
+        HandshakeStatus::OtherMember
     } else if outboxes.is_connected(hello.from) && view.members().any(|member| member.id == hello.from.0) {
-        Verdict::Taken
+        HandshakeStatus::Taken
     } else {
-        Verdict::Unknown
+        HandshakeStatus::Unknown
     }
 }
 
 /// Tells who the members are. Whoever asked may not have waited for the answer.
-async fn tell_members(mut stream: Admitted, welcome: Welcome, view: &StoreView) -> io::Result<()> {
-    let told = match write_welcome(&mut stream, welcome).await {
-        Ok(()) => introduction::tell(&mut stream, view, welcome.own).await,
+async fn send_member_list(mut stream: Admitted, welcome: Welcome, view: &StoreView) -> io::Result<()> {
+    let sent = match write_welcome(&mut stream, welcome).await {
+        Ok(()) => introduction::write_member_list(&mut stream, view, welcome.local).await,
         Err(error) => Err(error),
     };
-    told.or_else(|error| match error.kind() {
+    sent.or_else(|error| match error.kind() {
         io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(()),
         _ => Err(error),
     })
@@ -212,7 +215,7 @@ async fn receive(
         counted.inc_by(frame.len() as u64);
         let units = u32::try_from(frame.len() / UNIT_BYTES + 1).expect("a frame's length is limited");
         let permit = Arc::clone(units_free).acquire_many_owned(units).await.expect("this semaphore is never closed");
-        inbox.put(Item::Input { input: Input::Peer { from, frame }, permit: Some(permit) });
+        inbox.enqueue(Item::Input { input: Input::Peer { from, frame }, permit: Some(permit) });
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::dialer::{Dialer, Dialled};
-use super::wire::{Hello, Verdict, read_frame, read_welcome, write_frame, write_hello};
+use super::wire::{HandshakeStatus, Hello, read_frame, read_welcome, write_frame, write_hello};
 use crate::config::urls::Url;
 use crate::runtime::host::{Host, Stream};
 
@@ -21,8 +21,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Says where this member listens.
 pub(super) async fn write_urls(stream: &mut (impl AsyncWrite + Unpin), urls: &[Url]) -> io::Result<()> {
-    let own = pb::Member { peer_ur_ls: urls.iter().map(Url::to_string).collect(), ..pb::Member::default() };
-    write_frame(stream, &own.encode_to_vec()).await
+    let local = pb::Member { peer_ur_ls: urls.iter().map(Url::to_string).collect(), ..pb::Member::default() };
+    write_frame(stream, &local.encode_to_vec()).await
 }
 
 /// Reads where the other member listens. `buffer` holds what was read beyond.
@@ -33,11 +33,15 @@ pub(super) async fn read_urls(stream: &mut (impl AsyncRead + Unpin), buffer: &mu
 }
 
 /// Tells who belongs to the cluster, as this member knows it.
-pub(super) async fn tell(stream: &mut (impl AsyncWrite + Unpin), view: &StoreView, own: NodeId) -> io::Result<()> {
+pub(super) async fn write_member_list(
+    stream: &mut (impl AsyncWrite + Unpin),
+    view: &StoreView,
+    local: NodeId,
+) -> io::Result<()> {
     if view.applied() == LogIndex(0) {
         return Err(io::Error::other("somebody asks for the members, and this one has just been told of them itself"));
     }
-    let header = pb::ResponseHeader { cluster_id: view.cluster_id().0, member_id: own.0, ..Default::default() };
+    let header = pb::ResponseHeader { cluster_id: view.cluster_id().0, member_id: local.0, ..Default::default() };
     let list = pb::MemberListResponse { header: Some(header), members: view.members().cloned().collect() };
     write_frame(stream, &list.encode_to_vec()).await
 }
@@ -57,13 +61,13 @@ async fn ask_in_time(
     dialled: impl Future<Output = io::Result<Dialled>>,
 ) -> io::Result<pb::MemberListResponse> {
     let asked = host.within(ANSWER_TIME_MAX, async { ask(dialled.await?).await }).await;
-    asked.ok_or(io::ErrorKind::TimedOut)?.map_err(crate::net::tls::in_words)
+    asked.ok_or(io::ErrorKind::TimedOut)?.map_err(crate::net::tls::describe_error)
 }
 
 async fn ask(mut stream: Dialled) -> io::Result<pb::MemberListResponse> {
-    write_hello(&mut stream, Hello::WHO_IS_THERE).await?;
+    write_hello(&mut stream, Hello::MEMBER_LIST_REQUEST).await?;
     match read_welcome(&mut stream).await?.verdict {
-        Verdict::Members => read(&mut stream, &mut BytesMut::new()).await,
+        HandshakeStatus::Members => read(&mut stream, &mut BytesMut::new()).await,
         _ => Err(io::Error::other("the peer's version is too old to send its member list")),
     }
 }

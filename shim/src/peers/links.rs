@@ -55,15 +55,15 @@ impl Links {
     /// Keeps a connection to each of the others, whoever they are at the time, for as long as the future lives.
     pub async fn dial(self) {
         let mut links = HashMap::new();
-        let own_urls = watch::Sender::new(self.listens.clone());
+        let local_urls = watch::Sender::new(self.listens.clone());
         let (mut status, mut newcomers) = (self.published.status(), self.inbound.newcomers());
         loop {
-            let NodeStatus { phase, member: own, members: listed, .. } = *status.borrow_and_update();
+            let NodeStatus { phase, member: local, members: listed, .. } = *status.borrow_and_update();
             if !phase.takes_part() {
                 break;
             }
             let unlisted = newcomers.borrow_and_update().clone();
-            self.relink(&mut links, own, &own_urls, &unlisted);
+            self.relink(&mut links, local, &local_urls, &unlisted);
             tokio::select! {
                 changed = status.wait_for(|status| status.members != listed || !status.phase.takes_part()) => {
                     if changed.is_err() {
@@ -81,8 +81,8 @@ impl Links {
     fn relink(
         &self,
         links: &mut HashMap<NodeId, Link>,
-        own: NodeId,
-        own_urls: &watch::Sender<Vec<Url>>,
+        local: NodeId,
+        local_urls: &watch::Sender<Vec<Url>>,
         unlisted: &BTreeMap<NodeId, Vec<Url>>,
     ) {
         let view = self.published.view();
@@ -95,10 +95,10 @@ impl Links {
             wanted.insert(NodeId(member.id), urls);
         }
         // One that was removed still listens where it did.
-        if let Some(mut urls) = wanted.remove(&own) {
+        if let Some(mut urls) = wanted.remove(&local) {
             let unlisted: Vec<Url> = self.listens.iter().filter(|url| !urls.contains(url)).cloned().collect();
             urls.extend(unlisted);
-            own_urls.send_replace(urls);
+            local_urls.send_replace(urls);
         }
         self.inbound.forget_removed(&view);
         links.retain(|peer, _| wanted.contains_key(peer));
@@ -108,7 +108,7 @@ impl Links {
                 link.urls.send_replace(urls);
                 continue;
             }
-            let identity = Identity { cluster: view.cluster_id(), own, urls: own_urls.subscribe() };
+            let identity = Identity { cluster: view.cluster_id(), local, urls: local_urls.subscribe() };
             let (urls, urls_of) = watch::channel(urls);
             let (outbox, inbox) = (self.outboxes.to(peer), Arc::clone(&self.inbox));
             let round_trips = self.outboxes.counted(peer).round_trips;

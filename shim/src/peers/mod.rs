@@ -33,7 +33,7 @@ pub use wire::FRAME_BYTES_MAX;
 use outbound::Outbox;
 
 use crate::config::urls::Url;
-use crate::observe::metrics::{OfPeer, PeerMetrics};
+use crate::observe::metrics::{PeerCounters, PeerMetrics};
 
 /// Who this member is.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
     /// This member.
-    pub own: NodeId,
+    pub local: NodeId,
     /// Where it listens for others at the time, for those who do not know it yet.
     pub urls: watch::Receiver<Vec<Url>>,
 }
@@ -61,7 +61,7 @@ impl Outboxes {
     }
 
     /// What is counted of a member.
-    fn counted(&self, peer: NodeId) -> OfPeer {
+    fn counted(&self, peer: NodeId) -> PeerCounters {
         self.counted.of(peer)
     }
 

@@ -13,12 +13,12 @@ use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
 
 use super::dialer::{Dialer, Dialled};
-use super::wire::{Hello, Verdict, prefix, read_welcome, write_hello};
+use super::wire::{HandshakeStatus, Hello, prefix, read_welcome, write_hello};
 use super::{Identity, introduction};
 use crate::config::urls::Url;
 use crate::net::socket::Shared;
 use crate::net::tls;
-use crate::observe::metrics::OfPeer;
+use crate::observe::metrics::PeerCounters;
 use crate::runtime::host::Stream;
 use crate::runtime::inbox::Inbox;
 
@@ -48,7 +48,7 @@ struct Queue {
 /// call; what the connection does not take at once is left to its task.
 #[derive(Debug)]
 pub struct Outbox {
-    counted: OfPeer,
+    counted: PeerCounters,
     queue: Mutex<Queue>,
     /// The task has something to do.
     left: Notify,
@@ -63,7 +63,7 @@ impl Default for Outbox {
 
 impl Outbox {
     /// An empty queue without a connection.
-    pub fn new(counted: OfPeer) -> Outbox {
+    pub fn new(counted: PeerCounters) -> Outbox {
         Outbox { counted, queue: Mutex::default(), left: Notify::new() }
     }
 
@@ -165,12 +165,12 @@ enum DialError {
     #[error("no answer in time")]
     Silent,
     #[error("refused: {}", .0.reason())]
-    Refused(Verdict),
+    Refused(HandshakeStatus),
 }
 
 impl From<io::Error> for DialError {
     fn from(error: io::Error) -> DialError {
-        DialError::Io(tls::in_words(error))
+        DialError::Io(tls::describe_error(error))
     }
 }
 
@@ -187,7 +187,7 @@ pub async fn dial(
 ) {
     let host = &dialer.host;
     let mut pause = PAUSE_MIN;
-    let mut told = String::new();
+    let mut last_logged = String::new();
     for attempt in 0.. {
         let Some(url) = turn(&urls.borrow(), attempt) else {
             host.sleep(PAUSE_MAX).await;
@@ -206,24 +206,24 @@ pub async fn dial(
                 };
                 let stream = Arc::new(stream);
                 outbox.connect(Some(Arc::clone(&stream)), tls);
-                inbox.put(Input::Link { peer, up: true }.into());
+                inbox.enqueue(Input::Link { peer, up: true }.into());
                 let error = send(&stream, &outbox).await;
                 outbox.connect(None, None);
-                inbox.put(Input::Link { peer, up: false }.into());
+                inbox.enqueue(Input::Link { peer, up: false }.into());
                 tracing::warn!(%peer, %url, %error, "lost the connection to a member");
                 pause = PAUSE_MIN;
-                told.clear();
+                last_logged.clear();
             }
-            Err(DialError::Refused(Verdict::Removed)) => {
-                inbox.put(Input::Removed { by: peer }.into());
+            Err(DialError::Refused(HandshakeStatus::Removed)) => {
+                inbox.enqueue(Input::Removed { by: peer }.into());
                 return;
             }
             Err(error) => {
                 // The same words again and again would bury everything else.
                 let words = error.to_string();
-                if words != told {
+                if words != last_logged {
                     tracing::warn!(%peer, %url, error = %words, "cannot connect to a member");
-                    told = words;
+                    last_logged = words;
                 }
                 pause = (pause * 2).min(PAUSE_MAX);
             }
@@ -239,10 +239,10 @@ fn turn(urls: &[Url], attempt: usize) -> Option<Url> {
 
 async fn connect(dialer: &Dialer, identity: &Identity, peer: NodeId, url: &Url) -> Result<Dialled, DialError> {
     let mut stream = dialer.connect(url).await?;
-    write_hello(&mut stream, Hello { cluster: identity.cluster, from: identity.own, to: peer }).await?;
+    write_hello(&mut stream, Hello { cluster: identity.cluster, from: identity.local, to: peer }).await?;
     match read_welcome(&mut stream).await?.verdict {
-        Verdict::Taken => Ok(stream),
-        Verdict::Unknown => {
+        HandshakeStatus::Taken => Ok(stream),
+        HandshakeStatus::Unknown => {
             let urls = identity.urls.borrow().clone();
             introduction::write_urls(&mut stream, &urls).await?;
             Ok(stream)

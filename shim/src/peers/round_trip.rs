@@ -42,7 +42,7 @@ pub async fn probe(
 async fn ask(dialer: &Dialer, url: &Url) -> Option<Duration> {
     let mut stream = dialer.connect(url).await.ok()?;
     let begun = dialer.host.now();
-    write_hello(&mut stream, Hello::WHO_IS_THERE).await.ok()?;
+    write_hello(&mut stream, Hello::MEMBER_LIST_REQUEST).await.ok()?;
     let welcome = read_welcome(&mut stream).await.ok()?;
-    (welcome.own != NodeId(0)).then(|| dialer.host.now() - begun)
+    (welcome.local != NodeId(0)).then(|| dialer.host.now() - begun)
 }

@@ -8,10 +8,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::wire::{FRAME_BYTES_MAX, Hello, Verdict, read_frame, read_hello, read_welcome, write_frame, write_hello};
+use super::wire::{
+    FRAME_BYTES_MAX, HandshakeStatus, Hello, read_frame, read_hello, read_welcome, write_frame, write_hello,
+};
 use super::*;
 use crate::config::urls::Url;
-use crate::net::port::{Door, Port};
+use crate::net::port::{Acceptor, Port};
 use crate::runtime::driver::Published;
 use crate::runtime::host::Listener;
 use crate::runtime::host::{Host, Task};
@@ -69,7 +71,7 @@ async fn a_hello_reads_back_and_noise_is_no_hello() {
 
 fn identity() -> Identity {
     let (_, urls) = watch::channel(vec![Url::parse("http://moved:1").expect("a URL")]);
-    Identity { cluster: CLUSTER, own: A, urls }
+    Identity { cluster: CLUSTER, local: A, urls }
 }
 
 /// A member that listens there, now and later.
@@ -103,7 +105,7 @@ async fn bench() -> Bench {
     let outboxes = Outboxes::default();
     outboxes.to(A).open();
     let inbound = Inbound::new(host.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes);
-    let _serving = host.spawn(inbound.serve(Port { listener: Listener::Network(listener), door: Door::Plain }));
+    let _serving = host.spawn(inbound.serve(Port { listener: Listener::Network(listener), acceptor: Acceptor::Plain }));
     Bench { host, inbox, url, published, _serving }
 }
 
@@ -145,16 +147,16 @@ async fn what_one_member_queues_the_other_one_receives() {
 async fn foreigners_are_refused_with_the_reason() {
     let bench = bench().await;
     let table = [
-        (Hello { cluster: ClusterId(7), from: A, to: B }, Verdict::OtherCluster),
-        (Hello { cluster: CLUSTER, from: A, to: NodeId(7) }, Verdict::OtherMember),
-        (Hello { cluster: CLUSTER, from: NodeId(7), to: B }, Verdict::Unknown),
-        (Hello { cluster: CLUSTER, from: A, to: B }, Verdict::Taken),
+        (Hello { cluster: ClusterId(7), from: A, to: B }, HandshakeStatus::OtherCluster),
+        (Hello { cluster: CLUSTER, from: A, to: NodeId(7) }, HandshakeStatus::OtherMember),
+        (Hello { cluster: CLUSTER, from: NodeId(7), to: B }, HandshakeStatus::Unknown),
+        (Hello { cluster: CLUSTER, from: A, to: B }, HandshakeStatus::Taken),
     ];
     for (hello, verdict) in table {
         let mut stream = TcpStream::connect((bench.url.host(), bench.url.port())).await.expect("connected");
         write_hello(&mut stream, hello).await.expect("written");
         let welcome = read_welcome(&mut stream).await.expect("a welcome");
-        assert_eq!((welcome.verdict, welcome.cluster, welcome.own), (verdict, CLUSTER, B));
+        assert_eq!((welcome.verdict, welcome.cluster, welcome.local), (verdict, CLUSTER, B));
     }
 }
 
@@ -176,7 +178,7 @@ async fn is_introduced(members: impl IntoIterator<Item = NodeId>) {
     let url = Url::parse(&format!("http://{}", listener.local_addr().expect("an address"))).expect("a URL");
     let inbound = Inbound::new(host.clone(), published(members), Arc::clone(&inbox), Outboxes::default());
     let mut newcomers = inbound.newcomers();
-    let _serving = host.spawn(inbound.serve(Port { listener: Listener::Network(listener), door: Door::Plain }));
+    let _serving = host.spawn(inbound.serve(Port { listener: Listener::Network(listener), acceptor: Acceptor::Plain }));
     let (near, outboxes) = (Arc::new(Inbox::default()), Outboxes::default());
     let link = dial(Dialer::plain(&host), identity(), B, at(&url), outboxes.to(B), Arc::clone(&near));
     let _link = host.spawn(link);
@@ -234,11 +236,11 @@ async fn a_new_connection_of_a_member_replaces_its_old_one() {
 #[tokio::test]
 async fn frames_that_wait_for_the_node_count_whichever_connection_they_came_on() {
     let bench = bench().await;
-    let take = async |patience: Duration| {
+    let take = async |timeout: Duration| {
         let inbox = Arc::clone(&bench.inbox);
         let taken = tokio::task::spawn_blocking(move || {
             let mut items = Vec::new();
-            inbox.take(patience, &mut items);
+            inbox.take(timeout, &mut items);
             items
         });
         taken.await.expect("no panic")
@@ -273,7 +275,7 @@ async fn a_lost_link_is_told_and_dialled_again() {
     for _ in 0..2 {
         let (mut stream, _) = listener.accept().await.expect("dialled");
         read_hello(&mut stream).await.expect("a hello");
-        let welcome = super::wire::Welcome { verdict: Verdict::Taken, cluster: CLUSTER, own: B };
+        let welcome = super::wire::Welcome { verdict: HandshakeStatus::Taken, cluster: CLUSTER, local: B };
         super::wire::write_welcome(&mut stream, welcome).await.expect("written");
         assert!(matches!(next(&inbox).await, Input::Link { peer: B, up: true }));
         drop(stream);
@@ -292,7 +294,7 @@ async fn a_link_that_works_stays_when_a_member_is_to_listen_elsewhere_and_leads_
     let (urls, urls_of) = watch::channel(vec![url(&old)]);
     let inbox = Arc::new(Inbox::default());
     let _link = host.spawn(dial(Dialer::plain(&host), identity(), B, urls_of, Arc::default(), Arc::clone(&inbox)));
-    let welcome = super::wire::Welcome { verdict: Verdict::Taken, cluster: CLUSTER, own: B };
+    let welcome = super::wire::Welcome { verdict: HandshakeStatus::Taken, cluster: CLUSTER, local: B };
     let (mut first, _) = old.accept().await.expect("dialled");
     super::wire::write_welcome(&mut first, welcome).await.expect("written");
     assert!(matches!(next(&inbox).await, Input::Link { peer: B, up: true }));

@@ -28,23 +28,23 @@ pub struct Hello {
 
 impl Hello {
     /// Who wants to join a cluster, and asks who its members are, says nothing else.
-    pub const WHO_IS_THERE: Hello = Hello { cluster: ClusterId(0), from: NodeId(0), to: NodeId(0) };
+    pub const MEMBER_LIST_REQUEST: Hello = Hello { cluster: ClusterId(0), from: NodeId(0), to: NodeId(0) };
 }
 
 /// What the other one answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// Its verdict.
-    pub verdict: Verdict,
+    pub verdict: HandshakeStatus,
     /// Its cluster.
     pub cluster: ClusterId,
     /// Who it is.
-    pub own: NodeId,
+    pub local: NodeId,
 }
 
 /// Whether a connection is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HandshakeStatus {
     /// Frames may follow.
     Taken,
     /// The clusters are different.
@@ -52,7 +52,7 @@ pub enum Verdict {
     /// Another member was wanted.
     OtherMember,
     /// The dialling member does not belong to the cluster. Members of older versions say so.
-    Stranger,
+    NotAMember,
     /// The dialling member was removed from the cluster, for good.
     Removed,
     /// It is not known yet, or not reached where it is known to listen. It is to say where it does, in one frame:
@@ -62,17 +62,17 @@ pub enum Verdict {
     Members,
 }
 
-impl Verdict {
+impl HandshakeStatus {
     /// The reason for an operator.
     pub fn reason(self) -> &'static str {
         match self {
-            Verdict::Taken => "taken",
-            Verdict::OtherCluster => "it belongs to another cluster",
-            Verdict::OtherMember => "another member listens there",
-            Verdict::Stranger => "it does not know this member",
-            Verdict::Removed => "this member was removed from the cluster",
-            Verdict::Unknown => "it wants to know more",
-            Verdict::Members => "it tells who the members are",
+            HandshakeStatus::Taken => "taken",
+            HandshakeStatus::OtherCluster => "it belongs to another cluster",
+            HandshakeStatus::OtherMember => "another member listens there",
+            HandshakeStatus::NotAMember => "it does not know this member",
+            HandshakeStatus::Removed => "this member was removed from the cluster",
+            HandshakeStatus::Unknown => "it wants to know more",
+            HandshakeStatus::Members => "it tells who the members are",
         }
     }
 }
@@ -100,7 +100,7 @@ pub async fn write_welcome(stream: &mut (impl AsyncWrite + Unpin), welcome: Welc
     let mut bytes = BytesMut::with_capacity(WELCOME_BYTES);
     bytes.put_u8(welcome.verdict as u8);
     bytes.put_u64(welcome.cluster.0);
-    bytes.put_u64(welcome.own.0);
+    bytes.put_u64(welcome.local.0);
     write(stream, &bytes).await
 }
 
@@ -109,12 +109,12 @@ pub async fn read_welcome(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<W
     let mut bytes = [0; WELCOME_BYTES];
     stream.read_exact(&mut bytes).await?;
     let mut rest = &bytes[..];
-    use Verdict::{Members, OtherCluster, OtherMember, Removed, Stranger, Taken, Unknown};
-    let verdicts = [Taken, OtherCluster, OtherMember, Stranger, Removed, Unknown, Members];
+    use HandshakeStatus::{Members, NotAMember, OtherCluster, OtherMember, Removed, Taken, Unknown};
+    let verdicts = [Taken, OtherCluster, OtherMember, NotAMember, Removed, Unknown, Members];
     let number = rest.get_u8();
     let verdict = verdicts.into_iter().find(|verdict| *verdict as u8 == number);
     let verdict = verdict.ok_or_else(|| io::Error::other(format!("an unknown verdict {number}")))?;
-    Ok(Welcome { verdict, cluster: ClusterId(rest.get_u64()), own: NodeId(rest.get_u64()) })
+    Ok(Welcome { verdict, cluster: ClusterId(rest.get_u64()), local: NodeId(rest.get_u64()) })
 }
 
 fn after_magic(bytes: &[u8]) -> io::Result<&[u8]> {

@@ -49,13 +49,13 @@ pub struct Calls {
 }
 
 /// A call that the node was handed. If this is dropped before the answer has come, the node is told that nobody waits.
-struct Asked<'a> {
+struct PendingCall<'a> {
     inbox: &'a Inbox,
     call: Option<CallId>,
     answered: oneshot::Receiver<(Answer, OwnedSemaphorePermit)>,
 }
 
-impl Future for Asked<'_> {
+impl Future for PendingCall<'_> {
     type Output = Result<(Answer, OwnedSemaphorePermit), Status>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -66,10 +66,10 @@ impl Future for Asked<'_> {
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         if let Some(call) = self.call {
-            self.inbox.put(Input::Cancel { call }.into());
+            self.inbox.enqueue(Input::Cancel { call }.into());
         }
     }
 }
@@ -97,22 +97,22 @@ impl Calls {
     ///
     /// It is no `async fn`, which would keep room for the request, as would each one that it is called from.
     pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
-        let asked = self.ask(caller, request);
+        let pending = self.submit(caller, request);
         async move {
-            let long_read = match asked?.await? {
+            let long_read = match pending?.await? {
                 (Answer::Reply(result), _) => return result,
                 (Answer::Read { request, view, header }, _) if is_short(&request) => {
                     return api::read::execute(&view, &request, header);
                 }
-                (Answer::Read { request, view, header }, place) => {
-                    Box::pin(self.apart(move || api::read::execute(&view, &request, header), place))
+                (Answer::Read { request, view, header }, slot) => {
+                    Box::pin(self.spawn_blocking(move || api::read::execute(&view, &request, header), slot))
                 }
             };
             long_read.await
         }
     }
 
-    /// Asks the node for a range, which is answered in chunks of about so many bytes; and the place that it takes among
+    /// Asks the node for a range, which is answered in chunks of about so many bytes; and the slot that it takes among
     /// such ranges as long as there are more.
     pub async fn range_in_chunks(
         &self,
@@ -120,13 +120,13 @@ impl Calls {
         request: RangeRequest,
         chunk_bytes: usize,
     ) -> Result<(RangeChunks, OwnedSemaphorePermit), Status> {
-        let places = if read_stream::is_sorted(&request) { CHUNKED_RANGES_MAX / SORTED_RANGES_MAX } else { 1 };
-        let places = u32::try_from(places).expect("a small number");
-        let place = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(places);
-        let place = place.map_err(|_| Status::TooManyRequests)?;
-        match self.ask(caller, Request::Range(request))?.await? {
+        let permits = if read_stream::is_sorted(&request) { CHUNKED_RANGES_MAX / SORTED_RANGES_MAX } else { 1 };
+        let permits = u32::try_from(permits).expect("a small number");
+        let slot = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(permits);
+        let slot = slot.map_err(|_| Status::TooManyRequests)?;
+        match self.submit(caller, Request::Range(request))?.await? {
             (Answer::Read { request: ReadRequest::Range(request), view, header }, _) => {
-                Ok((RangeChunks::new(view, request, header, chunk_bytes), place))
+                Ok((RangeChunks::new(view, request, header, chunk_bytes), slot))
             }
             (Answer::Reply(Err(status)), _) => Err(status),
             (other, _) => unreachable!("a range is read, or refused, not {other:?}"),
@@ -134,28 +134,28 @@ impl Calls {
     }
 
     /// Runs what may take long apart from the tasks. It runs to its end, even if nobody waits for it any more; so long
-    /// `place` is kept.
-    pub async fn apart<T: Send + 'static, P: Send + 'static>(
+    /// `slot` is kept.
+    pub async fn spawn_blocking<T: Send + 'static, P: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-        place: P,
+        slot: P,
     ) -> T {
         let permit = Arc::clone(&self.long_reads_free).acquire_owned().await.expect("this semaphore is never closed");
         let kept = move || {
             let result = work();
-            drop((permit, place));
+            drop((permit, slot));
             result
         };
-        self.host.apart(kept).await
+        self.host.spawn_blocking(kept).await
     }
 
-    fn ask(&self, caller: Caller, request: Request) -> Result<Asked<'_>, Status> {
-        let place = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
+    fn submit(&self, caller: Caller, request: Request) -> Result<PendingCall<'_>, Status> {
+        let slot = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
         let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let deadline = self.host.now() + self.timeout;
-        let (waiting, answered) = Waiting::new(place);
-        self.inbox.put(Item::Call { call, caller, deadline, request, waiting });
-        Ok(Asked { inbox: &self.inbox, call: Some(call), answered })
+        let (waiting, answered) = Waiting::new(slot);
+        self.inbox.enqueue(Item::Call { call, caller, deadline, request, waiting });
+        Ok(PendingCall { inbox: &self.inbox, call: Some(call), answered })
     }
 
     /// How long the contract waits.
@@ -179,8 +179,8 @@ impl Calls {
     }
 
     /// Hands an item to the node.
-    pub fn put(&self, item: impl Into<Item>) {
-        self.inbox.put(item.into());
+    pub fn enqueue(&self, item: impl Into<Item>) {
+        self.inbox.enqueue(item.into());
     }
 
     /// How the node stands.
@@ -244,19 +244,19 @@ fn is_short(request: &ReadRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake_node::Played;
+    use crate::runtime::fake_node::FakeNode;
     use detcd_core::StoreView;
     use detcd_core::proto::etcdserverpb::{RequestOp, TxnRequest};
 
     #[tokio::test]
     async fn a_call_that_is_dropped_is_cancelled_and_one_too_many_is_refused() {
-        let played = Played::new(1);
+        let fake = FakeNode::new(1);
         let request = || Request::Status(Default::default());
-        let mut first = Box::pin(played.calls.call(Caller::Nobody, request()));
+        let mut first = Box::pin(fake.calls.call(Caller::Nobody, request()));
         assert!(tokio::time::timeout(Duration::ZERO, &mut first).await.is_err());
-        assert_eq!(played.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
+        assert_eq!(fake.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
         drop(first);
-        let items = played.take();
+        let items = fake.take();
         let [Item::Call { call, .. }, Item::Input { input: Input::Cancel { call: cancelled }, .. }] = &items[..] else {
             panic!("{items:?}");
         };
@@ -265,38 +265,37 @@ mod tests {
 
     #[tokio::test]
     async fn calls_of_clients_that_went_away_keep_their_places_until_the_node_knows() {
-        let played = Played::new(3);
+        let fake = FakeNode::new(3);
         let request = || Request::Status(Default::default());
         for _ in 0..10 {
-            let mut call = Box::pin(played.calls.call(Caller::Nobody, request()));
-            // It waits, or is refused for want of a place; either way its client goes away.
+            let mut call = Box::pin(fake.calls.call(Caller::Nobody, request()));
+            // It waits, or is refused for want of a slot; either way its client goes away.
             let _ = tokio::time::timeout(Duration::ZERO, &mut call).await;
         }
-        let items = played.take();
+        let items = fake.take();
         assert_eq!(items.len(), 6, "three calls and their ends, whatever clients do: {items:?}");
-        assert_eq!(played.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
+        assert_eq!(fake.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
         drop(items);
-        assert_eq!(played.calls.calls_free.available_permits(), 3);
+        assert_eq!(fake.calls.calls_free.available_permits(), 3);
     }
 
     #[test]
     fn a_long_read_counts_until_it_has_ended_even_if_its_client_went_away() {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build();
         runtime.expect("a runtime").block_on(async {
-            let played = Played::new(1);
+            let fake = FakeNode::new(1);
             // Nothing else runs apart from the tasks as long as this does.
             let (finish, finished) = std::sync::mpsc::channel::<()>();
             let busy = tokio::task::spawn_blocking(move || finished.recv());
             let range = RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
-            let mut call = Box::pin(played.calls.call(Caller::Nobody, Request::Range(range.clone())));
-            assert!(asked_once(&mut call).is_none());
-            let Some(Item::Call { waiting, .. }) = played.take().pop() else { panic!("a call is expected") };
+            let mut call = Box::pin(fake.calls.call(Caller::Nobody, Request::Range(range.clone())));
+            assert!(poll_once(&mut call).is_none());
+            let Some(Item::Call { waiting, .. }) = fake.take().pop() else { panic!("a call is expected") };
             let (request, view) = (ReadRequest::Range(range), StoreView::default());
             waiting.answer(Answer::Read { request, view, header: Default::default() });
-            assert!(asked_once(&mut call).is_none(), "it waits for a thread");
+            assert!(poll_once(&mut call).is_none(), "it waits for a thread");
             drop(call);
-            let free =
-                || (played.calls.long_reads_free.available_permits(), played.calls.calls_free.available_permits());
+            let free = || (fake.calls.long_reads_free.available_permits(), fake.calls.calls_free.available_permits());
             assert_eq!(free(), (LONG_READS_MAX - 1, 0), "the read still has to run");
             finish.send(()).expect("it waits for this");
             busy.await.expect("no panic").expect("told to finish");
@@ -307,7 +306,7 @@ mod tests {
     }
 
     /// What a future gives if it is asked once.
-    fn asked_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+    fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         match std::pin::Pin::new(future).poll(&mut context) {
             std::task::Poll::Ready(output) => Some(output),
@@ -317,22 +316,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_that_waits_keeps_no_room_for_its_request() {
-        let played = Played::new(1);
-        let call = played.calls.call(Caller::Nobody, Request::Status(Default::default()));
-        assert!(matches!(played.take()[..], [Item::Call { .. }]), "the node has it already");
+        let fake = FakeNode::new(1);
+        let call = fake.calls.call(Caller::Nobody, Request::Status(Default::default()));
+        assert!(matches!(fake.take()[..], [Item::Call { .. }]), "the node has it already");
         assert!(size_of_val(&call) < size_of::<Request>(), "{} bytes", size_of_val(&call));
     }
 
     #[tokio::test]
     async fn an_answered_call_is_not_cancelled_and_frees_its_place() {
-        let played = Played::new(1);
+        let fake = FakeNode::new(1);
         for _ in 0..3 {
-            let mut call = Box::pin(played.calls.call(Caller::Nobody, Request::Status(Default::default())));
+            let mut call = Box::pin(fake.calls.call(Caller::Nobody, Request::Status(Default::default())));
             assert!(tokio::time::timeout(Duration::ZERO, &mut call).await.is_err());
-            let Some(Item::Call { waiting, .. }) = played.take().pop() else { panic!("a call is expected") };
+            let Some(Item::Call { waiting, .. }) = fake.take().pop() else { panic!("a call is expected") };
             waiting.answer(Answer::Reply(Err(Status::NoLeader)));
             assert_eq!(call.await, Err(Status::NoLeader));
-            assert!(played.take().is_empty());
+            assert!(fake.take().is_empty());
         }
     }
 

@@ -1,6 +1,6 @@
 //! The loop around a node: takes inputs, steps, publishes the view, hands out effects. Nothing else.
 //!
-//! It is the same for every host. What a host has to give is its [`Body`]: a clock, a queue of inputs, and places for
+//! It is the same for every host. What a host has to give is its [`IoBackend`]: a clock, a queue of inputs, and places for
 //! the effects. The member that is deployed has a thread that blocks (`real_body`); a simulated runtime has tasks.
 //! Both laws of effects and views are kept here, so no body can break them: the view is out before the first effect of
 //! its step, and effects are handed over in their order, each at once.
@@ -30,13 +30,13 @@ const ITEMS_BETWEEN_WAKEUPS: usize = 32;
 /// What a host gives to the loop: the only place from which it takes time and inputs, and to which effects go.
 ///
 /// Answers to calls and responses to watch streams are not here: they go to where each [`Item`] said.
-pub trait Body {
+pub trait IoBackend {
     /// The time on the member's monotonic clock.
     fn now(&self) -> Instant;
 
     /// Moves everything that has come to `into`, which is empty, in the order in which it came; waits at most
-    /// `patience` for the first. A body with a thread of its own may block it instead of being pending.
-    fn take(&mut self, patience: Duration, into: &mut Vec<Item>) -> impl Future<Output = ()>;
+    /// `timeout` for the first. A body with a thread of its own may block it instead of being pending.
+    fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) -> impl Future<Output = ()>;
 
     /// Sends a frame to another member, or loses it. Never waits.
     fn send(&mut self, to: NodeId, frame: Bytes);
@@ -61,6 +61,8 @@ pub trait Body {
     fn close(&mut self);
 }
 
+pub use self::IoBackend as Body;
+
 /// How a node's life ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
@@ -77,20 +79,20 @@ pub enum End {
 pub struct Published {
     view: Mutex<StoreView>,
     status: watch::Sender<NodeStatus>,
-    checks_users: Alone<AtomicBool>,
+    auth_enabled: CachePadded<AtomicBool>,
     watchers: AtomicUsize,
 }
 
 /// What each call reads and few steps write: it shares no line of a processor's cache with what most steps write.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Alone<T>(T);
+struct CachePadded<T>(T);
 
 impl Published {
     pub(crate) fn new(view: StoreView, status: NodeStatus) -> Published {
-        let checks_users = Alone(AtomicBool::new(view.auth().is_enabled()));
+        let auth_enabled = CachePadded(AtomicBool::new(view.auth().is_enabled()));
         Published {
-            checks_users,
+            auth_enabled,
             watchers: AtomicUsize::new(0),
             view: Mutex::new(view),
             status: watch::Sender::new(status),
@@ -103,8 +105,8 @@ impl Published {
     }
 
     /// Whether users are checked there. Each call asks that, and need not wait for the view.
-    pub(crate) fn checks_users(&self) -> bool {
-        self.checks_users.0.load(Ordering::Relaxed)
+    pub(crate) fn auth_enabled(&self) -> bool {
+        self.auth_enabled.0.load(Ordering::Relaxed)
     }
 
     /// How many watchers the node serves.
@@ -119,19 +121,19 @@ impl Published {
     }
 
     pub(crate) fn publish_view(&self, view: StoreView) {
-        if self.checks_users() != view.auth().is_enabled() {
-            self.checks_users.0.store(view.auth().is_enabled(), Ordering::Relaxed);
+        if self.auth_enabled() != view.auth().is_enabled() {
+            self.auth_enabled.0.store(view.auth().is_enabled(), Ordering::Relaxed);
         }
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = view;
     }
 
     pub(crate) fn publish_status(&self, new: NodeStatus) {
         self.status.send_if_modified(|old| {
-            let standing = |status: &NodeStatus| {
+            let soft_state = |status: &NodeStatus| {
                 let NodeStatus { phase, role, term, leader, unheard, version, readiness, members, .. } = *status;
                 (phase, role, term, leader, unheard, version, readiness, members)
             };
-            let changed = standing(old) != standing(&new);
+            let changed = soft_state(old) != soft_state(&new);
             *old = new;
             changed
         });
@@ -141,7 +143,7 @@ impl Published {
 /// A node and the body that its effects go to.
 pub struct Driver<B> {
     node: Node,
-    body: B,
+    backend: B,
     published: Arc<Published>,
     /// What stands there. Most steps change nothing of it, and take no lock.
     view: StoreView,
@@ -154,10 +156,10 @@ pub struct Driver<B> {
     recorder: Option<Recorder>,
 }
 
-impl<B: Body> Driver<B> {
+impl<B: IoBackend> Driver<B> {
     /// Opens the node on what its data directory holds. What it asks for first is handed out by [`Driver::run`].
-    pub fn open(config: NodeConfig, listing: Listing, body: B) -> Driver<B> {
-        Driver::open_recorded(config, listing, body, None)
+    pub fn open(config: NodeConfig, listing: Listing, backend: B) -> Driver<B> {
+        Driver::open_recorded(config, listing, backend, None)
     }
 
     /// The same, and each step is written down if there is a recorder. The body's clock stood at 0 so many nanoseconds
@@ -165,10 +167,10 @@ impl<B: Body> Driver<B> {
     pub fn open_recorded(
         mut config: NodeConfig,
         listing: Listing,
-        body: B,
+        backend: B,
         recorder: Option<(Recorder, u64)>,
     ) -> Driver<B> {
-        let (now, mut outputs) = (body.now(), Outputs::default());
+        let (now, mut outputs) = (backend.now(), Outputs::default());
         let recorder = recorder.map(|(mut recorder, epoch_ns)| {
             config.notes_entries = true;
             let (config, files) = (config.clone(), listing.files.clone());
@@ -189,7 +191,7 @@ impl<B: Body> Driver<B> {
             view,
             status,
             node,
-            body,
+            backend,
             calls: BTreeMap::new(),
             streams: BTreeMap::new(),
             outputs,
@@ -214,8 +216,8 @@ impl<B: Body> Driver<B> {
             if let Some(end) = self.end.clone() {
                 break end;
             }
-            let patience = self.node.next_wakeup().at.since(self.body.now());
-            self.body.take(patience.min(WAIT_MAX), &mut items).await;
+            let timeout = self.node.next_wakeup().at.since(self.backend.now());
+            self.backend.take(timeout.min(WAIT_MAX), &mut items).await;
             for (number, item) in items.drain(..).enumerate() {
                 if number % ITEMS_BETWEEN_WAKEUPS == 0 {
                     self.wake_if_due();
@@ -224,7 +226,7 @@ impl<B: Body> Driver<B> {
             }
             self.wake_if_due();
         };
-        self.body.close();
+        self.backend.close();
         self.calls.clear();
         self.streams.clear();
         self.recorder = None;
@@ -233,18 +235,18 @@ impl<B: Body> Driver<B> {
 
     /// What is left after a run: the body, and the node, whose destruction may take time.
     pub fn into_parts(self) -> (B, Node) {
-        (self.body, self.node)
+        (self.backend, self.node)
     }
 
     fn wake_if_due(&mut self) {
-        let now = self.body.now();
+        let now = self.backend.now();
         if self.node.next_wakeup().at <= now {
             self.step(now, Input::Wakeup);
         }
     }
 
     fn accept(&mut self, item: Item) {
-        let now = self.body.now();
+        let now = self.backend.now();
         match item {
             Item::Input { input, permit } => {
                 match &input {
@@ -285,7 +287,7 @@ impl<B: Body> Driver<B> {
         if let Some(recorder) = &mut self.recorder {
             recorder.gave(&self.outputs, &status, &view);
         }
-        self.body.stepped(&self.outputs.notes, &status, &view);
+        self.backend.stepped(&self.outputs.notes, &status, &view);
         if !view.is_same(&self.view) {
             self.published.publish_view(view.clone());
             self.view = view;
@@ -297,7 +299,7 @@ impl<B: Body> Driver<B> {
         self.published.watchers.store(self.node.watcher_count(), Ordering::Relaxed);
         for effect in self.outputs.effects.drain(..) {
             match effect {
-                Effect::Send { to, kind: _, frame } => self.body.send(to, frame),
+                Effect::Send { to, kind: _, frame } => self.backend.send(to, frame),
                 Effect::Reply { call, result } => answer(&mut self.calls, call, Answer::Reply(result)),
                 Effect::Read { call, request, view, header } => {
                     answer(&mut self.calls, call, Answer::Read { request, view, header });
@@ -313,9 +315,9 @@ impl<B: Body> Driver<B> {
                         let _ = pushes.send(Pushed::End(status));
                     }
                 }
-                Effect::Disk { op, action } => self.body.issue(op, action),
-                Effect::Hash(work) => self.body.hash(work),
-                Effect::Discard(garbage) => self.body.discard(garbage),
+                Effect::Disk { op, action } => self.backend.issue(op, action),
+                Effect::Hash(work) => self.backend.hash(work),
+                Effect::Discard(garbage) => self.backend.discard(garbage),
                 Effect::Stopped => self.end = Some(End::Stopped),
                 Effect::Halt(reason) => self.end = Some(End::Halted(reason)),
             }

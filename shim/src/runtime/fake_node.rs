@@ -13,7 +13,7 @@ use crate::runtime::host::Host;
 use crate::runtime::inbox::{Inbox, Item};
 
 /// Calls without a node behind them.
-pub struct Played {
+pub struct FakeNode {
     inbox: Arc<Inbox>,
     published: Arc<Published>,
     /// What the services use.
@@ -40,14 +40,14 @@ fn status(leader: u64) -> NodeStatus {
     }
 }
 
-impl Played {
+impl FakeNode {
     /// A member that knows a leader and lets `calls_max` calls wait.
-    pub fn new(calls_max: usize) -> Played {
+    pub fn new(calls_max: usize) -> FakeNode {
         let inbox = Arc::new(Inbox::default());
         let published = Arc::new(Published::new(StoreView::default(), status(1)));
         let timeout = Duration::from_secs(7);
         let calls = Calls::new(Host::start(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max);
-        Played { inbox, published, calls: Arc::new(calls) }
+        FakeNode { inbox, published, calls: Arc::new(calls) }
     }
 
     /// What the node shows.

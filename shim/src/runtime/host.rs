@@ -101,7 +101,7 @@ impl Host {
 
     /// The name of an address, if it has one.
     pub async fn name(&self, address: IpAddr) -> Option<String> {
-        self.apart(move || dns_lookup::lookup_addr(&address).ok()).await
+        self.spawn_blocking(move || dns_lookup::lookup_addr(&address).ok()).await
     }
 
     /// Runs a future beside the others, for as long as the task is kept.
@@ -119,8 +119,8 @@ impl Host {
     /// # Panics
     ///
     /// If the function does.
-    pub async fn apart<T: Send + 'static>(&self, body: impl FnOnce() -> T + Send + 'static) -> T {
-        match tokio::task::spawn_blocking(body).await {
+    pub async fn spawn_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        match tokio::task::spawn_blocking(work).await {
             Ok(value) => value,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
@@ -135,9 +135,9 @@ impl Host {
     pub fn thread<T: Send + 'static>(
         &self,
         name: &str,
-        body: impl FnOnce() -> T + Send + 'static,
+        work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<std::thread::JoinHandle<T>> {
-        std::thread::Builder::new().name(name.into()).spawn(body)
+        std::thread::Builder::new().name(name.into()).spawn(work)
     }
 
     /// Listens on a URL. A name is resolved to one address, IPv4 if there is one, and every address of one family means

@@ -36,19 +36,19 @@ pub enum Answer {
 #[derive(Debug)]
 pub struct Waiting {
     answer: oneshot::Sender<(Answer, OwnedSemaphorePermit)>,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Waiting {
     /// A call that has got this place, and the other end of it.
-    pub fn new(place: OwnedSemaphorePermit) -> (Waiting, oneshot::Receiver<(Answer, OwnedSemaphorePermit)>) {
+    pub fn new(permit: OwnedSemaphorePermit) -> (Waiting, oneshot::Receiver<(Answer, OwnedSemaphorePermit)>) {
         let (answer, answered) = oneshot::channel();
-        (Waiting { answer, place }, answered)
+        (Waiting { answer, permit }, answered)
     }
 
     /// Answers. A client that went away does not want its answer any more.
     pub fn answer(self, answer: Answer) {
-        let _ = self.answer.send((answer, self.place));
+        let _ = self.answer.send((answer, self.permit));
     }
 }
 
@@ -116,7 +116,7 @@ pub struct Inbox {
 
 impl Inbox {
     /// Adds an item. After [`Inbox::close`] it is dropped, and whoever waits for its answer learns so.
-    pub fn put(&self, item: Item) {
+    pub fn enqueue(&self, item: Item) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.closed {
             drop(state);
@@ -131,13 +131,13 @@ impl Inbox {
         }
     }
 
-    /// Moves all items to `into`, which must be empty; waits at most `patience` for the first.
-    pub fn take(&self, patience: Duration, into: &mut Vec<Item>) {
+    /// Moves all items to `into`, which must be empty; waits at most `timeout` for the first.
+    pub fn take(&self, timeout: Duration, into: &mut Vec<Item>) {
         assert!(into.is_empty(), "items of the last round were not all taken");
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.items.is_empty() && !patience.is_zero() {
+        if state.items.is_empty() && !timeout.is_zero() {
             state.asleep = true;
-            let woken = self.wake.wait_timeout_while(state, patience, |state| state.items.is_empty());
+            let woken = self.wake.wait_timeout_while(state, timeout, |state| state.items.is_empty());
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
             state.asleep = false;
         }
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn items_come_out_in_order_and_all_at_once() {
         let inbox = Inbox::default();
-        inbox.put(Input::Wakeup.into());
-        inbox.put(Input::Stop.into());
+        inbox.enqueue(Input::Wakeup.into());
+        inbox.enqueue(Input::Stop.into());
         let mut items = Vec::new();
         inbox.take(Duration::from_secs(60), &mut items);
         let [Item::Input { input: Input::Wakeup, .. }, Item::Input { input: Input::Stop, .. }] = &items[..] else {
@@ -184,25 +184,25 @@ mod tests {
             taker.take(Duration::from_secs(60), &mut items);
             items.len()
         });
-        inbox.put(Input::Wakeup.into());
+        inbox.enqueue(Input::Wakeup.into());
         assert_eq!(thread.join().expect("the taker ends"), 1);
     }
 
     #[test]
     fn who_waits_for_an_answer_learns_that_the_inbox_is_closed() {
         let inbox = Inbox::default();
-        let places = Arc::new(Semaphore::new(2));
+        let permits = Arc::new(Semaphore::new(2));
         let call = || {
-            let (waiting, answered) = Waiting::new(Arc::clone(&places).try_acquire_owned().expect("a place"));
+            let (waiting, answered) = Waiting::new(Arc::clone(&permits).try_acquire_owned().expect("a place"));
             let request = Request::Status(Default::default());
             let deadline = detcd_core::Instant::NEVER;
-            inbox.put(Item::Call { caller: Caller::Nobody, call: CallId(1), deadline, request, waiting });
+            inbox.enqueue(Item::Call { caller: Caller::Nobody, call: CallId(1), deadline, request, waiting });
             answered
         };
         let mut early = call();
         inbox.close();
         let mut late = call();
-        assert_eq!(places.available_permits(), 2);
+        assert_eq!(permits.available_permits(), 2);
         assert!(matches!(early.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
         assert!(matches!(late.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
     }

@@ -12,9 +12,9 @@ use detcd_core::{DiskAction, Instant, NodeStatus, Note, StoreView};
 use tokio::sync::watch;
 
 use crate::disk::Disk;
-use crate::observe::log_rate_limit::Seldom;
+use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::peers::Outboxes;
-use crate::runtime::driver::{Body, Driver, End};
+use crate::runtime::driver::{Driver, End, IoBackend};
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Inbox, Item};
 
@@ -25,7 +25,7 @@ const DISK_TIME_MAX: Duration = Duration::from_secs(5);
 const STEPS_TOGETHER_MAX: u32 = 32;
 
 /// What the thread of a node works with.
-pub struct RealBody {
+pub struct RealBackend {
     /// Clock and threads.
     pub host: Host,
     /// Where inputs come from.
@@ -41,18 +41,18 @@ pub struct RealBody {
     /// Where large things are dropped.
     pub garbage: mpsc::Sender<Garbage>,
     /// Log lines about compactions.
-    pub compactions: Seldom,
+    pub compactions: LogRateLimiter,
 }
 
-impl Body for RealBody {
+impl IoBackend for RealBackend {
     fn now(&self) -> Instant {
         self.host.now()
     }
 
     /// Blocks the thread, which has nothing else to do; so it is never pending.
-    async fn take(&mut self, patience: Duration, into: &mut Vec<Item>) {
+    async fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) {
         self.flush();
-        self.inbox.take(patience, into);
+        self.inbox.take(timeout, into);
     }
 
     fn send(&mut self, to: NodeId, frame: Bytes) {
@@ -100,7 +100,7 @@ impl Body for RealBody {
                     tracing::info!(voters, learners, "the members of the cluster");
                 }
                 Note::Compacted { revision, .. } => {
-                    if let Some(more) = self.compactions.ask(self.host.now()) {
+                    if let Some(more) = self.compactions.allow(self.host.now()) {
                         tracing::info!(revision, more, "compacted the store");
                     }
                 }
@@ -115,7 +115,7 @@ impl Body for RealBody {
     }
 }
 
-impl RealBody {
+impl RealBackend {
     /// Writes what was sent since the last time: one call for each member.
     fn flush(&mut self) {
         if self.unsent.take().is_some() {
@@ -128,15 +128,15 @@ impl RealBody {
 ///
 /// A node that has stopped leaves no disk action behind. One that has halted says so first: it may have halted for
 /// a disk that never answers.
-pub fn run(mut driver: Driver<RealBody>, end: &watch::Sender<Option<End>>) {
+pub fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End>>) {
     let how = at_once(driver.run());
-    let (body, _node) = driver.into_parts();
+    let (backend, _node) = driver.into_parts();
     if how == End::Stopped {
-        body.disk.close();
+        backend.disk.close();
         end.send_replace(Some(how));
     } else {
         end.send_replace(Some(how));
-        body.disk.close_within(DISK_TIME_MAX);
+        backend.disk.close_within(DISK_TIME_MAX);
     }
 }
 
@@ -171,7 +171,7 @@ mod tests {
         let done: Done = {
             let inbox = Arc::clone(&inbox);
             Arc::new(move |op, _| {
-                inbox.put(Input::DiskDone { op, result: Err(DiskError::Io("broken".into())) }.into());
+                inbox.enqueue(Input::DiskDone { op, result: Err(DiskError::Io("broken".into())) }.into());
                 let _ = released.lock().expect("nobody panics with the lock").recv();
             })
         };
@@ -183,15 +183,24 @@ mod tests {
         let driver = Driver::open(
             config,
             listing,
-            RealBody { host, inbox, disk, peers, unsent: None, hashes, garbage, compactions: Seldom::default() },
+            RealBackend {
+                host,
+                inbox,
+                disk,
+                peers,
+                unsent: None,
+                hashes,
+                garbage,
+                compactions: LogRateLimiter::default(),
+            },
         );
         let thread = std::thread::spawn(move || run(driver, &end));
         let begin = std::time::Instant::now();
         while ended.borrow().is_none() && begin.elapsed() < DISK_TIME_MAX * 4 / 5 {
             std::thread::sleep(Duration::from_millis(5));
         }
-        let told = ended.borrow().clone();
-        assert!(matches!(told, Some(End::Halted(_))), "{told:?}, and the disk still hangs");
+        let outcome = ended.borrow().clone();
+        assert!(matches!(outcome, Some(End::Halted(_))), "{outcome:?}, and the disk still hangs");
         drop(release);
         thread.join().expect("no panic");
     }

@@ -21,11 +21,11 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Takes it for lost when nobody has led for `patience`, without a break, or the node is gone.
-    pub fn follow(host: &Host, published: &Published, patience: Duration) -> Leadership {
+    /// Takes it for lost when nobody has led for `timeout`, without a break, or the node is gone.
+    pub fn follow(host: &Host, published: &Published, timeout: Duration) -> Leadership {
         let (lost, is_lost) = watch::channel(false);
         let status = published.status();
-        host.spawn_detached(watch_leaders(host.clone(), status.clone(), patience, lost));
+        host.spawn_detached(watch_leaders(host.clone(), status.clone(), timeout, lost));
         Leadership { status, is_lost }
     }
 
@@ -49,7 +49,7 @@ impl Leadership {
 async fn watch_leaders(
     host: Host,
     mut status: watch::Receiver<NodeStatus>,
-    patience: Duration,
+    timeout: Duration,
     lost: watch::Sender<bool>,
 ) {
     let leads = |status: &NodeStatus| status.leader != NodeId(0);
@@ -58,7 +58,7 @@ async fn watch_leaders(
         return;
     }
     while status.wait_for(|status| !leads(status)).await.is_ok() {
-        let led_again = host.within(patience, status.wait_for(leads)).await.map(|led| led.is_ok());
+        let led_again = host.within(timeout, status.wait_for(leads)).await.map(|led| led.is_ok());
         if led_again.is_none() {
             lost.send_replace(true);
         }
@@ -72,21 +72,21 @@ async fn watch_leaders(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fake_node::Played;
+    use crate::runtime::fake_node::FakeNode;
 
     #[tokio::test]
     async fn only_a_long_time_without_a_leader_counts_as_leaderless() {
-        let played = Played::new(1);
-        let patience = Duration::from_secs(2);
-        let follow = || Leadership::follow(played.calls.host(), played.published(), patience);
+        let fake = FakeNode::new(1);
+        let timeout = Duration::from_secs(2);
+        let follow = || Leadership::follow(fake.calls.host(), fake.published(), timeout);
         let mut leadership = follow();
         let mut rounds = 0;
         while rounds < 3 {
-            let begin = played.calls.host().now();
-            played.lead(0);
+            let begin = fake.calls.host().now();
+            fake.lead(0);
             let short = tokio::time::timeout(Duration::from_millis(700), leadership.is_there()).await;
-            played.lead(2);
-            if played.calls.host().now().since(begin) >= patience {
+            fake.lead(2);
+            if fake.calls.host().now().since(begin) >= timeout {
                 // The machine stood still, so this was no short time: once more from the start.
                 leadership = follow();
                 rounds = 0;
@@ -97,10 +97,10 @@ mod tests {
             assert!(tokio::time::timeout(Duration::from_millis(10), leadership.lost()).await.is_err());
             rounds += 1;
         }
-        played.lead(0);
+        fake.lead(0);
         assert!(!tokio::time::timeout(Duration::from_secs(60), leadership.is_there()).await.expect("nobody leads"));
         assert!(!leadership.is_there().await, "now it is known at once");
-        played.lead(3);
+        fake.lead(3);
         assert!(leadership.is_there().await);
     }
 }

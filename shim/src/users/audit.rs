@@ -13,7 +13,7 @@ const SHOWN_BYTES_MAX: usize = 128;
 const PARTS_MAX: usize = 8;
 
 /// What a line is about.
-pub struct Deed<'a> {
+pub struct AuditEvent<'a> {
     /// Who asked; a token that is nobody's, or no caller at all, has no name.
     pub caller: &'a Caller,
     /// From where.
@@ -24,7 +24,7 @@ pub struct Deed<'a> {
     pub what: &'a str,
 }
 
-impl Deed<'_> {
+impl AuditEvent<'_> {
     fn user(&self) -> &str {
         match self.caller {
             Caller::User { name, .. } => short(name),
@@ -34,13 +34,13 @@ impl Deed<'_> {
 
     /// The caller was not let in.
     pub fn refused(&self, why: Status) {
-        let (user, from, Deed { call, what, .. }) = (self.user(), origin(self.from), self);
+        let (user, from, AuditEvent { call, what, .. }) = (self.user(), origin(self.from), self);
         tracing::warn!(user, from, call, what, error = why.message(), "audit: refused");
     }
 
     /// A change has ended so; without an outcome its client went away before.
     pub fn changed(&self, outcome: Option<Result<(), Status>>) {
-        let (user, from, Deed { call, what, .. }) = (self.user(), origin(self.from), self);
+        let (user, from, AuditEvent { call, what, .. }) = (self.user(), origin(self.from), self);
         match outcome {
             Some(Ok(())) => tracing::info!(user, from, call, what, "audit: changed"),
             Some(Err(why)) if why.code() != Code::Unavailable || why == Status::Unhealthy => {
@@ -71,25 +71,27 @@ pub fn short(name: &str) -> &str {
 pub fn change(request: &Request) -> Option<String> {
     Some(match request {
         Request::AuthEnable(_) | Request::AuthDisable(_) => String::new(),
-        Request::UserAdd(asked) => format!("user {}", short(&asked.name)),
-        Request::UserDelete(asked) => format!("user {}", short(&asked.name)),
-        Request::UserChangePassword(asked) => format!("user {}", short(&asked.name)),
-        Request::UserGrantRole(asked) => format!("user {}, role {}", short(&asked.user), short(&asked.role)),
-        Request::UserRevokeRole(asked) => format!("user {}, role {}", short(&asked.name), short(&asked.role)),
-        Request::RoleAdd(asked) => format!("role {}", short(&asked.name)),
-        Request::RoleDelete(asked) => format!("role {}", short(&asked.role)),
-        Request::RoleGrantPermission(asked) => {
-            let given = asked.perm.clone().unwrap_or_default();
+        Request::UserAdd(request) => format!("user {}", short(&request.name)),
+        Request::UserDelete(request) => format!("user {}", short(&request.name)),
+        Request::UserChangePassword(request) => format!("user {}", short(&request.name)),
+        Request::UserGrantRole(request) => format!("user {}, role {}", short(&request.user), short(&request.role)),
+        Request::UserRevokeRole(request) => format!("user {}, role {}", short(&request.name), short(&request.role)),
+        Request::RoleAdd(request) => format!("role {}", short(&request.name)),
+        Request::RoleDelete(request) => format!("role {}", short(&request.role)),
+        Request::RoleGrantPermission(request) => {
+            let given = request.perm.clone().unwrap_or_default();
             let (kind, keys) = (given.perm_type().as_str_name(), keys(&given.key, &given.range_end));
-            format!("role {}, {kind} on {keys}", short(&asked.name))
+            format!("role {}, {kind} on {keys}", short(&request.name))
         }
-        Request::RoleRevokePermission(asked) => {
-            format!("role {}, {}", short(&asked.role), keys(&asked.key, &asked.range_end))
+        Request::RoleRevokePermission(request) => {
+            format!("role {}, {}", short(&request.role), keys(&request.key, &request.range_end))
         }
-        Request::MemberAdd(asked) => format!("member {:x} at {}", asked.id, short(&asked.peer_ur_ls.join(","))),
-        Request::MemberUpdate(asked) => format!("member {:x} at {}", asked.id, short(&asked.peer_ur_ls.join(","))),
-        Request::MemberRemove(asked) => format!("member {:x}", asked.id),
-        Request::MemberPromote(asked) => format!("member {:x}", asked.id),
+        Request::MemberAdd(request) => format!("member {:x} at {}", request.id, short(&request.peer_ur_ls.join(","))),
+        Request::MemberUpdate(request) => {
+            format!("member {:x} at {}", request.id, short(&request.peer_ur_ls.join(",")))
+        }
+        Request::MemberRemove(request) => format!("member {:x}", request.id),
+        Request::MemberPromote(request) => format!("member {:x}", request.id),
         _ => return None,
     })
 }
@@ -97,16 +99,18 @@ pub fn change(request: &Request) -> Option<String> {
 /// What any request is about.
 pub fn subject(request: &Request) -> String {
     match request {
-        Request::Range(asked) => keys(&asked.key, &asked.range_end),
-        Request::Put(asked) if asked.lease != 0 => format!("{}, lease {:x}", keys(&asked.key, &[]), asked.lease),
-        Request::Put(asked) => keys(&asked.key, &[]),
-        Request::DeleteRange(asked) => keys(&asked.key, &asked.range_end),
+        Request::Range(request) => keys(&request.key, &request.range_end),
+        Request::Put(request) if request.lease != 0 => {
+            format!("{}, lease {:x}", keys(&request.key, &[]), request.lease)
+        }
+        Request::Put(request) => keys(&request.key, &[]),
+        Request::DeleteRange(request) => keys(&request.key, &request.range_end),
         Request::Txn(txn) => parts(txn).take(PARTS_MAX).collect::<Vec<_>>().join(", "),
-        Request::LeaseRevoke(asked) => format!("lease {:x}", asked.id),
-        Request::LeaseKeepAlive(asked) => format!("lease {:x}", asked.id),
-        Request::LeaseTimeToLive(asked) => format!("lease {:x}", asked.id),
-        Request::UserGet(asked) => format!("user {}", short(&asked.name)),
-        Request::RoleGet(asked) => format!("role {}", short(&asked.role)),
+        Request::LeaseRevoke(request) => format!("lease {:x}", request.id),
+        Request::LeaseKeepAlive(request) => format!("lease {:x}", request.id),
+        Request::LeaseTimeToLive(request) => format!("lease {:x}", request.id),
+        Request::UserGet(request) => format!("user {}", short(&request.name)),
+        Request::RoleGet(request) => format!("role {}", short(&request.role)),
         other => change(other).unwrap_or_default(),
     }
 }
@@ -115,9 +119,9 @@ pub fn subject(request: &Request) -> String {
 fn parts(txn: &TxnRequest) -> Box<dyn Iterator<Item = String> + '_> {
     let operations = txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request).flat_map(|op| match op {
         Op::RequestTxn(nested) => parts(nested),
-        Op::RequestRange(asked) => Box::new(std::iter::once(keys(&asked.key, &asked.range_end))),
-        Op::RequestPut(asked) => Box::new(std::iter::once(keys(&asked.key, &[]))),
-        Op::RequestDeleteRange(asked) => Box::new(std::iter::once(keys(&asked.key, &asked.range_end))),
+        Op::RequestRange(request) => Box::new(std::iter::once(keys(&request.key, &request.range_end))),
+        Op::RequestPut(request) => Box::new(std::iter::once(keys(&request.key, &[]))),
+        Op::RequestDeleteRange(request) => Box::new(std::iter::once(keys(&request.key, &request.range_end))),
     });
     Box::new(txn.compare.iter().map(|compare| keys(&compare.key, &compare.range_end)).chain(operations))
 }

@@ -9,17 +9,17 @@ const KEPT_MAX: usize = 8_192;
 const BYTES_MAX: usize = 4 << 10;
 
 /// Values by the bytes that they were read from.
-pub struct Remembered<T>(RwLock<HashMap<Box<[u8]>, T>>);
+pub struct Cache<T>(RwLock<HashMap<Box<[u8]>, T>>);
 
-impl<T> Default for Remembered<T> {
-    fn default() -> Remembered<T> {
-        Remembered(RwLock::default())
+impl<T> Default for Cache<T> {
+    fn default() -> Cache<T> {
+        Cache(RwLock::default())
     }
 }
 
-impl<T: Clone> Remembered<T> {
+impl<T: Clone> Cache<T> {
     /// What these bytes gave before, or what `find` gives now.
-    pub fn or_find(&self, bytes: &[u8], find: impl FnOnce() -> Option<T>) -> Option<T> {
+    pub fn get_or_compute(&self, bytes: &[u8], find: impl FnOnce() -> Option<T>) -> Option<T> {
         if let Some(known) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(bytes) {
             return Some(known.clone());
         }

@@ -18,7 +18,7 @@ use serde_json::json;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 use x509_parser::signature_value::EcdsaSigValue;
 
-use super::cache::Remembered;
+use super::cache::Cache;
 use crate::config::durations;
 use crate::net::tls;
 use crate::runtime::host::Host;
@@ -106,7 +106,7 @@ pub struct Jwt {
     ttl: Duration,
     keys: Keys,
     /// Those with a good signature: whose each is, from when and until when, in seconds since 1970.
-    checked: Remembered<(Caller, std::ops::Range<f64>)>,
+    checked: Cache<(Caller, std::ops::Range<f64>)>,
 }
 
 impl Jwt {
@@ -133,7 +133,7 @@ impl Jwt {
                 Keys::Pair(signer, UnparsedPublicKey::new(algorithm, public))
             }
         };
-        Ok(Jwt { host, method: name, ttl: config.ttl, keys, checked: Remembered::default() })
+        Ok(Jwt { host, method: name, ttl: config.ttl, keys, checked: Cache::default() })
     }
 
     fn now(&self) -> Duration {
@@ -162,7 +162,7 @@ impl Jwt {
 
     /// Whose a token is, if it counts now.
     pub fn caller(&self, token: &[u8]) -> Option<Caller> {
-        let (caller, time) = self.checked.or_find(token, || {
+        let (caller, time) = self.checked.get_or_compute(token, || {
             let Claims { username, revision, exp, nbf } = self.check(str::from_utf8(token).ok()?)?;
             let caller = match revision as u64 {
                 0 => Caller::Nobody,

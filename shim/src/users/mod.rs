@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 pub use self::jwt::{Jwt, JwtConfig, JwtError};
 pub(crate) use self::passwords::Password;
 
-use self::cache::Remembered;
+use self::cache::Cache;
 use self::passwords::Passwords;
 use crate::net::tls;
 use crate::runtime::host::Host;
@@ -60,7 +60,7 @@ pub(crate) struct Users {
     pub jwt: Option<Jwt>,
     pub passwords: Passwords,
     /// Whom certificates name, if that counts.
-    certified: Option<Remembered<Caller>>,
+    certified: Option<Cache<Caller>>,
 }
 
 impl Users {
@@ -69,7 +69,7 @@ impl Users {
         Ok(Users {
             jwt: config.jwt.as_ref().map(|jwt| Jwt::load(host.clone(), jwt)).transpose()?,
             passwords: Passwords::new(host.clone(), config.bcrypt_cost),
-            certified: config.by_certificate.then(Remembered::default),
+            certified: config.by_certificate.then(Cache::default),
             host,
         })
     }
@@ -88,11 +88,11 @@ impl Users {
     pub fn certified(&self, peer: &Peer) -> Caller {
         let (Some(known), Some(certificate)) = (&self.certified, &peer.certificate) else { return Caller::Nobody };
         let read = || Some(Caller::certified(&tls::common_name(certificate).unwrap_or_default()));
-        known.or_find(certificate, read).unwrap_or_default()
+        known.get_or_compute(certificate, read).unwrap_or_default()
     }
 
     /// A new simple token, and its hash. It looks like etcd's: 16 letters, which are 91 bits, and an index.
-    pub fn draw_token(&self, index: LogIndex) -> io::Result<(String, Bytes)> {
+    pub fn new_simple_token(&self, index: LogIndex) -> io::Result<(String, Bytes)> {
         const LETTERS: usize = 16;
         let mut letters = String::new();
         while letters.len() < LETTERS {

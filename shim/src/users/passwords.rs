@@ -20,7 +20,7 @@ use crate::runtime::host::Host;
 const PASSWORD_BYTES_MAX: usize = 72;
 const COST_USUAL: u32 = 10;
 /// So many places among all are kept for addresses from which no more than [`FEW`] wait.
-const PLACES_KEPT: usize = 2_048;
+const RESERVED_SLOTS: usize = 2_048;
 const FEW: usize = 8;
 
 /// A password in the clear, as far as bcrypt looks at it.
@@ -35,19 +35,19 @@ impl From<String> for Password {
 
 /// With whom one waits.
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Line {
+enum Queue {
     Name(Option<IpAddr>, String),
     Address(Option<IpAddr>),
     All,
 }
 
-impl Line {
+impl Queue {
     /// How many may belong to it.
     fn length_max(&self) -> usize {
         match self {
-            Line::Name(..) => 1_024,
-            Line::Address(_) => 2_048,
-            Line::All => 8_192,
+            Queue::Name(..) => 1_024,
+            Queue::Address(_) => 2_048,
+            Queue::All => 8_192,
         }
     }
 }
@@ -58,7 +58,7 @@ pub struct Passwords {
     cost: u32,
     threads: usize,
     /// Each has as many permits as there are threads, and is held by all who belong to it.
-    lines: Mutex<HashMap<Line, Arc<Semaphore>>>,
+    queues: Mutex<HashMap<Queue, Arc<Semaphore>>>,
 }
 
 impl Passwords {
@@ -69,7 +69,7 @@ impl Passwords {
             cost = COST_USUAL;
         }
         let threads = std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
-        Passwords { host, cost, threads, lines: Mutex::default() }
+        Passwords { host, cost, threads, queues: Mutex::default() }
     }
 
     /// The hash of a new password, as a request has it.
@@ -83,7 +83,7 @@ impl Passwords {
     }
 
     /// Whether a password has this hash. Without one that takes as long, so that the time tells no names.
-    pub async fn fits(
+    pub async fn verify(
         &self,
         from: Option<IpAddr>,
         name: &str,
@@ -108,28 +108,29 @@ impl Passwords {
         name: &str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let lines = [self.join(Line::Name(from, name.into()))?, self.join(Line::Address(from))?, self.join(Line::All)?];
-        let [_, of_address, of_all] = lines.each_ref().map(|line| Arc::strong_count(line) - 1);
-        if of_address > FEW && of_all > Line::All.length_max() - PLACES_KEPT {
+        let queues =
+            [self.join(Queue::Name(from, name.into()))?, self.join(Queue::Address(from))?, self.join(Queue::All)?];
+        let [_, of_address, of_all] = queues.each_ref().map(|queue| Arc::strong_count(queue) - 1);
+        if of_address > FEW && of_all > Queue::All.length_max() - RESERVED_SLOTS {
             return Err(Status::TooManyRequests);
         }
         let mut turns = Vec::new();
-        for line in lines {
-            turns.push(line.acquire_owned().await.expect("this semaphore is never closed"));
+        for queue in queues {
+            turns.push(queue.acquire_owned().await.expect("this semaphore is never closed"));
         }
-        let (done, _) = self.host.apart(move || (work(), turns)).await;
+        let (done, _) = self.host.spawn_blocking(move || (work(), turns)).await;
         Ok(done)
     }
 
-    fn join(&self, line: Line) -> Result<Arc<Semaphore>, Status> {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+    fn join(&self, queue: Queue) -> Result<Arc<Semaphore>, Status> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         // Half as many can be in use.
-        if lines.len() > 4 * Line::All.length_max() {
-            lines.retain(|_, line| Arc::strong_count(line) > 1);
+        if queues.len() > 4 * Queue::All.length_max() {
+            queues.retain(|_, queue| Arc::strong_count(queue) > 1);
         }
-        let length_max = line.length_max();
-        let line = lines.entry(line).or_insert_with(|| Arc::new(Semaphore::new(self.threads)));
-        if Arc::strong_count(line) > length_max { Err(Status::TooManyRequests) } else { Ok(Arc::clone(line)) }
+        let length_max = queue.length_max();
+        let queue = queues.entry(queue).or_insert_with(|| Arc::new(Semaphore::new(self.threads)));
+        if Arc::strong_count(queue) > length_max { Err(Status::TooManyRequests) } else { Ok(Arc::clone(queue)) }
     }
 }
 
@@ -147,7 +148,7 @@ mod tests {
         let (here, there) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
         static DONE: AtomicUsize = AtomicUsize::new(0);
         let login = |from, name| Box::pin(passwords.in_turn(from, name, || DONE.fetch_add(1, Ordering::SeqCst)));
-        let busy = passwords.join(Line::All).expect("a place").acquire_owned().await;
+        let busy = passwords.join(Queue::All).expect("a place").acquire_owned().await;
         let mut waiting: Vec<_> = (0..1_024).map(|_| login(here, "root")).collect();
         waiting.extend([login(here, "app"), login(there, "root")]);
         for one in &mut waiting {
@@ -163,7 +164,7 @@ mod tests {
     async fn floods_from_many_addresses_leave_places_for_others() {
         let passwords = Passwords { threads: 1, ..Passwords::new(Host::start(), 4) };
         let login = |host: u8, name| Box::pin(passwords.in_turn(Some(IpAddr::from([127, 0, 0, host])), name, || ()));
-        let _busy = passwords.join(Line::All).expect("a place").acquire_owned().await;
+        let _busy = passwords.join(Queue::All).expect("a place").acquire_owned().await;
         let floods = (1..=8).flat_map(|host| ["root", "app"].repeat(1_024).into_iter().map(move |name| (host, name)));
         let mut waiting: Vec<_> = floods.map(|(host, name)| login(host, name)).collect();
         waiting.retain_mut(|one| tokio::task::unconstrained(one).now_or_never().is_none());
@@ -177,10 +178,10 @@ mod tests {
         let hash = BASE64_STANDARD.decode(passwords.hash(None, "right".into()).await.expect("a hash")).expect("base64");
         assert!(hash.starts_with(b"$2a$04$"));
         let hash = Some(Bytes::from(hash));
-        for (password, hash, fits) in
+        for (password, hash, verify) in
             [("right", &hash, true), ("wrong", &hash, false), ("", &None, false), ("", &Some(Bytes::new()), false)]
         {
-            assert_eq!(passwords.fits(None, "", password.to_string().into(), hash.clone()).await, Ok(fits));
+            assert_eq!(passwords.verify(None, "", password.to_string().into(), hash.clone()).await, Ok(verify));
         }
         assert_eq!(passwords.hash(None, "x".repeat(73)).await, Err(Status::PasswordTooLong));
     }

@@ -5,7 +5,7 @@ use detcd_core::{NodeStatus, Phase};
 
 use super::*;
 use crate::config::flags::{self, Command};
-use crate::net::port::{Door, Port};
+use crate::net::port::{Acceptor, Port};
 use crate::peers::{Inbound, Outboxes};
 use crate::runtime::driver::Published;
 use crate::runtime::host::Host;
@@ -27,7 +27,7 @@ async fn knows(host: &Host, members: &[(u64, &str, &str)]) -> (String, Task) {
     let inbound = Inbound::new(host.clone(), Arc::new(published), Arc::new(Inbox::default()), Outboxes::default());
     let listener = host.listen(&Url::parse("http://127.0.0.1:0").expect("a URL")).await.expect("a free port");
     let url = format!("http://{}", listener.address().expect("an address"));
-    (url, host.spawn(inbound.serve(Port { listener, door: Door::Plain })))
+    (url, host.spawn(inbound.serve(Port { listener, acceptor: Acceptor::Plain })))
 }
 
 /// The member `own`, which has nothing and is to join those who listen there.
@@ -65,6 +65,7 @@ async fn a_member_that_has_joined_keeps_its_id_wherever_it_listens_later() {
         .await
         .expect("it is added")
         .expect("it joins");
-    let again = Joining::again(&joining.told, &joins(&[&other], "http://moved:1")).expect("it is known");
-    assert_eq!(again, joining);
+    let from_saved =
+        Joining::from_saved(&joining.member_list, &joins(&[&other], "http://moved:1")).expect("it is known");
+    assert_eq!(from_saved, joining);
 }

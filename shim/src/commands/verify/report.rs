@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 /// What is wrong with a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum Problem {
     /// No member starts there.
     Refused(HaltReason),
     /// One starts, and asks the others for what is missing.
@@ -29,19 +29,19 @@ pub struct Report<'a> {
     /// What it holds.
     pub found: &'a Inspected,
     /// What is wrong with it.
-    pub wrong: Option<Wrong>,
+    pub problem: Option<Problem>,
     /// The backup that was written.
     pub saved: Option<&'a Path>,
 }
 
-impl Wrong {
+impl Problem {
     /// File and offset, if it is one place; and what is wrong there.
-    fn place(&self) -> (Option<(&str, u64)>, String) {
+    fn location(&self) -> (Option<(&str, u64)>, String) {
         match self {
-            Wrong::Refused(HaltReason::Damaged { file, offset, what })
-            | Wrong::Repairable(HaltReason::Damaged { file, offset, what }) => (Some((file, *offset)), what.clone()),
-            Wrong::Refused(reason) | Wrong::Repairable(reason) => (None, reason.to_string()),
-            Wrong::Unknown(index) => (None, HaltReason::Unknown { index: *index }.to_string()),
+            Problem::Refused(HaltReason::Damaged { file, offset, what })
+            | Problem::Repairable(HaltReason::Damaged { file, offset, what }) => (Some((file, *offset)), what.clone()),
+            Problem::Refused(reason) | Problem::Repairable(reason) => (None, reason.to_string()),
+            Problem::Unknown(index) => (None, HaltReason::Unknown { index: *index }.to_string()),
         }
     }
 }
@@ -87,11 +87,11 @@ impl Report<'_> {
         }
         if let Some((id, cluster_id)) = self.found.log.owner {
             let newest = self.found.newest.as_ref().map(|newest| &newest.view);
-            let told = newest.map(|view| {
+            let details = newest.map(|view| {
                 let (version, founding, directory) = (view.version(), view.founding(), view.directory_of(id));
                 format!(", version {version}, incarnation ID {founding:x}, data directory ID {directory:x}")
             });
-            line("cluster", format!("{cluster_id}{}", told.unwrap_or_default()));
+            line("cluster", format!("{cluster_id}{}", details.unwrap_or_default()));
         }
         for member in self.found.newest.iter().flat_map(|newest| newest.view.members()) {
             let pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner } = member;
@@ -137,17 +137,18 @@ impl Report<'_> {
     /// Whether it is whole, and what to do if not.
     fn verdict(&self, line: &mut dyn FnMut(&str, String)) {
         let dir = self.dir.display();
-        match &self.wrong {
+        match &self.problem {
             None => {
                 line("ok", "no damage found; a member started on this directory recovers all of the above".to_owned())
             }
-            Some(wrong) => {
-                let (place, what) = wrong.place();
-                let place = place.map(|(file, offset)| format!("{file} at offset {offset}: ")).unwrap_or_default();
-                line("damaged", format!("{place}{what}"));
+            Some(problem) => {
+                let (location, what) = problem.location();
+                let location =
+                    location.map(|(file, offset)| format!("{file} at offset {offset}: ")).unwrap_or_default();
+                line("damaged", format!("{location}{what}"));
             }
         }
-        if let Some(Wrong::Repairable(_)) = self.wrong {
+        if let Some(Problem::Repairable(_)) = self.problem {
             line("repair", "a member started on this directory will fetch the lost data from its peers".to_owned());
         }
         let revision = self.found.newest.as_ref().map(|newest| newest.view.revision());
@@ -156,7 +157,7 @@ impl Report<'_> {
                 let file = file.display();
                 line("saved", format!("all data up to revision {revision}; restore it with `detcd restore {file}`"));
             }
-            (None, Some(revision)) if self.wrong.is_some() => {
+            (None, Some(revision)) if self.problem.is_some() => {
                 let how = format!("back it up with `detcd verify {dir} --save FILE`");
                 line("intact", format!("all data up to revision {revision}; {how}"));
             }
@@ -189,8 +190,8 @@ impl Report<'_> {
         };
         let members: Vec<Value> = view.into_iter().flat_map(StoreView::members).map(member).collect();
         let log = self.found.log.parts.iter().map(|part| {
-            let place = |entry: &detcd_core::log::Entry| json!({ "index": entry.index.0, "term": entry.term.0 });
-            let (first, last) = (part.entries.first().map(place), part.entries.last().map(place));
+            let location = |entry: &detcd_core::log::Entry| json!({ "index": entry.index.0, "term": entry.term.0 });
+            let (first, last) = (part.entries.first().map(location), part.entries.last().map(location));
             json!({ "first": first, "last": last, "commit": part.hard_state.commit.0 })
         });
         let checkpoints = self.found.checkpoints.iter().map(|file| {
@@ -207,13 +208,13 @@ impl Report<'_> {
                 "alarms": view.alarms().iter().map(alarm_name).collect::<Vec<_>>(),
             })
         });
-        let damage = self.wrong.as_ref().map(|wrong| {
-            let (place, what) = wrong.place();
-            let (file, offset) = place.unzip();
-            json!({ "file": file, "offset": offset, "what": what, "repairable": matches!(wrong, Wrong::Repairable(_)) })
+        let damage = self.problem.as_ref().map(|problem| {
+            let (location, what) = problem.location();
+            let (file, offset) = location.unzip();
+            json!({ "file": file, "offset": offset, "what": what, "repairable": matches!(problem, Problem::Repairable(_)) })
         });
         json!({
-            "whole": self.wrong.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,
+            "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,
             "log": log.collect::<Vec<_>>(), "checkpoints": checkpoints.collect::<Vec<_>>(), "state": state,
             "saved": self.saved,
         })
@@ -230,15 +231,15 @@ mod tests {
     #[test]
     fn each_kind_of_damage_is_told_with_its_place_and_what_becomes_of_it() {
         let found = inspect(&Listing::default(), &|_, _, _| Err(DiskError::NoSpace));
-        let report = |wrong| Report { dir: Path::new("m1.etcd"), found: &found, wrong: Some(wrong), saved: None };
+        let report = |problem| Report { dir: Path::new("m1.etcd"), found: &found, problem: Some(problem), saved: None };
         let damage = HaltReason::Damaged { file: "f".into(), offset: 7, what: "it is torn".into() };
-        let refused = report(Wrong::Refused(damage.clone()));
+        let refused = report(Problem::Refused(damage.clone()));
         assert!(refused.lines().starts_with("damaged     f at offset 7: it is torn\nintact      nothing"));
-        let repairable = report(Wrong::Repairable(damage));
+        let repairable = report(Problem::Repairable(damage));
         assert!(repairable.lines().contains("\nrepair      a member started on this directory will fetch"));
-        let place = json!({ "file": "f", "offset": 7, "what": "it is torn", "repairable": true });
-        assert_eq!(repairable.json()["damage"], place);
-        let unknown = report(Wrong::Unknown(LogIndex(9)));
+        let location = json!({ "file": "f", "offset": 7, "what": "it is torn", "repairable": true });
+        assert_eq!(repairable.json()["damage"], location);
+        let unknown = report(Problem::Unknown(LogIndex(9)));
         assert!(unknown.lines().starts_with("damaged     entry 9 of the log is of a later version: start that one"));
         assert_eq!(unknown.json()["damage"]["file"], Value::Null);
     }

@@ -4,7 +4,7 @@ fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(String::from).collect()
 }
 
-fn given(line: &str, environment: &[(&str, &str)]) -> Given {
+fn given(line: &str, environment: &[(&str, &str)]) -> FlagValues {
     let environment = environment.iter().map(|(name, value)| (name.to_string(), value.to_string()));
     match parse(words(line), environment) {
         Ok(Command::Run(given)) => given,
@@ -43,13 +43,13 @@ fn variables_that_name_no_flag_are_told() {
 
 #[test]
 fn flags_of_etcd_that_are_not_done_are_told() {
-    let undone = |line: &str, environment: &[(&str, &str)]| {
-        given(line, environment).undone.iter().map(|flag| flag.name).collect::<Vec<_>>()
+    let ignored = |line: &str, environment: &[(&str, &str)]| {
+        given(line, environment).ignored.iter().map(|flag| flag.name).collect::<Vec<_>>()
     };
     let quiet = "--client-cert-auth=false --logger zap --pre-vote --cert-file= --experimental-max-learners 2";
-    assert_eq!(undone(quiet, &[("ETCD_ENABLE_PPROF", "false")]), [] as [&str; 0]);
+    assert_eq!(ignored(quiet, &[("ETCD_ENABLE_PPROF", "false")]), [] as [&str; 0]);
     assert_eq!(given(quiet, &[]).get("max-learners"), Some("2"), "it is no experiment any more");
-    assert_eq!(undone("--enable-pprof --name m1", &[("ETCD_WAL_DIR", "x")]), ["enable-pprof", "wal-dir"]);
+    assert_eq!(ignored("--enable-pprof --name m1", &[("ETCD_WAL_DIR", "x")]), ["enable-pprof", "wal-dir"]);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn version_and_help_need_no_value() {
 #[test]
 fn verify_takes_a_directory_and_its_own_flags() {
     let verify = |line: &str| match parse(words(line), [("ETCD_NAME".to_string(), "m1".to_string())]) {
-        Ok(Command::Verify(asked)) => (asked.dir.display().to_string(), asked.save, asked.as_json),
+        Ok(Command::Verify(args)) => (args.dir.display().to_string(), args.save, args.as_json),
         other => panic!("{line}: {other:?}"),
     };
     assert_eq!(verify("verify m1.etcd"), ("m1.etcd".into(), None, false));
@@ -113,10 +113,10 @@ fn a_gateway_takes_addresses_as_etcds_does() {
     assert_eq!(given("gateway start"), Ok(Command::Gateway(Gateway::default())));
     assert_eq!(given("gateway --retry-delay=9s start"), given("gateway start --retry-delay=9s"));
     let line = "gateway start --endpoints=10.0.0.1:2379,http://b:1 --listen-addr 0.0.0.0:80 --retry-delay 10s";
-    let Ok(Command::Gateway(asked)) = given(line) else { panic!("a gateway") };
-    let endpoints: Vec<String> = asked.endpoints.iter().map(Url::to_string).collect();
+    let Ok(Command::Gateway(args)) = given(line) else { panic!("a gateway") };
+    let endpoints: Vec<String> = args.endpoints.iter().map(Url::to_string).collect();
     assert_eq!(endpoints, ["http://10.0.0.1:2379", "http://b:1"]);
-    assert_eq!((asked.listen.port(), asked.retry_delay.as_secs()), (80, 10));
+    assert_eq!((args.listen.port(), args.retry_delay.as_secs()), (80, 10));
     for (line, status) in [
         ("gateway --endpoints x", 1),
         ("gateway --retry-delay soon", 1),

@@ -19,8 +19,8 @@ static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
 /// What a method is asked and answers.
 #[derive(Clone, Debug)]
 pub struct Translation {
-    question: MessageDescriptor,
-    answer: MessageDescriptor,
+    request: MessageDescriptor,
+    response: MessageDescriptor,
 }
 
 impl Translation {
@@ -29,16 +29,16 @@ impl Translation {
         let (service, method) = path.trim_start_matches('/').split_once('/')?;
         let service = MESSAGES.get_service_by_name(service)?;
         let method = service.methods().find(|found| found.name() == method)?;
-        Some(Translation { question: method.input(), answer: method.output() })
+        Some(Translation { request: method.input(), response: method.output() })
     }
 
     /// The message that a client has written. Nothing at all is an empty one; fields that nobody knows are passed over.
-    pub fn question(&self, text: &[u8]) -> Result<Bytes, Status> {
+    pub fn request(&self, text: &[u8]) -> Result<Bytes, Status> {
         let wrong = |error: serde_json::Error| {
             // The error quotes what it found.
-            let words = match self.question.get_field_by_name("password") {
+            let words = match self.request.get_field_by_name("password") {
                 Some(_) => {
-                    format!("invalid {} at line {} column {}", self.question.name(), error.line(), error.column())
+                    format!("invalid {} at line {} column {}", self.request.name(), error.line(), error.column())
                 }
                 None => error.to_string(),
             };
@@ -46,7 +46,7 @@ impl Translation {
         };
         let mut json = serde_json::Deserializer::from_slice(text);
         let options = DeserializeOptions::new().deny_unknown_fields(false);
-        let message = DynamicMessage::deserialize_with_options(self.question.clone(), &mut json, &options);
+        let message = DynamicMessage::deserialize_with_options(self.request.clone(), &mut json, &options);
         let message = message.map_err(wrong)?;
         json.end().map_err(wrong)?;
         let Unique = serde_json::from_slice(text).map_err(wrong)?;
@@ -54,10 +54,10 @@ impl Translation {
     }
 
     /// An answer, without what has its default.
-    pub fn answer(&self, reply: &dyn Reply) -> Vec<u8> {
+    pub fn response(&self, reply: &dyn Reply) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(reply.length());
         reply.write(&mut bytes);
-        let message = DynamicMessage::decode(self.answer.clone(), &bytes[..]).expect("we wrote it");
+        let message = DynamicMessage::decode(self.response.clone(), &bytes[..]).expect("we wrote it");
         let mut text = Vec::with_capacity(2 * bytes.len());
         let options = SerializeOptions::new().use_proto_field_name(true);
         let mut json = serde_json::Serializer::new(&mut text);
@@ -74,8 +74,8 @@ mod tests {
 
     use super::*;
 
-    fn question<M: Message + Default>(path: &str, text: &str) -> Result<M, Status> {
-        decode(Translation::of(path).expect(path).question(text.as_bytes())?)
+    fn request<M: Message + Default>(path: &str, text: &str) -> Result<M, Status> {
+        decode(Translation::of(path).expect(path).request(text.as_bytes())?)
     }
 
     #[test]
@@ -85,34 +85,37 @@ mod tests {
             r#"{"key":"Zm9v","limit":"5","sort_order":"DESCEND"}"#,
             r#"{"key":"Zm9v","limit":5,"sortOrder":2,"unknown":{"a":[]},"revision":null}"#,
         ] {
-            assert_eq!(question("/etcdserverpb.KV/Range", text).as_ref(), Ok(&expected), "{text}");
+            assert_eq!(request("/etcdserverpb.KV/Range", text).as_ref(), Ok(&expected), "{text}");
         }
         for text in
             ["nonsense", r#"{"key":"%%%"}"#, r#"{"limit":"x"}"#, "[]", r#"{"key":"#, r#"{"key":"YQ==","key":"Yg=="}"#]
         {
-            let status = question::<pb::RangeRequest>("/etcdserverpb.KV/Range", text).expect_err(text);
+            let status = request::<pb::RangeRequest>("/etcdserverpb.KV/Range", text).expect_err(text);
             assert_eq!(status.code, Code::InvalidArgument, "{text}");
         }
     }
 
     #[test]
     fn answers_have_etcds_names_in_the_order_of_their_numbers() {
-        let answer = |path: &str, reply: &dyn Reply| {
-            String::from_utf8(Translation::of(path).expect(path).answer(reply)).expect("JSON")
+        let response = |path: &str, reply: &dyn Reply| {
+            String::from_utf8(Translation::of(path).expect(path).response(reply)).expect("JSON")
         };
         let member = pb::Member { id: u64::MAX, peer_ur_ls: vec!["http://a:1".into()], ..Default::default() };
         assert_eq!(
-            answer("/etcdserverpb.Cluster/MemberList", &pb::MemberListResponse { header: None, members: vec![member] }),
+            response(
+                "/etcdserverpb.Cluster/MemberList",
+                &pb::MemberListResponse { header: None, members: vec![member] }
+            ),
             r#"{"members":[{"ID":"18446744073709551615","peerURLs":["http://a:1"]}]}"#
         );
         let kvs = vec![KeyValue { key: "foo".into(), version: 1, ..Default::default() }];
         let header = Some(pb::ResponseHeader { revision: 2, ..Default::default() });
         let range = pb::RangeResponse { header, kvs, more: true, count: 7 };
         assert_eq!(
-            answer("/etcdserverpb.KV/Range", &range),
+            response("/etcdserverpb.KV/Range", &range),
             r#"{"header":{"revision":"2"},"kvs":[{"key":"Zm9v","version":"1"}],"more":true,"count":"7"}"#
         );
         let status = pb::StatusResponse { db_size: 1, downgrade_info: Some(Default::default()), ..Default::default() };
-        assert_eq!(answer("/etcdserverpb.Maintenance/Status", &status), r#"{"dbSize":"1","downgradeInfo":{}}"#);
+        assert_eq!(response("/etcdserverpb.Maintenance/Status", &status), r#"{"dbSize":"1","downgradeInfo":{}}"#);
     }
 }

@@ -19,20 +19,20 @@ use http::{HeaderMap, HeaderName, Request, StatusCode, header};
 use serde_json::json;
 
 use self::json::Translation;
-use self::request_body::{Bodies, questions};
-use super::abortable::Ending;
-use super::call_stats::Ledger;
+use self::request_body::{Bodies, requests};
+use super::abortable::Abortable;
+use super::call_stats::CallStats;
 use super::routes::{METHODS, Row};
 use super::status::to_grpc;
-use super::{SHORT_BYTES_MAX, Services, Terms};
-use crate::users::audit::Deed;
+use super::{CallMetadata, SHORT_BYTES_MAX, Services};
+use crate::users::audit::AuditEvent;
 
 /// Where its paths begin. The second is that of etcd 3.3.
-const PLACES: [&str; 2] = ["/v3/", "/v3beta/"];
+const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 /// What stands before metadata of a call among the fields of a request.
 const METADATA: &str = "grpc-metadata-";
 /// What a client is told whose certificate names a user, in etcd's words.
-const NAME_DOES_NOT_COUNT: &str =
+const COMMON_NAME_IGNORED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 /// Nobody waits longer.
 const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
@@ -40,15 +40,15 @@ const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
 /// Calls that come as JSON.
 pub struct Gateway {
     services: Arc<Services>,
-    ledger: Arc<Ledger>,
+    stats: Arc<CallStats>,
     bodies: Bodies,
 }
 
 /// One of them.
-struct Asked {
+struct GatewayCall {
     row: &'static Row,
     translation: Translation,
-    terms: Terms,
+    metadata: CallMetadata,
     /// How long the client waits.
     timeout: Duration,
     report: Reporting,
@@ -57,14 +57,14 @@ struct Asked {
 /// Counts a call when it is over, or when nobody wants its answer any more.
 struct Reporting {
     begun: Instant,
-    ledger: Arc<Ledger>,
+    stats: Arc<CallStats>,
     report: Option<Report>,
 }
 
 impl Drop for Reporting {
     fn drop(&mut self) {
         let report = self.report.take().expect("it is there until now");
-        self.ledger.ended(Report { took: self.ledger.host.now().since(self.begun), ..report });
+        self.stats.ended(Report { took: self.stats.host.now().since(self.begun), ..report });
     }
 }
 
@@ -76,16 +76,16 @@ impl Reporting {
 
 /// What stands behind the gateway's place, if a request with this path is for the gateway.
 pub fn call(path: &str) -> Option<&str> {
-    let call = PLACES.iter().find_map(|place| path.strip_prefix(place))?;
+    let call = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     // Leases were among the keys once.
     Some(call.strip_prefix("kv/").filter(|call| call.starts_with("lease/")).unwrap_or(call))
 }
 
 impl Gateway {
     /// A gateway to these services, which takes messages of so many bytes.
-    pub fn new(services: Arc<Services>, ledger: Arc<Ledger>, message_bytes_max: usize) -> Arc<Gateway> {
+    pub fn new(services: Arc<Services>, stats: Arc<CallStats>, message_bytes_max: usize) -> Arc<Gateway> {
         let bodies = Bodies::new(Arc::clone(&services.calls), message_bytes_max);
-        Arc::new(Gateway { services, ledger, bodies })
+        Arc::new(Gateway { services, stats, bodies })
     }
 
     /// The answer to a request for the gateway.
@@ -98,27 +98,27 @@ impl Gateway {
             return refused(&Status::new(Code::Unimplemented, "Method Not Allowed"));
         }
         let peer = request.extensions().get::<Arc<Peer>>().cloned().unwrap_or_default();
-        if self.services.calls.published().checks_users()
+        if self.services.calls.published().auth_enabled()
             && let caller @ api::Caller::User { .. } = &self.services.users.certified(&peer)
         {
-            let deed = Deed { caller, from: peer.address, call: "gateway", what: request.uri().path() };
-            deed.refused(api::Status::UserEmpty);
-            return crate::observe::http::answer(StatusCode::BAD_REQUEST, NAME_DOES_NOT_COUNT);
+            let event = AuditEvent { caller, from: peer.address, call: "gateway", what: request.uri().path() };
+            event.refused(api::Status::UserEmpty);
+            return crate::observe::http::answer(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED);
         }
         // A browser shows its certificate for whichever page asks.
         let peer = Arc::new(Peer { address: peer.address, certificate: None });
-        let asked = self.begin(number, request.headers(), peer);
-        self.run(asked, request.into_body()).await.unwrap_or_else(|status| refused(&status))
+        let call = self.begin(number, request.headers(), peer);
+        self.run(call, request.into_body()).await.unwrap_or_else(|status| refused(&status))
     }
 
-    fn begin(&self, number: usize, fields: &HeaderMap, peer: Arc<Peer>) -> Asked {
+    fn begin(&self, number: usize, fields: &HeaderMap, peer: Arc<Peer>) -> GatewayCall {
         let row = &METHODS[number];
         let method = Method { number, asks: row.asks() };
-        self.ledger.begun(number);
+        self.stats.begun(number);
         let field = |name: &str| fields.get(name).map(|value| value.as_bytes());
-        let metadata =
+        let metadata_field =
             |name: &str| field(&format!("{METADATA}{name}")).or(field(name).filter(|_| name == header::AUTHORIZATION));
-        let terms = Terms::new(metadata, Arc::clone(&peer));
+        let metadata = CallMetadata::new(metadata_field, Arc::clone(&peer));
         let timeout = field("grpc-timeout").and_then(grpc::timeout).unwrap_or(FOR_EVER);
         let report = Report {
             method: Some(method),
@@ -129,93 +129,93 @@ impl Gateway {
             peer,
             took: Duration::ZERO,
         };
-        let begun = self.ledger.host.now();
-        let report = Reporting { begun, ledger: Arc::clone(&self.ledger), report: Some(report) };
+        let begun = self.stats.host.now();
+        let report = Reporting { begun, stats: Arc::clone(&self.stats), report: Some(report) };
         let translation = Translation::of(row.path).expect("what has a path here is described");
-        Asked { row, translation, terms, timeout, report }
+        GatewayCall { row, translation, metadata, timeout, report }
     }
 
-    async fn run(self: Arc<Self>, mut asked: Asked, body: Body) -> Result<Response, Status> {
-        let (host, timeout) = (self.services.calls.host().clone(), asked.timeout);
+    async fn run(self: Arc<Self>, mut call: GatewayCall, body: Body) -> Result<Response, Status> {
+        let (host, timeout) = (self.services.calls.host().clone(), call.timeout);
         let late = || to_grpc(api::Status::DeadlineExceeded);
-        let result = host.within(timeout, self.ask(&mut asked, body)).await;
+        let result = host.within(timeout, self.ask(&mut call, body)).await;
         match result.unwrap_or_else(|| Err(late())) {
-            Ok(Given::One(text)) => {
-                asked.report.edit().code = Code::Ok;
+            Ok(JsonAnswers::One(text)) => {
+                call.report.edit().code = Code::Ok;
                 Ok((fields(), text).into_response())
             }
-            Ok(Given::Many(first, rest)) => Ok(self.tell(asked, first, rest)),
+            Ok(JsonAnswers::Many(first, rest)) => Ok(self.stream_response(call, first, rest)),
             Err(status) => {
-                asked.report.edit().code = status.code;
+                call.report.edit().code = status.code;
                 Err(status)
             }
         }
     }
 
-    async fn ask(&self, asked: &mut Asked, body: Body) -> Result<Given, Status> {
-        let mut questions = Box::pin(questions(body, asked.translation.clone(), self.bodies.clone()));
+    async fn ask(&self, call: &mut GatewayCall, body: Body) -> Result<JsonAnswers, Status> {
+        let mut requests = Box::pin(requests(body, call.translation.clone(), self.bodies.clone()));
         let services = Arc::clone(&self.services);
-        let answers = match asked.row.asks() {
+        let answers = match call.row.asks() {
             Asks::Once => {
-                let question = questions.next().await.transpose()?.unwrap_or_default();
-                asked.report.edit().received_bytes += question.len() as u64;
-                asked.row.one(services, asked.terms.clone(), question)
+                let request = requests.next().await.transpose()?.unwrap_or_default();
+                call.report.edit().received_bytes += request.len() as u64;
+                call.row.one(services, call.metadata.clone(), request)
             }
-            Asks::Often => asked.row.many(services, asked.terms.clone(), Messages::new(questions)),
+            Asks::Often => call.row.many(services, call.metadata.clone(), Messages::new(requests)),
         };
         match answers {
             Answers::One(answer) => {
                 let answer = answer.await?;
-                Ok(Given::One(self.bodies.hold(self.translate(asked, answer).await)?))
+                Ok(JsonAnswers::One(self.bodies.hold(self.translate(call, answer).await)?))
             }
             Answers::Many(answers) => {
                 let mut answers = answers.await?;
                 // An error instead of the first answer has a status of its own.
                 let first = answers.next().await.transpose()?;
-                Ok(Given::Many(first, answers))
+                Ok(JsonAnswers::Many(first, answers))
             }
         }
     }
 
-    async fn translate(&self, asked: &mut Asked, answer: Box<dyn Reply>) -> Vec<u8> {
+    async fn translate(&self, call: &mut GatewayCall, answer: Box<dyn Reply>) -> Vec<u8> {
         let length = answer.length();
-        asked.report.edit().sent_bytes += length as u64;
+        call.report.edit().sent_bytes += length as u64;
         if length <= SHORT_BYTES_MAX {
-            return asked.translation.answer(&*answer);
+            return call.translation.response(&*answer);
         }
-        let translation = asked.translation.clone();
-        self.services.calls.apart(move || translation.answer(&*answer), ()).await
+        let translation = call.translation.clone();
+        self.services.calls.spawn_blocking(move || translation.response(&*answer), ()).await
     }
 
     /// Many answers, each a line, as they come.
-    fn tell(self: Arc<Self>, asked: Asked, first: Option<Box<dyn Reply>>, rest: Many) -> Response {
-        let (host, timeout) = (self.services.calls.host().clone(), asked.timeout);
+    fn stream_response(self: Arc<Self>, call: GatewayCall, first: Option<Box<dyn Reply>>, rest: Many) -> Response {
+        let (host, timeout) = (self.services.calls.host().clone(), call.timeout);
         let is_over = async move {
             host.sleep(timeout).await;
             to_grpc(api::Status::DeadlineExceeded)
         };
-        let answers = Box::pin(Ending::new(stream::iter(first.map(Ok)).chain(rest), is_over));
-        let lines = stream::unfold(Some((self, asked, answers)), async |state| {
-            let (gateway, mut asked, mut answers) = state?;
+        let answers = Box::pin(Abortable::new(stream::iter(first.map(Ok)).chain(rest), is_over));
+        let lines = stream::unfold(Some((self, call, answers)), async |state| {
+            let (gateway, mut call, mut answers) = state?;
             match answers.next().await {
                 Some(answer) => {
                     let line = match answer {
                         Ok(answer) => {
-                            let text = gateway.translate(&mut asked, answer).await;
+                            let text = gateway.translate(&mut call, answer).await;
                             gateway.bodies.hold([br#"{"result":"#, &text[..], b"}\n"].concat())
                         }
                         Err(status) => Err(status),
                     };
                     match line {
-                        Ok(line) => Some((line, Some((gateway, asked, answers)))),
+                        Ok(line) => Some((line, Some((gateway, call, answers)))),
                         Err(status) => {
-                            asked.report.edit().code = status.code;
+                            call.report.edit().code = status.code;
                             Some((format!("{}\n", json!({"error": words(&status)})).into(), None))
                         }
                     }
                 }
                 None => {
-                    asked.report.edit().code = Code::Ok;
+                    call.report.edit().code = Code::Ok;
                     None
                 }
             }
@@ -227,7 +227,7 @@ impl Gateway {
 type Many = Pin<Box<dyn stream::Stream<Item = Answer> + Send>>;
 
 /// What there is to tell.
-enum Given {
+enum JsonAnswers {
     One(Bytes),
     Many(Option<Box<dyn Reply>>, Many),
 }

@@ -46,13 +46,13 @@ impl Bodies {
                 &self.0
             }
         }
-        let room = self.room(text.len())?;
-        Ok(Bytes::from_owner(Held(text, room)))
+        let reserved = self.reserve(text.len())?;
+        Ok(Bytes::from_owner(Held(text, reserved)))
     }
 
-    fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
-        let room = u32::try_from(bytes).ok().map(|bytes| Arc::clone(&self.free).try_acquire_many_owned(bytes));
-        room.and_then(Result::ok).ok_or_else(|| to_grpc(api::Status::TooManyRequests))
+    fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
+        let reserved = u32::try_from(bytes).ok().map(|bytes| Arc::clone(&self.free).try_acquire_many_owned(bytes));
+        reserved.and_then(Result::ok).ok_or_else(|| to_grpc(api::Status::TooManyRequests))
     }
 }
 
@@ -61,24 +61,24 @@ struct Reading {
     body: Body,
     bodies: Bodies,
     /// The room that `read` takes, and since when.
-    room: Option<(OwnedSemaphorePermit, Instant)>,
+    reserved: Option<(OwnedSemaphorePermit, Instant)>,
     read: BytesMut,
     /// How much of `read` was looked at.
     seen: usize,
-    place: Place,
+    scanner: JsonScanner,
 }
 
 /// Where one is in a text of JSON.
 #[derive(Clone, Copy, Debug, Default)]
-struct Place {
+struct JsonScanner {
     depth: usize,
     is_in_text: bool,
     is_escaped: bool,
 }
 
-impl Place {
+impl JsonScanner {
     /// Goes on by one byte; whether an object has ended with it.
-    fn go_on(&mut self, byte: u8) -> bool {
+    fn advance(&mut self, byte: u8) -> bool {
         if self.is_in_text {
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
@@ -102,26 +102,27 @@ impl Place {
 }
 
 /// The messages of a body. Whoever takes them gets each as soon as it is whole.
-pub fn questions(
+pub fn requests(
     body: Body,
     translation: Translation,
     bodies: Bodies,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
-    let begin = Reading { body, bodies, room: None, read: BytesMut::new(), seen: 0, place: Place::default() };
+    let begin =
+        Reading { body, bodies, reserved: None, read: BytesMut::new(), seen: 0, scanner: JsonScanner::default() };
     try_unfold((begin, translation), async |(mut reading, translation)| {
         let Some(text) = reading.next().await? else { return Ok(None) };
-        let question = match text.len() <= SHORT_BYTES_MAX {
-            true => translation.question(&text),
+        let request = match text.len() <= SHORT_BYTES_MAX {
+            true => translation.request(&text),
             false => {
                 let translation = translation.clone();
-                reading.bodies.calls.apart(move || translation.question(&text), ()).await
+                reading.bodies.calls.spawn_blocking(move || translation.request(&text), ()).await
             }
         }?;
-        let (length, bytes_max) = (question.len(), reading.bodies.message_bytes_max);
+        let (length, bytes_max) = (request.len(), reading.bodies.message_bytes_max);
         if length > bytes_max {
             return Err(Status::too_long("", length, bytes_max));
         }
-        Ok(Some((question, (reading, translation))))
+        Ok(Some((request, (reading, translation))))
     })
 }
 
@@ -131,11 +132,11 @@ impl Reading {
         loop {
             while let Some(byte) = self.read.get(self.seen) {
                 self.seen += 1;
-                if self.place.go_on(*byte) {
+                if self.scanner.advance(*byte) {
                     return Ok(Some(self.take()));
                 }
             }
-            let frame = match &self.room {
+            let frame = match &self.reserved {
                 Some((_, since)) => {
                     let left = TEXT_TIME_MAX.saturating_sub(self.bodies.calls.host().now().since(*since));
                     let frame = self.bodies.calls.host().within(left, self.body.frame()).await;
@@ -156,9 +157,9 @@ impl Reading {
         let text = self.read.split_to(std::mem::take(&mut self.seen));
         let blank = self.read.len() - self.read.trim_ascii_start().len();
         self.read.advance(blank);
-        self.room = self.room.take().filter(|_| !self.read.is_empty()).map(|(mut room, _)| {
-            drop(room.split(room.num_permits() - self.read.len()));
-            (room, self.bodies.calls.host().now())
+        self.reserved = self.reserved.take().filter(|_| !self.read.is_empty()).map(|(mut reserved, _)| {
+            drop(reserved.split(reserved.num_permits() - self.read.len()));
+            (reserved, self.bodies.calls.host().now())
         });
         text
     }
@@ -174,10 +175,10 @@ impl Reading {
         if length > 2 * self.bodies.message_bytes_max {
             return Err(Status::too_long("", length, self.bodies.message_bytes_max));
         }
-        let room = self.bodies.room(bytes.len())?;
-        match &mut self.room {
-            Some((own, _)) => own.merge(room),
-            None => self.room = Some((room, self.bodies.calls.host().now())),
+        let reserved = self.bodies.reserve(bytes.len())?;
+        match &mut self.reserved {
+            Some((own, _)) => own.merge(reserved),
+            None => self.reserved = Some((reserved, self.bodies.calls.host().now())),
         }
         self.read.extend_from_slice(bytes);
         Ok(())
@@ -191,7 +192,7 @@ mod tests {
     use http_body_util::StreamBody;
 
     use super::*;
-    use crate::runtime::fake_node::Played;
+    use crate::runtime::fake_node::FakeNode;
 
     #[test]
     fn objects_end_where_their_last_bracket_is_and_not_in_texts() {
@@ -223,7 +224,7 @@ mod tests {
         });
         assert_eq!(texts.count().await, 4);
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);
-        let answer = bodies.hold(vec![0; 10]).expect("there is room");
+        let answer = bodies.hold(vec![0; 10]).expect("there is reserved");
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX - 10);
         drop(answer);
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);

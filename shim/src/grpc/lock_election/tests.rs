@@ -7,47 +7,47 @@ use detcd_core::proto::v3lockpb::{LockRequest, LockResponse};
 use detcd_core::{Input, StreamOp};
 
 use super::*;
-use crate::runtime::fake_node::Played;
+use crate::runtime::fake_node::FakeNode;
 use crate::runtime::inbox::{Answer, Item, Pushed, Waiting};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Locked = tokio::task::JoinHandle<Result<LockResponse, grpc::Status>>;
 
-fn services_of(played: &Played, election_timeout: Duration) -> Arc<Services> {
+fn services_of(fake: &FakeNode, election_timeout: Duration) -> Arc<Services> {
     // No stop is ever told.
     let (_, stopping) = tokio::sync::watch::channel(false);
-    let users = crate::users::Users::new(played.calls.host().clone(), &Default::default()).expect("no keys");
-    Services::new(Arc::clone(&played.calls), users, stopping, election_timeout, 1 << 20)
+    let users = crate::users::Users::new(fake.calls.host().clone(), &Default::default()).expect("no keys");
+    Services::new(Arc::clone(&fake.calls), users, stopping, election_timeout, 1 << 20)
 }
 
-fn services(played: &Played) -> Arc<Services> {
-    services_of(played, Duration::from_secs(1))
+fn services(fake: &FakeNode) -> Arc<Services> {
+    services_of(fake, Duration::from_secs(1))
 }
 
 /// A client asks for the lock `n` with lease 2.
-fn lock(played: &Played) -> Locked {
+fn lock(fake: &FakeNode) -> Locked {
     let request = LockRequest { name: "n".into(), lease: 2 };
-    let (services, terms) = (services(played), Terms::default());
-    tokio::spawn(async move { services.clone().converse(terms.clone(), locks::Lock::new(&request)).await })
+    let (services, metadata) = (services(fake), CallMetadata::default());
+    tokio::spawn(async move { services.clone().converse(metadata.clone(), locks::Lock::new(&request)).await })
 }
 
 /// Waits for something to come for the node; takes it all.
-async fn items(played: &Played) -> Vec<Item> {
+async fn items(fake: &FakeNode) -> Vec<Item> {
     let begin = std::time::Instant::now();
     loop {
-        let items = played.take();
+        let items = fake.take();
         if !items.is_empty() {
             return items;
         }
-        assert!(begin.elapsed() < PATIENCE, "nothing came for the node");
+        assert!(begin.elapsed() < TIMEOUT, "nothing came for the node");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
 /// Waits for one call.
-async fn call(played: &Played) -> (Request, Waiting) {
-    let mut items = items(played).await;
+async fn call(fake: &FakeNode) -> (Request, Waiting) {
+    let mut items = items(fake).await;
     match (items.pop(), items.is_empty()) {
         (Some(Item::Call { request, waiting, .. }), true) => (request, waiting),
         (last, _) => panic!("one call is expected, not {items:?} and {last:?}"),
@@ -66,21 +66,21 @@ fn txn(succeeded: bool, responses: Vec<etcd::ResponseOp>) -> Answer {
 }
 
 /// The client's key is created at revision 9, behind that of lease 1, and it looks around.
-async fn enters(played: &Played) {
-    let (request, waiting) = call(played).await;
+async fn enters(fake: &FakeNode) {
+    let (request, waiting) = call(fake).await;
     assert!(matches!(&request, Request::Txn(txn) if txn.compare.len() == 1), "{request:?}");
     waiting.answer(txn(true, vec![etcd::ResponseOp::default(), range("n/1", 5)]));
-    let (request, waiting) = call(played).await;
+    let (request, waiting) = call(fake).await;
     assert!(matches!(&request, Request::Txn(txn) if txn.compare.is_empty()), "{request:?}");
     waiting.answer(txn(true, vec![range("n/1", 5), range("n/2", 9)]));
 }
 
 /// Its watchers, which it opens then.
-async fn watches(played: &Played) -> mpsc::UnboundedSender<Pushed> {
+async fn watches(fake: &FakeNode) -> mpsc::UnboundedSender<Pushed> {
     let mut pushes = None;
     let mut keys = Vec::new();
     while keys.len() < 2 {
-        for item in items(played).await {
+        for item in items(fake).await {
             match item {
                 Item::Open { pushes: new, .. } => pushes = Some(new),
                 Item::Input { input: Input::Stream { op: StreamOp::RequestBy(_, request), .. }, .. } => {
@@ -103,9 +103,9 @@ fn is_close(item: &Item) -> bool {
 }
 
 /// The undo that it makes: its own key, as it was created.
-async fn undoes(played: &Played) -> Waiting {
+async fn undoes(fake: &FakeNode) -> Waiting {
     let (request, waiting) = loop {
-        let mut items = items(played).await;
+        let mut items = items(fake).await;
         items.retain(|item| !is_close(item) && !matches!(item, Item::Input { input: Input::Cancel { .. }, .. }));
         match items.pop() {
             None => {}
@@ -138,29 +138,29 @@ fn deletion(key: &'static str) -> etcd::WatchResponse {
 
 #[tokio::test]
 async fn a_lock_is_answered_when_its_turn_has_come() {
-    let played = Played::new(2);
-    let free = played.calls.streams_free.available_permits();
-    let locked = lock(&played);
-    enters(&played).await;
-    let pushes = watches(&played).await;
+    let fake = FakeNode::new(2);
+    let free = fake.calls.streams_free.available_permits();
+    let locked = lock(&fake);
+    enters(&fake).await;
+    let pushes = watches(&fake).await;
     let created = etcd::WatchResponse { created: true, ..Default::default() };
     pushes.send(Pushed::Batch(vec![created.clone().into(), created.into()])).expect("it listens");
     pushes.send(Pushed::Batch(vec![deletion("n/1").into()])).expect("it listens");
-    let mut items = items(&played).await;
+    let mut items = items(&fake).await;
     // The watchers are closed before it looks again.
     assert!(items.first().is_some_and(is_close), "{items:?}");
-    let last = if items.len() > 1 { items.pop() } else { played_call(&played).await };
+    let last = if items.len() > 1 { items.pop() } else { next_item(&fake).await };
     let Some(Item::Call { waiting, .. }) = last else { panic!("it looks: {last:?}") };
     waiting.answer(txn(true, vec![none(), range("n/2", 9)]));
     let response = locked.await.expect("no panic").expect("locked");
     assert_eq!(response.key, "n/2");
     drop(items);
-    assert_eq!(played.calls.streams_free.available_permits(), free);
-    assert!(played.take().is_empty(), "nothing is undone");
+    assert_eq!(fake.calls.streams_free.available_permits(), free);
+    assert!(fake.take().is_empty(), "nothing is undone");
 }
 
-async fn played_call(played: &Played) -> Option<Item> {
-    items(played).await.pop()
+async fn next_item(fake: &FakeNode) -> Option<Item> {
+    items(fake).await.pop()
 }
 
 fn none() -> etcd::ResponseOp {
@@ -169,55 +169,55 @@ fn none() -> etcd::ResponseOp {
 
 #[tokio::test]
 async fn a_client_that_goes_away_while_it_waits_takes_its_key_back() {
-    let played = Played::new(2);
-    let locked = lock(&played);
-    enters(&played).await;
-    let _pushes = watches(&played).await;
+    let fake = FakeNode::new(2);
+    let locked = lock(&fake);
+    enters(&fake).await;
+    let _pushes = watches(&fake).await;
     locked.abort();
     // It is tried again while the member is too busy, or knows no leader.
     for why in [Status::TooManyRequests, Status::NoLeader, Status::Timeout, Status::DeadlineExceeded] {
-        undoes(&played).await.answer(Answer::Reply(Err(why)));
+        undoes(&fake).await.answer(Answer::Reply(Err(why)));
     }
-    undoes(&played).await.answer(txn(true, vec![etcd::ResponseOp::default()]));
+    undoes(&fake).await.answer(txn(true, vec![etcd::ResponseOp::default()]));
     tokio::time::sleep(2 * UNDO_PAUSE).await;
-    assert!(played.take().is_empty(), "once it is done, it is done");
+    assert!(fake.take().is_empty(), "once it is done, it is done");
 }
 
 #[tokio::test]
 async fn a_client_that_goes_away_while_it_enters_takes_its_key_back_when_that_is_known() {
-    let played = Played::new(2);
-    let locked = lock(&played);
-    let (_, waiting) = call(&played).await;
+    let fake = FakeNode::new(2);
+    let locked = lock(&fake);
+    let (_, waiting) = call(&fake).await;
     locked.abort();
     tokio::time::sleep(Duration::from_millis(20)).await;
-    assert!(played.take().is_empty(), "it is not known yet");
+    assert!(fake.take().is_empty(), "it is not known yet");
     waiting.answer(txn(true, vec![etcd::ResponseOp::default(), range("n/1", 5)]));
-    undoes(&played).await.answer(Answer::Reply(Err(Status::Stopped)));
+    undoes(&fake).await.answer(Answer::Reply(Err(Status::Stopped)));
 }
 
 #[tokio::test]
 async fn a_member_that_stops_ends_the_wait_with_its_own_words() {
-    let played = Played::new(2);
-    let locked = lock(&played);
-    enters(&played).await;
-    let pushes = watches(&played).await;
+    let fake = FakeNode::new(2);
+    let locked = lock(&fake);
+    enters(&fake).await;
+    let pushes = watches(&fake).await;
     pushes.send(Pushed::End(Status::Stopped)).expect("it listens");
-    undoes(&played).await.answer(Answer::Reply(Err(Status::Stopped)));
+    undoes(&fake).await.answer(Answer::Reply(Err(Status::Stopped)));
     let error = locked.await.expect("no panic").expect_err("the member stops");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: server stopped"));
     // And if it goes without a word.
-    let locked = lock(&played);
-    enters(&played).await;
-    drop(watches(&played).await);
-    undoes(&played).await.answer(Answer::Reply(Err(Status::Stopped)));
+    let locked = lock(&fake);
+    enters(&fake).await;
+    drop(watches(&fake).await);
+    undoes(&fake).await.answer(Answer::Reply(Err(Status::Stopped)));
     assert_eq!(locked.await.expect("no panic").expect_err("the member stops").code, grpc::Code::Unavailable);
 }
 
 #[tokio::test]
 async fn other_errors_of_the_store_have_no_code_and_keep_their_words() {
-    let played = Played::new(2);
-    let locked = lock(&played);
-    let (_, waiting) = call(&played).await;
+    let fake = FakeNode::new(2);
+    let locked = lock(&fake);
+    let (_, waiting) = call(&fake).await;
     waiting.answer(Answer::Reply(Err(Status::LeaseNotFound)));
     let error = locked.await.expect("no panic").expect_err("refused");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unknown, "etcdserver: requested lease not found"));
@@ -225,12 +225,12 @@ async fn other_errors_of_the_store_have_no_code_and_keep_their_words() {
 
 #[tokio::test]
 async fn without_a_free_stream_it_does_not_wait_and_takes_its_key_back() {
-    let played = Played::new(2);
-    let all = u32::try_from(played.calls.streams_free.available_permits()).expect("few");
-    let taken = Arc::clone(&played.calls.streams_free).acquire_many_owned(all).await.expect("never closed");
-    let locked = lock(&played);
-    enters(&played).await;
-    undoes(&played).await.answer(txn(true, vec![etcd::ResponseOp::default()]));
+    let fake = FakeNode::new(2);
+    let all = u32::try_from(fake.calls.streams_free.available_permits()).expect("few");
+    let taken = Arc::clone(&fake.calls.streams_free).acquire_many_owned(all).await.expect("never closed");
+    let locked = lock(&fake);
+    enters(&fake).await;
+    undoes(&fake).await.answer(txn(true, vec![etcd::ResponseOp::default()]));
     let error = locked.await.expect("no panic").expect_err("refused");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unknown, "etcdserver: too many requests"));
     drop(taken);
@@ -238,37 +238,37 @@ async fn without_a_free_stream_it_does_not_wait_and_takes_its_key_back() {
 
 #[tokio::test]
 async fn a_client_that_asks_for_a_leader_is_refused_without_one() {
-    let played = Played::new(2);
-    played.lead(0);
-    let terms = Terms { wants_leader: true, ..Terms::default() };
-    let services = services_of(&played, Duration::from_millis(20));
+    let fake = FakeNode::new(2);
+    fake.lead(0);
+    let metadata = CallMetadata { wants_leader: true, ..CallMetadata::default() };
+    let services = services_of(&fake, Duration::from_millis(20));
     let error = services
         .clone()
-        .converse(terms.clone(), locks::Lock::new(&LockRequest::default()))
+        .converse(metadata.clone(), locks::Lock::new(&LockRequest::default()))
         .await
         .expect_err("nobody leads");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: no leader"));
-    let error = services.observe(terms, pb::LeaderRequest::default()).await.expect_err("nobody leads");
+    let error = services.observe(metadata, pb::LeaderRequest::default()).await.expect_err("nobody leads");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: no leader"));
-    assert!(played.take().is_empty());
+    assert!(fake.take().is_empty());
 }
 
 #[tokio::test]
 async fn an_observer_gives_credit_back_as_its_client_reads_and_ends_with_the_member() {
     use tokio_stream::StreamExt;
 
-    let played = Played::new(2);
+    let fake = FakeNode::new(2);
     let request = pb::LeaderRequest { name: "e".into() };
-    let mut told = services(&played).observe(Terms::default(), request).await.expect("a stream");
-    let (_, waiting) = call(&played).await;
+    let mut received = services(&fake).observe(CallMetadata::default(), request).await.expect("a stream");
+    let (_, waiting) = call(&fake).await;
     let header = Some(etcd::ResponseHeader { revision: 9, ..Default::default() });
     let kv = KeyValue { key: "e/1".into(), mod_revision: 4, ..Default::default() };
     let found = etcd::RangeResponse { header, kvs: vec![kv.clone()], ..Default::default() };
     waiting.answer(Answer::Reply(Ok(Response::Range(found))));
-    assert_eq!(told.next().await.expect("told").expect("no error").kv, Some(kv.clone()));
-    let mut opened = items(&played).await;
+    assert_eq!(received.next().await.expect("told").expect("no error").kv, Some(kv.clone()));
+    let mut opened = items(&fake).await;
     while opened.len() < 3 {
-        opened.extend(items(&played).await);
+        opened.extend(items(&fake).await);
     }
     let Item::Open { pushes, .. } = opened.remove(0) else { panic!("{opened:?}") };
     let put = |revision: i64| {
@@ -278,9 +278,9 @@ async fn an_observer_gives_credit_back_as_its_client_reads_and_ends_with_the_mem
     };
     pushes.send(Pushed::Batch((10..20).map(put).collect())).expect("it listens");
     tokio::time::sleep(Duration::from_millis(20)).await;
-    assert!(played.take().len() <= 1, "nobody has read yet");
+    assert!(fake.take().len() <= 1, "nobody has read yet");
     for revision in 10..20 {
-        let kv = told.next().await.expect("told").expect("no error").kv.expect("a key");
+        let kv = received.next().await.expect("told").expect("no error").kv.expect("a key");
         assert_eq!(kv.mod_revision, revision);
     }
     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -288,10 +288,10 @@ async fn an_observer_gives_credit_back_as_its_client_reads_and_ends_with_the_mem
         Item::Input { input: Input::Stream { op: StreamOp::Credit(bytes), .. }, .. } => *bytes,
         other => panic!("{other:?}"),
     };
-    let back: u64 = played.take().iter().map(credit).sum();
+    let back: u64 = fake.take().iter().map(credit).sum();
     assert!((360_000..501_000).contains(&back), "{back}");
     pushes.send(Pushed::End(Status::Stopped)).expect("it listens");
-    let error = told.next().await.expect("told").expect_err("the member stops");
+    let error = received.next().await.expect("told").expect_err("the member stops");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: server stopped"));
-    assert!(told.next().await.is_none());
+    assert!(received.next().await.is_none());
 }

@@ -1,10 +1,10 @@
 use super::*;
-use crate::runtime::fake_node::Played;
+use crate::runtime::fake_node::FakeNode;
 
 /// A stream that a service opens, and the node's end of it.
-fn open(played: &Played) -> (Pushes, mpsc::UnboundedSender<Pushed>, u64) {
-    let opened = Pushes::open(&played.calls).expect("a free stream");
-    let mut items = played.take();
+fn open(fake: &FakeNode) -> (WatchResponses, mpsc::UnboundedSender<Pushed>, u64) {
+    let opened = WatchResponses::open(&fake.calls).expect("a free stream");
+    let mut items = fake.take();
     let [credit] = &credits(&items.split_off(1), opened.stream())[..] else { panic!("it has credit") };
     let Some(Item::Open { stream, pushes }) = items.pop() else { panic!("it is opened") };
     assert_eq!(stream, opened.stream());
@@ -26,16 +26,16 @@ fn credits(items: &[Item], opened: StreamId) -> Vec<u64> {
 
 #[tokio::test]
 async fn credit_comes_back_only_for_what_was_taken_and_to_the_byte() {
-    let played = Played::new(1);
-    let (mut opened, pushes, first) = open(&played);
+    let fake = FakeNode::new(1);
+    let (mut opened, pushes, first) = open(&fake);
     let batch: Vec<_> = (0..20).map(|_| response(100_000)).collect();
     let total: u64 = batch.iter().map(|response| response.encoded_len() as u64).sum();
     pushes.send(Pushed::Batch(batch)).expect("the stream listens");
-    assert!(played.take().is_empty(), "nothing was taken yet");
+    assert!(fake.take().is_empty(), "nothing was taken yet");
     let mut returned = Vec::new();
     for _ in 0..20 {
         opened.next().await.expect("no error");
-        returned.extend(credits(&played.take(), opened.stream()));
+        returned.extend(credits(&fake.take(), opened.stream()));
     }
     assert!(returned.iter().all(|bytes| *bytes >= first / 4), "{returned:?}");
     let owed = total - returned.iter().sum::<u64>();
@@ -44,18 +44,18 @@ async fn credit_comes_back_only_for_what_was_taken_and_to_the_byte() {
 
 #[tokio::test]
 async fn a_stream_that_is_dropped_is_closed_and_its_place_is_free_when_the_node_knows() {
-    let played = Played::new(1);
-    let free = played.calls.streams_free.available_permits();
-    let (opened, _pushes, _) = open(&played);
-    assert_eq!(played.calls.streams_open(), 1);
+    let fake = FakeNode::new(1);
+    let free = fake.calls.streams_free.available_permits();
+    let (opened, _pushes, _) = open(&fake);
+    assert_eq!(fake.calls.streams_open(), 1);
     let stream = opened.stream();
     drop(opened);
-    let items = played.take();
+    let items = fake.take();
     let [Item::Input { input: Input::Stream { stream: closed, op: StreamOp::Close }, .. }] = &items[..] else {
         panic!("{items:?}");
     };
     assert_eq!(*closed, stream);
-    assert_eq!(played.calls.streams_free.available_permits(), free - 1, "the node does not know yet");
+    assert_eq!(fake.calls.streams_free.available_permits(), free - 1, "the node does not know yet");
     drop(items);
-    assert_eq!(played.calls.streams_free.available_permits(), free);
+    assert_eq!(fake.calls.streams_free.available_permits(), free);
 }

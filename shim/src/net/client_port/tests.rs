@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::net::tls::{Named, Pair, Tls, TlsConfig, provider};
+use crate::net::tls::{FlagFile, Pair, Tls, TlsConfig, provider};
 use crate::runtime::host::Listener;
 
 /// Answers probes; whether it takes calls is the test's to say.
@@ -46,16 +46,16 @@ async fn a_probe_that_would_take_http_2_is_answered_before_there_are_calls() {
     let own = rcgen::generate_simple_self_signed(["localhost".to_string()]).expect("a certificate");
     let file = |flag, text: String| {
         std::fs::write(folder.path().join(flag), text).expect("written");
-        Named { flag, path: folder.path().join(flag) }
+        FlagFile { flag, path: folder.path().join(flag) }
     };
     let (certificate, key) = (file("cert-file", own.cert.pem()), file("key-file", own.signing_key.serialize_pem()));
-    let config = TlsConfig { shown: Some(Pair { certificate, key }), ..TlsConfig::default() };
-    let door = Door::Tls(Tls::new(host.clone(), config).expect("the files are good"));
+    let config = TlsConfig { identity: Some(Pair { certificate, key }), ..TlsConfig::default() };
+    let acceptor = Acceptor::Tls(Tls::new(host.clone(), config).expect("the files are good"));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let (takes_calls, (_stop, stopping)) = (Arc::new(AtomicBool::new(false)), watch::channel(false));
     let server = Server::new(Probed(Arc::clone(&takes_calls)), 1 << 10, Manners::default(), memory());
-    let ports = vec![Port { listener: Listener::Network(listener), door }];
+    let ports = vec![Port { listener: Listener::Network(listener), acceptor }];
     let _tasks = all(&host, ports, server, connections(64).0, &stopping);
 
     let dial = async |offered: &[&str]| {

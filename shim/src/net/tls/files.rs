@@ -14,20 +14,21 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use x509_parser::num_bigint::BigUint;
 
-use super::verifier::{Authorities, Verifier};
-use super::{Named, Pair, TlsConfig, TlsError};
+use super::verifier::{TrustedCas, Verifier};
+use super::{FlagFile, Pair, TlsConfig, TlsError};
 
 /// Which file each name leads to, how long it is, and when it was changed last.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stamps(Vec<Option<(u64, u64, i64, i64)>>);
+pub struct FileStamps(Vec<Option<(u64, u64, i64, i64)>>);
 
-impl Stamps {
+impl FileStamps {
     /// As they are now; a file that is not there has none.
-    pub fn of(config: &TlsConfig) -> Stamps {
-        let pairs = config.shown.iter().chain(&config.shown_as_client).flat_map(|pair| [&pair.certificate, &pair.key]);
-        let files = pairs.chain(&config.authorities).chain(&config.revoked);
+    pub fn of(config: &TlsConfig) -> FileStamps {
+        let pairs =
+            config.identity.iter().chain(&config.client_identity).flat_map(|pair| [&pair.certificate, &pair.key]);
+        let files = pairs.chain(&config.trusted_cas).chain(&config.revoked);
         let stamp = |file: fs::Metadata| (file.ino(), file.len(), file.ctime(), file.ctime_nsec());
-        Stamps(files.map(|file| fs::metadata(&file.path).map(stamp).ok()).collect())
+        FileStamps(files.map(|file| fs::metadata(&file.path).map(stamp).ok()).collect())
     }
 }
 
@@ -43,9 +44,9 @@ pub fn provider() -> CryptoProvider {
 /// What each file had when it could be used last.
 #[derive(Default)]
 pub struct Contents {
-    shown: Option<Arc<SingleCertAndKey>>,
-    shown_as_client: Option<Arc<SingleCertAndKey>>,
-    authorities: Option<Authorities>,
+    identity: Option<Arc<SingleCertAndKey>>,
+    client_identity: Option<Arc<SingleCertAndKey>>,
+    trusted_cas: Option<TrustedCas>,
     revoked: Option<BTreeSet<BigUint>>,
 }
 
@@ -56,12 +57,12 @@ impl Contents {
         fn keep<T>(former: &mut Option<T>, read: Option<Result<T, TlsError>>) -> Option<TlsError> {
             read?.map(|new| *former = Some(new)).err()
         }
-        let authorities = |file: &Named| Authorities::new(file.certificates()?).map_err(|why| file.wrong(&why));
+        let trusted_cas = |file: &FlagFile| TrustedCas::new(file.certificates()?).map_err(|why| file.error(&why));
         let errors = [
-            keep(&mut self.shown, config.shown.as_ref().map(Pair::read)),
-            keep(&mut self.shown_as_client, config.shown_as_client.as_ref().map(Pair::read)),
-            keep(&mut self.authorities, config.authorities.as_ref().map(authorities)),
-            keep(&mut self.revoked, config.revoked.as_ref().map(Named::revoked)),
+            keep(&mut self.identity, config.identity.as_ref().map(Pair::read)),
+            keep(&mut self.client_identity, config.client_identity.as_ref().map(Pair::read)),
+            keep(&mut self.trusted_cas, config.trusted_cas.as_ref().map(trusted_cas)),
+            keep(&mut self.revoked, config.revoked.as_ref().map(FlagFile::revoked)),
         ];
         errors.into_iter().flatten().collect()
     }
@@ -80,10 +81,10 @@ impl Loaded {
     /// Of files that have all been read once.
     pub fn new(config: &TlsConfig, contents: &Contents) -> Result<Loaded, TlsError> {
         let provider = Arc::new(CryptoProvider { cipher_suites: config.suites.all.clone(), ..provider() });
-        let (shown, shown_as_client) = (contents.shown.clone(), contents.shown_as_client.clone());
+        let (identity, client_identity) = (contents.identity.clone(), contents.client_identity.clone());
         let verifier = Arc::new(Verifier {
-            authorities: contents.authorities.clone(),
-            takes_any_server: config.made_for.is_some() && config.authorities.is_none(),
+            trusted_cas: contents.trusted_cas.clone(),
+            takes_any_server: config.auto_tls.is_some() && config.trusted_cas.is_none(),
             revoked: contents.revoked.clone().unwrap_or_default(),
             hostnames: config.hostnames.clone(),
             common_names: config.common_names.clone(),
@@ -94,15 +95,15 @@ impl Loaded {
 
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions);
         let client = client.map_err(unfit)?.dangerous().with_custom_certificate_verifier(verifier.clone());
-        let mut client = match shown_as_client.or(shown.clone()) {
-            Some(shown) => client.with_client_cert_resolver(shown),
+        let mut client = match client_identity.or(identity.clone()) {
+            Some(identity) => client.with_client_cert_resolver(identity),
             None => client.with_no_client_auth(),
         };
         client.resumption = Resumption::disabled();
 
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(unfit)?;
-        let server = shown.map(|shown| {
-            let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(shown);
+        let server = identity.map(|identity| {
+            let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(identity);
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
@@ -117,15 +118,15 @@ impl Pair {
         let certificates = self.certificate.certificates()?;
         // The error itself may quote the file.
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes()?);
-        let key = key.map_err(|_| self.key.wrong(&"no unencrypted PEM private key found"))?;
+        let key = key.map_err(|_| self.key.error(&"no unencrypted PEM private key found"))?;
         let key = provider().key_provider.load_private_key(key);
-        let key = key.map_err(|_| self.key.wrong(&"key must be RSA (2048 to 4096 bits), P-256, P-384 or Ed25519"))?;
+        let key = key.map_err(|_| self.key.error(&"key must be RSA (2048 to 4096 bits), P-256, P-384 or Ed25519"))?;
         let (_, first) =
-            x509_parser::parse_x509_certificate(&certificates[0]).map_err(|why| self.certificate.wrong(&why))?;
+            x509_parser::parse_x509_certificate(&certificates[0]).map_err(|why| self.certificate.error(&why))?;
         if key.public_key().is_some_and(|public| &public[..] != first.public_key().raw) {
             return Err(self
                 .key
-                .wrong(&format!("private key does not match certificate {}", self.certificate.path.display())));
+                .error(&format!("private key does not match certificate {}", self.certificate.path.display())));
         }
         if !first.validity().is_valid() {
             let (file, from, until) =
@@ -136,22 +137,22 @@ impl Pair {
     }
 }
 
-impl Named {
-    pub(super) fn wrong(&self, why: &dyn std::fmt::Display) -> TlsError {
+impl FlagFile {
+    pub(super) fn error(&self, why: &dyn std::fmt::Display) -> TlsError {
         TlsError { flag: self.flag, what: format!("{}: {why}", self.path.display()) }
     }
 
     /// What it holds, without the mark that editors on Windows put first.
     fn bytes(&self) -> Result<Vec<u8>, TlsError> {
-        let bytes = fs::read(&self.path).map_err(|why| self.wrong(&why))?;
+        let bytes = fs::read(&self.path).map_err(|why| self.error(&why))?;
         Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
     }
 
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         match CertificateDer::pem_slice_iter(&self.bytes()?).collect::<Result<Vec<_>, _>>() {
-            Ok(none) if none.is_empty() => Err(self.wrong(&"no PEM certificate found")),
+            Ok(none) if none.is_empty() => Err(self.error(&"no PEM certificate found")),
             Ok(certificates) => Ok(certificates),
-            Err(_) => Err(self.wrong(&"PEM data is truncated or malformed")),
+            Err(_) => Err(self.error(&"PEM data is truncated or malformed")),
         }
     }
 
@@ -163,7 +164,7 @@ impl Named {
         let mut serials = BTreeSet::new();
         for list in lists.ok().filter(|lists| !lists.is_empty()).unwrap_or_else(|| vec![bytes.into()]) {
             let (_, list) = x509_parser::parse_x509_crl(&list)
-                .map_err(|_| self.wrong(&"not a valid certificate revocation list"))?;
+                .map_err(|_| self.error(&"not a valid certificate revocation list"))?;
             serials.extend(list.iter_revoked_certificates().map(|one| one.serial().clone()));
         }
         Ok(serials)

@@ -24,13 +24,13 @@ pub(crate) use self::certificate::common_name;
 pub use self::cipher_suites::{Suites, SuitesError, Versions};
 pub(crate) use self::files::provider;
 
-use self::files::{Contents, Loaded, Stamps};
+use self::files::{Contents, FileStamps, Loaded};
 use crate::config::urls::Url;
 use crate::runtime::host::{Host, Stream};
 
 /// A file, and the flag that names it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Named {
+pub struct FlagFile {
     /// The flag.
     pub flag: &'static str,
     /// The file.
@@ -41,36 +41,36 @@ pub struct Named {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pair {
     /// Certificates in PEM, its own first.
-    pub certificate: Named,
+    pub certificate: FlagFile,
     /// The key of the first.
-    pub key: Named,
+    pub key: FlagFile,
 }
 
 /// What flags say about TLS with clients, or with members.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TlsConfig {
     /// What this member shows. It is there if one of its ports has TLS.
-    pub shown: Option<Pair>,
+    pub identity: Option<Pair>,
     /// What it shows when it dials, if that is something else.
-    pub shown_as_client: Option<Pair>,
+    pub client_identity: Option<Pair>,
     /// Who signs the others' certificates. With it, whoever connects has to have one.
-    pub authorities: Option<Named>,
+    pub trusted_cas: Option<FlagFile>,
     /// Certificates that do not count any more.
-    pub revoked: Option<Named>,
+    pub revoked: Option<FlagFile>,
     /// Hosts for one of which the other's certificate has to be; none for any.
     pub hostnames: Vec<String>,
     /// Common names of which it has to have one; none for any.
     pub common_names: Vec<String>,
     /// Whether a flag says that not everybody is let in.
-    pub is_choosy: bool,
+    pub requires_client_cert: bool,
     /// Whether one that names addresses or hosts counts from those alone.
-    pub checks_origin: bool,
+    pub checks_client_san: bool,
     /// What may be agreed on.
     pub suites: Suites,
     /// Versions of the protocol.
     pub versions: Versions,
     /// Whether the member makes the certificate itself if it is not there: for these hosts, and so many years.
-    pub made_for: Option<(Vec<String>, u32)>,
+    pub auto_tls: Option<(Vec<String>, u32)>,
 }
 
 /// A version of HTTP.
@@ -91,7 +91,7 @@ pub struct Tls {
 
 /// The files that were looked at last, whether all could be used, and what counts.
 struct Current {
-    stamps: Stamps,
+    stamps: FileStamps,
     were_good: bool,
     contents: Contents,
     loaded: Loaded,
@@ -111,10 +111,10 @@ impl Tls {
     /// # Errors
     /// One of them is missing, or is not what its flag takes.
     pub fn new(host: Host, config: TlsConfig) -> Result<Arc<Tls>, TlsError> {
-        if let (Some((hosts, years)), Some(Pair { certificate, key })) = (&config.made_for, &config.shown) {
-            auto_tls::make(&certificate.path, &key.path, hosts, *years).map_err(|error| certificate.wrong(&error))?;
+        if let (Some((hosts, years)), Some(Pair { certificate, key })) = (&config.auto_tls, &config.identity) {
+            auto_tls::make(&certificate.path, &key.path, hosts, *years).map_err(|error| certificate.error(&error))?;
         }
-        let (stamps, mut contents) = (Stamps::of(&config), Contents::default());
+        let (stamps, mut contents) = (FileStamps::of(&config), Contents::default());
         if let Some(error) = contents.read(&config).into_iter().next() {
             return Err(error);
         }
@@ -126,7 +126,7 @@ impl Tls {
     /// What counts now. A look at the files costs a hundredth of a handshake.
     fn current(&self) -> Loaded {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamps = Stamps::of(&self.config);
+        let stamps = FileStamps::of(&self.config);
         let are_new = stamps != current.stamps;
         // What kept them from being read may have passed, such as a want of descriptors.
         if are_new || !current.were_good {
@@ -159,10 +159,10 @@ impl Tls {
         if preferred == Http::One {
             Arc::make_mut(&mut server).alpn_protocols.sort_by_key(|name| name == b"h2");
         }
-        let stream = TlsAcceptor::from(server).accept(stream).await.map_err(in_words)?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let certificate = shown.map(|first| Bytes::copy_from_slice(first));
-        if let (Some(certificate), Some(from), true) = (&certificate, address, self.config.checks_origin) {
+        let stream = TlsAcceptor::from(server).accept(stream).await.map_err(describe_error)?;
+        let identity = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = identity.map(|first| Bytes::copy_from_slice(first));
+        if let (Some(certificate), Some(from), true) = (&certificate, address, self.config.checks_client_san) {
             certificate::check_origin(&self.host, certificate, from.ip()).await?;
         }
         Ok((stream, Peer { address, certificate }))
@@ -179,7 +179,7 @@ impl Tls {
 }
 
 /// An error of TLS as an operator is told: with which end objects, in the words that etcd has for that.
-pub(crate) fn in_words(error: io::Error) -> io::Error {
+pub(crate) fn describe_error(error: io::Error) -> io::Error {
     use rustls::AlertDescription as Alert;
     use rustls::{CertificateError, Error};
     io::Error::other(match error.get_ref().and_then(|inner| inner.downcast_ref()) {

@@ -32,17 +32,17 @@ static OF_THE_SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
 
 /// Who signs certificates that count.
 #[derive(Clone, Debug)]
-pub struct Authorities {
+pub struct TrustedCas {
     certificates: Vec<CertificateDer<'static>>,
     names: Vec<DistinguishedName>,
 }
 
-impl Authorities {
+impl TrustedCas {
     /// Those with these certificates.
-    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Authorities, Box<dyn std::error::Error>> {
+    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<TrustedCas, Box<dyn std::error::Error>> {
         let mut all = RootCertStore::empty();
         certificates.iter().try_for_each(|authority| all.add(authority.clone()))?;
-        Ok(Authorities { certificates, names: all.subjects() })
+        Ok(TrustedCas { certificates, names: all.subjects() })
     }
 
     /// Those who may vouch for others now. webpki would take any, also one that is there for its own sake.
@@ -66,7 +66,7 @@ impl Authorities {
 #[derive(Debug)]
 pub struct Verifier {
     /// Without them no client is asked for a certificate.
-    pub authorities: Option<Authorities>,
+    pub trusted_cas: Option<TrustedCas>,
     /// Members make their certificates themselves, so there is nothing to judge.
     pub takes_any_server: bool,
     /// Serial numbers that do not count.
@@ -96,36 +96,36 @@ fn is_signed(
 
 impl Verifier {
     /// Whether a certificate counts without a chain.
-    fn counts_by_itself(&self, der: &CertificateDer<'_>) -> Result<bool, Error> {
-        let Some(all) = &self.authorities else { return Ok(false) };
-        let shown = parse(der)?;
+    fn is_valid_without_chain(&self, der: &CertificateDer<'_>) -> Result<bool, Error> {
+        let Some(all) = &self.trusted_cas else { return Ok(false) };
+        let presented = parse(der)?;
         let has_signed = |authority: X509Certificate<'_>| {
-            authority.subject() == shown.issuer()
+            authority.subject() == presented.issuer()
                 && is_signed(
                     &authority,
                     self.algorithms.all,
-                    shown.tbs_certificate.as_ref(),
-                    &shown.signature_value.data,
+                    presented.tbs_certificate.as_ref(),
+                    &presented.signature_value.data,
                 )
         };
-        let is_old_kind = shown.version() == X509Version::V1;
+        let is_old_kind = presented.version() == X509Version::V1;
         match all.certificates.contains(der) || (is_old_kind && all.signers().flat_map(parse).any(has_signed)) {
-            true if !shown.validity().is_valid() => Err(CertificateError::Expired.into()),
+            true if !presented.validity().is_valid() => Err(CertificateError::Expired.into()),
             false if is_old_kind => Err(CertificateError::UnknownIssuer.into()),
             counts => Ok(counts),
         }
     }
 
     /// What is asked of a certificate that an authority vouches for.
-    fn check(&self, whose: &str, shown: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
-        for one in chain.iter().chain([shown]) {
+    fn check(&self, whose: &str, presented: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        for one in chain.iter().chain([presented]) {
             if self.revoked.contains(&parse(one)?.serial) {
                 return Err(CertificateError::Revoked.into());
             }
         }
-        let name = certificate::common_name(shown).unwrap_or_default();
+        let name = certificate::common_name(presented).unwrap_or_default();
         if (self.common_names.is_empty() || self.common_names.contains(&name))
-            && (self.hostnames.is_empty() || certificate::has_one_of(shown, &self.hostnames))
+            && (self.hostnames.is_empty() || certificate::has_one_of(presented, &self.hostnames))
         {
             return Ok(());
         }
@@ -140,12 +140,12 @@ macro_rules! signatures {
         fn verify_tls12_signature(
             &self,
             message: &[u8],
-            shown: &CertificateDer<'_>,
+            presented: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let known = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
             let algorithms = known.map_or(&[][..], |(_, algorithms)| algorithms);
-            match is_signed(&parse(shown)?, algorithms, message, signed.signature()) {
+            match is_signed(&parse(presented)?, algorithms, message, signed.signature()) {
                 true => Ok(HandshakeSignatureValid::assertion()),
                 false => Err(CertificateError::BadSignature.into()),
             }
@@ -154,10 +154,10 @@ macro_rules! signatures {
         fn verify_tls13_signature(
             &self,
             message: &[u8],
-            shown: &CertificateDer<'_>,
+            presented: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            let key = parse(shown)?.tbs_certificate.subject_pki.raw.into();
+            let key = parse(presented)?.tbs_certificate.subject_pki.raw.into();
             verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
         }
 
@@ -169,25 +169,25 @@ macro_rules! signatures {
 
 impl ClientCertVerifier for Verifier {
     fn offer_client_auth(&self) -> bool {
-        self.authorities.is_some()
+        self.trusted_cas.is_some()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.authorities.as_ref().map_or(&[], |authorities| &authorities.names)
+        self.trusted_cas.as_ref().map_or(&[], |trusted_cas| &trusted_cas.names)
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let authorities = self.authorities.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-        if !self.counts_by_itself(shown)? {
-            let chains = WebPkiClientVerifier::builder_with_provider(authorities.roots().into(), provider().into());
-            chains.build().map_err(|_| CertificateError::UnknownIssuer)?.verify_client_cert(shown, chain, now)?;
+        let trusted_cas = self.trusted_cas.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        if !self.is_valid_without_chain(presented)? {
+            let chains = WebPkiClientVerifier::builder_with_provider(trusted_cas.roots().into(), provider().into());
+            chains.build().map_err(|_| CertificateError::UnknownIssuer)?.verify_client_cert(presented, chain, now)?;
         }
-        self.check("client", shown, chain).map(|()| ClientCertVerified::assertion())
+        self.check("client", presented, chain).map(|()| ClientCertVerified::assertion())
     }
 
     signatures!();
@@ -196,20 +196,20 @@ impl ClientCertVerifier for Verifier {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.takes_any_server {
-            let parsed = ParsedCertificate::try_from(shown)?;
-            if !self.counts_by_itself(shown)? {
-                let roots = self.authorities.as_ref().map_or_else(|| OF_THE_SYSTEM.clone(), Authorities::roots);
+            let parsed = ParsedCertificate::try_from(presented)?;
+            if !self.is_valid_without_chain(presented)? {
+                let roots = self.trusted_cas.as_ref().map_or_else(|| OF_THE_SYSTEM.clone(), TrustedCas::roots);
                 verify_server_cert_signed_by_trust_anchor(&parsed, &roots, chain, now, self.algorithms.all)?;
             }
             verify_server_name(&parsed, name)?;
-            self.check("server", shown, chain)?;
+            self.check("server", presented, chain)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -229,18 +229,18 @@ mod tests {
         own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         change(&mut own);
         let authority = CertifiedIssuer::self_signed(own, key()).expect("a certificate");
-        let shown = CertificateParams::new(["host".to_string()]).and_then(|one| one.signed_by(&key(), &authority));
+        let presented = CertificateParams::new(["host".to_string()]).and_then(|one| one.signed_by(&key(), &authority));
         let verifier = Verifier {
-            authorities: Authorities::new(vec![authority.der().clone()]).ok(),
+            trusted_cas: TrustedCas::new(vec![authority.der().clone()]).ok(),
             takes_any_server: false,
             revoked: BTreeSet::new(),
             hostnames: Vec::new(),
             common_names: Vec::new(),
             algorithms: provider().signature_verification_algorithms,
         };
-        let (shown, name, now) = (shown.expect("signed"), "host".try_into().expect("a name"), UnixTime::now());
-        let client = verifier.verify_client_cert(shown.der(), &[], now);
-        [client.is_ok(), verifier.verify_server_cert(shown.der(), &[], &name, &[], now).is_ok()]
+        let (presented, name, now) = (presented.expect("signed"), "host".try_into().expect("a name"), UnixTime::now());
+        let client = verifier.verify_client_cert(presented.der(), &[], now);
+        [client.is_ok(), verifier.verify_server_cert(presented.der(), &[], &name, &[], now).is_ok()]
     }
 
     #[test]

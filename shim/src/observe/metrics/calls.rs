@@ -11,7 +11,7 @@ use super::{Metrics, add, powers_of_two};
 
 /// One method, as its counters tell it.
 #[derive(Clone, Copy, Debug)]
-pub struct Counted<'a> {
+pub struct MethodInfo<'a> {
     /// Its path.
     pub path: &'a str,
     /// Whether clients send many messages, and get many.
@@ -23,7 +23,7 @@ pub struct Counted<'a> {
 /// What is counted of each call.
 pub struct CallMetrics {
     /// By the numbers of the methods.
-    methods: Vec<OfMethod>,
+    methods: Vec<MethodCounters>,
     received: IntCounter,
     sent: IntCounter,
     /// Writes that came to nothing, as far as is known.
@@ -31,7 +31,7 @@ pub struct CallMetrics {
     /// How long ranges took, by whether they were answered.
     ranges: [Histogram; 2],
     /// Calls by the version that their clients say to have, and whether they are streams.
-    asked: IntCounterVec,
+    client_requests: IntCounterVec,
     versions: RwLock<Vec<(Bytes, [IntCounter; 2])>>,
     other_versions: [IntCounter; 2],
 }
@@ -42,11 +42,11 @@ const VERSIONS_MAX: usize = 16;
 const VERSION_BYTES_MAX: usize = 32;
 
 /// The counters of a version: of calls, and of streams.
-fn by_version(asked: &IntCounterVec, version: &str) -> [IntCounter; 2] {
-    ["unary", "stream"].map(|kind| asked.with_label_values(&[kind, version]))
+fn by_version(client_requests: &IntCounterVec, version: &str) -> [IntCounter; 2] {
+    ["unary", "stream"].map(|kind| client_requests.with_label_values(&[kind, version]))
 }
 
-struct OfMethod {
+struct MethodCounters {
     is_range: bool,
     writes: bool,
     begun: IntCounter,
@@ -58,7 +58,7 @@ struct OfMethod {
 
 impl Metrics {
     /// Counters for methods; with `is_extensive`, also how long their calls take, as with etcd's `--metrics extensive`.
-    pub fn calls<'a>(&self, methods: impl Iterator<Item = Counted<'a>>, is_extensive: bool) -> CallMetrics {
+    pub fn calls<'a>(&self, methods: impl Iterator<Item = MethodInfo<'a>>, is_extensive: bool) -> CallMetrics {
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
         let counters = |name: &str, help: &str, labels: &[&str]| {
             add(&self.registry, IntCounterVec::new(Opts::new(name, help), labels).expect("a right name"))
@@ -72,7 +72,7 @@ impl Metrics {
             add(&self.registry, HistogramVec::new(times, &labels).expect("a right name"))
         });
         let bytes = |name, help| add(&self.registry, IntCounter::new(name, help).expect("a right name"));
-        let methods = methods.map(|Counted { path, streams, writes }| {
+        let methods = methods.map(|MethodInfo { path, streams, writes }| {
             let kind = match streams {
                 (false, false) => "unary",
                 (false, true) => "server_stream",
@@ -81,7 +81,7 @@ impl Metrics {
             };
             let (service, method) = path.trim_start_matches('/').split_once('/').expect("a service and its method");
             let ended = Code::ALL.iter().map(|code| handled.with_label_values(&[kind, service, method, code.name()]));
-            OfMethod {
+            MethodCounters {
                 is_range: method == "Range",
                 writes,
                 begun: started.with_label_values(&[kind, service, method]),
@@ -92,15 +92,15 @@ impl Metrics {
         let ranges = HistogramOpts::new("etcd_server_range_duration_seconds", "Latency of Range RPCs in seconds.");
         let ranges = HistogramVec::new(ranges.buckets(powers_of_two(0.0001, 20)), &["success"]).expect("a right name");
         let ranges = add(&self.registry, ranges);
-        let asked = counters(
+        let client_requests = counters(
             "etcd_server_client_requests_total",
             "Total number of client requests, by client API version.",
             &["type", "client_api_version"],
         );
         CallMetrics {
             ranges: ["false", "true"].map(|success| ranges.with_label_values(&[success])),
-            other_versions: by_version(&asked, "other"),
-            asked,
+            other_versions: by_version(&client_requests, "other"),
+            client_requests,
             versions: RwLock::default(),
             failed: self.failed.clone(),
             methods: methods.collect(),
@@ -117,7 +117,7 @@ impl CallMetrics {
     }
 
     /// A client says what it is.
-    pub fn asked(&self, call: &Call) {
+    pub fn count_client_version(&self, call: &Call) {
         let version = call.request.field("client-api-version").unwrap_or(b"unknown");
         let kind = usize::from(call.method.asks == Asks::Often);
         let versions = self.versions.read().unwrap_or_else(PoisonError::into_inner);
@@ -128,7 +128,7 @@ impl CallMetrics {
             return self.other_versions[kind].inc();
         }
         drop(versions);
-        let counters = by_version(&self.asked, &String::from_utf8_lossy(version));
+        let counters = by_version(&self.client_requests, &String::from_utf8_lossy(version));
         counters[kind].inc();
         // Another one may have come first; its counters are the same.
         let mut versions = self.versions.write().unwrap_or_else(PoisonError::into_inner);

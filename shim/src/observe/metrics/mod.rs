@@ -13,8 +13,8 @@ use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{Encoder, Histogram, HistogramOpts, IntCounter, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 
-pub use self::calls::{CallMetrics, Counted};
-pub use self::peers::{OfPeer, PeerMetrics};
+pub use self::calls::{CallMetrics, MethodInfo};
+pub use self::peers::{PeerCounters, PeerMetrics};
 
 use crate::disk::Synced;
 use crate::observe::version;
@@ -28,7 +28,7 @@ pub struct Metrics {
     syncs: [Histogram; 2],
     /// What is counted between members.
     pub peers: PeerMetrics,
-    standing: Arc<Standing>,
+    gauges: Arc<StateGauges>,
     leader_changes: IntCounter,
     failed: IntCounter,
     /// How often `/health` has said that something is wrong, and that all is well.
@@ -36,7 +36,7 @@ pub struct Metrics {
 }
 
 /// What follows from how the node stands when somebody looks.
-struct Standing {
+struct StateGauges {
     has_leader: IntGauge,
     is_leader: IntGauge,
     is_learner: IntGauge,
@@ -64,7 +64,7 @@ fn add<C: Collector + Clone + 'static>(registry: &Registry, metric: C) -> C {
 
 /// The ends of as many buckets, each twice the one before.
 fn powers_of_two(first: f64, count: i32) -> Vec<f64> {
-    (0..count).map(|place| first * 2f64.powi(place)).collect()
+    (0..count).map(|exponent| first * 2f64.powi(exponent)).collect()
 }
 
 /// A gauge that is 1 and says something in its label.
@@ -78,7 +78,7 @@ impl Metrics {
     pub fn new(member: NodeId, quota_bytes: i64) -> Metrics {
         let registry = Registry::new();
         let new = |name, help| gauge(&registry, name, help);
-        let standing = Standing {
+        let gauges = StateGauges {
             has_leader: new("etcd_server_has_leader", "Whether the member knows a leader."),
             is_leader: new("etcd_server_is_leader", "Whether the member is the leader."),
             is_learner: new("etcd_server_is_learner", "Whether the member is a learner."),
@@ -94,7 +94,7 @@ impl Metrics {
             watch_streams: new("etcd_debugging_mvcc_watch_stream_total", "Number of open watch streams."),
             watchers: new("etcd_debugging_mvcc_watcher_total", "Number of watchers."),
         };
-        standing.quota.set(quota_bytes);
+        gauges.quota.set(quota_bytes);
         fact(&registry, "etcd_server_id", "The member's id.", "server_id", &member.to_string());
         fact(&registry, "etcd_server_version", "The server's version.", "server_version", version::SERVER);
         fact(&registry, "etcd_cluster_version", "The cluster's version.", "cluster_version", version::CLUSTER);
@@ -117,7 +117,7 @@ impl Metrics {
                 counter("etcd_server_health_success", "Number of successful /health checks."),
             ],
             failed: counter("etcd_server_proposals_failed_total", "Writes that timed out or ended as Unavailable."),
-            standing: Arc::new(standing),
+            gauges: Arc::new(gauges),
             registry,
         }
     }
@@ -128,7 +128,7 @@ impl Metrics {
     }
 
     /// Somebody was told by `/health` whether all is well.
-    pub fn told_health(&self, is_well: bool) {
+    pub fn record_health_check(&self, is_well: bool) {
         self.health[usize::from(is_well)].inc();
     }
 
@@ -143,22 +143,22 @@ impl Metrics {
         let NodeStatus { role, leader, commit, applied, .. } = status;
         let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let (size, _) = view.logical_bytes();
-        let standing = &self.standing;
+        let gauges = &self.gauges;
         for (gauge, value) in [
-            (&standing.has_leader, i64::from(leader != NodeId(0))),
-            (&standing.is_leader, i64::from(role == Role::Leader)),
-            (&standing.is_learner, i64::from(calls.is_learner())),
-            (&standing.committed, number(commit.0)),
-            (&standing.applied, number(applied.0)),
-            (&standing.pending, calls.waiting().try_into().unwrap_or(i64::MAX)),
-            (&standing.size, size),
+            (&gauges.has_leader, i64::from(leader != NodeId(0))),
+            (&gauges.is_leader, i64::from(role == Role::Leader)),
+            (&gauges.is_learner, i64::from(calls.is_learner())),
+            (&gauges.committed, number(commit.0)),
+            (&gauges.applied, number(applied.0)),
+            (&gauges.pending, calls.waiting().try_into().unwrap_or(i64::MAX)),
+            (&gauges.size, size),
             // Nothing is kept for later.
-            (&standing.size_in_use, size),
-            (&standing.revision, view.revision()),
-            (&standing.compacted, view.compacted()),
-            (&standing.auth_revision, view.auth().revision().cast_signed()),
-            (&standing.watch_streams, calls.streams_open().try_into().unwrap_or(i64::MAX)),
-            (&standing.watchers, calls.published().watchers().try_into().unwrap_or(i64::MAX)),
+            (&gauges.size_in_use, size),
+            (&gauges.revision, view.revision()),
+            (&gauges.compacted, view.compacted()),
+            (&gauges.auth_revision, view.auth().revision().cast_signed()),
+            (&gauges.watch_streams, calls.streams_open().try_into().unwrap_or(i64::MAX)),
+            (&gauges.watchers, calls.published().watchers().try_into().unwrap_or(i64::MAX)),
         ] {
             gauge.set(value);
         }

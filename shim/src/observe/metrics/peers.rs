@@ -16,7 +16,7 @@ pub struct PeerMetrics {
 
 /// Those of one member.
 #[derive(Clone, Debug)]
-pub struct OfPeer {
+pub struct PeerCounters {
     /// Bytes to it.
     pub sent: IntCounter,
     /// Bytes from it.
@@ -47,9 +47,9 @@ impl PeerMetrics {
     }
 
     /// Those of a member.
-    pub fn of(&self, peer: NodeId) -> OfPeer {
+    pub fn of(&self, peer: NodeId) -> PeerCounters {
         let name = &[peer.to_string()];
-        OfPeer {
+        PeerCounters {
             sent: self.sent.with_label_values(name),
             received: self.received.with_label_values(name),
             failed: self.failed.with_label_values(name),
