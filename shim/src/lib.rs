@@ -1,9 +1,26 @@
-//! detcd as a real cluster member.
+//! The detcd server: runs a [`detcd_core::Node`] as a real member of an etcd v3 cluster.
 //!
-//! One thread owns a [`detcd_core::Node`] and does nothing but step it and hand out what it asks for; this crate adds
-//! bytes, threads, files and sockets around it, and decides nothing that the node could decide.
+//! The node is a deterministic state machine that does no I/O. One thread owns it, feeds it inputs and performs the
+//! effects it returns ([`driver`]). This crate supplies the sockets, TLS, files, threads and clock around it. Raft,
+//! MVCC, leases and the formats of the WAL and checkpoints belong to `detcd-core`. This crate creates and locks the
+//! data directory, and keeps a few files of its own there: `member/introduction` (the member list saved when joining),
+//! `member/forced` (`--force-new-cluster` has been applied) and the auto-TLS certificates in `fixtures/`.
 //!
-//! What this crate does *not* know: Raft, revisions, leases, the layout of the data directory's files.
+//! To embed a member, parse flags with [`flags::parse`], validate them with [`config::Config::new`], and call
+//! [`member::Member::start`].
+//!
+//! The source directories are:
+//!
+//! - `config/`: flags, the configuration file, and their validation.
+//! - `commands/`: the `restore`, `verify` and `gateway` subcommands.
+//! - `bootstrap/`: member and cluster IDs, joining a cluster, `--force-new-cluster`.
+//! - `runtime/`: the node's event loop, its input queue and its I/O backend.
+//! - `net/`: listeners, TLS and CORS.
+//! - `grpc/`: the client services and the JSON gateway.
+//! - `peers/`: the transport between members.
+//! - `disk/`: the data directory and file I/O.
+//! - `users/`: authentication and audit logging.
+//! - `observe/`: health endpoints, metrics, logging and systemd notifications.
 
 mod bootstrap;
 mod commands;

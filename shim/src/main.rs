@@ -1,4 +1,4 @@
-//! The `detcd` program: one member, run from flags as one runs etcd.
+//! The `detcd` binary. It runs one cluster member with etcd's flags, or one of the subcommands.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -17,7 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A configuration or a machine on which the member cannot run, or a data directory that is not whole.
+/// Exit status for an invalid configuration, a runtime failure, or a damaged data directory.
 const EXIT_FAILED: u8 = 1;
 
 fn main() -> ExitCode {
@@ -53,13 +53,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// What was asked for, on stdout. Whoever asked may have read enough.
+/// Prints `text` to stdout and returns success. Write errors, such as a closed pipe, are ignored.
 fn print(text: &str) -> ExitCode {
     let _ = io::stdout().write_all(text.as_bytes());
     ExitCode::SUCCESS
 }
 
-/// One line on stderr, if that takes it, and the exit status.
+/// Prints a one-line error to stderr and returns `status`.
 fn fail(why: &dyn std::fmt::Display, status: u8) -> ExitCode {
     let _ = writeln!(io::stderr(), "detcd: {why}");
     ExitCode::from(status)
@@ -96,7 +96,7 @@ fn run(given: &FlagValues) -> ExitCode {
     }
 }
 
-/// Passes clients on to members until a signal ends the process.
+/// Runs `detcd gateway` until a signal terminates the process.
 fn proxy(args: Gateway) -> ExitCode {
     log_format::install(tracing::Level::INFO, false);
     allow_many_files();
@@ -111,13 +111,13 @@ fn proxy(args: Gateway) -> ExitCode {
     }
 }
 
-/// How many threads serve connections: half of the processors, as the threads of the node and of the disk need the
-/// others. With more, they mostly wake each other.
+/// Returns the number of threads that serve connections: half the CPUs, because the node and disk threads need the
+/// rest. More threads would mostly wake each other.
 fn connection_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
 
-/// Each connection needs a file descriptor: take as many as the machine's owner allows, as programs written in Go do.
+/// Raises the soft limit on open files to the hard limit, as Go programs do. Each connection needs a descriptor.
 fn allow_many_files() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
@@ -125,8 +125,8 @@ fn allow_many_files() {
     }
 }
 
-/// Runs a member until a signal; the signal, or the line that says why the member could not go on. Neither, if it was
-/// removed from its cluster: whoever starts what has failed is not to start it again.
+/// Runs a member until a signal arrives, and returns that signal or a one-line error. Returns `Ok(None)` if the member
+/// was removed from its cluster, so that a supervisor which restarts failed services leaves it stopped.
 async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, String> {
     let listening = |kind| signal(kind).map_err(|error| format!("cannot register for signals: {error}"));
     let mut interrupt = listening(SignalKind::interrupt())?;
@@ -174,7 +174,7 @@ async fn first(interrupt: &mut Signal, terminate: &mut Signal) -> SignalKind {
     }
 }
 
-/// What the end of a node means: an error, unless it was removed.
+/// Converts the node's exit reason to an error, unless the member was removed from the cluster.
 fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), String> {
     Err(match end {
         Ok(never) => match never {},

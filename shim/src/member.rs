@@ -1,4 +1,4 @@
-//! A whole member: ports, data directory, node, services; started and stopped.
+//! Starts and stops a complete member: its listeners, data directory, node, peer connections and client services.
 
 use std::io;
 use std::net::SocketAddr;
@@ -36,47 +36,47 @@ use crate::runtime::real_backend::{self, RealBackend};
 use crate::runtime::recording::RecordConfig;
 use crate::users::{JwtError, Users};
 
-/// How long a node may take to stop cleanly: less than orchestrators wait before they kill it, and enough for a slow
-/// disk to finish what it has begun. Who cannot wait sends a second signal.
+/// How long the node may take to stop cleanly: shorter than orchestrators' grace period, but long enough for a slow
+/// disk. A second signal ends the process at once.
 const STOP_TIME_MAX: Duration = Duration::from_secs(25);
-/// How long clients are kept while another member begins to lead.
+/// How long a stopping leader keeps serving clients while it transfers leadership.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long clients' open requests may take before that, and again after it.
+/// How long to wait for open client requests, once before the node stops and once after.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Why a member could not start; one line for the operator.
+/// The reason why a member could not start, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A port is not free, or the address is not this machine's.
+    /// A listen address cannot be bound.
     #[error("--{flag}: cannot listen on {url}: {error}")]
     Listen {
         /// The flag that gave the address.
         flag: &'static str,
-        /// The address.
+        /// The listen URL.
         url: Url,
-        /// What the operating system said.
+        /// The I/O error.
         error: io::Error,
     },
-    /// There is no TLS with these files.
+    /// A TLS certificate, key or CRL file cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// There are no tokens with these keys.
+    /// The JWT keys cannot be used.
     #[error(transparent)]
     Jwt(#[from] JwtError),
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The cluster that it is to join cannot be joined.
+    /// The member cannot join or bootstrap the cluster.
     #[error(transparent)]
     Joining(#[from] JoinError),
-    /// It is not to go on alone.
+    /// `--force-new-cluster` was rejected or failed.
     #[error(transparent)]
     ForceNewCluster(#[from] ForceError),
-    /// It cannot record as the flags say.
+    /// The flight recorder cannot be started.
     #[error("{0}")]
     Recording(String),
-    /// No entropy or no thread.
+    /// The operating system could not provide entropy or a thread.
     #[error("operating system error: {0}")]
     System(#[from] io::Error),
 }
@@ -99,8 +99,8 @@ pub struct Member {
 impl Member {
     /// Binds the ports, opens the data directory and starts the node.
     ///
-    /// When this returns, the node may still be loading; clients are served from the moment at which it takes part.
-    /// If it fails, no data directory was created unless that itself was the cause.
+    /// The node may still be loading when this returns; gRPC requests are accepted once it has loaded. The data
+    /// directory is opened only after the ports are bound and any join has succeeded.
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
         config.warn_of_tls();
         let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
@@ -154,17 +154,18 @@ impl Member {
         Ok(Member { host, calls, inbox, published, end, stopping, refusing, connections, client_addresses, tasks })
     }
 
-    /// Where clients reach this member, with the real ports if the flags said 0.
+    /// Returns the TCP addresses of the client listeners, with the actual ports where the flags said 0.
     pub fn client_addresses(&self) -> &[SocketAddr] {
         &self.client_addresses
     }
 
-    /// What the node shows: its store and its status.
+    /// Returns the node's published state: its store view and its status.
     pub fn published(&self) -> &Published {
         &self.published
     }
 
-    /// Waits until the member serves all clients and knows a leader; or how it ended before.
+    /// Waits until the member knows a leader and is ready to serve clients. Returns the node's exit reason if it ends
+    /// first.
     pub async fn ready(&self) -> Result<(), End> {
         let mut status = self.published.status();
         let is_ready = |status: &NodeStatus| {
@@ -176,12 +177,12 @@ impl Member {
         }
     }
 
-    /// Whether the node answers, wherever the others are.
+    /// Returns whether the node answers a local `Status` request. This needs no quorum.
     pub async fn is_responsive(&self) -> bool {
         self.calls.call(Caller::Member, Request::Status(Default::default())).await.is_ok()
     }
 
-    /// Waits until the node has ended, and says how.
+    /// Waits until the node has exited, and returns the reason.
     pub async fn ended(&self) -> End {
         let mut end = self.end.clone();
         let ended = end.wait_for(Option::is_some).await;
@@ -189,8 +190,9 @@ impl Member {
         ended.ok().and_then(|end| end.clone()).unwrap_or(End::Panicked)
     }
 
-    /// Stops cleanly: clients are sent to the others and have their answers, leadership is handed on, writes are
-    /// finished. `None` if the node took longer than it may; what it acknowledged is durable all the same.
+    /// Shuts down gracefully: transfers leadership, drains client connections and finishes pending disk writes.
+    ///
+    /// Returns `None` if the node does not stop within 25 seconds. Acknowledged writes are durable either way.
     pub async fn stop(self) -> Option<End> {
         self.transfer_leadership().await;
         // Only a receiver that is gone could refuse, and then nobody is left to be told.
@@ -207,7 +209,7 @@ impl Member {
         end
     }
 
-    /// Lets another member lead, if one can: clients that are sent away find a leader.
+    /// Transfers leadership if this member is the leader, so that its clients find a leader when they reconnect.
     async fn transfer_leadership(&self) {
         let mut status = self.published.status();
         let leads = status.borrow().role == Role::Leader;
@@ -283,7 +285,7 @@ fn start_driver(
     Ok((published, ended))
 }
 
-/// Starts `task` when the node takes part; never, if it does not come so far.
+/// Runs `task` once the node has loaded its data, or never if loading fails.
 async fn after_loading(mut status: watch::Receiver<NodeStatus>, task: impl Future<Output = ()>) {
     if status.wait_for(|status| status.phase.takes_part()).await.is_ok() {
         task.await;

@@ -1,8 +1,9 @@
-//! `--force-new-cluster`: a member whose cluster has lost its quorum for good goes on alone, with all that it has.
+//! `--force-new-cluster`: turns a member whose cluster has permanently lost quorum into a one-member cluster, keeping
+//! all its data.
 //!
-//! Nothing can be undone that two halves of a cluster write on their own. So the flag is refused as long as another
-//! member answers, and it counts once: who leaves it in a unit file finds the cluster whole after the next start,
-//! however many members it has by then. It counts again after a start without it.
+//! A split brain cannot be undone, so there are two safeguards. The flag is rejected while another member is still
+//! reachable. And it takes effect only once: if it is left in a unit file, later restarts keep the members that were
+//! added since. A start without the flag re-arms it.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -19,28 +20,28 @@ use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError, performer};
 use crate::peers::{Dialer, introduction_on};
 
-/// Who is there takes a connection within this time.
+/// How long to wait for another member to accept a connection.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Why a member does not go on alone; one line for the operator. Its data is as it was.
+/// The reason why `--force-new-cluster` failed, as one line for the operator. The member's data is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForceError {
-    /// There is nothing to go on with.
+    /// The data directory holds no member data.
     #[error("--force-new-cluster: {} contains no member data to start a new cluster from", .0.display())]
     NoMember(PathBuf),
-    /// The others are not lost.
+    /// Another member may still be running.
     #[error(
         "--force-new-cluster: member {member} may still be running: its peer URL {url} accepts connections. Use this \
         flag only if the other members are permanently lost; start without it, or stop them first"
     )]
     IsAnswered {
-        /// Who is not known to be lost.
+        /// The member that may be running.
         member: NodeId,
-        /// Where.
+        /// Its peer URL, which accepted a connection.
         url: Url,
     },
-    /// The data cannot be gone on with.
+    /// The member's data cannot be recovered or rewritten.
     #[error("--force-new-cluster: {0}")]
     Halted(HaltReason),
     /// The data directory cannot be used.
@@ -48,19 +49,20 @@ pub enum ForceError {
     DataDir(#[from] DataDirError),
 }
 
-/// Refuses the flag where there is no data: the member would found a cluster without any.
+/// Rejects `--force-new-cluster` on an empty data directory, where it would bootstrap an empty cluster.
 ///
 /// # Errors
-/// There is none.
+/// Returns [`ForceError::NoMember`] in that case.
 pub fn check(config: &Config) -> Result<(), ForceError> {
     let lacks_data = config.forces_new_cluster && !DataDir::holds_member(&config.data_dir);
     if lacks_data { Err(ForceError::NoMember(config.data_dir.clone())) } else { Ok(()) }
 }
 
-/// Does what the flag says before the node is opened, if it is given and counts.
+/// Applies `--force-new-cluster` if it is set and has not been applied already, or re-arms it if it is not set. Must be
+/// called before the node is opened.
 ///
 /// # Errors
-/// The member cannot go on alone, or is not to.
+/// Fails if another member is reachable, or if the data directory cannot be read or written.
 pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result<(), ForceError> {
     if !config.forces_new_cluster {
         return Ok(dir.set_forced(false)?);
@@ -111,8 +113,8 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
         .collect())
 }
 
-/// Makes sure that a member does not answer where it listened. Who takes a connection and says nothing may be that
-/// member, too, which loads its data; only one of another cluster is not.
+/// Checks that no peer URL of `other` accepts connections. A silent listener may be that member loading its data, so
+/// only a reply from a different cluster is harmless.
 async fn check_unreachable(cluster: ClusterId, other: &pb::Member, dialer: &Dialer) -> Result<(), ForceError> {
     for url in other.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()) {
         let Some(Ok(stream)) = dialer.host.within(CONNECT_TIME_MAX, dialer.host.connect(&url)).await else { continue };

@@ -1,12 +1,12 @@
-//! Ids of members and clusters, computed as etcd computes them (contract, section 1.4).
+//! Computes member and cluster IDs exactly as etcd does (contract, section 1.4).
 
 use detcd_core::types::{ClusterId, NodeId};
 use sha1::{Digest, Sha1};
 
-/// The id of a founding member: the first eight bytes, big endian, of the SHA-1 of its peer URLs, sorted and joined,
-/// and the cluster token.
+/// Computes a member ID: the first eight bytes (big-endian) of the SHA-1 of the sorted peer URLs followed by the
+/// cluster token.
 ///
-/// The order in which the URLs are given does not matter, and neither does the member's name.
+/// The result depends neither on the order of the URLs nor on the member's name.
 pub fn member_id<'a>(peer_urls: impl IntoIterator<Item = &'a str>, cluster_token: &str) -> NodeId {
     let mut urls: Vec<&str> = peer_urls.into_iter().collect();
     urls.sort_unstable();
@@ -18,8 +18,8 @@ pub fn member_id<'a>(peer_urls: impl IntoIterator<Item = &'a str>, cluster_token
     NodeId(first_eight(sha))
 }
 
-/// The id of a cluster: the first eight bytes, big endian, of the SHA-1 of its founders' ids, sorted, eight bytes big
-/// endian each.
+/// Computes a cluster ID: the first eight bytes (big-endian) of the SHA-1 of the sorted IDs of the initial members,
+/// each encoded as eight big-endian bytes.
 pub fn cluster_id(members: impl IntoIterator<Item = NodeId>) -> ClusterId {
     let mut ids: Vec<NodeId> = members.into_iter().collect();
     ids.sort_unstable();

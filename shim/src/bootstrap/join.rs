@@ -1,5 +1,6 @@
-//! How a member without data joins a cluster that runs: it asks those whom `--initial-cluster` names who belongs to it,
-//! finds itself among them by its URLs, and keeps that until it has the data itself.
+//! Joins an existing cluster. A member without data fetches the member list from the peers in `--initial-cluster`,
+//! finds its own ID there by its peer URLs, and saves the list so that it can restart before it has received a
+//! snapshot.
 
 use std::time::Duration;
 
@@ -13,36 +14,37 @@ use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError};
 use crate::peers::{Dialer, introduction};
 
-/// How long the others are asked: somebody who lags may not have heard yet that this member was added.
+/// How long to keep asking the peers. A lagging peer may not know yet that this member was added.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long a founder waits for somebody who knows it already. When all begin together, nobody answers so early.
+/// How long a bootstrapping member waits to learn whether it has been started before. When all members start together,
+/// none answers this early.
 const BOOTSTRAP_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Why a member cannot join; one line for the operator.
+/// The reason why a member cannot join or bootstrap, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// Nobody can be asked.
+    /// `--initial-cluster` lists no other member.
     #[error(
         "--initial-cluster-state: existing requires either member data in --data-dir or another member to join in \
         --initial-cluster"
     )]
     NobodyToAsk,
-    /// Nobody answered.
+    /// No listed member answered.
     #[error("--initial-cluster: cannot reach any member of the cluster to join: {0}")]
     NoAnswer(String),
-    /// The cluster does not have this member.
+    /// The cluster has no member with this member's peer URLs.
     #[error("--initial-advertise-peer-urls: no member has peer URLs {0}; add it first, with `etcdctl member add`")]
     NotAdded(String),
-    /// It was started before, with other data.
+    /// The member has been started before, but its data directory is now empty.
     #[error(
         "member {0} has already been bootstrapped, but --data-dir is empty; restore its data, or remove the member \
         and add it again"
     )]
     Bootstrapped(NodeId),
-    /// What was kept cannot be read.
+    /// The saved member list is corrupt.
     #[error("--data-dir: cannot read the member list saved in member/introduction: {0}")]
     Damaged(String),
     /// The data directory cannot be read.
@@ -50,21 +52,22 @@ pub enum JoinError {
     DataDir(#[from] DataDirError),
 }
 
-/// What a member is told of the cluster that it joins.
+/// The cluster ID, own member ID and member list that a joining member got from its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joining {
     cluster: ClusterId,
     own: NodeId,
     members: Vec<Member>,
-    /// The whole answer, to be kept.
+    /// The encoded `MemberListResponse`, for saving.
     member_list: Vec<u8>,
 }
 
 impl Joining {
-    /// What a member of this configuration has to know before it starts; `None` if it does not join anybody.
+    /// Fetches the membership from the peers, or loads the copy saved by an earlier join. Returns `None` for one of the
+    /// cluster's initial members.
     ///
     /// # Errors
-    /// It is to join, and cannot; or it is to found a cluster that runs, and has been there before.
+    /// Fails if the member cannot join, or if it is about to bootstrap although its peers know that it has run before.
     pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Option<Joining>, JoinError> {
         if DataDir::holds_member(&config.data_dir) {
             let member_list = DataDir::introduction(&config.data_dir)?;
@@ -114,15 +117,15 @@ impl Joining {
         Joining { cluster, own, members, member_list: list.encode_to_vec() }
     }
 
-    /// Keeps it in the data directory, for the case that the member is killed before it has the data.
+    /// Saves the member list in the data directory, in case the member is killed before it receives a snapshot.
     ///
     /// # Errors
-    /// The operating system refuses.
+    /// Fails on an I/O error.
     pub fn save(&self, dir: &DataDir) -> Result<(), DataDirError> {
         dir.introduce(&self.member_list)
     }
 
-    /// The configuration of a node that joins.
+    /// Returns `node` with the IDs and members of the cluster being joined.
     pub fn configure(self, node: NodeConfig) -> NodeConfig {
         let Joining { cluster: cluster_id, own: node_id, members, member_list: _ } = self;
         NodeConfig { cluster_id, node_id, members, may_found: false, joins: true, ..node }

@@ -1,4 +1,4 @@
-//! `detcd restore`: a data directory from a backup, detcd's or etcd's, or from what a stopped etcd left.
+//! `detcd restore`: creates a data directory from a detcd or etcd backup, or from a stopped etcd's data directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -19,20 +19,20 @@ use crate::disk::{DataDir, ReadOnlyDir, performer};
 const CHECKSUM_BYTES: u64 = 32;
 const PAGE_MULTIPLE: u64 = 512;
 
-/// What the command line asks for.
+/// The arguments of `detcd restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restore {
-    /// The backup, or the data directory of an etcd.
+    /// The backup file, or the data directory of a stopped etcd.
     pub file: PathBuf,
-    /// Whether to take a file without a checksum, such as the database of a stopped etcd.
+    /// Whether to skip the checksum check. A database file copied from etcd's data directory has no checksum.
     pub skip_hash_check: bool,
-    /// How revisions go on.
+    /// The values of `--bump-revision` and `--mark-compacted`.
     pub revisions: Revisions,
-    /// The flags of the member.
+    /// The server flags, which give the data directory and the new cluster's members.
     pub given: FlagValues,
 }
 
-/// Makes the data directory; gives the line that says what is in it, or the one that says why there is none.
+/// Creates the data directory from the backup. Returns a one-line summary or a one-line error.
 pub fn restore(args: &Restore) -> Result<String, String> {
     let config = Config::new(&args.given).map_err(|error| error.to_string())?;
     let dir = config.data_dir.display();

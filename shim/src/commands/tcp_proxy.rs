@@ -1,5 +1,5 @@
-//! `detcd gateway`: one address for many members, as etcd's command of that name. It passes bytes on, and knows nothing
-//! of what they mean.
+//! `detcd gateway`: a TCP proxy that spreads client connections over the members, like `etcd gateway`. It forwards
+//! bytes without interpreting them. The JSON gateway is unrelated and lives in `grpc/gateway`.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,14 +19,14 @@ const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What the command line asks for.
+/// The arguments of `detcd gateway start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gateway {
-    /// The members.
+    /// The members' client endpoints.
     pub endpoints: Vec<Url>,
-    /// Where clients reach them all.
+    /// The address to listen on.
     pub listen: Url,
-    /// A member that could not be reached is only asked again after so long, if others can be.
+    /// How long an unreachable endpoint is avoided. It is tried earlier only if no other endpoint is reachable.
     pub retry_delay: Duration,
 }
 
@@ -48,10 +48,10 @@ struct Members {
 }
 
 impl Gateway {
-    /// Serves for as long as the process lives.
+    /// Accepts connections and forwards them to the endpoints in round-robin order. Never returns once it listens.
     ///
     /// # Errors
-    /// The port is not free.
+    /// Fails if the listen address cannot be bound.
     pub async fn run(self, host: Host) -> io::Result<()> {
         let listener = host.listen(&self.listen).await?;
         let endpoints: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();

@@ -1,4 +1,4 @@
-//! `detcd verify`: what the data directory of a stopped member holds, and a backup of it, also if it is damaged.
+//! `detcd verify`: checks a stopped member's data directory, and can save a backup of it even if it is damaged.
 
 mod report;
 
@@ -20,30 +20,31 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Only the owner may read a backup.
 const MODE: u32 = 0o600;
 
-/// What the command line asks for.
+/// The arguments of `detcd verify`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verify {
-    /// The data directory.
+    /// The data directory to check.
     pub dir: PathBuf,
-    /// Where to write a backup of the newest state that can be made from it.
+    /// The file in which to save a backup of the newest recoverable state.
     pub save: Option<PathBuf>,
-    /// Whether to answer in JSON.
+    /// Whether to report in JSON.
     pub as_json: bool,
 }
 
-/// What was found.
+/// The result of `detcd verify`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// Lines for people, or one of JSON.
+    /// The report: lines of text, or one line of JSON.
     pub text: String,
-    /// Whether a member that is started there has everything.
+    /// Whether a member started on this directory would recover all its data.
     pub is_undamaged: bool,
 }
 
-/// Looks at a data directory and changes nothing in it.
+/// Checks a data directory without modifying it, and saves a backup if `args.save` is set.
 ///
 /// # Errors
-/// One line: it is no stopped member's, or the backup cannot be written.
+/// Returns a one-line message if the directory does not belong to a stopped detcd member, or if the backup cannot be
+/// written. Damage is not an error: it is described in the report.
 pub fn verify(args: &Verify) -> Result<Verified, String> {
     let path = args.dir.display();
     let dir = ReadOnlyDir::open(&args.dir)?;
@@ -76,7 +77,7 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     Ok(Verified { text, is_undamaged })
 }
 
-/// What the member whose directory it is would make of it.
+/// Runs the member's startup recovery read-only and returns its outcome.
 fn recovery_outcome(dir: &ReadOnlyDir, found: &Inspected) -> Trial {
     let (id, cluster_id) = found.log.owner.unwrap_or((NodeId(0), ClusterId(0)));
     let mut members: Vec<Member> =

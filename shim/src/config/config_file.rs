@@ -1,5 +1,6 @@
-//! etcd's configuration file (contract, section 4): YAML with the names of the flags. Then other flags and variables do
-//! not count. What belongs to TLS stands in two groups of its own, and lengths of time are nanoseconds.
+//! Reads etcd's configuration file (contract, section 4), a YAML map from flag names to values. When it is used, other
+//! flags and environment variables are ignored. TLS settings are in two nested sections, and durations given as numbers
+//! are nanoseconds.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -9,43 +10,43 @@ use serde_json::{Map, Value};
 use crate::config::durations;
 use crate::config::flags::{FLAGS, FlagValues};
 
-/// The groups, and what stands before the names in them.
+/// The nested TLS sections, each with the prefix that turns its keys into flag names.
 const GROUPS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
-/// A file that does not configure a member.
+/// An error in reading the configuration file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("--config-file: cannot read {}: {error}", .path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         error: io::Error,
     },
-    /// It is no YAML, or no list of names and values.
+    /// The file is not valid YAML, or is not a map.
     #[error("--config-file: {} is not a YAML map of flag names to values: {error}", .path.display())]
     NotYaml {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where it goes wrong.
+        /// The parser's message.
         error: String,
     },
-    /// A value is neither a word, a number, nor a list of them.
+    /// A value is neither a scalar nor a list of scalars.
     #[error("--config-file: {name} must be a scalar or a list, got {value}")]
     NotAValue {
-        /// The flag.
+        /// The flag name.
         name: String,
-        /// What was given.
+        /// The rejected value.
         value: Value,
     },
 }
 
-/// What a file gives.
+/// Reads the configuration file at `path` and returns the flag values that it sets.
 ///
 /// # Errors
-/// [`FileError`].
+/// Fails if the file cannot be read or is malformed.
 pub fn read(path: &Path) -> Result<FlagValues, FileError> {
     let text = fs::read_to_string(path).map_err(|error| FileError::Unreadable { path: path.into(), error })?;
     let fields = parse(&text).map_err(|error| FileError::NotYaml { path: path.into(), error })?;

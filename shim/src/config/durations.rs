@@ -1,4 +1,4 @@
-//! Lengths of time as Go writes them, and etcd's flags with it: `300ms`, `1.5h`, `2h45m`.
+//! Parses durations in Go's syntax, which etcd's flags use: `300ms`, `1.5h`, `2h45m`.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ const UNITS: [(&str, u128); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// Reads a length of time; `None` if it is not one, or negative, or longer than some 292 years, as in Go. A plain 0
-/// needs no unit.
+/// Parses a Go duration. Returns `None` if it is malformed, negative, or longer than Go's limit of about 292 years. A
+/// plain `0` needs no unit.
 pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);

@@ -1,15 +1,16 @@
-//! Flags of etcd 3.4 to 3.7 that detcd takes and does nothing with (contract, section 4): a start that etcd would make
-//! goes on, and the log says what is not done. What decides who gets in, where data lies or which cluster is joined is
-//! never passed over: there only a value counts that asks for nothing.
+//! Flags of etcd 3.4 to 3.7 that detcd accepts but does not implement (contract, section 4).
+//!
+//! Setting one logs a warning, so a command line that starts etcd also starts detcd. Flags that control access, the
+//! location of the data or the cluster to join are never ignored: startup fails unless their value requests nothing.
 
-/// A group of flags with one reason.
+/// Flags that are unsupported for the same reason.
 struct Group {
-    /// Names, each with the values that ask for nothing, and so make no warning. A switch has the first of them when it
-    /// is not given; other flags have the value "".
+    /// The flag names, each with its neutral values, which request nothing and cause no warning. For a boolean flag the
+    /// first neutral value is its default; other flags default to "".
     flags: &'static [(&'static str, &'static [&'static str])],
-    /// Whether any other value ends the start.
+    /// Whether a non-neutral value makes startup fail.
     is_vital: bool,
-    /// Why it is not done.
+    /// The reason why the flags are unsupported.
     why: &'static str,
 }
 
@@ -140,22 +141,23 @@ const GROUPS: &[Group] = &[
     },
 ];
 
-/// A flag of etcd's that detcd does nothing with.
+/// An etcd flag that detcd accepts but does not implement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EtcdFlag {
-    /// The name, without dashes.
+    /// The flag name, without leading dashes.
     pub name: &'static str,
-    /// Whether it is on or off, and may stand without a value.
+    /// Whether this is a boolean flag, which may be given without a value.
     pub is_switch: bool,
-    /// Whether a value that asks for something ends the start.
+    /// Whether setting the flag makes startup fail. Otherwise it only logs a warning.
     pub is_vital: bool,
-    /// Why nothing is done.
+    /// The reason why the flag is unsupported, for the warning or error.
     pub why: &'static str,
     neutral: &'static [&'static str],
 }
 
 impl EtcdFlag {
-    /// Whether this value asks for something.
+    /// Returns whether `value` requests behaviour that detcd lacks, as opposed to a neutral value such as `""` or
+    /// `off`.
     pub fn requests_feature(&self, value: &str) -> bool {
         match self.is_switch {
             true => crate::config::flags::switch(value) != crate::config::flags::switch(self.neutral[0]),
@@ -164,7 +166,7 @@ impl EtcdFlag {
     }
 }
 
-/// All of them.
+/// Returns all unsupported etcd flags.
 pub fn all() -> impl Iterator<Item = EtcdFlag> {
     GROUPS.iter().flat_map(|Group { flags, is_vital, why }| {
         flags.iter().map(|(name, neutral)| {
@@ -174,7 +176,7 @@ pub fn all() -> impl Iterator<Item = EtcdFlag> {
     })
 }
 
-/// The one with this name.
+/// Looks up an unsupported etcd flag by name.
 pub fn find(name: &str) -> Option<EtcdFlag> {
     all().find(|flag| flag.name == name)
 }

@@ -1,8 +1,8 @@
-//! The command line and the environment, with the rules of etcd's flags (contract, section 4).
+//! Parses the command line and the environment by etcd's rules (contract, section 4), and generates `--help`.
 //!
-//! `-f` and `--f` are the same; a value follows after `=` or as the next argument; a flag may be repeated and the last
-//! one counts; `ETCD_F` in the environment stands in for a flag that is not given. `etcd_flags` has those that are only
-//! taken.
+//! `-f` and `--f` are equivalent. A value follows `=` or is the next argument. If a flag is repeated, the last value
+//! wins. The environment variable `ETCD_F` supplies a flag that is not on the command line. Flags that are accepted but
+//! not implemented are listed in [`etcd_flags`].
 
 use std::collections::BTreeMap;
 
@@ -13,20 +13,20 @@ use crate::config::durations;
 use crate::config::etcd_flags::{self, EtcdFlag};
 use crate::config::urls::{Url, UrlError};
 
-/// A flag: its name, its default as `--help` shows it, and what it takes.
+/// The definition of a server flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// The name, without dashes.
+    /// The flag name, without leading dashes.
     pub name: &'static str,
-    /// The value when it is not given.
+    /// The default value.
     pub default: &'static str,
-    /// What it takes and means.
+    /// The help text.
     pub about: &'static str,
 }
 
 macro_rules! flags {
     ($($name:literal, $default:literal, $about:literal;)*) => {
-        /// All flags that take a value.
+        /// All server flags that detcd implements, in the order of `--help`.
         pub const FLAGS: &[Flag] = &[$(Flag { name: $name, default: $default, about: $about },)*];
     };
 }
@@ -173,7 +173,7 @@ flags! {
     "record-public-key", "", "Path to a PEM X25519 public key with which to encrypt the recording";
 }
 
-// The headings in `--help`, each with the first flag of its section.
+/// The headings in `--help`, each with the first flag of its section.
 const SECTIONS: [(&str, &str); 10] = [
     ("config-file", "Member"),
     ("initial-advertise-peer-urls", "Clustering"),
@@ -187,7 +187,7 @@ const SECTIONS: [(&str, &str); 10] = [
     ("record", "Flight recorder"),
 ];
 
-/// Flags that are either on or off, and may stand without a value.
+/// The boolean flags, which may be given without a value.
 const SWITCHES: [&str; 11] = [
     "auto-promote-learner",
     "auto-tls",
@@ -202,100 +202,101 @@ const SWITCHES: [&str; 11] = [
     "strict-reconfig-check",
 ];
 
-/// What the command line and the environment gave.
+/// The unvalidated flag values from the command line, the environment or a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlagValues {
     values: BTreeMap<&'static str, String>,
-    /// Variables that look like flags and are none; worth a warning.
+    /// `ETCD_*` environment variables that match no flag. The caller should log a warning for each.
     pub unknown_variables: Vec<String>,
-    /// The same in a configuration file.
+    /// Keys in the configuration file that match no flag.
     pub unknown_fields: Vec<String>,
-    /// Flags of etcd's that ask for something that is not done.
+    /// Unsupported etcd flags that were set to a non-neutral value.
     pub ignored: Vec<EtcdFlag>,
 }
 
+/// The former name of [`FlagValues`].
 pub use self::FlagValues as Given;
 
-/// What the user wants.
+/// The action that the command line selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Run a member.
     Run(FlagValues),
-    /// Make a data directory from a backup.
+    /// Create a data directory from a backup.
     Restore(Restore),
-    /// Say what a data directory holds.
+    /// Check a stopped member's data directory.
     Verify(Verify),
-    /// Be one address for many members.
+    /// Run a TCP proxy in front of the members.
     Gateway(Gateway),
     /// Print the version.
     Version,
-    /// Print the flags.
+    /// Print the help text.
     Help,
 }
 
-/// A command line that makes no sense.
+/// An invalid command line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FlagsError {
-    /// There is no such flag.
+    /// The flag is unknown.
     #[error("unknown flag --{0}; see detcd --help")]
     Unknown(String),
-    /// Something is no flag at all.
+    /// A positional argument appears where a flag is expected.
     #[error("{0:?} is not a flag; see detcd --help")]
     NotAFlag(String),
-    /// A flag stands at the end without its value.
+    /// The last argument is a flag that needs a value.
     #[error("--{name} needs a value: {about}")]
     MissingValue {
-        /// The flag.
+        /// The flag name.
         name: &'static str,
-        /// What it takes.
+        /// The flag's help text.
         about: &'static str,
     },
-    /// `detcd restore` without a file.
+    /// `detcd restore` was given no backup file.
     #[error("restore needs a backup file; usage: detcd restore FILE --data-dir DIR")]
     NoBackup,
-    /// `detcd verify` without a directory.
+    /// `detcd verify` was given no directory.
     #[error("verify needs the data directory of a stopped member; usage: detcd verify DIR")]
     NoDirectory,
-    /// `--write-out yaml`.
+    /// The value of `--write-out` is neither `simple` nor `json`.
     #[error("--write-out must be simple or json, got {0:?}")]
     NotAFormat(String),
-    /// A number that is none.
+    /// The value is not a non-negative integer.
     #[error("--{name} must be a non-negative integer, got {value:?}")]
     NotANumber {
-        /// The flag.
+        /// The flag name.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
     },
-    /// A time that is none.
+    /// The value is not a duration.
     #[error("--{name} must be a duration such as 1m30s, got {value:?}")]
     NotATime {
-        /// The flag.
+        /// The flag name.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
     },
-    /// `detcd gateway --endpoints nonsense`.
+    /// The value is not a list of `host:port` addresses.
     #[error("--{name} must be host:port, got {value:?}")]
     NotAnAddress {
-        /// The flag.
+        /// The flag name.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
     },
-    /// `--version=maybe`.
+    /// The value is not a boolean.
     #[error("--{name} must be true or false, got {value:?}")]
     NotABoolean {
-        /// The flag.
+        /// The flag name.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
     },
 }
 
 impl FlagsError {
-    /// The exit status: 2, as etcd's, except where a known flag has a bad value.
+    /// Returns the process exit status: 2 for an unknown flag or a stray argument, as in etcd, and 1 otherwise.
     pub fn exit_status(&self) -> u8 {
         match self {
             FlagsError::Unknown(_) | FlagsError::NotAFlag(_) => 2,
@@ -312,17 +313,16 @@ impl FlagsError {
 }
 
 impl FlagValues {
-    /// The value of a flag, if one was given and is not empty.
+    /// Returns the value of a flag, or `None` if it is unset or empty.
     ///
     /// # Panics
-    ///
-    /// If there is no flag of that name.
+    /// Panics if `name` is not in [`FLAGS`].
     pub fn get(&self, name: &str) -> Option<&str> {
         assert!(FLAGS.iter().any(|flag| flag.name == name), "--{name} is no flag");
         self.values.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// What a configuration file gave.
+    /// Builds the flag values from the name-value pairs of a configuration file.
     pub(crate) fn of_file(pairs: impl IntoIterator<Item = (String, String)>) -> FlagValues {
         let mut given = FlagValues::default();
         for (name, value) in pairs {
@@ -335,7 +335,7 @@ impl FlagValues {
         given
     }
 
-    /// Takes out what is not done.
+    /// Removes unsupported etcd flags from `values`, and records those with a non-neutral value in `ignored`.
     fn extract_ignored(&mut self) {
         self.values.retain(|name, value| {
             let flag = etcd_flags::find(name);
@@ -345,7 +345,7 @@ impl FlagValues {
     }
 }
 
-/// Reads the arguments (without the program's name) and the environment.
+/// Parses the command-line arguments (without the program name) and the environment variables.
 pub fn parse(
     arguments: impl IntoIterator<Item = String>,
     environment: impl IntoIterator<Item = (String, String)>,
@@ -395,8 +395,8 @@ pub fn parse(
     })
 }
 
-/// A flag of ours or etcd's: its name, what it takes, and whether it is a switch. Those that etcd had as experiments
-/// are known by their later names, too.
+/// Looks up a detcd or etcd flag, with or without the `experimental-` prefix. Returns its name, its help text and
+/// whether it is boolean.
 fn known(name: &str) -> Option<(&'static str, &'static str, bool)> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     if let Some(flag) = FLAGS.iter().find(|flag| flag.name == name) {
@@ -417,7 +417,7 @@ fn flag(argument: &str) -> Result<(&str, Option<String>), FlagsError> {
     })
 }
 
-/// Reads what stands behind `detcd verify`. Flags and environment of a member mean nothing to it.
+/// Parses the arguments of `detcd verify`, which takes no server flags and ignores the environment.
 fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
     let mut args = Verify::default();
     while let Some(argument) = arguments.next() {
@@ -445,7 +445,7 @@ fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsE
     if args.dir.as_os_str().is_empty() { Err(FlagsError::NoDirectory) } else { Ok(Command::Verify(args)) }
 }
 
-/// Reads what stands behind `detcd gateway start`.
+/// Parses the arguments of `detcd gateway start`.
 fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
     let mut args = Gateway::default();
     while let Some(argument) = arguments.next() {
@@ -529,7 +529,7 @@ fn boolean(name: &'static str, value: Option<String>) -> Result<bool, FlagsError
     }
 }
 
-/// Whether a switch is on, in the words that Go takes.
+/// Parses a boolean in any of the spellings that Go's `strconv.ParseBool` accepts.
 pub fn switch(value: &str) -> Option<bool> {
     match value {
         "true" | "1" | "t" | "T" | "TRUE" | "True" => Some(true),
@@ -538,7 +538,7 @@ pub fn switch(value: &str) -> Option<bool> {
     }
 }
 
-/// What `--help` says of the other commands.
+/// The part of `--help` that lists the subcommands' flags.
 const SUBCOMMANDS: &str = "Flags of detcd restore (it also takes --name, --data-dir and the --initial-* flags):
   --skip-hash-check 'false'
     Do not verify the backup's checksum. Required for a db file copied from an etcd data directory.
@@ -562,7 +562,7 @@ Flags of detcd gateway start:
     How long to avoid an unreachable endpoint before trying it again.
 ";
 
-// The start of `--help`.
+/// The start of `--help`.
 const USAGE: &str = "Usage:
 
   detcd [flags]
@@ -584,7 +584,7 @@ const USAGE: &str = "Usage:
     Print this help and exit.
 ";
 
-/// The text of `--help`.
+/// Returns the text of `--help`.
 pub fn help() -> String {
     let mut text = String::from(USAGE);
     for flag in FLAGS {

@@ -1,4 +1,4 @@
-//! The configuration of a member, checked as etcd checks it (contract, section 4).
+//! A member's configuration: turns flag values into a [`Config`], validating them as etcd does (contract, section 4).
 
 pub mod config_file;
 pub(crate) mod durations;
@@ -40,92 +40,93 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// What etcd adds to the request limit for gRPC's own bytes (contract, section 1).
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// Everything that flags decide.
+/// The validated configuration of a member.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This member's name.
     pub name: String,
-    /// Where its data is.
+    /// The path of the data directory.
     pub data_dir: PathBuf,
-    /// Where it listens for members.
+    /// The URLs to listen on for peer traffic.
     pub listen_peer_urls: Vec<Url>,
-    /// Where it listens for clients.
+    /// The URLs to listen on for client traffic.
     pub listen_client_urls: Vec<Url>,
-    /// Where clients reach it.
+    /// The client URLs that this member advertises.
     pub advertise_client_urls: Vec<Url>,
-    /// The founding members, by name, each with its peer URLs; for a fresh data directory.
+    /// The initial members, each with its name and peer URLs. Used only when the data directory is empty.
     pub initial_cluster: Vec<(String, Vec<Url>)>,
-    /// Whether the flags say who they are. If not, the data directory has to.
+    /// Whether `--initial-cluster` is consistent with this member's name and peer URLs. If it is not, the data
+    /// directory must already hold the membership.
     pub has_valid_initial_cluster: bool,
-    /// Whether a member without data joins a cluster that runs.
+    /// Whether a member without data joins a running cluster (`--initial-cluster-state=existing`).
     pub joins: bool,
-    /// Whether it is to go on as the only member of a new cluster.
+    /// Whether `--force-new-cluster` is set.
     pub forces_new_cluster: bool,
-    /// Whether it asks to be promoted, if it is a learner.
+    /// Whether this member, if it is a learner, requests its own promotion once it has caught up.
     pub seeks_promotion: bool,
-    /// Whether changes of members are refused that might cost the quorum.
+    /// Whether to reject membership changes that could cause quorum loss.
     pub strict_reconfiguration: bool,
-    /// How many learners there may be.
+    /// The maximum number of learners in the cluster.
     pub learners_max: usize,
-    /// Tells clusters apart.
+    /// The token that is mixed into member IDs at bootstrap, to distinguish clusters with the same URLs.
     pub cluster_token: String,
-    /// Between two heartbeats.
+    /// The interval between leader heartbeats.
     pub heartbeat_interval: Duration,
-    /// Without a leader before an election.
+    /// How long a follower waits without hearing from the leader before it starts an election.
     pub election_timeout: Duration,
-    /// Entries between two checkpoints.
+    /// The number of applied entries between two checkpoints (snapshots on disk).
     pub snapshot_count: u64,
-    /// Entries kept behind a checkpoint.
+    /// The number of Raft log entries kept after a checkpoint, for slow followers.
     pub catchup_entries: u64,
-    /// Bytes that the store may take; negative for no quota.
+    /// The storage quota in bytes. A negative value disables the quota.
     pub quota_bytes: i64,
-    /// When to compact without being asked.
+    /// The auto-compaction policy.
     pub auto_compaction: AutoCompaction,
-    /// Records in one slice of a compaction.
+    /// The maximum number of key versions examined in one compaction batch.
     pub sweep_records: u32,
-    /// Between two slices.
+    /// The pause between compaction batches.
     pub sweep_interval: Duration,
-    /// Whether the member compares its data with that of the others before it serves clients.
+    /// Whether the member compares its data with its peers before it serves clients (`InitialCorruptCheck`).
     pub compares_itself: bool,
-    /// Between two comparisons of the members' histories, if there are any.
+    /// The interval between periodic corruption checks (`--corrupt-check-time`), or `None` if they are disabled.
     pub history_check_interval: Option<Duration>,
-    /// Between two comparisons of what compactions left behind, if there are any.
+    /// The interval between comparisons of compaction hashes (`CompactHashCheck`), or `None` if they are disabled.
     pub compaction_check_interval: Option<Duration>,
-    /// Between two notifications of the progress.
+    /// The interval between watch progress notifications.
     pub watch_progress_interval: Duration,
-    /// Operations in a transaction.
+    /// The maximum number of operations in a transaction.
     pub txn_ops_max: usize,
-    /// Bytes in a request.
+    /// The maximum request size in bytes.
     pub request_bytes_max: usize,
-    /// What is worth a log line.
+    /// The minimum level of log lines.
     pub log_level: tracing::Level,
-    /// Whether log lines are text, and not JSON.
+    /// Whether to log plain text instead of JSON.
     pub console_logs: bool,
-    /// Where it listens for probes alone.
+    /// The URLs that serve only metrics and health endpoints.
     pub listen_metrics_urls: Vec<Url>,
-    /// What one client may do.
+    /// The per-connection stream limit and gRPC keepalive settings.
     pub manners: Manners,
-    /// What clients and this server show each other.
+    /// The TLS settings of the client and metrics ports.
     pub tls: TlsConfig,
-    /// What members show each other.
+    /// The TLS settings of peer connections, in both directions.
     pub peer_tls: TlsConfig,
-    /// How callers are known.
+    /// The authentication settings.
     pub users: UsersConfig,
-    /// Where the member records, if it does.
+    /// The flight recorder's settings, or `None` if it is off.
     pub record: Option<RecordConfig>,
-    /// A simple token that is not used for so long ends.
+    /// How long a simple auth token stays valid after its last use.
     pub token_ttl: Duration,
-    /// Whether it is counted how long calls take.
+    /// Whether to export gRPC latency histograms (`--metrics=extensive`).
     pub extensive_metrics: bool,
-    /// A call that takes longer is worth a log line.
+    /// Unary requests that take at least this long are logged.
     pub slow_after: Duration,
-    /// Whether clients may call with JSON.
+    /// Whether the JSON gateway is enabled.
     pub has_gateway: bool,
-    /// Which web pages may use the client port.
+    /// The CORS origins and `Host` names that the client port accepts.
     pub access: Access,
 }
 
-/// A flag whose value makes no sense: one line that names it and says what it takes.
+/// An invalid flag value. It displays as one line that names the flag and the values it accepts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--{flag}: {what}")]
 pub struct ConfigError {
@@ -138,7 +139,7 @@ fn invalid(flag: &'static str, what: impl ToString) -> ConfigError {
 }
 
 impl Config {
-    /// Checks what was given and fills in the defaults.
+    /// Validates the flag values and fills in the defaults.
     pub fn new(given: &FlagValues) -> Result<Config, ConfigError> {
         if let Some(flag) = given.ignored.iter().find(|flag| flag.is_vital) {
             return Err(invalid(flag.name, flag.why));
@@ -206,19 +207,20 @@ impl Config {
         })
     }
 
-    /// The founding members with their ids, and the cluster's id.
+    /// Returns the cluster ID and the initial members, with IDs computed as in etcd.
     pub fn members(&self) -> (ClusterId, Vec<Member>) {
         let members: Vec<Member> = self.initial_cluster.iter().map(|(name, urls)| self.member(name, urls)).collect();
         (ids::cluster_id(members.iter().map(|member| member.id)), members)
     }
 
-    /// Where this member listens for others, sorted.
+    /// Returns this member's advertised peer URLs, sorted.
     pub fn advertised_peer_urls(&self) -> &[Url] {
         let own = self.initial_cluster.iter().find(|(name, _)| *name == self.name);
         own.map_or(&[], |(_, urls)| urls)
     }
 
-    /// Those of them at whose ports it does listen. The others may be left from the founding.
+    /// Returns the advertised peer URLs whose ports this member listens on. The others may be stale leftovers from
+    /// bootstrap.
     pub fn peer_urls_in_use(&self) -> Vec<Url> {
         let is_in_use = |url: &&Url| self.listen_peer_urls.iter().any(|bound| bound.port() == url.port());
         self.advertised_peer_urls().iter().filter(is_in_use).cloned().collect()
@@ -230,7 +232,7 @@ impl Config {
         Member { id, name: name.into(), peer_urls }
     }
 
-    /// What the node is told; `seed` comes from the host.
+    /// Builds the configuration of the core state machine. `seed` seeds its PRNG and should come from the OS.
     pub fn node_config(&self, seed: u64) -> NodeConfig {
         let (cluster_id, members) = self.members();
         let own = members.iter().find(|member| member.name == self.name).expect("checked: the cluster has this member");
@@ -260,7 +262,7 @@ impl Config {
         }
     }
 
-    /// The longest gRPC message that is accepted, in bytes (contract, section 1).
+    /// Returns the maximum size of an incoming gRPC message in bytes (contract, section 1).
     pub fn grpc_receive_bytes_max(&self) -> usize {
         self.request_bytes_max + GRPC_OVERHEAD_BYTES
     }
@@ -316,8 +318,8 @@ fn duration(given: &FlagValues, flag: &'static str) -> Result<Duration, ConfigEr
         .ok_or_else(|| invalid(flag, format!("must be a duration such as 10ms or 1h30m, got {value:?}")))
 }
 
-/// The features that `--feature-gates` knows. The first two are off unless it says otherwise; the others are etcd's,
-/// and mean nothing here.
+/// The gates that `--feature-gates` accepts. The first two are off by default, and `AllAlpha` enables both. The rest
+/// are etcd's and have no effect.
 const GATES: [&str; 11] = [
     COMPACT_HASH_CHECK,
     INITIAL_CORRUPT_CHECK,
@@ -384,9 +386,7 @@ fn auto_compaction(given: &FlagValues) -> Result<AutoCompaction, ConfigError> {
         "revision" => match value.parse::<i64>() {
             Ok(0) => Ok(AutoCompaction::Off),
             Ok(kept) if kept > 0 => Ok(AutoCompaction::Revisions { kept, every: REVISIONS_EVERY }),
-            _ => {
-                Err(invalid(RETENTION, format!("must be a number of revisions with --{MODE}=revision, got {value:?}")))
-            }
+            _ => Err(invalid(RETENTION, format!("must be a revision count with --{MODE}=revision, got {value:?}"))),
         },
         other => Err(invalid(MODE, format!("must be periodic or revision, got {other:?}"))),
     }
@@ -417,7 +417,7 @@ fn urls<E: ToString>(
     parse(text(given, name)).map_err(|error| invalid(name, error))
 }
 
-/// The same for a flag that may be empty.
+/// Parses an optional list of URLs to listen on.
 fn more_urls(given: &FlagValues, name: &'static str) -> Result<Vec<Url>, ConfigError> {
     given.get(name).map_or(Ok(Vec::new()), |value| Url::parse_list_to_bind(value).map_err(|error| invalid(name, error)))
 }
@@ -452,14 +452,14 @@ fn timing(given: &FlagValues) -> Result<(Duration, Duration), ConfigError> {
     let least_ms = HEARTBEATS_PER_ELECTION_MIN * heartbeat_ms;
     if election_ms < least_ms {
         let what = format!(
-            "must be at least 5 times --heartbeat-interval ({heartbeat_ms} ms), i.e. {least_ms} ms, got {election_ms} ms"
+            "must be at least 5 times --heartbeat-interval ({heartbeat_ms} ms) = {least_ms} ms, got {election_ms} ms"
         );
         return Err(invalid("election-timeout", what));
     }
     Ok((Duration::from_millis(heartbeat_ms), Duration::from_millis(election_ms)))
 }
 
-/// The founding members. This one has to be among them, with the URLs that it advertises.
+/// Parses `--initial-cluster`, and checks that it lists this member with the peer URLs that it advertises.
 fn founders(given: &FlagValues, name: &str, advertised: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
     let founders = initial_cluster(given, name, advertised)?;
     let Some((_, own)) = founders.iter().find(|(founder, _)| founder == name) else {

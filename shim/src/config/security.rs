@@ -1,4 +1,4 @@
-//! What flags say about certificates and users.
+//! Validates the TLS and authentication flags.
 
 use std::path::Path;
 use std::time::Duration;
@@ -44,12 +44,12 @@ const MEMBERS: Side = Side {
     common_names: "peer-cert-allowed-cn",
 };
 
-/// TLS at these ports for clients and probes.
+/// Reads the TLS settings for the client and metrics ports at `urls`.
 pub(super) fn with_clients(given: &FlagValues, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
     CLIENTS.read(given, data_dir, urls)
 }
 
-/// TLS at these ports for members, and towards theirs.
+/// Reads the TLS settings for the peer ports at `urls` and for outgoing peer connections.
 pub(super) fn with_members(given: &FlagValues, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {
     Ok(TlsConfig {
         client_identity: pair(given, ["peer-client-cert-file", "peer-client-key-file"])?,
@@ -109,7 +109,7 @@ fn pair(given: &FlagValues, flags @ [certificate, key]: [&'static str; 2]) -> Re
     }
 }
 
-/// How callers are known.
+/// Reads the authentication settings.
 pub(super) fn users(given: &FlagValues) -> Result<UsersConfig, ConfigError> {
     const FLAG: &str = "auth-token";
     let value = text(given, FLAG);
@@ -122,14 +122,14 @@ pub(super) fn users(given: &FlagValues) -> Result<UsersConfig, ConfigError> {
     Ok(UsersConfig { jwt, bcrypt_cost, by_certificate: switch(given, CLIENTS.wants_certificates)? })
 }
 
-/// 0 stands for etcd's default.
+/// Reads `--auth-token-ttl`. 0 selects etcd's default of 300 seconds.
 pub(super) fn token_ttl(given: &FlagValues) -> Result<Duration, ConfigError> {
     let seconds = number(given, "auth-token-ttl", 0, u32::MAX.into())?;
     Ok(Duration::from_secs(if seconds == 0 { 300 } else { seconds }))
 }
 
 impl Config {
-    /// Tells the operator where flags about TLS do less than they seem to.
+    /// Logs a warning for each TLS setting that gives less protection than it appears to.
     pub(crate) fn warn_of_tls(&self) {
         for (tls, urls) in [(&self.tls, &self.listen_client_urls), (&self.peer_tls, &self.listen_peer_urls)] {
             for url in urls.iter().filter(|url| {

@@ -1,3 +1,5 @@
+//! Tests the validation of flag values and their defaults.
+
 use super::*;
 use crate::config::flags::{self, Command};
 
@@ -138,7 +140,7 @@ fn a_bad_value_gives_one_line_that_names_the_flag_and_what_it_takes() {
         ("--auto-compaction-retention 10ms", "--auto-compaction-retention: must be hours or a duration of at least 1s"),
         (
             "--auto-compaction-mode revision --auto-compaction-retention 1h",
-            "--auto-compaction-retention: must be a number of revisions with --auto-compaction-mode=revision, got \"1h\"",
+            "--auto-compaction-retention: must be a revision count with --auto-compaction-mode=revision, got \"1h\"",
         ),
         ("--compaction-batch-limit 0", "--compaction-batch-limit: must be an integer from 1 to 10000, got \"0\""),
         (

@@ -1,11 +1,11 @@
-//! URLs as etcd's flags take them: `http://host:port` and nothing behind, or `unix://path` on this machine; with TLS
-//! `https://` and `unixs://`.
+//! Parses the URLs in etcd's flags: `http://host:port` without a path, `unix://path` for a Unix socket, and `https://`
+//! and `unixs://` for their TLS variants.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// An address that a flag gave.
+/// A client or peer URL: a scheme with either a host and port or a Unix socket path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     /// A path, if it is that of a socket.
@@ -23,20 +23,20 @@ enum Scheme {
     Unixs,
 }
 
-/// What is wrong with a URL; completes the sentence that names the flag.
+/// An invalid URL. Its message is meant to follow the name of the flag.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlError {
-    /// The scheme is not one that detcd serves.
+    /// The scheme is not supported.
     #[error("{0:?} must begin with http://, https://, unix:// or unixs://")]
     Scheme(String),
-    /// Host or port is missing or malformed, or something follows them.
+    /// The host or port is missing or malformed, or a path follows them.
     #[error("{0:?} must have the form http://host:port, without a path")]
     Shape(String),
-    /// A name stands where one listens.
+    /// A listen URL has a host name other than `localhost`.
     #[error("{0:?} must have an IP address or localhost as its host")]
     NotLocal(String),
-    /// Nothing was given.
+    /// The list is empty.
     #[error("at least one URL is required")]
     Empty,
 }
@@ -67,7 +67,7 @@ impl Url {
         Ok(Url { host: bare.unwrap_or(host).into(), port, scheme })
     }
 
-    /// Parses a list with commas between, sorted; at least one.
+    /// Parses a non-empty, comma-separated list of URLs, and returns it sorted and without duplicates.
     pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
         let parts = text.split(',').filter(|part| !part.trim().is_empty());
         let mut urls = parts.map(Url::parse).collect::<Result<Vec<_>, _>>()?;
@@ -79,7 +79,7 @@ impl Url {
         Ok(urls)
     }
 
-    /// Like [`Url::parse_list`], for addresses to listen on: an IP address or `localhost`.
+    /// Parses a list of listen URLs like [`Url::parse_list`]. Each host must be an IP address or `localhost`.
     pub fn parse_list_to_bind(text: &str) -> Result<Vec<Url>, UrlError> {
         let urls = Url::parse_list(text)?;
         let is_local =
@@ -90,22 +90,23 @@ impl Url {
         }
     }
 
-    /// Whether one speaks TLS there.
+    /// Returns whether the scheme is `https` or `unixs`.
     pub fn is_tls(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
-    /// The path of a unix socket.
+    /// Returns the socket path, if this is a Unix socket URL.
     pub fn socket(&self) -> Option<&Path> {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs).then(|| Path::new(&self.host))
     }
 
-    /// The host, without brackets.
+    /// Returns the host, without the brackets of an IPv6 address.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The name that a certificate shown there has to have. Sockets are called `host:port` for that, as with etcd.
+    /// Returns the name that the server's certificate must be valid for. As in etcd, a Unix socket named `host:port`
+    /// gives `host`; any other socket gives `localhost`.
     pub fn server_name(&self) -> &str {
         match self.socket() {
             Some(_) => self.host.rsplit_once(':').map_or("localhost", |(name, _)| name),
@@ -113,12 +114,13 @@ impl Url {
         }
     }
 
-    /// Whether both are one place, with TLS or without. Each port 0 is another one.
+    /// Returns whether both URLs name the same socket address, ignoring TLS. URLs with TCP port 0 never match, because
+    /// each gets its own ephemeral port.
     pub fn same_address(&self, other: &Url) -> bool {
         (&self.host, self.port) == (&other.host, other.port) && (self.port != 0 || self.socket().is_some())
     }
 
-    /// The port.
+    /// Returns the port, or 0 for a Unix socket.
     pub fn port(&self) -> u16 {
         self.port
     }

@@ -1,4 +1,4 @@
-//! The data directory: created, locked, listed.
+//! Creates, locks and lists the data directory.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -19,7 +19,7 @@ const FORCED: &str = "member/forced";
 /// Only the owner may look into a data directory.
 const MODE: u32 = 0o700;
 
-/// A data directory that this process, and no other, works on.
+/// A data directory that this process has locked exclusively.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -27,24 +27,24 @@ pub struct DataDir {
     _locked: File,
 }
 
-/// Why a data directory cannot be used; one line for the operator.
+/// The reason why a data directory cannot be used, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirError {
-    /// The operating system refuses.
+    /// A file system operation failed.
     #[error("--data-dir: cannot {what} {}: {error}", path.display())]
     Refused {
-        /// What was attempted.
+        /// The operation, such as "create" or "sync".
         what: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         error: io::Error,
     },
     /// Another process holds the lock.
     #[error("--data-dir: {} is in use by another process", .0.display())]
     InUse(PathBuf),
-    /// The data of an etcd, which has another format.
+    /// The directory belongs to etcd, whose on-disk format is different.
     #[error(
         "--data-dir: {path} is an etcd data directory; nothing was written. Stop etcd, then import it with `detcd \
         restore {path} --data-dir NEW`",
@@ -58,7 +58,7 @@ fn refused<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> 
 }
 
 impl DataDir {
-    /// Creates what is missing, durably, and locks the directory.
+    /// Locks the data directory, first creating and fsyncing it and its subdirectories if they are missing.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
         if path.join(ETCDS_STORE).exists() {
             return Err(DataDirError::Etcds(path.to_path_buf()));
@@ -85,12 +85,12 @@ impl DataDir {
         Ok(DataDir { path: path.to_path_buf(), _locked: folder })
     }
 
-    /// Whether there is a log, so that somebody may be a member already.
+    /// Returns whether the directory contains a WAL segment, which means that a member has been started there.
     pub fn holds_member(path: &Path) -> bool {
         files_of(path).is_ok_and(|files| files.iter().any(|(name, _)| name.ends_with(".wal")))
     }
 
-    /// What a member in this directory that joined was told of its cluster.
+    /// Reads `member/introduction`, the member list saved when this member joined its cluster, if the file exists.
     pub fn introduction(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
         let file = path.join(INTRODUCTION);
         match fs::read(&file) {
@@ -100,7 +100,8 @@ impl DataDir {
         }
     }
 
-    /// Keeps that, durably. What is kept already needs no room on a disk that may be full.
+    /// Durably saves the encoded member list in `member/introduction`. Writes nothing if the file is unchanged, so that
+    /// a restart succeeds on a full disk.
     pub fn introduce(&self, member_list: &[u8]) -> Result<(), DataDirError> {
         let (file, new) = (self.path.join(INTRODUCTION), self.path.join(format!("{INTRODUCTION}.tmp")));
         if fs::read(&file).is_ok_and(|kept| kept == member_list) {
@@ -112,12 +113,12 @@ impl DataDir {
         self.sync_member()
     }
 
-    /// Whether this member was made the only one of a new cluster, and the flag that asked for it still stands there.
+    /// Returns whether `--force-new-cluster` has been applied and has been set on every start since.
     pub fn is_forced(&self) -> bool {
         self.path.join(FORCED).exists()
     }
 
-    /// Keeps that, durably.
+    /// Durably creates or removes `member/forced`, the marker that [`DataDir::is_forced`] checks.
     pub fn set_forced(&self, is_forced: bool) -> Result<(), DataDirError> {
         if is_forced == self.is_forced() {
             return Ok(());
@@ -136,19 +137,19 @@ impl DataDir {
         File::open(&folder).and_then(|opened| opened.sync_all()).map_err(refused("sync", &folder))
     }
 
-    /// Where a file of the node's is.
+    /// Returns the full path of a file named relative to the data directory.
     pub fn path_of(&self, file: &str) -> PathBuf {
         self.path.join(file)
     }
 
-    /// The names and sizes of all files, sorted by name.
+    /// Returns the names and sizes of the member's files, sorted by name.
     pub fn listing(&self) -> Result<Listing, DataDirError> {
         Ok(Listing { files: files_of(&self.path)? })
     }
 }
 
-/// The files of a member, sorted by name: what stands in its folders, and nothing else that may stand beside them. A
-/// link counts as what it leads to: a log behind one must never look like no log.
+/// Lists the files in `member`, `member/wal` and `member/snap` with their sizes, sorted by name. Symlinks are followed,
+/// so that a WAL behind one is never mistaken for a missing WAL.
 pub(super) fn files_of(root: &Path) -> Result<Vec<(String, u64)>, DataDirError> {
     let mut files = Vec::new();
     for name in FOLDERS {

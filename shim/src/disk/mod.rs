@@ -1,9 +1,9 @@
-//! The disk: real files under the data directory.
+//! Performs the node's disk actions on real files in the data directory.
 //!
-//! Each folder has a thread of its own, a lane, which performs actions strictly in the order in which they were issued;
-//! so the order of actions on one file is kept, a `Sync` covers exactly what was issued before it, and a slow
-//! checkpoint does not stand in the way of the log. Nor do the log's own marks, which are synced again and again: they
-//! have a lane, too.
+//! Each subdirectory has its own worker thread, which performs actions strictly in the order in which they were issued.
+//! This keeps the order of actions on each file, makes a `Sync` cover exactly the writes issued before it, and prevents
+//! a slow checkpoint from delaying the WAL. The durability watermark file (`durable.marks`) is fsynced often, so it has
+//! a separate worker too.
 
 mod data_dir;
 mod read_only;
@@ -27,51 +27,51 @@ use worker::Worker;
 
 use crate::runtime::host::Host;
 
-/// Takes the result of an operation; called on a lane's thread.
+/// The callback that receives the result of a disk action. It runs on a worker thread.
 pub type Done = Arc<dyn Fn(DiskOp, Result<DiskReply, DiskError>) + Send + Sync>;
 
-/// Of what a sync is measured.
+/// The kind of file whose fsync latency was measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Synced {
-    /// The log.
+    /// A WAL segment.
     Log,
-    /// Its marks, which stand beside it.
+    /// The durability watermark file, `durable.marks`.
     Marks,
 }
 
-/// Learns how long a sync took; called on a lane's thread.
+/// The callback that receives the duration of an fsync. It runs on a worker thread.
 pub type Measure = Arc<dyn Fn(Synced, Duration) + Send + Sync>;
 
-/// More folders than this share the last lane.
+/// The maximum number of workers. Further directories share the last one.
 const WORKERS_MAX: usize = 4;
 /// How often it is looked whether the threads have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 type Issued = (DiskOp, DiskAction);
 
-/// The threads that work on a data directory.
+/// The worker threads that perform I/O in a data directory.
 pub struct Disk {
     host: Host,
     dir: Arc<DataDir>,
     reclaimer: SpaceReclaimer,
     done: Done,
     measure: Measure,
-    /// The lane of each folder, or file that has one.
+    /// The worker index for each directory, and for the watermark file.
     worker_of: BTreeMap<String, usize>,
     workers: Vec<(mpsc::Sender<Issued>, JoinHandle<()>)>,
 }
 
 impl Disk {
-    /// A disk without threads yet; they start with the first action in a folder.
+    /// Creates the disk without starting any thread. Each worker starts with the first action for its directory.
     pub fn new(host: Host, dir: Arc<DataDir>, done: Done, measure: Measure) -> Disk {
         let (reclaimer, worker_of) = (SpaceReclaimer::new(host.clone()), BTreeMap::new());
         Disk { reclaimer, host, dir, done, measure, worker_of, workers: Vec::new() }
     }
 
-    /// Issues an action. Never blocks; the result goes to `done`, an error of starting a thread too.
+    /// Queues an action without blocking. Its result, or the error from starting a worker, goes to the `done` callback.
     pub fn issue(&mut self, op: DiskOp, action: DiskAction) {
         match self.worker_for(worker_key(&action)) {
-            Ok(worker) => self.workers[worker].0.send((op, action)).expect("a lane lives as long as its sender"),
+            Ok(worker) => self.workers[worker].0.send((op, action)).expect("a worker lives as long as its sender"),
             Err(error) => (self.done)(op, Err(DiskError::Io(format!("cannot start a disk thread: {error}")))),
         }
     }
@@ -100,15 +100,15 @@ impl Disk {
         Ok(worker)
     }
 
-    /// Performs what was issued and ends the threads.
+    /// Waits for all issued actions to finish, and stops the workers.
     pub fn close(self) {
         for thread in self.stop_workers() {
-            // A lane that panicked has told so on stderr; there is nothing left to do for it.
+            // A worker that panicked has reported it on stderr; there is nothing left to do for it.
             let _ = thread.join();
         }
     }
 
-    /// As [`Disk::close`], but leaves threads alone that take longer than `timeout`: a disk may never answer.
+    /// Stops the workers like [`Disk::close`], but waits at most `timeout`, because a failing disk may hang for ever.
     pub fn close_within(self, timeout: Duration) {
         let host = self.host.clone();
         let deadline = host.now() + timeout;
@@ -128,15 +128,15 @@ impl Disk {
     }
 }
 
-/// Performs one action after the other, for whoever has nothing else to do.
+/// Returns a function that performs disk actions synchronously on the calling thread, for use before a node runs.
 pub fn performer(dir: Arc<DataDir>) -> impl FnMut(DiskAction) -> Result<DiskReply, DiskError> {
     let host = Host::start();
     let mut worker = Worker::new(host.clone(), dir, SpaceReclaimer::new(host));
     move |action| worker.perform(action)
 }
 
-/// What has the lane that performs the action: a folder, relative to the data directory, or the file of the marks under
-/// any of its names.
+/// Returns the key that selects the action's worker: the file's directory, or the watermark file under any of its
+/// names.
 fn worker_key(action: &DiskAction) -> &str {
     let file = match action {
         DiskAction::Allocate { file, .. }

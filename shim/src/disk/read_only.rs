@@ -1,4 +1,4 @@
-//! A data directory that is only read: nothing in it changes, not even by a lock that would leave a file.
+//! Read-only access to a data directory, for `verify` and `restore`. It modifies nothing and creates no lock file.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,23 +11,23 @@ use rustix::fs::FlockOperation;
 
 use super::data_dir::{ETCDS_STORE, files_of};
 
-/// A data directory, detcd's or etcd's, on which nobody works as long as this is there. Others may read it, too.
+/// A detcd or etcd data directory under a shared lock. No member can run on it, but other readers can open it.
 #[derive(Debug)]
 pub struct ReadOnlyDir {
     path: PathBuf,
     /// The names and sizes of its files.
     pub listing: Listing,
-    /// The database, if this is an etcd's.
+    /// The bbolt database, if the directory belongs to etcd.
     pub etcds_store: Option<File>,
     /// Holds the lock that a member of detcd takes.
     _locked: File,
 }
 
 impl ReadOnlyDir {
-    /// Opens what is there.
+    /// Opens an existing directory and takes the shared lock.
     ///
     /// # Errors
-    /// One line: it cannot be read, or a member runs on it.
+    /// Returns a one-line message if the directory cannot be read or a member is running on it.
     pub fn open(path: &Path) -> Result<ReadOnlyDir, String> {
         let locked = opened_and_locked(path)?;
         let store = path.join(ETCDS_STORE);
@@ -37,15 +37,15 @@ impl ReadOnlyDir {
         Ok(ReadOnlyDir { path: path.to_path_buf(), listing: Listing { files }, etcds_store, _locked: locked })
     }
 
-    /// Whether there is anything of a member: a log, or a checkpoint that is left without one.
+    /// Returns whether the directory contains a WAL segment or a checkpoint.
     pub fn holds_member(&self) -> bool {
         self.listing.files.iter().any(|(name, _)| name.ends_with(".wal") || name.ends_with(".ckpt"))
     }
 
-    /// So many bytes of a file from an offset on; fewer at its end.
+    /// Reads `len` bytes of `file` starting at `offset`, or fewer at the end of the file.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// Fails on an I/O error.
     pub fn read(&self, file: &str, offset: u64, len: u64) -> Result<Bytes, DiskError> {
         let read = || {
             let opened = File::open(self.path.join(file))?;
@@ -57,7 +57,7 @@ impl ReadOnlyDir {
         read().map_err(|error: io::Error| DiskError::Io(error.to_string()))
     }
 
-    /// Whether a file would stand in this directory.
+    /// Returns whether the path `file`, which need not exist, is inside this directory.
     pub fn would_hold(&self, file: &Path) -> bool {
         let folder = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         match (fs::canonicalize(folder), fs::canonicalize(&self.path)) {

@@ -1,5 +1,5 @@
-//! The room of removed files, which is given back piece by piece, beside the lanes: many a file system holds up every
-//! sync until it has given back all that a large file took.
+//! Frees the disk space of deleted files gradually, on background threads. Many file systems stall every fsync while
+//! they free a large file at once.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -14,7 +14,7 @@ const PIECE_BYTES: u64 = 8 << 20;
 /// So long the file system is left to others between two pieces.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What removed files still take.
+/// Truncates deleted files step by step in the background.
 #[derive(Clone)]
 pub struct SpaceReclaimer {
     host: Host,
@@ -31,12 +31,12 @@ struct Shared {
 }
 
 impl SpaceReclaimer {
-    /// Nothing was removed yet.
+    /// Creates a reclaimer with no pending files.
     pub fn new(host: Host) -> SpaceReclaimer {
         SpaceReclaimer { host, shared: Arc::default() }
     }
 
-    /// Gives back what a file takes that was removed; nothing, if it has another name.
+    /// Starts to free the space of an unlinked file. Small files and files with another hard link are simply closed.
     pub fn reclaim(&self, file: File) {
         let Ok((bytes, names)) = file.metadata().map(|metadata| (metadata.len(), metadata.nlink())) else { return };
         if bytes <= PIECE_BYTES || names > 0 {
@@ -61,7 +61,7 @@ impl SpaceReclaimer {
         }
     }
 
-    /// Waits until all room is given back, without any more pauses. Whether there was something to wait for.
+    /// Blocks until all pending space is freed, skipping the pauses. Returns whether anything was pending.
     pub fn wait_idle(&self) -> bool {
         if self.shared.files.load(Ordering::SeqCst) == 0 {
             return false;

@@ -1,3 +1,5 @@
+//! Tests the disk workers and the data directory on a real file system.
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 

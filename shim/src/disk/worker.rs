@@ -1,4 +1,4 @@
-//! One lane: performs disk actions one after the other.
+//! A disk worker: performs disk actions one at a time, and caches open files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -19,7 +19,7 @@ use crate::runtime::host::Host;
 
 /// Only the owner may read a file.
 const MODE: u32 = 0o600;
-/// How many files a lane keeps open, apart from those with writes that are not synced.
+/// How many files a worker keeps open, apart from those with writes that are not synced.
 const OPEN_FILES_MAX: usize = 16;
 /// What is written goes to the disk whenever it has become so much, at the least and at the most: one sync of a large
 /// file would hold up those of all others.
@@ -47,7 +47,7 @@ enum Contents {
     Synced,
 }
 
-/// The files that one thread works on.
+/// The state of one disk thread: its open files, and how much has been written to them since their last fsync.
 pub struct Worker {
     host: Host,
     dir: Arc<DataDir>,
@@ -60,13 +60,13 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// A lane in `dir` without open files.
+    /// Creates a worker for `dir` with no open files.
     pub fn new(host: Host, dir: Arc<DataDir>, reclaimer: SpaceReclaimer) -> Worker {
         let (unsynced_bytes_max, _) = UNSYNCED_BYTES;
         Worker { host, dir, reclaimer, unsynced_bytes_max, opened: BTreeMap::new(), lacked_bytes: None }
     }
 
-    /// Performs one action.
+    /// Performs one disk action, blocking until it is done.
     pub fn perform(&mut self, action: DiskAction) -> Result<DiskReply, DiskError> {
         let done = |()| DiskReply::Done;
         match action {
@@ -126,7 +126,8 @@ impl Worker {
         }
     }
 
-    /// Whoever runs the member has to know when its disk is full, and only once: it is tried again and again.
+    /// Logs once when the disk becomes full and once when it has space again. Failed allocations are retried
+    /// constantly.
     fn log_disk_space(&mut self, file: &FileName, bytes: u64, allocated: &Result<(), DiskError>) {
         match (allocated, self.lacked_bytes) {
             (Err(DiskError::NoSpace), None) => {

@@ -1,4 +1,4 @@
-//! Answers that somebody else may end.
+//! A response stream that the server can abort, for example on shutdown or on loss of the leader.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use detcd_wire::grpc::Status;
 use tokio_stream::Stream;
 
-/// A stream that ends with its first error, or when there is a reason to.
+/// A stream that ends after its first error, or with the status of an abort future, whichever comes first.
 pub struct Abortable<S, F> {
     answers: Pin<Box<S>>,
     /// `None` when it has ended.
@@ -14,7 +14,7 @@ pub struct Abortable<S, F> {
 }
 
 impl<S, F> Abortable<S, F> {
-    /// Gives `answers` until `why` gives a reason to end.
+    /// Wraps `answers`. When `why` resolves, the stream yields that status as an error and ends.
     pub fn new(answers: S, why: F) -> Abortable<S, F> {
         Abortable { answers: Box::pin(answers), why: Some(Box::pin(why)) }
     }

@@ -1,4 +1,5 @@
-//! Calls in the name of a client, and those of the Auth service that have a password in them.
+//! Calls the node on behalf of an authenticated client, with audit logging, and implements the Auth RPCs that carry a
+//! password.
 
 use std::sync::Arc;
 
@@ -36,13 +37,14 @@ impl Drop for Change<'_> {
     }
 }
 
-// Returns whether `caller` has the root role, or auth is disabled. A backup is the request that needs exactly that.
+/// Returns whether `caller` has the root role, or auth is disabled. A backup is the request that needs exactly that.
 fn has_root_access(view: &StoreView, caller: &Caller) -> bool {
     view.permits_backup(caller).is_ok()
 }
 
 impl Services {
-    /// Calls the node for a client. What an audit wants to know of is written down.
+    /// Sends a request to the node as the client identified by `metadata`. Denied requests and changes to users, roles
+    /// or members are written to the audit log.
     pub(super) fn call(
         &self,
         metadata: &CallMetadata,
@@ -84,8 +86,8 @@ impl Services {
         result
     }
 
-    /// A simple token outlasts changes of users and roles. If one came between its member's look at it and the log,
-    /// nothing was done, and the member looks again.
+    /// Calls the node. A simple token survives auth changes, so if one lands between the token check and the request's
+    /// log entry, the request had no effect and is retried.
     async fn call_with_retry(&self, caller: &Caller, request: &Request) -> Result<Response, Status> {
         let mut attempts = if matches!(caller, Caller::Token(_)) { ATTEMPTS_MAX } else { 1 };
         loop {
@@ -97,7 +99,8 @@ impl Services {
         }
     }
 
-    /// Writes an error down, if it says that the caller was not let in.
+    /// Writes an audit log line if the error `why` means that the caller was denied. `what` describes the request's
+    /// target.
     pub(super) fn audit_refusal(
         &self,
         metadata: &CallMetadata,
@@ -115,7 +118,8 @@ impl Services {
         }
     }
 
-    /// Who a client is, once this member has heard of its login, which may have been at another one a moment ago.
+    /// Returns the client's identity. If its token is unknown here, first catches up with the leader, because the login
+    /// may just have happened on another member.
     pub(super) async fn known_caller(&self, metadata: &CallMetadata) -> Caller {
         let caller = self.users.caller(&metadata.credentials);
         if matches!(self.calls.view().auth().identify(&caller), Caller::Token(_)) {
@@ -124,12 +128,13 @@ impl Services {
         caller
     }
 
-    /// Shows the node a token; it asks its leader before it calls one unknown. The answer is of no interest.
+    /// Makes the node catch up with the leader if it does not know the caller's token, by sending it a `Status` request
+    /// and ignoring the response.
     pub(super) async fn catch_up(&self, caller: &Caller) {
         drop(self.calls.call(caller.clone(), Request::Status(pb::StatusRequest {})).await);
     }
 
-    /// Logs a user in.
+    /// Implements `Auth.Authenticate`: verifies the password and returns a token.
     pub(super) async fn authenticate(
         self: Arc<Self>,
         metadata: CallMetadata,
@@ -185,7 +190,7 @@ impl Services {
         })
     }
 
-    /// Puts the hash of a new user's password in its place.
+    /// Replaces the plaintext password in a `UserAdd` request with its bcrypt hash.
     pub(super) async fn hash_first_password(
         &self,
         metadata: &CallMetadata,
@@ -198,7 +203,8 @@ impl Services {
         Ok(())
     }
 
-    /// The same for a changed one. As with etcd, an empty one leaves the hash that the client gave, or none.
+    /// Replaces the plaintext password in a `UserChangePassword` request with its bcrypt hash. As in etcd, an empty
+    /// password leaves the client's `hashed_password` as it is.
     pub(super) async fn hash_next_password(
         &self,
         metadata: &CallMetadata,
@@ -212,7 +218,7 @@ impl Services {
         Ok(())
     }
 
-    /// Nothing is hashed for who may not ask for it.
+    /// Hashes a password, after checking that the caller is authorized to make `request`.
     async fn hash(&self, metadata: &CallMetadata, request: Request, password: String) -> Result<String, grpc::Status> {
         let permits = || self.calls.view().permits(&self.users.caller(&metadata.credentials), &request);
         if permits().is_err() {

@@ -1,4 +1,4 @@
-//! A member's state as a file, in a stream (contract, section 1.5).
+//! Implements `Maintenance.Snapshot`, which streams a backup of the store as a bbolt file (contract, section 1.5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{CallMetadata, Services, status};
 
-/// How many backups are made at once. Each holds on to the store as it was when it began.
+/// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
 pub const BACKUPS_MAX: usize = 4;
 /// How much is made at once, and how much one message has.
 const PIECE_BYTES: usize = 1 << 20;
@@ -25,7 +25,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 type Blobs = mpsc::Sender<Result<pb::SnapshotResponse, Status>>;
 
 impl Services {
-    /// Begins a backup.
+    /// Authorizes the caller, and starts to stream a backup of this member's store.
     pub(super) async fn snapshot(
         self: Arc<Self>,
         metadata: CallMetadata,

@@ -1,4 +1,4 @@
-//! What is written down of calls, however they came: counters, and a line for those that took long.
+//! Records metrics for every gRPC and JSON gateway call, and logs slow ones.
 
 use std::time::Duration;
 
@@ -9,30 +9,30 @@ use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::observe::metrics::CallMetrics;
 use crate::runtime::host::Host;
 
-/// Writes it down.
+/// Updates the RPC metrics and logs slow requests.
 pub struct CallStats {
-    /// Whose clock counts.
+    /// The clock.
     pub host: Host,
-    /// The counters.
+    /// The RPC metrics.
     pub counted: CallMetrics,
-    /// A call that takes longer is worth a log line.
+    /// Unary requests that take at least this long are logged.
     pub slow_after: Duration,
-    /// Those lines.
+    /// Rate-limits the log lines about slow requests.
     pub slow: LogRateLimiter,
 }
 
 impl CallStats {
-    /// A call of this method has begun.
+    /// Counts the start of an RPC. `method` is its index in the method table.
     pub fn begun(&self, method: usize) {
         self.counted.begun(method);
     }
 
-    /// A client says what it is.
+    /// Counts a request under the API version that the client reports.
     pub fn count_client_version(&self, call: &Call) {
         self.counted.count_client_version(call);
     }
 
-    /// A call has ended.
+    /// Records a finished RPC, and logs it if it was slow.
     pub fn ended(&self, report: Report) {
         self.counted.ended(&report);
         let Report { method, path, code, received_bytes, sent_bytes, peer, took } = report;

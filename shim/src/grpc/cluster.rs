@@ -1,4 +1,4 @@
-//! What a change of the members says of their URLs.
+//! Prepares `MemberAdd` and `MemberUpdate` requests: validates the peer URLs and assigns the new member's ID.
 
 use detcd_core::api::Status as Error;
 use detcd_core::proto::etcdserverpb as pb;
@@ -9,8 +9,8 @@ use crate::bootstrap::ids;
 use crate::config::urls::Url;
 
 impl Services {
-    /// Gives a new member an id. Members that had these URLs before had other ones, and are never to be taken for it.
-    /// The last of them may have left a moment ago.
+    /// Validates and sorts the peer URLs of a new member, and assigns its ID. The ID includes the current time in
+    /// nanoseconds, so it differs from that of any earlier member with these URLs, even one that was just removed.
     pub(super) async fn name_member(&self, _: &CallMetadata, request: &mut pb::MemberAddRequest) -> Result<(), Status> {
         request.peer_ur_ls = sorted(&request.peer_ur_ls)?;
         let time = self.calls.host().calendar_nanos().to_string();
@@ -18,7 +18,7 @@ impl Services {
         Ok(())
     }
 
-    /// Sees that a member's new URLs are some.
+    /// Validates and sorts the peer URLs in a `MemberUpdate` request.
     pub(super) async fn check_update(
         &self,
         _: &CallMetadata,

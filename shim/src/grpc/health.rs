@@ -1,5 +1,5 @@
-//! gRPC's own health service, which probes of orchestrators and clients' load balancers ask (contract, section 1): a
-//! member that answers serves. Whether it can do more than that, `/health` says.
+//! The standard gRPC health service, used by orchestrators and client load balancers (contract, section 1). Any member
+//! that responds reports `SERVING`. Use `/health` to check for quorum and alarms.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use tokio_stream::Stream;
 use super::abortable::Abortable;
 use super::{CallMetadata, Services};
 
-/// Of which service the status is asked.
+/// The request message of `grpc.health.v1.Health`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthCheckRequest {
-    /// Its name.
+    /// The service to check. An empty name means the whole server.
     #[prost(string, tag = "1")]
     pub service: String,
 }
 
-/// How it stands.
+/// The response message of `grpc.health.v1.Health`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthCheckResponse {
     /// [`SERVING`] or [`SERVICE_UNKNOWN`].
@@ -30,7 +30,7 @@ const SERVING: i32 = 1;
 const SERVICE_UNKNOWN: i32 = 3;
 
 impl Services {
-    /// The status now.
+    /// Implements `Health.Check`. Fails with `NotFound` for any service name but the empty one.
     pub(super) fn check_health(&self, request: &HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
         match status_of(&request.service) {
             SERVICE_UNKNOWN => Err(Status::new(Code::NotFound, "unknown service")),
@@ -38,7 +38,7 @@ impl Services {
         }
     }
 
-    /// The status now, which changes no more until the member stops.
+    /// Implements `Health.Watch`: sends the status once, and keeps the stream open until the member stops.
     pub(super) async fn watch_health(
         self: Arc<Self>,
         _: CallMetadata,

@@ -1,4 +1,4 @@
-//! Keepalives.
+//! Implements the `Lease.LeaseKeepAlive` stream.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::{CallMetadata, Services, status};
 const TOGETHER_MAX: usize = 256;
 
 impl Services {
-    /// Answers keepalives in their order until the client ends the stream, or one fails.
+    /// Answers keepalive requests in order, until the client closes the stream or a request fails.
     pub(super) async fn keep_alive(
         self: Arc<Self>,
         metadata: CallMetadata,

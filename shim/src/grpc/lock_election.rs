@@ -1,4 +1,5 @@
-//! Drives the conversations of the Lock and Election services over the member's own calls and watches.
+//! Implements the Lock and Election services. Each RPC is a state machine from `detcd_core::locks`, called a
+//! conversation, that asks for KV requests and watches. This module performs them against the local member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +24,8 @@ const UNDO_PAUSE: Duration = Duration::from_millis(200);
 type Leaders = mpsc::Sender<Result<pb::LeaderResponse, grpc::Status>>;
 
 impl Services {
-    /// Holds the conversation that a request begins, and answers its client. A client that goes away before ends it,
-    /// and what would stay behind is undone.
+    /// Runs the state machine of a Lock or Election RPC to completion, and returns its response. If the client
+    /// disconnects first, what it would leave behind, such as its lock key, is removed.
     pub(super) async fn converse<C>(
         self: Arc<Self>,
         metadata: CallMetadata,
@@ -52,7 +53,7 @@ impl Services {
         WatchResponses::watching(&self.calls, &self.users.caller(&metadata.credentials), watchers)
     }
 
-    /// Follows the leader of an election.
+    /// Implements `Election.Observe`, which streams the election's successive leaders.
     pub(super) async fn observe(
         self: Arc<Self>,
         metadata: CallMetadata,

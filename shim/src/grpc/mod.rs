@@ -1,5 +1,5 @@
-//! The client contract's services over gRPC: each request becomes a call, each answer a message. [`routes`] says which
-//! method is answered by what.
+//! etcd's gRPC services. They decode each request, pass it to the node and encode the response. [`routes`] maps each
+//! method to its implementation.
 
 mod abortable;
 mod auth;
@@ -42,7 +42,7 @@ const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 /// What is longer is not translated among the tasks, which it could hold up.
 const SHORT_BYTES_MAX: usize = 256 << 10;
 
-/// All services.
+/// The state that all gRPC services share.
 pub struct Services {
     calls: Arc<Calls>,
     users: Users,
@@ -54,17 +54,17 @@ pub struct Services {
     unauthenticated_streams_free: Arc<Semaphore>,
 }
 
-/// What a client says beside its message.
+/// The metadata and credentials that come with a gRPC call.
 #[derive(Clone, Default)]
 struct CallMetadata {
-    /// It wants a member that knows a leader.
+    /// Whether the client sent etcd's require-leader metadata.
     wants_leader: bool,
-    /// Who it says it is.
+    /// The client's token and TLS identity.
     credentials: Credentials,
 }
 
 impl CallMetadata {
-    /// Those of a client whose metadata has what `field` finds.
+    /// Reads the metadata of a call. `field` looks up a metadata value by name.
     fn new<'a>(field: impl Fn(&str) -> Option<&'a [u8]>, peer: Arc<Peer>) -> CallMetadata {
         let token = field("token").or_else(|| field("authorization"));
         CallMetadata { wants_leader: field(HAS_LEADER) == Some(b"true"), credentials: Credentials::new(token, peer) }
@@ -78,7 +78,8 @@ impl From<Call> for CallMetadata {
 }
 
 impl Services {
-    /// Services that call through `calls`, of a member that stops when `stopping` turns true.
+    /// Creates the services. Their streams end when `stopping` becomes true. `chunk_bytes` is the target size of
+    /// `RangeStream` responses.
     pub fn new(
         calls: Arc<Calls>,
         users: Users,
@@ -117,7 +118,8 @@ impl Services {
         Ok(())
     }
 
-    /// Waits until a stream has to end although its client wants more, and says why.
+    /// Waits until the server must end a stream, because the member stops or a required leader is lost. Returns the
+    /// status.
     async fn cut_off(&self, metadata: &CallMetadata) -> Status {
         let why = tokio::select! {
             () = self.leadership.lost(), if metadata.wants_leader => api::Status::NoLeader,
@@ -126,7 +128,7 @@ impl Services {
         status::to_grpc(why)
     }
 
-    /// The same for a stream that needs no leader.
+    /// Waits until the member stops, and returns the status with which to end a stream.
     async fn stopped(&self) -> Status {
         self.cut_off(&CallMetadata::default()).await
     }

@@ -1,4 +1,4 @@
-//! Ranges in chunks.
+//! Implements `KV.RangeStream`, which returns a range in chunks.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn check_streamed(request: &pb::RangeRequest) -> Result<(), Status> {
 type Chunks = mpsc::Sender<Result<pb::RangeStreamResponse, Status>>;
 
 impl Services {
-    /// Begins to tell a range in chunks.
+    /// Validates a range request and starts to stream its result in chunks.
     pub(super) async fn range_stream(
         self: Arc<Self>,
         metadata: CallMetadata,

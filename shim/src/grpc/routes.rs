@@ -1,4 +1,4 @@
-//! Which method is answered by what.
+//! The routing table, which maps each gRPC method and JSON gateway path to its implementation.
 
 use std::sync::Arc;
 
@@ -74,17 +74,17 @@ macro_rules! stream {
     };
 }
 
-/// A method.
+/// One RPC method in the routing table.
 pub struct Row {
-    /// Its path.
+    /// The gRPC path.
     pub path: &'static str,
-    /// What stands behind `/v3/` in the JSON gateway, if it is there.
+    /// The path after `/v3/` in the JSON gateway, or empty if the gateway does not serve the method.
     pub gateway: &'static str,
     answering: Answering,
 }
 
 impl Row {
-    /// What clients send.
+    /// Returns whether the client sends one request message or a stream.
     pub fn asks(&self) -> Asks {
         match self.answering {
             Answering::One(_) => Asks::Once,
@@ -92,12 +92,12 @@ impl Row {
         }
     }
 
-    /// Whether its calls are answered at once.
+    /// Returns whether the method normally responds promptly, unlike server streams and Lock and Election calls.
     pub fn is_short(&self) -> bool {
         !STREAMS.contains(&self.path) && !["lock/", "election/"].iter().any(|prefix| self.gateway.starts_with(prefix))
     }
 
-    /// Answers one message.
+    /// Calls a method that takes one request message. Panics if the method is client-streaming.
     pub fn one(&self, services: Arc<Services>, metadata: CallMetadata, message: Bytes) -> Answers {
         match &self.answering {
             Answering::One(answer) => answer(services, metadata, message),
@@ -105,7 +105,7 @@ impl Row {
         }
     }
 
-    /// Answers many messages.
+    /// Calls a client-streaming method. Panics for any other method.
     pub fn many(&self, services: Arc<Services>, metadata: CallMetadata, messages: Messages) -> Answers {
         match &self.answering {
             Answering::Many(answer) => answer(services, metadata, messages),
@@ -114,7 +114,8 @@ impl Row {
     }
 }
 
-/// All methods: path, path in the JSON gateway, who answers. Those that are called most often come first.
+/// All methods, each with its gRPC path, gateway path and implementation. Lookup is linear, so the most frequently
+/// called come first.
 pub static METHODS: [Row; 51] = [
     row("/etcdserverpb.KV/Range", "kv/range", node!(Range)),
     row("/etcdserverpb.KV/Put", "kv/put", node!(Put)),
@@ -200,7 +201,7 @@ const STREAMS: [&str; 4] = [
 /// Methods that write, by their names in the gateway.
 const WRITES: [&str; 6] = ["kv/put", "kv/txn", "kv/deleterange", "kv/compaction", "lease/grant", "lease/revoke"];
 
-/// Everything that the client port answers.
+/// The service behind the client port: gRPC, the JSON gateway and the plain HTTP endpoints.
 pub struct Routes {
     services: Arc<Services>,
     gateway: Option<Arc<Gateway>>,
@@ -211,7 +212,8 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// The services, and `plain` for what is no call. Calls that begin when `refusing` has turned true are refused.
+    /// Creates the service. `plain` serves HTTP requests that are not RPCs. New RPCs are rejected once `refusing` is
+    /// true.
     pub fn new(
         config: &Config,
         services: Arc<Services>,

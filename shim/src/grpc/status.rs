@@ -1,9 +1,9 @@
-//! etcd's errors as gRPC carries them.
+//! Converts etcd errors to gRPC statuses.
 
 use detcd_core::api::Status;
 use detcd_wire::grpc;
 
-/// The gRPC status of one of etcd's errors: its code, and its text to the letter.
+/// Returns the gRPC status for an etcd error, with etcd's code and exact message.
 pub fn to_grpc(status: Status) -> grpc::Status {
     grpc::Status::new(grpc::Code::ALL[status.code() as usize], status.message())
 }

@@ -1,4 +1,5 @@
-//! Watch streams: requests go to the node, and its responses to the client.
+//! Implements the `Watch.Watch` stream: passes the client's requests to the node and the node's responses to the
+//! client.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -23,23 +24,25 @@ use crate::runtime::host::Task;
 use crate::runtime::inbox::Item;
 use crate::users::audit;
 
-/// How many streams those may have who are not let in. They may open one, and hear that of each watcher.
+/// The limit on watch streams of unauthenticated clients. Such a stream opens, but each create request is rejected.
 pub(super) const UNAUTHENTICATED_STREAMS_MAX: usize = 1_024;
 /// How many requests of one stream may wait for the node.
 const REQUESTS_WAITING_MAX: usize = 16;
-/// Of how many watchers the keys are kept for the audit, while the client has not taken their responses.
+/// The maximum number of unanswered create requests per stream whose keys are kept for the audit log.
 const AUDIT_KEYS_MAX: usize = 64;
 
-/// What requests and responses of a stream share. It lasts as long as the stream, whose requests may end before.
+/// State that a stream's request task and response side share. It lives as long as the stream, which may outlive the
+/// request task.
 #[derive(Default)]
 struct StreamState {
-    /// The keys of watchers, by their places among those of their stream.
+    /// The key ranges of unanswered create requests, by sequence number, so that a denial can be logged with its keys.
     audit_keys: Mutex<BTreeMap<u64, String>>,
     unauthenticated_permit: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl Services {
-    /// Begins a watch stream.
+    /// Opens a watch stream. A task passes the client's requests to the node, and the returned stream yields the node's
+    /// responses. Create requests that the node denies are written to the audit log.
     pub(super) async fn watch(
         self: Arc<Self>,
         metadata: CallMetadata,
@@ -82,8 +85,8 @@ impl Services {
     }
 }
 
-/// Hands the client's requests to the node, until one is none: the reason then ends the stream. A client that has no
-/// more to ask may still listen, so that ends nothing.
+/// Passes the client's requests to the node until one is invalid, and returns the status that ends the stream. The
+/// client may close its sending side and keep receiving, so that does not end the stream.
 async fn send_to_node(
     services: &Services,
     metadata: &CallMetadata,
@@ -129,7 +132,7 @@ async fn send_to_node(
     }
 }
 
-/// The responses of one watch stream, until `ended` says why there are no more; so long `request_task` goes on.
+/// Returns the stream's responses, until `ended` supplies a final status. Keeps `request_task` alive until then.
 fn responses(
     mut source: WatchResponses,
     ended: oneshot::Receiver<Status>,
@@ -143,7 +146,7 @@ fn responses(
     })
 }
 
-// Returns whether `caller` is a known user, or auth is disabled. `Status` is the request that needs only that.
+/// Returns whether `caller` is a known user, or auth is disabled. `Status` is the request that needs only that.
 fn is_authenticated(view: &StoreView, caller: &api::Caller) -> bool {
     view.permits(caller, &api::Request::Status(StatusRequest {})).is_ok()
 }

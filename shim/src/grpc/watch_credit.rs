@@ -1,10 +1,11 @@
-//! How far the node may be ahead of the clients of its watch streams, in bytes.
+//! Flow control for watch streams. A stream's credit is the number of response bytes that the node may produce ahead of
+//! the client.
 //!
-//! A client that does not read holds up as much memory as its stream has credit. So the credit of all streams together
-//! is bounded: each has an equal share of [`TOTAL_BYTES`], and no more than [`STREAM_BYTES_MAX`]. Shares shrink as
-//! streams are opened. What was given to a client that never reads cannot be taken back, so that the sum may be larger
-//! than the total, by the factor 1 + ln(streams / streams with a full share): less than 7. Beyond its credit a stream
-//! gets the rest of a revision, and no other.
+//! A client that does not read pins as much memory as its stream has credit, so the total credit is bounded. Each
+//! stream gets an equal share of [`TOTAL_BYTES`], up to [`STREAM_BYTES_MAX`], and shares shrink as more streams open.
+//! Credit cannot be taken back from a client that never reads, so the sum may exceed the total by a factor of 1 +
+//! ln(streams / streams with a full share), which is less than 7. A stream may overrun its credit only to finish the
+//! current revision.
 
 /// What all streams share.
 const TOTAL_BYTES: u64 = 128 << 20;
@@ -14,30 +15,30 @@ const STREAM_BYTES_MAX: u64 = 512 << 10;
 /// input each.
 const PORTION: u64 = 4;
 
-/// The share of a stream while so many are open, itself among them.
+/// Returns the window of one stream in bytes when `streams_open` streams are open, including that one.
 pub fn share_bytes(streams_open: usize) -> u64 {
     let streams_open = u64::try_from(streams_open).unwrap_or(u64::MAX).max(1);
     (TOTAL_BYTES / streams_open).clamp(1, STREAM_BYTES_MAX)
 }
 
-/// The credit of one stream.
+/// The flow-control window of one watch stream.
 #[derive(Debug)]
 pub struct Credit {
-    /// How many bytes the node may make, has made and are not taken, or are owed; it may have made the rest of a
-    /// revision more.
+    /// The window size: the sum of the node's unused credit, the responses not yet read, and `owed_bytes`. The node may
+    /// overrun it to finish a revision.
     window_bytes: u64,
-    /// What was taken and is not given back yet.
+    /// Bytes that the client has read but that have not been returned to the node as credit yet.
     owed_bytes: u64,
 }
 
 impl Credit {
-    /// The credit of a stream that was just given its first share.
+    /// Creates the window of a stream that has just been granted `share_bytes` of credit.
     pub fn new(share_bytes: u64) -> Credit {
         Credit { window_bytes: share_bytes, owed_bytes: 0 }
     }
 
-    /// So many bytes were taken. Returns how many the node has to be given for it, if it is time: with these the stream
-    /// has its share of this moment, if it had not more before.
+    /// Records that the client has read `bytes`. Once a quarter of the window has been read, returns the credit to
+    /// grant to the node, which moves the window towards the stream's current share.
     pub fn taken(&mut self, bytes: u64, share_bytes: impl FnOnce() -> u64) -> Option<u64> {
         self.owed_bytes += bytes;
         if self.owed_bytes < self.window_bytes.div_ceil(PORTION) {

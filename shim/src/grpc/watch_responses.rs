@@ -1,4 +1,5 @@
-//! A watch stream of the node: its responses, in order, and the credit for which the node makes them.
+//! The receiving end of a watch stream in the node. It yields responses in order, and returns flow-control credit as
+//! they are read.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,22 +19,22 @@ use super::watch_credit::{Credit, share_bytes};
 use crate::runtime::calls::Calls;
 use crate::runtime::inbox::{Item, Pushed};
 
-/// A stream that is open; dropping it closes it.
+/// An open watch stream in the node. Dropping it closes the stream.
 pub struct WatchResponses {
     calls: Arc<Calls>,
     stream: StreamId,
     pushed: mpsc::UnboundedReceiver<Pushed>,
     batch: VecDeque<WatchMessage>,
     credit: Credit,
-    /// The stream's place among those that are open; `None` when it was given to the node with the stream's end.
+    /// The stream's permit under the limit on open streams. It is handed to the node with the close request.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl WatchResponses {
-    /// Opens a stream.
+    /// Opens a watch stream in the node and grants its initial credit.
     ///
     /// # Errors
-    /// [`api::Status::TooManyRequests`]: as many streams are open as may be.
+    /// Returns [`api::Status::TooManyRequests`] if the limit on open streams is reached.
     pub fn open(calls: &Arc<Calls>) -> Result<WatchResponses, api::Status> {
         let permit = Arc::clone(&calls.streams_free).try_acquire_owned().map_err(|_| api::Status::TooManyRequests)?;
         let stream = calls.new_stream();
@@ -45,11 +46,11 @@ impl WatchResponses {
         Ok(WatchResponses { calls, stream, pushed, batch: VecDeque::new(), credit, permit: Some(permit) })
     }
 
-    /// Opens a stream with these watchers, for a service of this member. Their number is small, so the stream's place
-    /// stands for all of them in the queue in front of the node.
+    /// Opens a stream and creates `watchers` on it, for the Lock and Election services. There are only a few, so their
+    /// create requests need no permits beyond the stream's own.
     ///
     /// # Errors
-    /// As [`WatchResponses::open`].
+    /// Fails like [`WatchResponses::open`].
     pub fn watching(
         calls: &Arc<Calls>,
         caller: &Caller,
@@ -63,12 +64,12 @@ impl WatchResponses {
         Ok(pushes)
     }
 
-    /// Names the stream to the node.
+    /// Returns the ID by which the node knows this stream.
     pub fn stream(&self) -> StreamId {
         self.stream
     }
 
-    /// The next response, or why there will be none. What is taken is given back as credit.
+    /// Polls for the next response, or for the status that ended the stream. Reading a response returns its credit.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchMessage, api::Status>> {
         loop {
             if let Some(message) = self.batch.pop_front() {
@@ -84,10 +85,10 @@ impl WatchResponses {
         }
     }
 
-    /// The next response.
+    /// Waits for the next response.
     ///
     /// # Errors
-    /// Why there will be none.
+    /// Returns the status that ended the stream.
     pub async fn next(&mut self) -> Result<pb::WatchResponse, api::Status> {
         poll_fn(|context| self.poll_next(context)).await.map(WatchMessage::into_response)
     }

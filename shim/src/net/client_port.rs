@@ -1,4 +1,4 @@
-//! The client port: gRPC over HTTP/2 and plain HTTP on one listener.
+//! The accept loop and the connection limits of client and metrics ports. One listener serves both gRPC and plain HTTP.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,12 +27,13 @@ const MEMORY_BYTES_MAX: usize = 512 << 20;
 /// How long to wait after the operating system refuses a new connection, say for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The budget of memory for all connections.
+/// Creates the memory budget that all client connections share.
 pub fn memory() -> Arc<Memory> {
     Memory::new(MEMORY_BYTES_MAX)
 }
 
-/// Serves ports until `stopping` turns true. `open` counts their connections: it has all its permits when none is left.
+/// Spawns an accept loop for each port, which runs until `stopping` becomes true. Each connection holds a permit of
+/// `open`, so all permits are free once the last connection has closed.
 pub fn all<S: Service>(
     host: &Host,
     ports: Vec<Port>,
@@ -115,13 +116,13 @@ async fn wait_for_end(mut stopping: watch::Receiver<bool>) {
     drop(stopping.wait_for(|stopping| *stopping).await);
 }
 
-/// The budget of connections for clients in a process that may have so many files open.
+/// Returns the semaphore that limits client connections, and its size, given the process's limit on open files.
 pub fn connections(files_max: usize) -> (Arc<Semaphore>, u32) {
     let max = (files_max - FILES_KEPT.min(files_max / 2)).min(CONNECTIONS_MAX);
     (Arc::new(Semaphore::new(max)), u32::try_from(max).expect("a small number"))
 }
 
-/// The same for probes.
+/// Returns the semaphore that limits connections to the metrics ports.
 pub fn probes() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(PROBES_MAX))
 }

@@ -1,5 +1,5 @@
-//! Which web pages may use the client port. A browser sends a page's requests wherever the page wants, with the host
-//! that the page believes to talk to, and tells which page it is; gRPC's clients are not asked.
+//! Protects the client port from web pages: checks the `Host` header against `--host-whitelist` to prevent DNS
+//! rebinding, and sets CORS headers according to `--cors`. gRPC requests are not checked.
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
@@ -9,12 +9,12 @@ use crate::observe::http::answer;
 /// What stands for every host, and for every page.
 const ALL: &str = "*";
 
-/// Who is let in.
+/// The hosts and origins allowed in plain HTTP requests. `*` in a list allows all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
-    /// Hosts by which clients may call the member.
+    /// The accepted values of the `Host` header, without a port.
     pub hosts: Vec<String>,
-    /// Pages, as scheme, host and port, that may read answers.
+    /// The origins (scheme, host and port) that CORS allows to read responses.
     pub origins: Vec<String>,
 }
 
@@ -24,21 +24,21 @@ impl Default for Access {
     }
 }
 
-/// Whom the answer may be shown to.
+/// The `Access-Control-Allow-Origin` value for a response, if the request's origin is allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllowedOrigin(Option<HeaderValue>);
 
-/// Why a request goes no further.
+/// The reason why a request is answered without reaching a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The page only asks whether it may ask.
+    /// The request is a CORS preflight (`OPTIONS`).
     Preflight(AllowedOrigin),
-    /// This host is not ours.
+    /// The request's host is not in the whitelist.
     Host(String),
 }
 
 impl Access {
-    /// Looks who asks.
+    /// Checks a request's `Host` and `Origin` headers, and returns the origin to allow in the response.
     pub fn admit<B>(&self, request: &Request<B>) -> Result<AllowedOrigin, Refusal> {
         let has = |list: &[String], one: &str| list.iter().any(|known| known == ALL || known == one);
         let field = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
@@ -67,7 +67,7 @@ fn without_port(host: &str) -> &str {
 }
 
 impl AllowedOrigin {
-    /// Says so to the browser.
+    /// Adds the CORS headers to a response, if the origin is allowed.
     pub fn allow(&self, fields: &mut HeaderMap) {
         let Some(origin) = &self.0 else { return };
         let (methods, names) = ("POST, GET, OPTIONS, PUT, DELETE", "accept, content-type, authorization");
@@ -78,7 +78,7 @@ impl AllowedOrigin {
 }
 
 impl Refusal {
-    /// The answer instead.
+    /// Builds the HTTP response: 200 for a preflight, 421 for a rejected host.
     pub fn answer(&self) -> Response {
         match self {
             Refusal::Preflight(allowed) => {

@@ -1,4 +1,5 @@
-//! A port, for clients, probes or members, and the one way in: [`Acceptor::admit`].
+//! Listening ports for clients, metrics and peers. Every incoming connection passes through [`Acceptor::admit`], which
+//! performs the TLS handshake, and [`PendingHandshakes`] bounds how many handshakes are in progress.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,36 +20,37 @@ use crate::runtime::host::{Host, Listener, Stream};
 
 /// What a client of TLS begins with, and no other protocol here.
 const HANDSHAKE: u8 = 0x16;
-/// In a full lobby one makes way so often at most. So who comes in a crowd has this time for each place there.
+/// When all handshake slots are taken, at most one is evicted per interval. Under a flood, each connection therefore
+/// gets this long, times the number of slots, to finish.
 const TURN: Duration = Duration::from_millis(1);
 
-/// A connection that was let in.
+/// An accepted connection, either plain or TLS.
 pub type Admitted = Either<Stream, Box<TlsStream<Stream>>>;
 
-/// A port that is open.
+/// A bound listener and its TLS mode.
 pub struct Port {
-    /// Where connections come in.
+    /// The listening socket.
     pub listener: Listener,
-    /// What they have to pass.
+    /// The TLS mode for incoming connections.
     pub acceptor: Acceptor,
 }
 
-/// What is spoken at a port.
+/// The TLS mode of a port.
 #[derive(Clone)]
 pub enum Acceptor {
     /// No TLS.
     Plain,
-    /// TLS alone.
+    /// TLS only.
     Tls(Arc<Tls>),
-    /// Whichever the client begins with.
+    /// TLS or plaintext, detected from the client's first byte.
     Both(Arc<Tls>),
 }
 
 impl Port {
-    /// Opens the ports of these URLs. A place that is named with TLS and without has both.
+    /// Binds a listener for each URL. An address that is listed both with and without TLS gets one listener for both.
     ///
     /// # Errors
-    /// The URL that cannot be listened on, and why.
+    /// Returns the URL that cannot be bound, with the I/O error.
     pub async fn open_all(host: &Host, urls: &[Url], tls: &Arc<Tls>) -> Result<Vec<Port>, (Url, io::Error)> {
         let mut ports = Vec::new();
         for url in urls {
@@ -66,10 +68,10 @@ impl Port {
 }
 
 impl Acceptor {
-    /// Lets a connection in, and says who it is.
+    /// Performs the TLS handshake if the port requires one. Returns the stream, and the remote address and certificate.
     ///
     /// # Errors
-    /// It does not speak what it has to, or is not let in.
+    /// Fails if the handshake fails or the client's certificate is rejected.
     pub async fn admit(
         &self,
         stream: Stream,
@@ -89,18 +91,18 @@ impl Acceptor {
     }
 }
 
-/// Connections that have not shown yet who they are. When there are too many the oldest makes way, so that those which
-/// never finish keep nobody out.
+/// Bounds the connections whose handshake is still in progress. At the limit the oldest one is evicted, so that
+/// connections which never finish cannot lock out others.
 pub struct PendingHandshakes {
     host: Host,
     capacity: u32,
     timeout: Duration,
-    /// By arrival; who loses its sender has to go.
+    /// The pending handshakes by arrival time. Dropping a sender evicts its connection.
     waiting: Mutex<BTreeMap<(Instant, u64), oneshot::Sender<()>>>,
 }
 
 impl PendingHandshakes {
-    /// One with so many places, each for so long.
+    /// Creates a set that allows `capacity` concurrent handshakes, each for at most `timeout`.
     pub fn new(host: Host, capacity: u32, timeout: Duration) -> Arc<PendingHandshakes> {
         Arc::new(PendingHandshakes { host, capacity, timeout, waiting: Mutex::default() })
     }
@@ -109,7 +111,7 @@ impl PendingHandshakes {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for a place.
+    /// Waits for a free slot, evicting the oldest handshake if it has had its share of time.
     pub async fn enter(self: &Arc<PendingHandshakes>) -> HandshakeSlot {
         loop {
             if let Some(slot) = self.try_enter() {
@@ -128,23 +130,23 @@ impl PendingHandshakes {
         let key = (now, waiting.last_key_value().map_or(0, |((_, number), _)| number + 1));
         let (stays, evicted) = oneshot::channel();
         waiting.insert(key, stays);
-        Some(HandshakeSlot { handshakes: Arc::clone(self), key, evicted })
+        Some(HandshakeSlot { pending: Arc::clone(self), key, evicted })
     }
 }
 
-/// A place in a lobby.
+/// One slot in [`PendingHandshakes`]. Dropping it frees the slot.
 pub struct HandshakeSlot {
-    handshakes: Arc<PendingHandshakes>,
+    pending: Arc<PendingHandshakes>,
     key: (Instant, u64),
     evicted: oneshot::Receiver<()>,
 }
 
 impl HandshakeSlot {
-    /// Runs a greeting for as long as this place is its own.
+    /// Runs `handshake`, and fails if it times out or the slot is evicted first.
     pub async fn run<T>(mut self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         tokio::select! {
             biased;
-            done = self.handshakes.host.within(self.handshakes.timeout, handshake) => done.ok_or(io::ErrorKind::TimedOut)?,
+            done = self.pending.host.within(self.pending.timeout, handshake) => done.ok_or(io::ErrorKind::TimedOut)?,
             _ = &mut self.evicted => Err(io::Error::other("it took too long while others waited")),
         }
     }
@@ -152,6 +154,6 @@ impl HandshakeSlot {
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.handshakes.lock().remove(&self.key);
+        self.pending.lock().remove(&self.key);
     }
 }

@@ -1,4 +1,4 @@
-//! Connections and listeners, over the network or on this machine alone.
+//! Streams and listeners that are either TCP or Unix sockets.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
@@ -8,20 +8,20 @@ use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_util::either::Either;
 
-/// A connection.
+/// A TCP or Unix socket connection.
 pub type Stream = Either<TcpStream, UnixStream>;
 
-/// Where connections come in.
+/// A TCP or Unix socket listener.
 #[derive(Debug)]
 pub enum Listener {
-    /// Over the network.
+    /// A TCP listener.
     Network(TcpListener),
-    /// From this machine alone.
+    /// A Unix socket listener.
     Socket(UnixListener),
 }
 
 impl Listener {
-    /// Its address in the network, if it has one.
+    /// Returns the local TCP address, or `None` for a Unix socket.
     pub fn address(&self) -> Option<SocketAddr> {
         match self {
             Listener::Network(listener) => listener.local_addr().ok(),
@@ -30,7 +30,7 @@ impl Listener {
     }
 }
 
-/// A connection that several may use at once. Reads and writes never wait: they end with `WouldBlock`.
+/// Non-blocking access to a stream through a shared reference. Reads and writes return `WouldBlock` instead of waiting.
 pub struct Shared<'a>(pub &'a Stream);
 
 macro_rules! of_either {
@@ -43,12 +43,12 @@ macro_rules! of_either {
 }
 
 impl Shared<'_> {
-    /// Waits until it may be worth trying.
+    /// Waits until the socket may be ready for `interest`. Spurious wake-ups are possible.
     pub async fn ready(self, interest: Interest) -> io::Result<()> {
         of_either!(self.0, stream => stream.ready(interest).await.map(drop))
     }
 
-    /// The first byte that comes, which is left to be read; none if the connection ends before.
+    /// Waits for the next byte and returns it without consuming it. Returns `None` at the end of the stream.
     pub async fn peek(self) -> io::Result<Option<u8>> {
         let mut byte = [0];
         let (length, _) = of_either!(self.0, stream => {
@@ -78,7 +78,7 @@ impl Write for Shared<'_> {
     }
 }
 
-/// Where a connection comes from, for the log.
+/// Formats a connection's remote address for the log.
 pub fn origin(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "a unix socket".to_string(), |address| address.to_string())
 }

@@ -1,4 +1,5 @@
-//! The plain HTTP side of the client port: `/health`, `/version`, `/metrics` and the probes (contract, section 3).
+//! The plain HTTP endpoints: `/health`, `/version`, `/metrics` and `/debug/vars`, plus the routes for `/livez` and
+//! `/readyz` (contract, section 3).
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use crate::runtime::calls::Calls;
 /// The key that a health check reads; it need not exist.
 const HEALTH_KEY: &[u8] = b"health";
 
-/// Everything that is served without gRPC.
+/// Builds the router for the HTTP endpoints that both client and metrics ports serve.
 pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
     let counted = metrics.clone();
     let healthy = async move |state: State<Arc<Calls>>, query: RawQuery, method: Method| {
@@ -39,7 +40,7 @@ pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
     with_probes(router).fallback(async || answer(StatusCode::NOT_FOUND, "404 page not found\n")).with_state(calls)
 }
 
-/// What only ports for clients have: `/debug/vars`, without what etcd tells there of Go and of its command line.
+/// Adds `/debug/vars`, which only client ports serve. It omits etcd's Go runtime and command-line variables.
 pub fn with_variables(router: Router, calls: Arc<Calls>) -> Router {
     let variables = async move || {
         let status = calls.status();
@@ -53,18 +54,18 @@ pub fn with_variables(router: Router, calls: Arc<Calls>) -> Router {
     router.route("/debug/vars", get(variables))
 }
 
-/// Has a router answer a request.
+/// Dispatches a plain HTTP request to `router`.
 pub fn plain(router: &Router, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + use<> {
     let answer = router.clone().oneshot(request.map(axum::body::Body::new));
     async move { boxed(answer.await.unwrap_or_else(|never| match never {})) }
 }
 
-/// An answer as the server takes it.
+/// Converts an axum response to the response type of `detcd-wire`.
 pub fn boxed(response: Response) -> http::Response<Body> {
     response.map(|body| Body::new(body.map_err(axum::Error::into_inner)))
 }
 
-/// An answer in words, as Go's library makes it.
+/// Builds a plain-text response with the headers that Go's `http.Error` sets.
 pub fn answer(status: StatusCode, words: impl Into<String>) -> Response {
     let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
     (status, headers, words.into()).into_response()
@@ -122,14 +123,15 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     read(calls, serializable).await.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// Reads something, through a quorum unless `serializable`. Probes have no user, and learn only whether that works.
+/// Performs a health-check read, which is linearizable unless `serializable` is set. It needs no user and returns no
+/// data.
 pub async fn read(calls: &Calls, serializable: bool) -> Result<(), Status> {
     let key = Bytes::from_static(HEALTH_KEY);
     let request = RangeRequest { key, limit: 1, keys_only: true, serializable, ..RangeRequest::default() };
     calls.call(Caller::Member, Request::Range(request)).await.map(drop)
 }
 
-/// What stands behind the question mark of a URL: names, each with its value or none.
+/// Splits a URL query string into name-value pairs. A name without `=` has an empty value.
 pub fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
     query.split('&').map(|part| part.split_once('=').unwrap_or((part, "")))
 }
@@ -147,7 +149,7 @@ async fn version(method: Method) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// What is told to who does not ask with GET.
+/// Builds the 405 response for an endpoint that only supports GET.
 pub fn method_not_allowed() -> Response {
     let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));

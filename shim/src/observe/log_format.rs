@@ -1,4 +1,4 @@
-//! Log lines in the shape of etcd's: one JSON object a line, with `level`, `ts`, `caller` and `msg`.
+//! Sets up logging in etcd's format: one JSON object per line, with `level`, `ts`, `caller` and `msg`.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use tracing_subscriber::registry::{LookupSpan, Registry};
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// Formats events as etcd does.
+/// A `tracing` formatter that writes etcd-style JSON lines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EtcdFormat;
 
@@ -73,14 +73,14 @@ where
     }
 }
 
-/// How much is written, to be changed while the program runs.
+/// A handle for changing the log level at run time.
 pub struct Levels {
     usual: LevelFilter,
     now: reload::Handle<LevelFilter, Registry>,
 }
 
 impl Levels {
-    /// Writes everything that may be of use, or as much as it was told at first.
+    /// Switches to debug logging if `all` is true, or back to the configured level if it is false.
     pub fn set_debug(&self, all: bool) {
         let level = if all { self.usual.max(LevelFilter::DEBUG) } else { self.usual };
         // It fails only when nothing is written any more.
@@ -89,10 +89,9 @@ impl Levels {
     }
 }
 
-/// Sends log lines of `level` and above to stderr, for the rest of the process's life. A line that cannot be written,
-/// since nobody reads any more or a disk is full, is lost: a member does not stop for want of a reader.
-///
-/// With `console`, lines are text and not etcd's JSON.
+/// Installs the global logger, which writes lines of `level` and above to stderr: plain text if `console` is set, JSON
+/// otherwise. A line that cannot be written, because of a closed pipe or a full disk, is dropped and does not stop the
+/// member.
 pub fn install(level: tracing::Level, console: bool) -> Levels {
     let usual = LevelFilter::from_level(level);
     let (filter, now) = reload::Layer::new(usual);

@@ -1,4 +1,4 @@
-//! Log lines that may be worth one now and then, and not thousands.
+//! Rate-limits log lines that could otherwise repeat thousands of times.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -8,12 +8,13 @@ use detcd_core::Instant;
 /// Between two lines about one thing.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Lets one through in a second, and counts what it keeps back.
+/// Allows one log line per second, and counts the suppressed ones.
 #[derive(Debug, Default)]
 pub struct LogRateLimiter(Mutex<(Option<Instant>, u64)>);
 
 impl LogRateLimiter {
-    /// How many were kept back since the last line, if this one may be written.
+    /// Returns `None` if this line must be suppressed. Otherwise returns the number of lines suppressed since the last
+    /// one.
     pub fn allow(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if state.0.is_some_and(|last| now.since(last) < EVERY) {

@@ -1,5 +1,5 @@
-//! What orchestrators ask: whether a member lives (`/livez`), and whether clients may be sent to it (`/readyz`), each
-//! as a whole and check by check (contract, section 3). They are answered from the first moment on a port of their own.
+//! The liveness (`/livez`) and readiness (`/readyz`) endpoints, each with a sub-path for every check (contract, section
+//! 3). On a metrics port they respond from the start, even while the member is loading its data.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ impl Check {
     }
 }
 
-/// Adds the paths.
+/// Adds the `/livez` and `/readyz` routes to `router`.
 pub fn with_probes(mut router: Router<Arc<Calls>>) -> Router<Arc<Calls>> {
     for (path, checks, waits) in [("/livez", LIVES, true), ("/readyz", IS_READY, false)] {
         let probe = move |checks: &'static [Check]| {
@@ -118,11 +118,11 @@ async fn run(calls: &Calls, checks: &[Check], query: &str, lives_while_loading: 
     answer(StatusCode::OK, if is_verbose { told + "ok\n" } else { "ok\n".into() })
 }
 
-/// A port for probes alone: it answers no call.
+/// The service behind `--listen-metrics-urls`. It serves plain HTTP and rejects all gRPC methods.
 pub struct Probes(Router);
 
 impl Probes {
-    /// Answers with what `router` has.
+    /// Creates a service that serves the routes of `router`.
     pub fn new(router: Router) -> Probes {
         Probes(router)
     }

@@ -1,22 +1,23 @@
-//! What systemd is told, if it asks (`Type=notify`, `WatchdogSec=`), as etcd tells it: Debian's unit of etcd waits for
-//! it.
+//! Sends systemd notifications for units with `Type=notify` or `WatchdogSec=`. Debian's etcd unit waits for the
+//! readiness notification.
 
 use sd_notify::NotifyState;
 
 use crate::member::Member;
 use crate::runtime::host::Host;
 
-/// Tells that the member serves.
+/// Notifies systemd that the member is ready to serve (`READY=1`).
 pub fn ready() {
     notify(NotifyState::Ready);
 }
 
-/// Tells that it stops.
+/// Notifies systemd that the member is shutting down (`STOPPING=1`).
 pub fn stopping() {
     notify(NotifyState::Stopping);
 }
 
-/// Gives signs of life as often as they are wanted, for as long as the member answers; for ever, if none are.
+/// Pings systemd's watchdog twice per watchdog period while the member is responsive. Never returns, and does nothing
+/// if the watchdog is disabled.
 pub async fn watchdog(host: &Host, member: &Member) {
     let Some(timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     loop {

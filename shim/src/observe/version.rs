@@ -1,8 +1,8 @@
-//! The versions that detcd reports (contract, sections 0 and 3): clients and Kubernetes parse them.
+//! The etcd versions that detcd reports (contract, sections 0 and 3). Clients and Kubernetes parse them.
 
-/// The server's version.
+/// The etcd server version that detcd reports.
 pub const SERVER: &str = detcd_core::api::VERSION;
-/// The version of the cluster's protocol.
+/// The etcd cluster version that detcd reports.
 pub const CLUSTER: &str = "3.7.0";
-/// The version of the stored data.
+/// The etcd storage version that detcd reports.
 pub const STORAGE: &str = detcd_core::api::STORAGE_VERSION;

@@ -1,4 +1,4 @@
-//! Connections to other members, with TLS where their URLs say so.
+//! Opens connections to peers, with TLS if the peer URL asks for it.
 
 use std::io;
 use std::sync::Arc;
@@ -10,20 +10,20 @@ use crate::config::urls::Url;
 use crate::net::tls::Tls;
 use crate::runtime::host::{Host, Stream};
 
-/// A connection to another member.
+/// An outgoing peer connection, either plain or TLS.
 pub type Dialled = Either<Stream, Box<TlsStream<Stream>>>;
 
-/// Makes them.
+/// Opens outgoing peer connections.
 #[derive(Clone)]
 pub struct Dialer {
-    /// Where sockets come from.
+    /// The host that provides sockets.
     pub host: Host,
-    /// What members show each other.
+    /// The peer TLS settings.
     pub tls: Arc<Tls>,
 }
 
 impl Dialer {
-    /// One that has no certificates.
+    /// Creates a dialer without certificates.
     #[cfg(test)]
     pub fn plain(host: &Host) -> Dialer {
         Dialer { host: host.clone(), tls: Tls::new(host.clone(), Default::default()).expect("no file is read") }
@@ -34,7 +34,7 @@ impl Dialer {
         self.secure(self.host.connect(url).await?, url).await
     }
 
-    /// The same on a connection to there that is open.
+    /// Performs the TLS handshake on an open connection to `url`, if the URL uses TLS.
     pub async fn secure(&self, stream: Stream, url: &Url) -> io::Result<Dialled> {
         Ok(match url.is_tls() {
             true => Either::Right(Box::new(self.tls.connect(stream, url).await?)),

@@ -1,4 +1,4 @@
-//! Accepts connections of other members, and reads their frames.
+//! Accepts connections from peers, checks their handshake, and passes their frames to the node.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -24,7 +24,7 @@ use crate::runtime::inbox::{Inbox, Item};
 
 /// How long a connection may take to say who it is.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
-/// How many connections may be about to say who they are.
+/// The maximum number of connections whose handshake is in progress.
 const HANDSHAKES_MAX: u32 = 256;
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -42,7 +42,7 @@ struct Other {
     units_free: Arc<Semaphore>,
 }
 
-/// Accepts members.
+/// The receiving side of the peer transport.
 pub struct Inbound {
     host: Host,
     published: Arc<Published>,
@@ -55,24 +55,24 @@ pub struct Inbound {
 }
 
 impl Inbound {
-    /// Will hand what the other members send to the node's inbox. What the node shows says who they are, and `outboxes`
-    /// who of them is reached.
+    /// Creates the receiver, which puts incoming frames into `inbox`. `published` supplies the membership, and
+    /// `outboxes` shows which peers this member can reach.
     pub fn new(host: Host, published: Arc<Published>, inbox: Arc<Inbox>, outboxes: Outboxes) -> Arc<Inbound> {
         let (others, newcomers) = (Mutex::default(), watch::Sender::default());
         Arc::new(Inbound { host, published, outboxes, others, newcomers, inbox, rejected: LogRateLimiter::default() })
     }
 
-    /// The members that have introduced themselves, and where they listen, if this one does not know it.
+    /// Subscribes to the peer URLs that peers announced in their handshake and that the membership does not list.
     pub fn newcomers(&self) -> watch::Receiver<BTreeMap<NodeId, Vec<Url>>> {
         self.newcomers.subscribe()
     }
 
-    /// Ends the connections of those who were removed. When they dial again, they learn why.
+    /// Closes the connections from removed members. When they reconnect, the handshake reports their removal.
     pub fn forget_removed(&self, view: &StoreView) {
         self.others.lock().unwrap_or_else(PoisonError::into_inner).retain(|peer, _| !view.has_removed(*peer));
     }
 
-    /// Accepts for as long as the future lives.
+    /// Accepts peer connections on `port` until the future is dropped.
     pub async fn serve(self: Arc<Inbound>, port: Port) {
         let handshakes = PendingHandshakes::new(self.host.clone(), HANDSHAKES_MAX, HELLO_TIME_MAX);
         loop {
@@ -156,7 +156,7 @@ impl Inbound {
         Arc::clone(others.entry(peer).or_insert_with(other))
     }
 
-    /// A member listens there.
+    /// Records the URLs that a peer announced, unless the membership already lists them.
     fn record_peer_urls(&self, view: &StoreView, peer: NodeId, urls: Vec<Url>) {
         let said: Vec<String> = urls.iter().map(Url::to_string).collect();
         let is_known = view.members().any(|member| member.id == peer.0 && member.peer_ur_ls == said);

@@ -1,5 +1,5 @@
-//! What members say of themselves before frames can go both ways: where one listens whom the other does not know yet,
-//! and who belongs to the cluster that somebody wants to join.
+//! The exchanges that can follow the peer handshake: a member announces its URLs to a peer that cannot reach it, or a
+//! joining member fetches the member list.
 
 use std::io;
 use std::time::Duration;
@@ -19,20 +19,20 @@ use crate::runtime::host::{Host, Stream};
 /// How long one member may take to tell who is there.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Says where this member listens.
+/// Sends this member's peer URLs in one frame.
 pub(super) async fn write_urls(stream: &mut (impl AsyncWrite + Unpin), urls: &[Url]) -> io::Result<()> {
     let local = pb::Member { peer_ur_ls: urls.iter().map(Url::to_string).collect(), ..pb::Member::default() };
     write_frame(stream, &local.encode_to_vec()).await
 }
 
-/// Reads where the other member listens. `buffer` holds what was read beyond.
+/// Reads the peer URLs that the remote member announces. Bytes read past that frame stay in `buffer`.
 pub(super) async fn read_urls(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<Vec<Url>> {
     let other: pb::Member = read(stream, buffer).await?;
     let urls: Result<Vec<Url>, _> = other.peer_ur_ls.iter().map(|url| Url::parse(url)).collect();
     urls.map_err(io::Error::other)
 }
 
-/// Tells who belongs to the cluster, as this member knows it.
+/// Sends the member list in `view` to a joining member. Fails if this member has not applied any entry yet.
 pub(super) async fn write_member_list(
     stream: &mut (impl AsyncWrite + Unpin),
     view: &StoreView,
@@ -46,12 +46,12 @@ pub(super) async fn write_member_list(
     write_frame(stream, &list.encode_to_vec()).await
 }
 
-/// Asks the member that listens at `url` who belongs to its cluster.
+/// Fetches the member list from the member at `url`.
 pub async fn introduction(dialer: &Dialer, url: &Url) -> io::Result<pb::MemberListResponse> {
     ask_in_time(&dialer.host, dialer.connect(url)).await
 }
 
-/// The same on a connection to there that is open.
+/// Fetches the member list over `stream`, an open connection to `url` on which no TLS handshake has been made yet.
 pub async fn introduction_on(dialer: &Dialer, url: &Url, stream: Stream) -> io::Result<pb::MemberListResponse> {
     ask_in_time(&dialer.host, dialer.secure(stream, url)).await
 }

@@ -1,5 +1,5 @@
-//! To whom there are links: the members that the node knows, as its list of them changes, and those who have introduced
-//! themselves because this member does not know them yet, or does not reach them where they listened before.
+//! Keeps the set of peer connections in step with the cluster membership. It also connects to peers that announced
+//! their URLs because this member does not know them yet or has outdated URLs for them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::runtime::driver::Published;
 use crate::runtime::host::Task;
 use crate::runtime::inbox::Inbox;
 
-/// The links of one member, both ways. To be used when the node takes part, and its store is published.
+/// All incoming and outgoing peer connections of a member. Use it only after the node has loaded its data.
 #[derive(Clone)]
 pub struct Links {
     dialer: Dialer,
@@ -35,7 +35,7 @@ struct Link {
 }
 
 impl Links {
-    /// The links of a member that listens at these URLs, and whose node fills `outboxes`.
+    /// Creates the links of a member that listens at `listens` and whose node sends through `outboxes`.
     pub fn new(
         dialer: Dialer,
         published: Arc<Published>,
@@ -47,12 +47,12 @@ impl Links {
         Links { dialer, published, inbox, outboxes, inbound, listens }
     }
 
-    /// Accepts the others on one port, for as long as the future lives.
+    /// Accepts peer connections on `port` until the future is dropped.
     pub async fn accept(self, port: Port) {
         Arc::clone(&self.inbound).serve(port).await;
     }
 
-    /// Keeps a connection to each of the others, whoever they are at the time, for as long as the future lives.
+    /// Maintains an outgoing connection to every current peer until the future is dropped.
     pub async fn dial(self) {
         let mut links = HashMap::new();
         let local_urls = watch::Sender::new(self.listens.clone());

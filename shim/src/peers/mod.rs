@@ -1,12 +1,12 @@
-//! The network between members: one connection for each direction, with TLS or without.
+//! The transport between members: one connection in each direction, with or without TLS.
 //!
-//! Each member dials every other one and only sends on the connection that it dialled; what it receives comes on the
-//! connections that it accepted. A connection begins with a handshake that names cluster and both ends; then frames
-//! follow, each a length and so many bytes. What cannot be sent is dropped: Raft sends again.
+//! Each member dials every peer. It sends only on connections that it dialled, and receives only on those that it
+//! accepted. A connection starts with a handshake that names the cluster and both members; length-prefixed frames
+//! follow. Frames that cannot be sent are dropped, and Raft retransmits.
 //!
-//! Members come and go, or listen elsewhere, and one that was away for long may reach none of those that are there now.
-//! So one that is not reached where it is known to listen says where it does, and is answered there; and one that was
-//! removed is told so.
+//! A member that was offline through membership changes may not know any current peer's address. So a dialling member
+//! that the other side cannot reach announces its URLs, and is dialled back there. A removed member learns of its
+//! removal in the handshake.
 
 mod dialer;
 mod inbound;
@@ -35,18 +35,18 @@ use outbound::Outbox;
 use crate::config::urls::Url;
 use crate::observe::metrics::{PeerCounters, PeerMetrics};
 
-/// Who this member is.
+/// The identity that this member presents in the peer handshake.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// This member.
+    /// This member's ID.
     pub local: NodeId,
-    /// Where it listens for others at the time, for those who do not know it yet.
+    /// This member's current peer URLs, announced to peers that do not know them.
     pub urls: watch::Receiver<Vec<Url>>,
 }
 
-/// The queues to the other members: those to whom there are links.
+/// The send queues, one for each peer.
 #[derive(Clone)]
 #[cfg_attr(test, derive(Default))]
 pub struct Outboxes {
@@ -55,7 +55,7 @@ pub struct Outboxes {
 }
 
 impl Outboxes {
-    /// No queues yet. What goes through them, and comes from those members, is counted.
+    /// Creates an empty set of queues that records peer traffic in `counted`.
     pub fn new(counted: PeerMetrics) -> Outboxes {
         Outboxes { queues: Arc::default(), counted }
     }
@@ -65,7 +65,7 @@ impl Outboxes {
         self.counted.of(peer)
     }
 
-    /// The queue to a member; a new one if there was none.
+    /// Returns the queue for `peer`, creating it if needed.
     pub fn to(&self, peer: NodeId) -> Arc<Outbox> {
         let mut queues = self.queues.write().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(queues.entry(peer).or_insert_with(|| Arc::new(Outbox::new(self.counted(peer)))))
@@ -77,7 +77,7 @@ impl Outboxes {
         queues.get(&peer).is_some_and(|outbox| outbox.is_connected())
     }
 
-    /// Only the queues to these members stay.
+    /// Removes the queues and metrics of the peers for which `is_wanted` returns false.
     pub fn keep(&self, is_wanted: impl Fn(&NodeId) -> bool) {
         self.queues.write().unwrap_or_else(PoisonError::into_inner).retain(|peer, _| {
             let stays = is_wanted(peer);
@@ -88,16 +88,16 @@ impl Outboxes {
         });
     }
 
-    /// Writes what was queued. Never blocks.
+    /// Writes the queued frames to the sockets, without blocking.
     pub fn flush(&self) {
         for outbox in self.queues.read().unwrap_or_else(PoisonError::into_inner).values() {
             outbox.flush();
         }
     }
 
-    /// Queues a frame for the next [`Outboxes::flush`]. Never blocks: without a connection, without room, or to a
-    /// member that is not known, it is lost. One that is longer than a frame may be is lost too, and that is told:
-    /// whoever waits for it waits in vain.
+    /// Queues a frame for the next [`Outboxes::flush`], without blocking. The frame is dropped if the peer is unknown
+    /// or disconnected, or if its queue is full. An oversized frame is dropped with an error in the log, because a
+    /// retry cannot succeed.
     pub fn send(&self, to: NodeId, frame: Bytes) {
         if frame.len() > FRAME_BYTES_MAX {
             let limit = FRAME_BYTES_MAX;

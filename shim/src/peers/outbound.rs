@@ -1,4 +1,4 @@
-//! Sends frames to another member: a bounded queue, and a connection that is dialled again when it breaks.
+//! Sends frames to one peer, through a bounded queue and a connection that is redialled when it breaks.
 
 use std::io::{self, Read as _, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,8 +44,8 @@ struct Queue {
     failed: Option<io::Error>,
 }
 
-/// The queue to one member. The node's thread writes it out by itself, since to wake another one costs more than the
-/// call; what the connection does not take at once is left to its task.
+/// The send queue for one peer. The node's thread writes to the socket itself, because waking another thread costs more
+/// than the system call. The connection's task sends whatever the socket does not accept immediately.
 #[derive(Debug)]
 pub struct Outbox {
     counted: PeerCounters,
@@ -62,13 +62,13 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// An empty queue without a connection.
+    /// Creates an empty queue with no connection.
     pub fn new(counted: PeerCounters) -> Outbox {
         Outbox { counted, queue: Mutex::default(), left: Notify::new() }
     }
 
-    /// Adds a frame of a legal length, or drops it: without a connection it would be old when there is one. It goes
-    /// with the next [`Outbox::flush`].
+    /// Queues a frame, which must not exceed the size limit, for the next [`Outbox::flush`]. Drops it if the queue is
+    /// full, or if there is no connection, since it would be stale by the time there is one.
     pub fn push(&self, frame: Bytes) {
         let mut queue = self.lock();
         let full = queue.frames.len() >= FRAMES_MAX || queue.bytes + queue.out.len() + frame.len() > BYTES_MAX;
@@ -81,7 +81,7 @@ impl Outbox {
         queue.frames.push(frame);
     }
 
-    /// Writes what was added, in one call if the connection takes it.
+    /// Writes the queued frames without blocking, in one system call if the socket accepts them all.
     pub fn flush(&self) {
         let mut queue = self.lock();
         // Behind what waits for room there is none either.
@@ -95,23 +95,23 @@ impl Outbox {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Empties the queue; it takes frames from now on only if there is a connection.
+    /// Sets or clears the connection, and discards queued frames. Frames are accepted only while there is a connection.
     pub(super) fn connect(&self, stream: Option<Arc<Stream>>, tls: Option<ClientConnection>) {
         *self.lock() = Queue { connected: stream.is_some(), stream, tls, ..Queue::default() };
     }
 
-    /// Takes frames, and leaves them where they are.
+    /// Makes the queue accept frames without a connection, so that tests can inspect them.
     #[cfg(test)]
     pub(super) fn open(&self) {
         *self.lock() = Queue { connected: true, ..Queue::default() };
     }
 
-    /// Whether there is a connection.
+    /// Returns whether the peer is connected.
     pub(super) fn is_connected(&self) -> bool {
         self.lock().connected
     }
 
-    /// How many frames and bytes wait.
+    /// Returns the number of queued frames and their total bytes.
     #[cfg(test)]
     pub(super) fn waiting(&self) -> (usize, usize) {
         let queue = self.lock();
@@ -174,9 +174,9 @@ impl From<io::Error> for DialError {
     }
 }
 
-/// Keeps a connection to a member for as long as the future lives, and sends what `outbox` holds. The node is told when
-/// the link comes up and when it is lost. One that works stays when `urls` change: the member may go on listening where
-/// it does until it is started anew.
+/// Maintains a connection to `peer` and sends the frames in `outbox`, until the future is dropped or the peer reports
+/// that this member was removed. Notifies the node when the link goes up or down. A working connection is kept when
+/// `urls` changes, because the peer may listen at its old address until it restarts.
 pub async fn dial(
     dialer: Dialer,
     identity: Identity,

@@ -1,5 +1,5 @@
-//! How long other members take to answer, for who watches the network: each is asked on a connection of its own, since
-//! those between members carry frames one way.
+//! Measures the round-trip time to each peer, for the metrics. Each probe uses its own connection, because the regular
+//! peer connections carry frames in one direction only.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use crate::runtime::driver::Published;
 
 /// Between two questions, as etcd has it.
 const EVERY: Duration = Duration::from_secs(4);
-/// Who takes longer is not waited for. The links tell of that by themselves.
+/// The probe timeout. It is not logged, because the regular connections report an unreachable peer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 /// Members of clusters of an earlier version would write each question down as a fault.
 const ANSWERED_SINCE: u64 = 3;
 
-/// Asks a member again and again, for as long as the future lives.
+/// Probes a peer every 4 seconds and records the time in `round_trips`, until the future is dropped.
 pub async fn probe(
     dialer: Dialer,
     published: std::sync::Arc<Published>,

@@ -1,3 +1,5 @@
+//! Tests the peer transport: framing, handshakes, reconnection and queue limits.
+
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};

@@ -1,4 +1,4 @@
-//! Bytes between members: the handshake, and frames with their lengths.
+//! The wire format between members: the handshake and length-prefixed frames.
 
 use std::io;
 
@@ -12,58 +12,58 @@ const HELLO_BYTES: usize = 32;
 const WELCOME_BYTES: usize = 17;
 const LENGTH_BYTES: usize = 4;
 
-/// No frame is longer than this.
+/// The maximum size of a frame in bytes.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// What the dialling member says first.
+/// The handshake request, sent by the dialling member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Its cluster.
+    /// The sender's cluster ID.
     pub cluster: ClusterId,
-    /// Who it is.
+    /// The sender's member ID.
     pub from: NodeId,
-    /// Whom it wants to reach.
+    /// The ID of the member that the sender wants to reach.
     pub to: NodeId,
 }
 
 impl Hello {
-    /// Who wants to join a cluster, and asks who its members are, says nothing else.
+    /// The all-zero handshake with which a joining member requests the member list.
     pub const MEMBER_LIST_REQUEST: Hello = Hello { cluster: ClusterId(0), from: NodeId(0), to: NodeId(0) };
 }
 
-/// What the other one answers.
+/// The handshake response, sent by the accepting member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// Its verdict.
+    /// Whether the connection is accepted.
     pub verdict: HandshakeStatus,
-    /// Its cluster.
+    /// The responder's cluster ID.
     pub cluster: ClusterId,
-    /// Who it is.
+    /// The responder's member ID.
     pub local: NodeId,
 }
 
-/// Whether a connection is taken.
+/// The outcome of a peer handshake. The order of the variants is the wire encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandshakeStatus {
-    /// Frames may follow.
+    /// The connection is accepted, and frames may follow.
     Taken,
-    /// The clusters are different.
+    /// The members belong to different clusters.
     OtherCluster,
-    /// Another member was wanted.
+    /// The dialler wanted to reach a different member.
     OtherMember,
-    /// The dialling member does not belong to the cluster. Members of older versions say so.
+    /// The dialler is not a member of the cluster. Only older versions send this.
     NotAMember,
-    /// The dialling member was removed from the cluster, for good.
+    /// The dialler was permanently removed from the cluster.
     Removed,
-    /// It is not known yet, or not reached where it is known to listen. It is to say where it does, in one frame:
-    /// others may follow then.
+    /// The responder does not know the dialler yet, or cannot reach it. The dialler must send its peer URLs in one
+    /// frame; regular frames may then follow.
     Unknown,
-    /// Who asked for the members gets them, in one frame.
+    /// The member list was requested, and follows in one frame.
     Members,
 }
 
 impl HandshakeStatus {
-    /// The reason for an operator.
+    /// Returns a description of the outcome for the log.
     pub fn reason(self) -> &'static str {
         match self {
             HandshakeStatus::Taken => "taken",
@@ -77,7 +77,7 @@ impl HandshakeStatus {
     }
 }
 
-/// Writes a hello.
+/// Writes the handshake request.
 pub async fn write_hello(stream: &mut (impl AsyncWrite + Unpin), hello: Hello) -> io::Result<()> {
     let mut bytes = BytesMut::with_capacity(HELLO_BYTES);
     bytes.put_slice(MAGIC);
@@ -87,7 +87,7 @@ pub async fn write_hello(stream: &mut (impl AsyncWrite + Unpin), hello: Hello) -
     write(stream, &bytes).await
 }
 
-/// Reads a hello.
+/// Reads the handshake request. Fails if it does not start with this protocol version's magic bytes.
 pub async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
     let mut bytes = [0; HELLO_BYTES];
     stream.read_exact(&mut bytes).await?;
@@ -95,7 +95,7 @@ pub async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hel
     Ok(Hello { cluster: ClusterId(rest.get_u64()), from: NodeId(rest.get_u64()), to: NodeId(rest.get_u64()) })
 }
 
-/// Writes a welcome.
+/// Writes the handshake response.
 pub async fn write_welcome(stream: &mut (impl AsyncWrite + Unpin), welcome: Welcome) -> io::Result<()> {
     let mut bytes = BytesMut::with_capacity(WELCOME_BYTES);
     bytes.put_u8(welcome.verdict as u8);
@@ -104,7 +104,7 @@ pub async fn write_welcome(stream: &mut (impl AsyncWrite + Unpin), welcome: Welc
     write(stream, &bytes).await
 }
 
-/// Reads a welcome.
+/// Reads the handshake response.
 pub async fn read_welcome(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Welcome> {
     let mut bytes = [0; WELCOME_BYTES];
     stream.read_exact(&mut bytes).await?;
@@ -121,12 +121,12 @@ fn after_magic(bytes: &[u8]) -> io::Result<&[u8]> {
     bytes.strip_prefix(MAGIC).ok_or_else(|| io::Error::other("it does not speak detcd's protocol of this version"))
 }
 
-/// What stands before a frame: its length.
+/// Returns the big-endian length prefix for `frame`.
 pub fn prefix(frame: &[u8]) -> [u8; LENGTH_BYTES] {
     u32::try_from(frame.len()).expect("nobody sends a frame beyond FRAME_BYTES_MAX").to_be_bytes()
 }
 
-/// Writes a frame.
+/// Writes a length-prefixed frame and flushes the stream.
 pub async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
     write(stream, &[&prefix(frame), frame].concat()).await
 }
@@ -136,9 +136,10 @@ async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Resu
     stream.flush().await
 }
 
-/// Reads the next frame; `None` if the other end closed the connection between two frames.
+/// Reads the next frame. Returns `None` if the peer closed the connection between frames.
 ///
-/// `buffer` holds what was read beyond. A length is believed only as far as bytes follow it.
+/// Bytes read past the frame stay in `buffer` for the next call. The buffer grows only as data arrives, so a false
+/// length prefix cannot force a large allocation.
 pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
     const READ_BYTES: usize = 64 << 10;
     loop {

@@ -1,4 +1,4 @@
-//! Calls into the node, from the asynchronous side.
+//! Submits client requests from async tasks to the node's thread, executes reads, and limits how many are in flight.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const CHUNKED_RANGES_MAX: usize = 256;
 /// Or so many that have to be sorted, and hold every key.
 const SORTED_RANGES_MAX: usize = 4;
 
-/// The way from the services to the node.
+/// The handle through which the gRPC and HTTP services call the node.
 pub struct Calls {
     host: Host,
     inbox: Arc<Inbox>,
@@ -48,7 +48,7 @@ pub struct Calls {
     pub streams_free: Arc<Semaphore>,
 }
 
-/// A call that the node was handed. If this is dropped before the answer has come, the node is told that nobody waits.
+/// A request that is queued for the node. Dropping it before the response arrives cancels the request.
 struct PendingCall<'a> {
     inbox: &'a Inbox,
     call: Option<CallId>,
@@ -75,7 +75,7 @@ impl Drop for PendingCall<'_> {
 }
 
 impl Calls {
-    /// Calls through `inbox`; at most `calls_max` wait at once, each for at most `timeout`.
+    /// Creates the handle. At most `calls_max` requests may be pending, each with a deadline of `timeout`.
     pub fn new(host: Host, inbox: Arc<Inbox>, published: Arc<Published>, timeout: Duration, calls_max: usize) -> Calls {
         Calls {
             host,
@@ -92,10 +92,10 @@ impl Calls {
         }
     }
 
-    /// Asks the node at once; the future waits for its answer. Dropping it cancels the call: so who waits no longer
-    /// than its client ends it.
+    /// Queues a request for the node immediately, and returns a future for the response. Dropping the future cancels
+    /// the request.
     ///
-    /// It is no `async fn`, which would keep room for the request, as would each one that it is called from.
+    /// This is not an `async fn`, because then its future, and that of each caller, would have to store the request.
     pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
         let pending = self.submit(caller, request);
         async move {
@@ -112,8 +112,8 @@ impl Calls {
         }
     }
 
-    /// Asks the node for a range, which is answered in chunks of about so many bytes; and the slot that it takes among
-    /// such ranges as long as there are more.
+    /// Starts a range request that is answered in chunks of about `chunk_bytes`. Also returns a permit that limits
+    /// concurrent range streams; hold it until the last chunk is sent.
     pub async fn range_in_chunks(
         &self,
         caller: Caller,
@@ -133,8 +133,8 @@ impl Calls {
         }
     }
 
-    /// Runs what may take long apart from the tasks. It runs to its end, even if nobody waits for it any more; so long
-    /// `slot` is kept.
+    /// Runs slow `work` on a blocking thread, under the limit on concurrent long reads. Once started, the work finishes
+    /// even if the future is dropped, and `slot` is held until then.
     pub async fn spawn_blocking<T: Send + 'static, P: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -158,53 +158,53 @@ impl Calls {
         Ok(PendingCall { inbox: &self.inbox, call: Some(call), answered })
     }
 
-    /// How long the contract waits.
+    /// Returns the request timeout (contract, section 1).
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// A number for a new watch stream.
+    /// Allocates an ID for a new watch stream.
     pub fn new_stream(&self) -> StreamId {
         StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// How many calls wait for the node.
+    /// Returns the number of pending requests.
     pub fn waiting(&self) -> usize {
         self.calls_max.saturating_sub(self.calls_free.available_permits())
     }
 
-    /// How many watch streams are open.
+    /// Returns the number of open watch streams.
     pub fn streams_open(&self) -> usize {
         STREAMS_MAX.saturating_sub(self.streams_free.available_permits())
     }
 
-    /// Hands an item to the node.
+    /// Adds an item to the node's input queue.
     pub fn enqueue(&self, item: impl Into<Item>) {
         self.inbox.enqueue(item.into());
     }
 
-    /// How the node stands.
+    /// Returns the node's current status.
     pub fn status(&self) -> NodeStatus {
         *self.published.status().borrow()
     }
 
-    /// What the node shows to others on its host.
+    /// Returns the node's published state.
     pub fn published(&self) -> &Published {
         &self.published
     }
 
-    /// Whether this member is a learner.
+    /// Returns whether this member is a learner.
     pub fn is_learner(&self) -> bool {
         let own = self.status().member;
         self.view().members().any(|member| member.id == own.0 && member.is_learner)
     }
 
-    /// The store as this member has applied it.
+    /// Returns an immutable view of the store at this member's applied index.
     pub fn view(&self) -> StoreView {
         self.published.view()
     }
 
-    /// Waits until the node serves whoever reads; for ever, if it does not come so far.
+    /// Waits until the node has caught up enough after its start to serve reads. Never returns if it exits first.
     pub async fn caught_up(&self) {
         let mut status = self.published.status();
         if status.wait_for(|status| status.readiness >= Readiness::CaughtUp).await.is_err() {
@@ -212,13 +212,13 @@ impl Calls {
         }
     }
 
-    /// Waits until the node will do nothing more.
+    /// Waits until the node has halted or exited.
     pub async fn gone(&self) {
         // Without a word it is gone, too.
         let _ = self.published.status().wait_for(|status| status.phase == Phase::Halted).await;
     }
 
-    /// Where tasks and time come from.
+    /// Returns the host, which provides the clock and spawns tasks.
     pub fn host(&self) -> &Host {
         &self.host
     }

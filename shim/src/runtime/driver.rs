@@ -1,9 +1,9 @@
-//! The loop around a node: takes inputs, steps, publishes the view, hands out effects. Nothing else.
+//! The node's event loop: takes inputs, steps the node, publishes its view and dispatches its effects.
 //!
-//! It is the same for every host. What a host has to give is its [`IoBackend`]: a clock, a queue of inputs, and places for
-//! the effects. The member that is deployed has a thread that blocks (`real_body`); a simulated runtime has tasks.
-//! Both laws of effects and views are kept here, so no body can break them: the view is out before the first effect of
-//! its step, and effects are handed over in their order, each at once.
+//! The loop is the same in every environment; an [`IoBackend`] supplies the clock, the inputs and the I/O. A real
+//! member uses a blocking thread (`real_backend`), and a simulated runtime uses tasks. The loop upholds two invariants,
+//! so that no backend can break them: a step's view is published before its first effect, and effects are dispatched
+//! immediately and in order.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -27,54 +27,55 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How many items are stepped before the clock is asked whether the node wanted to be woken.
 const ITEMS_BETWEEN_WAKEUPS: usize = 32;
 
-/// What a host gives to the loop: the only place from which it takes time and inputs, and to which effects go.
+/// The environment of the event loop: its only source of time and inputs, and the destination of its I/O.
 ///
-/// Answers to calls and responses to watch streams are not here: they go to where each [`Item`] said.
+/// Responses to requests and watch streams bypass the backend. They go to the channel given in each [`Item`].
 pub trait IoBackend {
-    /// The time on the member's monotonic clock.
+    /// Returns the time on the member's monotonic clock.
     fn now(&self) -> Instant;
 
-    /// Moves everything that has come to `into`, which is empty, in the order in which it came; waits at most
-    /// `timeout` for the first. A body with a thread of its own may block it instead of being pending.
+    /// Moves all queued items to the empty vector `into`, in arrival order, waiting at most `timeout` for the first. A
+    /// backend with a dedicated thread may block instead of returning `Pending`.
     fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) -> impl Future<Output = ()>;
 
-    /// Sends a frame to another member, or loses it. Never waits.
+    /// Sends a frame to a peer without blocking. The frame may be lost.
     fn send(&mut self, to: NodeId, frame: Bytes);
 
-    /// Begins a disk action; its result comes back as [`Input::DiskDone`]. Never waits. Actions are issued in the order
-    /// of the calls, and [`DiskAction`] says what that order means.
+    /// Starts a disk action without blocking. Its result must come back as [`Input::DiskDone`]. Actions are issued in
+    /// call order, and [`DiskAction`] defines what that order guarantees.
     fn issue(&mut self, op: DiskOp, action: DiskAction);
 
-    /// Has a hash taken where nobody waits for it; what that gives comes back as an input.
+    /// Computes a hash of the store in the background. The result must come back as an input.
     fn hash(&mut self, work: HashWork);
 
-    /// Drops something large where nobody waits for it.
+    /// Drops a large value in the background, so that freeing it does not stall the node.
     fn discard(&mut self, garbage: Garbage);
 
-    /// Tells an observer what a step did and what it is about to show, before its effects are performed. The first call
-    /// is that of the opening.
+    /// Observes each step's notes, status and view, before the view is published and the effects are dispatched. The
+    /// first call reports the opening of the node.
     fn stepped(&mut self, notes: &[Note], status: &NodeStatus, view: &StoreView) {
         let _ = (notes, status, view);
     }
 
-    /// The node's life is over: what waits to be taken, and what still comes, is dropped.
+    /// Closes the input queue after the node has exited. Queued and future items are dropped.
     fn close(&mut self);
 }
 
+/// The former name of [`IoBackend`].
 pub use self::IoBackend as Body;
 
-/// How a node's life ended.
+/// The reason why a node exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It stopped cleanly, as it was asked to.
+    /// The node stopped cleanly on request.
     Stopped,
-    /// It must not go on.
+    /// The node halted itself because it cannot safely continue.
     Halted(HaltReason),
-    /// An assertion failed: a fault of ours. The words went to stderr.
+    /// The node's thread panicked, which is a bug in detcd. The panic message went to stderr.
     Panicked,
 }
 
-/// What the node shows to others on its host.
+/// The node's latest store view and status, readable from any thread.
 #[derive(Debug)]
 pub struct Published {
     view: Mutex<StoreView>,
@@ -83,7 +84,7 @@ pub struct Published {
     watchers: AtomicUsize,
 }
 
-/// What each call reads and few steps write: it shares no line of a processor's cache with what most steps write.
+/// Keeps a value that is read often and written rarely on its own cache line, to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 struct CachePadded<T>(T);
@@ -99,23 +100,23 @@ impl Published {
         }
     }
 
-    /// The store as of the last step.
+    /// Returns an immutable view of the store as of the last step.
     pub fn view(&self) -> StoreView {
         self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether users are checked there. Each call asks that, and need not wait for the view.
+    /// Returns whether auth is enabled. Every request checks this, so it does not take the view's lock.
     pub(crate) fn auth_enabled(&self) -> bool {
         self.auth_enabled.0.load(Ordering::Relaxed)
     }
 
-    /// How many watchers the node serves.
+    /// Returns the number of watchers on this node.
     pub(crate) fn watchers(&self) -> usize {
         self.watchers.load(Ordering::Relaxed)
     }
 
-    /// Follows the node's status. It is always the newest; a change is told when more than its indexes
-    /// and its state change.
+    /// Subscribes to the node's status. The receiver always holds the latest value, but is not woken when only the log
+    /// indexes, the state digest or the disk-full flag change.
     pub fn status(&self) -> watch::Receiver<NodeStatus> {
         self.status.subscribe()
     }
@@ -140,7 +141,7 @@ impl Published {
     }
 }
 
-/// A node and the body that its effects go to.
+/// The event loop that runs a node on an I/O backend.
 pub struct Driver<B> {
     node: Node,
     backend: B,
@@ -157,13 +158,13 @@ pub struct Driver<B> {
 }
 
 impl<B: IoBackend> Driver<B> {
-    /// Opens the node on what its data directory holds. What it asks for first is handed out by [`Driver::run`].
+    /// Opens the node on the files in `listing`. Its first effects are dispatched by [`Driver::run`].
     pub fn open(config: NodeConfig, listing: Listing, backend: B) -> Driver<B> {
         Driver::open_recorded(config, listing, backend, None)
     }
 
-    /// The same, and each step is written down if there is a recorder. The body's clock stood at 0 so many nanoseconds
-    /// after 1970.
+    /// Opens the node like [`Driver::open`], with an optional flight recorder that records every step. The `u64` is the
+    /// Unix time in nanoseconds at which the backend's clock read 0.
     pub fn open_recorded(
         mut config: NodeConfig,
         listing: Listing,
@@ -200,15 +201,15 @@ impl<B: IoBackend> Driver<B> {
         }
     }
 
-    /// What the node shows to others on its host.
+    /// Returns a handle to the node's published view and status.
     pub fn published(&self) -> Arc<Published> {
         Arc::clone(&self.published)
     }
 
-    /// Runs the node until it stops or halts, and says how it ended. Whoever still waits for an answer has then learnt
-    /// that none will come.
+    /// Runs the node until it stops or halts, and returns the reason. All pending requests and watch streams are closed
+    /// by then.
     ///
-    /// A node that has stopped leaves no disk action behind; one that has halted may.
+    /// After a clean stop no disk action is in flight. After a halt some may be.
     pub async fn run(&mut self) -> End {
         self.perform();
         let mut items = Vec::new();
@@ -233,7 +234,7 @@ impl<B: IoBackend> Driver<B> {
         end
     }
 
-    /// What is left after a run: the body, and the node, whose destruction may take time.
+    /// Returns the backend and the node, so that the caller decides when to drop them. Dropping a node can be slow.
     pub fn into_parts(self) -> (B, Node) {
         (self.backend, self.node)
     }

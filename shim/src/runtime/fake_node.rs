@@ -1,4 +1,4 @@
-//! For tests: the asynchronous side with a node that the test plays, through the inbox.
+//! A fake node for unit tests of the services. The test reads the input queue and answers in the node's place.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::runtime::driver::Published;
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Inbox, Item};
 
-/// Calls without a node behind them.
+/// A [`Calls`] handle with no real node behind it.
 pub struct FakeNode {
     inbox: Arc<Inbox>,
     published: Arc<Published>,
-    /// What the services use.
+    /// The handle to give to the services under test.
     pub calls: Arc<Calls>,
 }
 
@@ -41,7 +41,7 @@ fn status(leader: u64) -> NodeStatus {
 }
 
 impl FakeNode {
-    /// A member that knows a leader and lets `calls_max` calls wait.
+    /// Creates a fake member that knows a leader and allows `calls_max` pending requests.
     pub fn new(calls_max: usize) -> FakeNode {
         let inbox = Arc::new(Inbox::default());
         let published = Arc::new(Published::new(StoreView::default(), status(1)));
@@ -50,24 +50,24 @@ impl FakeNode {
         FakeNode { inbox, published, calls: Arc::new(calls) }
     }
 
-    /// What the node shows.
+    /// Returns the fake node's published state.
     pub fn published(&self) -> &Published {
         &self.published
     }
 
-    /// What came for the node.
+    /// Removes and returns all items queued for the node.
     pub fn take(&self) -> Vec<Item> {
         let mut items = Vec::new();
         self.inbox.take(Duration::ZERO, &mut items);
         items
     }
 
-    /// Fills the member's disk.
+    /// Reports the member's disk as full.
     pub fn fill_disk(&self) {
         self.published.publish_status(NodeStatus { is_disk_full: true, ..status(1) });
     }
 
-    /// Changes the leader; 0 for nobody.
+    /// Sets the leader's ID. 0 means no leader.
     pub fn lead(&self, leader: u64) {
         self.published.publish_status(status(leader));
     }

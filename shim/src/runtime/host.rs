@@ -1,7 +1,7 @@
-//! The one place where clock, entropy, sockets, tasks and threads come from.
+//! Wraps the operating system and tokio: clock, entropy, sockets, tasks and threads.
 //!
-//! Everything asynchronous in this crate goes through here, and files are `disk`'s alone. The loop around the node
-//! knows neither: it has a `Body`, so that it runs on a simulated runtime as well.
+//! The async code of this crate gets these through [`Host`], and leaves the node's files to `disk`. The node's event
+//! loop uses neither: it depends only on an `IoBackend`, so it also runs on a simulated runtime.
 
 use std::future::Future;
 use std::io;
@@ -15,7 +15,7 @@ use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
-/// Sockets.
+/// The socket types that [`Host`] returns.
 pub use crate::net::socket::{Listener, Stream};
 
 use crate::config::urls::Url;
@@ -28,18 +28,18 @@ const WAITING_MAX: u32 = 1024;
 /// How long data may stay unacknowledged by the other end before a connection counts as broken.
 const UNACKNOWLEDGED_MS_MAX: u32 = 5_000;
 
-/// Clock, entropy, sockets, tasks and threads of one member. Cheap to clone.
+/// A member's access to the clock, entropy, sockets, tasks and threads. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Host {
     start: std::time::Instant,
 }
 
-/// A task that ends when this is dropped.
+/// A spawned task that is aborted when this handle is dropped.
 #[derive(Debug)]
 pub struct Task(tokio::task::JoinHandle<()>);
 
 impl Task {
-    /// Ends the task, and waits until it holds nothing any more, no port for example.
+    /// Aborts the task and waits until it has released its resources, such as a listening port.
     pub async fn end(mut self) {
         self.0.abort();
         // It was cut off, or had ended by itself; both are what is wanted.
@@ -54,27 +54,27 @@ impl Drop for Task {
 }
 
 impl Host {
-    /// A host whose clock starts now.
+    /// Creates a host whose monotonic clock starts at 0 now.
     pub fn start() -> Host {
         Host { start: std::time::Instant::now() }
     }
 
-    /// The time on this host's monotonic clock.
+    /// Returns the time on this host's monotonic clock.
     pub fn now(&self) -> Instant {
         Instant::from_nanos(detcd_core::time::nanos(self.start.elapsed()))
     }
 
-    /// The nanoseconds since 1970 by this host's calendar, which may jump.
+    /// Returns the wall-clock time in nanoseconds since the Unix epoch. It may jump.
     pub fn calendar_nanos(&self) -> u128 {
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_nanos())
     }
 
-    /// A number that nobody can foresee, from the operating system.
+    /// Returns a cryptographically random number from the operating system.
     pub fn seed(&self) -> io::Result<u64> {
         self.entropy().map(u64::from_ne_bytes)
     }
 
-    /// Up to 256 such bytes.
+    /// Returns `N` cryptographically random bytes. `N` must be at most 256.
     pub fn entropy<const N: usize>(&self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         let length = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
@@ -84,41 +84,40 @@ impl Host {
         Ok(bytes)
     }
 
-    /// Waits.
+    /// Suspends the current task for `duration`.
     pub async fn sleep(&self, duration: Duration) {
         tokio::time::sleep(duration).await;
     }
 
-    /// Runs a future for at most `limit`; `None` if it was not done by then.
+    /// Runs a future with a timeout of `limit`. Returns `None` if it times out.
     pub async fn within<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
         tokio::time::timeout(limit, future).await.ok()
     }
 
-    /// The addresses of a host, as far as they are known.
+    /// Resolves a host name to its IP addresses. Returns an empty list if the lookup fails.
     pub async fn addresses(&self, name: &str) -> Vec<IpAddr> {
         tokio::net::lookup_host((name, 0)).await.map_or(Vec::new(), |found| found.map(|one| one.ip()).collect())
     }
 
-    /// The name of an address, if it has one.
+    /// Returns the host name of an IP address, by reverse DNS lookup.
     pub async fn name(&self, address: IpAddr) -> Option<String> {
         self.spawn_blocking(move || dns_lookup::lookup_addr(&address).ok()).await
     }
 
-    /// Runs a future beside the others, for as long as the task is kept.
+    /// Spawns a task that runs until it finishes or the returned handle is dropped.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> Task {
         Task(tokio::spawn(future))
     }
 
-    /// Runs a future beside the others until it ends by itself.
+    /// Spawns a task that runs until it finishes.
     pub fn spawn_detached(&self, future: impl Future<Output = ()> + Send + 'static) {
         drop(tokio::spawn(future));
     }
 
-    /// Runs a function that takes long beside the tasks, on one of the runtime's threads for that.
+    /// Runs a blocking or CPU-heavy function on the runtime's blocking thread pool, and returns its result.
     ///
     /// # Panics
-    ///
-    /// If the function does.
+    /// Panics if the function panics.
     pub async fn spawn_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match tokio::task::spawn_blocking(work).await {
             Ok(value) => value,
@@ -126,12 +125,12 @@ impl Host {
         }
     }
 
-    /// Lets the thread that calls it wait; not for tasks.
+    /// Blocks the calling thread for `duration`. Do not call it from an async task.
     pub fn pause_thread(&self, duration: Duration) {
         std::thread::sleep(duration);
     }
 
-    /// Runs a function on a thread of its own.
+    /// Spawns a named OS thread.
     pub fn thread<T: Send + 'static>(
         &self,
         name: &str,
@@ -140,8 +139,8 @@ impl Host {
         std::thread::Builder::new().name(name.into()).spawn(work)
     }
 
-    /// Listens on a URL. A name is resolved to one address, IPv4 if there is one, and every address of one family means
-    /// those of the other, too, as in Go.
+    /// Binds a listener for a URL. A host name is resolved to one address, preferably IPv4. As in Go, a wildcard
+    /// address listens on both IPv4 and IPv6.
     pub async fn listen(&self, url: &Url) -> io::Result<Listener> {
         if let Some(path) = url.socket() {
             return self.listen_on_socket(path).map(Listener::Socket);
@@ -170,12 +169,13 @@ impl Host {
         UnixListener::bind(path)
     }
 
-    /// How many files this process may have open, sockets among them.
+    /// Returns the process's limit on open file descriptors.
     pub fn files_max(&self) -> usize {
         getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files.try_into().unwrap_or(usize::MAX))
     }
 
-    /// Waits for a connection, with TCP_NODELAY set. One whose other end has vanished breaks some minutes later.
+    /// Accepts a connection and returns it with the remote address, if it is TCP. Sets `TCP_NODELAY` and TCP keepalive,
+    /// so a connection to a vanished peer breaks after a few minutes.
     pub async fn accept(&self, listener: &Listener) -> io::Result<(Stream, Option<SocketAddr>)> {
         let (stream, from) = match listener {
             Listener::Network(listener) => listener.accept().await?,
@@ -189,7 +189,7 @@ impl Host {
         Ok((Stream::Left(stream), Some(SocketAddr::new(from.ip().to_canonical(), from.port()))))
     }
 
-    /// Connects to a URL, with TCP_NODELAY set, and with a limit to how long the other end may stay silent.
+    /// Connects to a URL. Sets `TCP_NODELAY` and a `TCP_USER_TIMEOUT` of 5 seconds.
     pub async fn connect(&self, url: &Url) -> io::Result<Stream> {
         if let Some(path) = url.socket() {
             return UnixStream::connect(path).await.map(Stream::Right);

@@ -1,8 +1,9 @@
-//! The queue in front of the node: many write, one thread takes all at once.
+//! The node's input queue. It has many producers, and one consumer thread that takes all items at once.
 //!
-//! It has no limit of its own: every item that others can cause carries a permit of their budget (calls in flight, open
-//! streams, requests of a stream, bytes of a peer), which is not free again before the node has taken the item, whoever
-//! has gone away meanwhile; and the node bounds its disk actions.
+//! The queue itself is unbounded. Each item that a client or peer can cause carries a semaphore permit from the
+//! matching budget: requests in flight, open streams, requests per stream, or bytes per peer. The permit is not
+//! released before the node has taken the item, even if its sender has disconnected. The node limits its own disk
+//! actions.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,24 +16,24 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{StoreView, api::Request};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-/// What a call gets.
+/// The node's answer to a request.
 #[derive(Debug)]
 pub enum Answer {
-    /// The answer itself.
+    /// The final response or error.
     Reply(Result<Response, Status>),
-    /// A read to be executed where the answer is awaited.
+    /// A read that the waiting task must execute itself, off the node's thread.
     Read {
-        /// What to read.
+        /// The read request.
         request: ReadRequest,
-        /// Where.
+        /// The store view to read from.
         view: StoreView,
-        /// What the response's header says beside the revision.
+        /// The response header, except for the revision.
         header: ResponseHeader,
     },
 }
 
-/// Where the answer of a call goes. The call's place among those in flight goes with it: it is free again when the
-/// answer has been taken, or when nobody waits for one and the node knows.
+/// The reply channel of a pending request. It holds the request's in-flight permit, which is released when the answer
+/// has been received, or when the node has processed the request's cancellation.
 #[derive(Debug)]
 pub struct Waiting {
     answer: oneshot::Sender<(Answer, OwnedSemaphorePermit)>,
@@ -40,55 +41,55 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// A call that has got this place, and the other end of it.
+    /// Creates the reply channel for a request that holds `permit`, and returns both ends.
     pub fn new(permit: OwnedSemaphorePermit) -> (Waiting, oneshot::Receiver<(Answer, OwnedSemaphorePermit)>) {
         let (answer, answered) = oneshot::channel();
         (Waiting { answer, permit }, answered)
     }
 
-    /// Answers. A client that went away does not want its answer any more.
+    /// Sends the answer. It is dropped if the client has gone away.
     pub fn answer(self, answer: Answer) {
         let _ = self.answer.send((answer, self.permit));
     }
 }
 
-/// What a watch stream gets.
+/// A message from the node to a watch stream.
 #[derive(Debug)]
 pub enum Pushed {
-    /// Responses, in order.
+    /// Watch responses, in order.
     Batch(Vec<WatchMessage>),
-    /// Nothing more, for this reason.
+    /// The stream has ended with this status.
     End(Status),
 }
 
-/// One thing for the node's thread.
+/// An entry in the node's input queue.
 #[derive(Debug)]
 pub enum Item {
-    /// An input as it is.
+    /// An input that needs no reply channel.
     Input {
         /// The input.
         input: Input,
-        /// Given back when the node has taken the input.
+        /// The budget permit, released once the node has processed the input.
         permit: Option<OwnedSemaphorePermit>,
     },
-    /// A call, and where its answer goes.
+    /// A client request and its reply channel.
     Call {
-        /// Names the call.
+        /// The request's unique ID.
         call: CallId,
-        /// Who asks.
+        /// The identity of the client.
         caller: Caller,
-        /// When the client stops waiting.
+        /// The time at which the request times out.
         deadline: detcd_core::Instant,
-        /// What is asked.
+        /// The request.
         request: Request,
-        /// Where the answer goes.
+        /// The reply channel.
         waiting: Waiting,
     },
-    /// A new watch stream, and where its responses go; bounded by the credit that is given.
+    /// A new watch stream and its response channel, which the stream's flow-control credit bounds.
     Open {
-        /// Names the stream.
+        /// The stream's unique ID.
         stream: StreamId,
-        /// Where its responses go.
+        /// The response channel.
         pushes: mpsc::UnboundedSender<Pushed>,
     },
 }
@@ -107,7 +108,7 @@ struct State {
     closed: bool,
 }
 
-/// The queue.
+/// The node's input queue, with many producers and one consumer.
 #[derive(Debug, Default)]
 pub struct Inbox {
     state: Mutex<State>,
@@ -115,7 +116,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Adds an item. After [`Inbox::close`] it is dropped, and whoever waits for its answer learns so.
+    /// Appends an item. After [`Inbox::close`] the item is dropped, which closes its reply channel.
     pub fn enqueue(&self, item: Item) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.closed {
@@ -131,7 +132,7 @@ impl Inbox {
         }
     }
 
-    /// Moves all items to `into`, which must be empty; waits at most `timeout` for the first.
+    /// Moves all items to `into`, which must be empty. Blocks for at most `timeout` if there are none.
     pub fn take(&self, timeout: Duration, into: &mut Vec<Item>) {
         assert!(into.is_empty(), "items of the last round were not all taken");
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -144,7 +145,7 @@ impl Inbox {
         std::mem::swap(&mut state.items, into);
     }
 
-    /// Drops everything in the queue and everything that will come.
+    /// Closes the queue, dropping all queued and future items.
     pub fn close(&self) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.closed = true;

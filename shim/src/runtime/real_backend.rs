@@ -1,4 +1,4 @@
-//! The body of a member that is deployed: a thread that blocks, lanes for the disk, connections to the others.
+//! The I/O backend of a real member: a blocking node thread, disk worker threads and peer connections.
 
 use std::pin::pin;
 use std::sync::{Arc, mpsc};
@@ -24,23 +24,23 @@ const DISK_TIME_MAX: Duration = Duration::from_secs(5);
 /// What so many steps have sent goes out together at the most, so that no heartbeat waits for long.
 const STEPS_TOGETHER_MAX: u32 = 32;
 
-/// What the thread of a node works with.
+/// The [`IoBackend`] that connects the node's thread to real disks and sockets.
 pub struct RealBackend {
-    /// Clock and threads.
+    /// The clock.
     pub host: Host,
-    /// Where inputs come from.
+    /// The node's input queue.
     pub inbox: Arc<Inbox>,
-    /// Where disk actions go.
+    /// The disk workers.
     pub disk: Disk,
-    /// Where messages go.
+    /// The send queues to the peers.
     pub peers: Outboxes,
-    /// How many steps were made since the first message that was not written yet; `None` without one.
+    /// The number of steps since the oldest unflushed peer message, or `None` if everything is flushed.
     pub unsent: Option<u32>,
-    /// Where hashes are taken.
+    /// The channel to the thread that computes hashes.
     pub hashes: mpsc::Sender<HashWork>,
-    /// Where large things are dropped.
+    /// The channel to the thread that drops large values.
     pub garbage: mpsc::Sender<Garbage>,
-    /// Log lines about compactions.
+    /// Rate-limits the log lines about compactions.
     pub compactions: LogRateLimiter,
 }
 
@@ -65,7 +65,7 @@ impl IoBackend for RealBackend {
     }
 
     fn hash(&mut self, work: HashWork) {
-        // Its thread lives as long as this body.
+        // Its thread lives as long as this backend.
         let _ = self.hashes.send(work);
     }
 
@@ -124,10 +124,10 @@ impl RealBackend {
     }
 }
 
-/// Runs a node on this thread until it stops or halts, and tells `end`.
+/// Runs the node on the current thread until it stops or halts, and sends the reason to `end`.
 ///
-/// A node that has stopped leaves no disk action behind. One that has halted says so first: it may have halted for
-/// a disk that never answers.
+/// A clean stop is reported after all disk actions have finished. A halt is reported before waiting for the disk,
+/// because a hung disk may be its cause.
 pub fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End>>) {
     let how = at_once(driver.run());
     let (backend, _node) = driver.into_parts();
@@ -144,7 +144,7 @@ pub fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End>>) {
 fn at_once<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
-        Poll::Pending => unreachable!("the loop waits for its body alone, and this body blocks"),
+        Poll::Pending => unreachable!("the loop only awaits its backend, and this backend blocks"),
     }
 }
 

@@ -1,22 +1,22 @@
-//! `--record`: the flight recorder of a real member.
+//! Sets up the flight recorder (`--record`), which records a real member's inputs for `detcd-replay`.
 
 use std::path::PathBuf;
 
 use detcd_recording::{PublicKey, Recorder, Settings};
 
-/// What the flags say of it.
+/// The flight recorder's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordConfig {
-    /// Where the recording goes.
+    /// The directory for the recording.
     pub folder: PathBuf,
-    /// How much it may take.
+    /// The maximum size of the recording in bytes.
     pub bytes_max: u64,
-    /// The file with the key to which it is encrypted.
+    /// The public key file with which to encrypt the recording.
     pub key: Option<PathBuf>,
 }
 
 impl RecordConfig {
-    /// Begins to record; or says in one line why not.
+    /// Starts the recorder, or returns a one-line error.
     pub(crate) fn begin(&self) -> Result<Recorder, String> {
         let key = self.key.as_deref().map(PublicKey::read).transpose();
         let settings = Settings {

@@ -1,7 +1,7 @@
-//! Whether clients that ask for a member with a leader find one here (contract, section 1).
+//! Tracks whether this member has a leader, for clients that send etcd's require-leader metadata (contract, section 1).
 //!
-//! Nobody leads for a moment when a leader dies, and when a member has just been started. Clients wait for that long;
-//! etcd's client library ends a watch for good that is refused for want of a leader.
+//! There is briefly no leader during an election and after a restart. Requests wait through such gaps instead of
+//! failing, because etcd's client library permanently cancels a watch that is rejected with "no leader".
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::runtime::driver::Published;
 use crate::runtime::host::Host;
 
-/// Follows who leads, as far as this member knows; cheap to clone.
+/// Tracks whether this member knows a leader. Cheap to clone.
 #[derive(Clone)]
 pub struct Leadership {
     status: watch::Receiver<NodeStatus>,
@@ -21,7 +21,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Takes it for lost when nobody has led for `timeout`, without a break, or the node is gone.
+    /// Starts tracking. The leader is considered lost after `timeout` without one, or when the node has exited.
     pub fn follow(host: &Host, published: &Published, timeout: Duration) -> Leadership {
         let (lost, is_lost) = watch::channel(false);
         let status = published.status();
@@ -29,7 +29,7 @@ impl Leadership {
         Leadership { status, is_lost }
     }
 
-    /// Waits until somebody leads; false if nobody has for too long.
+    /// Waits until a leader is known and returns true, or until the leader is considered lost and returns false.
     pub async fn is_there(&self) -> bool {
         let mut status = self.status.clone();
         tokio::select! {
@@ -39,7 +39,7 @@ impl Leadership {
         }
     }
 
-    /// Waits until nobody has led for too long.
+    /// Waits until the leader is considered lost.
     pub async fn lost(&self) {
         // Without a word there is no node any more.
         let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;

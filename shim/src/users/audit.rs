@@ -1,4 +1,5 @@
-//! Lines for an audit: who asked from where for what. Names and keys stand there; passwords, tokens and values never.
+//! The audit log: records which user requested what, and from which address. It contains user names and keys, but never
+//! passwords, tokens or values.
 
 use std::net::SocketAddr;
 
@@ -12,15 +13,15 @@ use crate::net::socket::origin;
 const SHOWN_BYTES_MAX: usize = 128;
 const PARTS_MAX: usize = 8;
 
-/// What a line is about.
+/// One request to be written to the audit log.
 pub struct AuditEvent<'a> {
-    /// Who asked; a token that is nobody's, or no caller at all, has no name.
+    /// The caller. An invalid token or an anonymous caller is logged without a user name.
     pub caller: &'a Caller,
-    /// From where.
+    /// The client's address.
     pub from: Option<SocketAddr>,
-    /// The name of the call.
+    /// The name of the RPC.
     pub call: &'a str,
-    /// Its keys, user, role or member.
+    /// The keys, user, role or member that the request concerns.
     pub what: &'a str,
 }
 
@@ -32,13 +33,14 @@ impl AuditEvent<'_> {
         }
     }
 
-    /// The caller was not let in.
+    /// Logs that the request was denied.
     pub fn refused(&self, why: Status) {
         let (user, from, AuditEvent { call, what, .. }) = (self.user(), origin(self.from), self);
         tracing::warn!(user, from, call, what, error = why.message(), "audit: refused");
     }
 
-    /// A change has ended so; without an outcome its client went away before.
+    /// Logs the outcome of a change to users, roles or members. `None` means that the client disconnected before the
+    /// outcome was known.
     pub fn changed(&self, outcome: Option<Result<(), Status>>) {
         let (user, from, AuditEvent { call, what, .. }) = (self.user(), origin(self.from), self);
         match outcome {
@@ -51,7 +53,7 @@ impl AuditEvent<'_> {
     }
 }
 
-/// Somebody has not logged in.
+/// Logs a failed login.
 pub fn login_failed(name: &str, from: Option<SocketAddr>, why: Status) {
     tracing::warn!(
         user = short(name),
@@ -62,12 +64,12 @@ pub fn login_failed(name: &str, from: Option<SocketAddr>, why: Status) {
     );
 }
 
-/// As much of a name as is shown.
+/// Truncates a name to the length allowed in the audit log.
 pub fn short(name: &str) -> &str {
     &name[..name.floor_char_boundary(SHOWN_BYTES_MAX)]
 }
 
-/// What a request changes of users, roles or members, if it is of that kind.
+/// Describes the target of a request that changes auth settings or membership. Returns `None` for other requests.
 pub fn change(request: &Request) -> Option<String> {
     Some(match request {
         Request::AuthEnable(_) | Request::AuthDisable(_) => String::new(),
@@ -96,7 +98,7 @@ pub fn change(request: &Request) -> Option<String> {
     })
 }
 
-/// What any request is about.
+/// Describes the target of any request, such as its keys, lease, user or role.
 pub fn subject(request: &Request) -> String {
     match request {
         Request::Range(request) => keys(&request.key, &request.range_end),
@@ -126,7 +128,7 @@ fn parts(txn: &TxnRequest) -> Box<dyn Iterator<Item = String> + '_> {
     Box::new(txn.compare.iter().map(|compare| keys(&compare.key, &compare.range_end)).chain(operations))
 }
 
-/// A key or a range, in words.
+/// Formats a key or key range for the audit log.
 pub fn keys(key: &[u8], range_end: &[u8]) -> String {
     let [first, end] = [key, range_end].map(|key| key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii());
     match range_end {

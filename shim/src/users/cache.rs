@@ -1,4 +1,4 @@
-//! What was read from a certificate or a signed token, since the same one comes with call after call.
+//! Caches the result of parsing a certificate or verifying a JWT, because clients send the same one with every request.
 
 use std::collections::HashMap;
 use std::sync::{PoisonError, RwLock};
@@ -8,7 +8,7 @@ const KEPT_MAX: usize = 8_192;
 /// Longer ones are read each time.
 const BYTES_MAX: usize = 4 << 10;
 
-/// Values by the bytes that they were read from.
+/// A bounded map from input bytes to the value computed from them. It is cleared when it is full.
 pub struct Cache<T>(RwLock<HashMap<Box<[u8]>, T>>);
 
 impl<T> Default for Cache<T> {
@@ -18,7 +18,7 @@ impl<T> Default for Cache<T> {
 }
 
 impl<T: Clone> Cache<T> {
-    /// What these bytes gave before, or what `find` gives now.
+    /// Returns the cached value for `bytes`, or computes it with `find`. Failures and inputs over 4 KiB are not cached.
     pub fn get_or_compute(&self, bytes: &[u8], find: impl FnOnce() -> Option<T>) -> Option<T> {
         if let Some(known) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(bytes) {
             return Some(known.clone());

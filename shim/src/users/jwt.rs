@@ -1,6 +1,6 @@
-//! Signed tokens (RFC 7519) with etcd's claims: `username`, `revision` and `exp`.
+//! Issues and verifies JWT auth tokens (RFC 7519) with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! The signatures are ring's, which TLS has already. The method is the operator's choice, and never the token's.
+//! Signatures use ring, which TLS already depends on. The algorithm comes from the configuration, never from the token.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,7 +45,7 @@ static METHODS: [(&str, Method); 12] = [
     ("HS512", Method::Secret(&hmac::HMAC_SHA512)),
 ];
 
-/// What stands behind `--auth-token jwt,`.
+/// The options of `--auth-token jwt,...`.
 #[derive(Clone, Debug)]
 pub struct JwtConfig {
     method: (&'static str, Method),
@@ -55,10 +55,10 @@ pub struct JwtConfig {
 }
 
 impl JwtConfig {
-    /// Reads options with commas between.
+    /// Parses the comma-separated options `sign-method`, `priv-key`, `pub-key` and `ttl`.
     ///
     /// # Errors
-    /// What the flag takes.
+    /// Returns a message that names the invalid option and what it accepts.
     pub fn parse(options: &str) -> Result<JwtConfig, String> {
         let (mut method, mut private, mut public, mut ttl) = (None, None, None, Duration::from_secs(300));
         for option in options.split(',').filter(|option| !option.is_empty()) {
@@ -79,7 +79,7 @@ impl JwtConfig {
     }
 }
 
-/// Why there can be no tokens with these keys.
+/// A JWT key file is missing or invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("--auth-token: {0}")]
 pub struct JwtError(String);
@@ -99,7 +99,7 @@ struct Claims {
     nbf: Option<f64>,
 }
 
-/// Makes tokens and checks them.
+/// Issues and verifies JWTs.
 pub struct Jwt {
     host: Host,
     method: &'static str,
@@ -110,7 +110,7 @@ pub struct Jwt {
 }
 
 impl Jwt {
-    /// Reads the keys.
+    /// Loads the key files named in `config`.
     pub fn load(host: Host, config: &JwtConfig) -> Result<Jwt, JwtError> {
         let (name, method) = config.method;
         let read = |path: &PathBuf| std::fs::read(path).map_err(|why| JwtError(format!("{}: {why}", path.display())));
@@ -140,7 +140,8 @@ impl Jwt {
         Duration::from_nanos_u128(self.host.calendar_nanos())
     }
 
-    /// A token for a user who was established at this revision.
+    /// Issues a token for a user who authenticated at auth revision `revision`. Fails if only a public key is
+    /// configured.
     pub fn issue(&self, username: &str, revision: u64) -> Result<String, Status> {
         let claims = json!({"exp": (self.now() + self.ttl).as_secs(), "revision": revision, "username": username});
         let head = json!({"alg": self.method, "typ": "JWT"});
@@ -160,7 +161,7 @@ impl Jwt {
         Ok(format!("{text}.{}", BASE64.encode(signature)))
     }
 
-    /// Whose a token is, if it counts now.
+    /// Verifies a token and returns its user, or `None` if the token is invalid, expired or not yet valid.
     pub fn caller(&self, token: &[u8]) -> Option<Caller> {
         let (caller, time) = self.checked.get_or_compute(token, || {
             let Claims { username, revision, exp, nbf } = self.check(str::from_utf8(token).ok()?)?;

@@ -1,4 +1,5 @@
-//! Who a client is (contract, section 1.6). Passwords, tokens and keys end here: the node gets a [`Caller`].
+//! Authenticates clients (contract, section 1.6). Passwords, tokens and signing keys stay in this module; the node
+//! receives only a [`Caller`].
 
 pub(crate) mod audit;
 mod cache;
@@ -23,18 +24,18 @@ use self::passwords::Passwords;
 use crate::net::tls;
 use crate::runtime::host::Host;
 
-/// What flags say about users.
+/// The authentication settings.
 #[derive(Clone, Debug, Default)]
 pub struct UsersConfig {
-    /// How tokens are signed; without it they are simple ones.
+    /// The JWT settings, or `None` to use simple tokens.
     pub jwt: Option<JwtConfig>,
-    /// What a new hash of a password costs.
+    /// The bcrypt cost for new password hashes.
     pub bcrypt_cost: u32,
-    /// Whether the common name of a certificate is a user's.
+    /// Whether a client certificate's Common Name identifies the user (`--client-cert-auth`).
     pub by_certificate: bool,
 }
 
-/// What a client shows with a call. It has no `Debug`, so that no log line can have it.
+/// The token and TLS identity that come with a request. It does not implement `Debug`, so it cannot be logged.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     token: Option<Bytes>,
@@ -42,19 +43,19 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Of a client with this token in its metadata.
+    /// Creates the credentials from a request's token, without any `Bearer ` prefix, and its connection.
     pub fn new(token: Option<&[u8]>, peer: Arc<Peer>) -> Credentials {
         let token = token.map(|token| Bytes::copy_from_slice(token.strip_prefix(b"Bearer ").unwrap_or(token)));
         Credentials { token, peer }
     }
 
-    /// Where it is.
+    /// Returns the client's address, or `None` for a Unix socket.
     pub fn address(&self) -> Option<SocketAddr> {
         self.peer.address
     }
 }
 
-/// Knows callers by what they show.
+/// Maps credentials to callers.
 pub(crate) struct Users {
     host: Host,
     pub jwt: Option<Jwt>,
@@ -64,7 +65,7 @@ pub(crate) struct Users {
 }
 
 impl Users {
-    /// Reads the keys for tokens, if there are any.
+    /// Creates the authenticator, loading the JWT keys if there are any.
     pub fn new(host: Host, config: &UsersConfig) -> Result<Users, JwtError> {
         Ok(Users {
             jwt: config.jwt.as_ref().map(|jwt| Jwt::load(host.clone(), jwt)).transpose()?,
@@ -74,7 +75,7 @@ impl Users {
         })
     }
 
-    /// Who that is. A token counts before a certificate, also a wrong one.
+    /// Returns the caller for these credentials. A token takes precedence over a certificate, even if it is invalid.
     pub fn caller(&self, credentials: &Credentials) -> Caller {
         match (&credentials.token, &self.jwt) {
             // No token has an empty hash.
@@ -84,14 +85,16 @@ impl Users {
         }
     }
 
-    /// Whom a client's certificate names.
+    /// Returns the user named by the client certificate's Common Name, or `Caller::Nobody` if there is none or
+    /// certificate authentication is off.
     pub fn certified(&self, peer: &Peer) -> Caller {
         let (Some(known), Some(certificate)) = (&self.certified, &peer.certificate) else { return Caller::Nobody };
         let read = || Some(Caller::certified(&tls::common_name(certificate).unwrap_or_default()));
         known.get_or_compute(certificate, read).unwrap_or_default()
     }
 
-    /// A new simple token, and its hash. It looks like etcd's: 16 letters, which are 91 bits, and an index.
+    /// Generates a simple token and returns it with its hash. As in etcd, the token is 16 random letters (91 bits)
+    /// followed by a Raft index.
     pub fn new_simple_token(&self, index: LogIndex) -> io::Result<(String, Bytes)> {
         const LETTERS: usize = 16;
         let mut letters = String::new();

@@ -1,9 +1,10 @@
-//! bcrypt, which is slow on purpose: on half of the processors at most, apart from all that serves other calls.
+//! Hashes and verifies passwords with bcrypt. It is slow by design, so it runs on blocking threads and uses at most
+//! half the CPUs.
 //!
-//! Logins wait in three lines, one behind the other: with those from their address for the same name, with those from
-//! their address, and with all. Only the first few of a line stand in the next. So a flood holds up itself, and a
-//! login from elsewhere waits for a few hashes; so does one for another name, unless the flood has many names. Unknown
-//! names do not share a line, or the wait would tell which are known.
+//! For fairness, a login passes through three queues in turn: one per address and user name, one per address, and a
+//! global one. Only the first few entries of a queue enter the next. A flood of logins therefore delays mostly itself.
+//! A login from another address waits for only a few hashes, and so does one for another name, unless the flood uses
+//! many names. Unknown names do not share a queue, because the wait would reveal which names exist.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -23,7 +24,7 @@ const COST_USUAL: u32 = 10;
 const RESERVED_SLOTS: usize = 2_048;
 const FEW: usize = 8;
 
-/// A password in the clear, as far as bcrypt looks at it.
+/// A plaintext password, truncated to the 72 bytes that bcrypt uses.
 #[derive(Clone)]
 pub struct Password(Vec<u8>);
 
@@ -52,7 +53,7 @@ impl Queue {
     }
 }
 
-/// Hashes and checks passwords.
+/// Hashes and verifies passwords with bounded concurrency.
 pub struct Passwords {
     host: Host,
     cost: u32,
@@ -62,7 +63,7 @@ pub struct Passwords {
 }
 
 impl Passwords {
-    /// With this cost for new hashes. As with etcd, one that bcrypt does not have stands for the usual one.
+    /// Creates a hasher with this bcrypt cost. As in etcd, a cost outside 4 to 31 is replaced by the default.
     pub fn new(host: Host, mut cost: u32) -> Passwords {
         if !(4..=31).contains(&cost) {
             tracing::warn!(given = cost, used = COST_USUAL, "--bcrypt-cost takes 4 to 31");
@@ -72,7 +73,7 @@ impl Passwords {
         Passwords { host, cost, threads, queues: Mutex::default() }
     }
 
-    /// The hash of a new password, as a request has it.
+    /// Hashes a new password for the client at `from`. Returns the hash in base64, as `hashed_password` fields hold it.
     pub async fn hash(&self, from: Option<IpAddr>, password: String) -> Result<String, Status> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Status::PasswordTooLong);
@@ -82,7 +83,8 @@ impl Passwords {
         Ok(BASE64_STANDARD.encode(hashed.expect("the cost is checked").format_for_version(bcrypt::Version::TwoA)))
     }
 
-    /// Whether a password has this hash. Without one that takes as long, so that the time tells no names.
+    /// Returns whether `password` matches `hash`. Without a hash it takes just as long to return false, so that timing
+    /// does not reveal which users exist.
     pub async fn verify(
         &self,
         from: Option<IpAddr>,

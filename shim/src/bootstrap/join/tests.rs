@@ -1,3 +1,5 @@
+//! Tests joining a cluster whose members have different member lists.
+
 use std::sync::Arc;
 
 use detcd_core::state_machine::StateMachine;

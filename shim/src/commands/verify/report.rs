@@ -1,4 +1,4 @@
-//! What `detcd verify` says, for people and for programs.
+//! Formats the report of `detcd verify` as text or JSON.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -10,27 +10,27 @@ use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{HaltReason, StoreView};
 use serde_json::{Value, json};
 
-/// What is wrong with a data directory.
+/// A problem found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Problem {
-    /// No member starts there.
+    /// The member would refuse to start.
     Refused(HaltReason),
-    /// One starts, and asks the others for what is missing.
+    /// The member would start and fetch the lost data from its peers.
     Repairable(HaltReason),
-    /// One starts, and stops at this entry, which a later version wrote.
+    /// The member would start, but halt at this entry, which a newer detcd version wrote.
     Unknown(LogIndex),
 }
 
-/// Everything that is to be said.
+/// The findings of `detcd verify`.
 #[derive(Debug)]
 pub struct Report<'a> {
     /// The data directory.
     pub dir: &'a Path,
-    /// What it holds.
+    /// The contents of the directory.
     pub found: &'a Inspected,
-    /// What is wrong with it.
+    /// The problem found, if any.
     pub problem: Option<Problem>,
-    /// The backup that was written.
+    /// The path of the backup, if one was saved.
     pub saved: Option<&'a Path>,
 }
 
@@ -75,7 +75,7 @@ impl Report<'_> {
         Some((id, members.find(|member| member.id == id.0)))
     }
 
-    /// A line for each subject: its name, then what there is to say.
+    /// Formats the report as text, with a label at the start of each line.
     pub fn lines(&self) -> String {
         let mut text = String::new();
         let mut line = |subject: &str, what: String| {
@@ -166,7 +166,7 @@ impl Report<'_> {
         }
     }
 
-    /// The same as one object. Ids are hexadecimal, as etcdctl prints them.
+    /// Formats the report as a JSON object. IDs are hexadecimal, as etcdctl prints them.
     pub fn json(&self) -> Value {
         let hex = |id: u64| format!("{id:x}");
         let view = self.found.newest.as_ref().map(|newest| &newest.view);
@@ -211,7 +211,8 @@ impl Report<'_> {
         let damage = self.problem.as_ref().map(|problem| {
             let (location, what) = problem.location();
             let (file, offset) = location.unzip();
-            json!({ "file": file, "offset": offset, "what": what, "repairable": matches!(problem, Problem::Repairable(_)) })
+            let repairable = matches!(problem, Problem::Repairable(_));
+            json!({ "file": file, "offset": offset, "what": what, "repairable": repairable })
         });
         json!({
             "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,

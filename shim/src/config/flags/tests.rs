@@ -1,3 +1,5 @@
+//! Tests the parsing of the command line and the environment.
+
 use super::*;
 
 fn words(line: &str) -> Vec<String> {

@@ -1,11 +1,12 @@
-//! Objects that name a field twice are refused, as by etcd: of two lists of operations, one would be done.
+//! Rejects JSON objects with duplicate fields, as etcd does. Otherwise a transaction with two lists of operations would
+//! silently run only one.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-/// Any JSON without such an object.
+/// Deserializes from any JSON value in which no object has a duplicate field.
 pub struct Unique;
 
 impl<'de> Deserialize<'de> for Unique {

@@ -1,4 +1,5 @@
-//! Messages as JSON, by protobuf's rules and with the names of etcd's `.proto` files.
+//! Converts messages between protobuf and JSON, using protobuf's JSON mapping and the field names of etcd's `.proto`
+//! files.
 
 use std::sync::LazyLock;
 
@@ -16,7 +17,7 @@ static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(&described[..]).expect("the build describes what there is")
 });
 
-/// What a method is asked and answers.
+/// Converts the request and response messages of one RPC method.
 #[derive(Clone, Debug)]
 pub struct Translation {
     request: MessageDescriptor,
@@ -24,7 +25,7 @@ pub struct Translation {
 }
 
 impl Translation {
-    /// That of the method with this path.
+    /// Returns the converter for the method with this gRPC path, if there is one.
     pub fn of(path: &str) -> Option<Translation> {
         let (service, method) = path.trim_start_matches('/').split_once('/')?;
         let service = MESSAGES.get_service_by_name(service)?;
@@ -32,7 +33,7 @@ impl Translation {
         Some(Translation { request: method.input(), response: method.output() })
     }
 
-    /// The message that a client has written. Nothing at all is an empty one; fields that nobody knows are passed over.
+    /// Converts a JSON request to protobuf bytes. Unknown fields are ignored, and duplicate fields are rejected.
     pub fn request(&self, text: &[u8]) -> Result<Bytes, Status> {
         let wrong = |error: serde_json::Error| {
             // The error quotes what it found.
@@ -53,7 +54,7 @@ impl Translation {
         Ok(message.encode_to_vec().into())
     }
 
-    /// An answer, without what has its default.
+    /// Converts a response to JSON, omitting fields that have their default value.
     pub fn response(&self, reply: &dyn Reply) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(reply.length());
         reply.write(&mut bytes);

@@ -1,5 +1,5 @@
-//! The JSON gateway: calls as plain HTTP, for clients without gRPC (contract, section 3). Each is the same call as over
-//! gRPC; only its messages are translated.
+//! The JSON gateway, which serves the gRPC API as JSON over plain HTTP (contract, section 3). Requests go to the same
+//! services as gRPC requests; only the messages are converted.
 
 mod duplicate_fields;
 mod json;
@@ -37,14 +37,14 @@ const COMMON_NAME_IGNORED: &str =
 /// Nobody waits longer.
 const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
 
-/// Calls that come as JSON.
+/// Serves JSON requests under `/v3/`.
 pub struct Gateway {
     services: Arc<Services>,
     stats: Arc<CallStats>,
     bodies: Bodies,
 }
 
-/// One of them.
+/// One gateway request in progress.
 struct GatewayCall {
     row: &'static Row,
     translation: Translation,
@@ -74,7 +74,7 @@ impl Reporting {
     }
 }
 
-/// What stands behind the gateway's place, if a request with this path is for the gateway.
+/// Returns the method's part of a gateway path, such as `kv/put` for `/v3/kv/put`, or `None` for any other path.
 pub fn call(path: &str) -> Option<&str> {
     let call = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     // Leases were among the keys once.
@@ -82,13 +82,13 @@ pub fn call(path: &str) -> Option<&str> {
 }
 
 impl Gateway {
-    /// A gateway to these services, which takes messages of so many bytes.
+    /// Creates a gateway to `services` that accepts messages of at most `message_bytes_max` bytes.
     pub fn new(services: Arc<Services>, stats: Arc<CallStats>, message_bytes_max: usize) -> Arc<Gateway> {
         let bodies = Bodies::new(Arc::clone(&services.calls), message_bytes_max);
         Arc::new(Gateway { services, stats, bodies })
     }
 
-    /// The answer to a request for the gateway.
+    /// Serves one HTTP request to the gateway.
     pub async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
         let call = call(request.uri().path()).unwrap_or_default();
         let Some(number) = METHODS.iter().position(|row| !row.gateway.is_empty() && row.gateway == call) else {
@@ -187,7 +187,7 @@ impl Gateway {
         self.services.calls.spawn_blocking(move || translation.response(&*answer), ()).await
     }
 
-    /// Many answers, each a line, as they come.
+    /// Builds a streaming response with one line of JSON for each message.
     fn stream_response(self: Arc<Self>, call: GatewayCall, first: Option<Box<dyn Reply>>, rest: Many) -> Response {
         let (host, timeout) = (self.services.calls.host().clone(), call.timeout);
         let is_over = async move {
@@ -226,7 +226,7 @@ impl Gateway {
 
 type Many = Pin<Box<dyn stream::Stream<Item = Answer> + Send>>;
 
-/// What there is to tell.
+/// The result of a call: one JSON response, or the first message and the rest of a stream.
 enum JsonAnswers {
     One(Bytes),
     Many(Option<Box<dyn Reply>>, Many),
@@ -241,7 +241,7 @@ fn words(status: &Status) -> serde_json::Value {
     json!({"code": status.code as i32, "message": status.message})
 }
 
-/// An error as HTTP tells it.
+/// Converts a gRPC error to an HTTP response with the matching status code and a JSON body.
 pub fn refused(status: &Status) -> Response {
     let code = match status.code {
         Code::Ok => StatusCode::OK,

@@ -1,4 +1,4 @@
-//! The messages of a request as they stand in its body: JSON objects, one behind the other.
+//! Splits an HTTP request body into consecutive JSON objects, one per message, within a shared memory budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const TEXT_BYTES_MAX: usize = 512 << 20;
 /// How long a client may take for an object that it has begun.
 const TEXT_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// What all bodies share.
+/// The message size limit and the memory budget that all gateway requests and responses share.
 #[derive(Clone)]
 pub struct Bodies {
     calls: Arc<Calls>,
@@ -33,12 +33,12 @@ pub struct Bodies {
 }
 
 impl Bodies {
-    /// Bodies with messages of at most so many bytes.
+    /// Creates the budget, for messages of at most `message_bytes_max` bytes.
     pub fn new(calls: Arc<Calls>, message_bytes_max: usize) -> Bodies {
         Bodies { calls, message_bytes_max, free: Arc::new(Semaphore::new(TEXT_BYTES_MAX)) }
     }
 
-    /// Holds an answer until it is taken.
+    /// Charges a response to the memory budget until the returned bytes are dropped. Fails if the budget is exhausted.
     pub fn hold(&self, text: Vec<u8>) -> Result<Bytes, Status> {
         struct Held(Vec<u8>, #[expect(dead_code, reason = "it is given back with the text")] OwnedSemaphorePermit);
         impl AsRef<[u8]> for Held {
@@ -68,7 +68,7 @@ struct Reading {
     scanner: JsonScanner,
 }
 
-/// Where one is in a text of JSON.
+/// Tracks nesting and string state in JSON text, to find where a top-level value ends.
 #[derive(Clone, Copy, Debug, Default)]
 struct JsonScanner {
     depth: usize,
@@ -101,7 +101,7 @@ impl JsonScanner {
     }
 }
 
-/// The messages of a body. Whoever takes them gets each as soon as it is whole.
+/// Returns the messages in `body` as protobuf bytes, yielding each as soon as its JSON object is complete.
 pub fn requests(
     body: Body,
     translation: Translation,

@@ -1,3 +1,5 @@
+//! Tests the Lock and Election services against a fake node, including cleanup after a client disconnects.
+
 use detcd_core::api::Request;
 use detcd_core::locks;
 use detcd_core::proto::etcdserverpb as etcd;

@@ -1,3 +1,5 @@
+//! Tests how a watch stream ends.
+
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 

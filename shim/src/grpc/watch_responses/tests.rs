@@ -1,3 +1,5 @@
+//! Tests the flow control and closing of watch streams.
+
 use super::*;
 use crate::runtime::fake_node::FakeNode;
 

@@ -1,4 +1,4 @@
-//! A port with TLS, before and after its member takes calls.
+//! Tests ALPN on a TLS port, before and after the member starts to accept gRPC requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,4 +1,5 @@
-//! `--auto-tls`: a certificate that the member signs itself. It keeps who listens from reading, and proves nothing.
+//! Generates the self-signed certificates of `--auto-tls` and `--peer-auto-tls`. They protect against eavesdropping,
+//! but authenticate nobody.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -10,7 +11,7 @@ use rcgen::{CertificateParams, KeyPair};
 /// How many days a year has here.
 const YEAR_DAYS: i64 = 365;
 
-/// Writes a certificate for these hosts and its key, if they are not there yet.
+/// Writes a self-signed certificate for `hosts`, valid for `years`, and its private key, unless both files exist.
 pub fn make(certificate: &Path, key: &Path, hosts: &[String], years: u32) -> io::Result<()> {
     if certificate.exists() && key.exists() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What a certificate says of its owner, beyond that it counts.
+//! Reads and checks the names in a certificate: its Common Name and its subject alternative names (SANs).
 
 use std::io;
 use std::net::IpAddr;
@@ -10,7 +10,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::runtime::host::Host;
 
-/// Looks whether a certificate is used from where it may be: one that names addresses or hosts, from those alone.
+/// Checks that the remote address `from` matches an IP or DNS SAN of the certificate. A certificate without such SANs
+/// is accepted from any address.
 pub async fn check_origin(host: &Host, certificate: &[u8], from: IpAddr) -> io::Result<()> {
     let (addresses, names) = named(certificate)?;
     let names_none = addresses.is_empty() && names.is_empty();
@@ -24,14 +25,14 @@ pub async fn check_origin(host: &Host, certificate: &[u8], from: IpAddr) -> io::
     )))
 }
 
-/// Its common name, if it has one. Of several the last counts, as in Go.
+/// Returns the certificate's Common Name, if it has one. As in Go, the last of several wins.
 pub fn common_name(certificate: &[u8]) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
     (!name.is_empty()).then(|| name.to_string())
 }
 
-/// Whether it is valid for one of these hosts or addresses.
+/// Returns whether the certificate is valid for one of these host names or IP addresses.
 pub fn has_one_of(certificate: &[u8], hostnames: &[String]) -> bool {
     let der = CertificateDer::from(certificate);
     let Ok(certificate) = EndEntityCert::try_from(&der) else { return false };

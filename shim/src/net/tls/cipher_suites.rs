@@ -1,4 +1,4 @@
-//! Cipher suites and versions by the names that etcd's flags take, which are those of Go.
+//! Parses cipher suites and TLS versions by the Go names that etcd's flags use.
 
 use rustls::crypto::ring::{ALL_CIPHER_SUITES, cipher_suite as ring};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
@@ -36,23 +36,23 @@ const WEAK: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
 ];
 
-/// What may be agreed on.
+/// The enabled cipher suites.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Suites {
-    /// All that count.
+    /// The suites offered in a handshake.
     pub all: Vec<SupportedCipherSuite>,
-    /// Names that were given and do not count.
+    /// The requested suites that were dropped as insecure.
     pub left_out: Vec<String>,
 }
 
-/// Names that leave nothing to agree on.
+/// An invalid value of `--cipher-suites`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SuitesError {
-    /// There is no such suite.
+    /// A name is unknown.
     #[error("unknown cipher suite {0:?}")]
     Unknown(String),
-    /// None of them is there.
+    /// Every listed suite is insecure and unsupported.
     #[error("all listed cipher suites are insecure and unsupported: {0}")]
     AllWeak(String),
 }
@@ -64,7 +64,8 @@ impl Default for Suites {
 }
 
 impl Suites {
-    /// Those with these names, with commas between; all for none.
+    /// Parses a comma-separated list of suite names. An empty list enables all supported suites. TLS 1.3 suites are
+    /// always enabled.
     pub fn parse(text: &str) -> Result<Suites, SuitesError> {
         let mut suites = Suites { all: Vec::new(), left_out: Vec::new() };
         let mut names_13 = false;
@@ -88,7 +89,7 @@ impl Suites {
     }
 }
 
-/// Versions of the protocol.
+/// The enabled TLS versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     has_12: bool,
@@ -102,7 +103,8 @@ impl Default for Versions {
 }
 
 impl Versions {
-    /// From one version to another, each `TLS1.2` or `TLS1.3`; an empty text stands for the first or the last.
+    /// Parses an inclusive range of versions, each `TLS1.2` or `TLS1.3`. An empty string leaves that end open. Returns
+    /// `None` for an unknown version or an empty range.
     pub fn between(first: &str, last: &str) -> Option<Versions> {
         let known = |text: &str, usual: u8| match text {
             "" => Some(usual),
@@ -114,7 +116,7 @@ impl Versions {
         (first <= last).then_some(Versions { has_12: first == 2, has_13: last == 3 })
     }
 
-    /// As rustls takes them.
+    /// Returns the enabled versions in the form that rustls expects.
     pub fn all(self) -> Vec<&'static SupportedProtocolVersion> {
         let both = [(self.has_13, &version::TLS13), (self.has_12, &version::TLS12)];
         both.into_iter().filter_map(|(has, version)| has.then_some(version)).collect()

@@ -1,4 +1,4 @@
-//! From files to what rustls needs.
+//! Loads certificate, key, CA and CRL files, and builds the rustls configurations from them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,12 +17,12 @@ use x509_parser::num_bigint::BigUint;
 use super::verifier::{TrustedCas, Verifier};
 use super::{FlagFile, Pair, TlsConfig, TlsError};
 
-/// Which file each name leads to, how long it is, and when it was changed last.
+/// The inode, size and ctime of each TLS file, used to detect changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileStamps(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl FileStamps {
-    /// As they are now; a file that is not there has none.
+    /// Reads the current metadata of the files in `config`. A missing file has no stamp.
     pub fn of(config: &TlsConfig) -> FileStamps {
         let pairs =
             config.identity.iter().chain(&config.client_identity).flat_map(|pair| [&pair.certificate, &pair.key]);
@@ -32,7 +32,7 @@ impl FileStamps {
     }
 }
 
-/// The algorithms that there are.
+/// Returns the rustls crypto provider, which is ring.
 #[expect(
     deprecated,
     reason = "the provider with more algorithms takes minutes to build, and wants more than a C compiler"
@@ -41,7 +41,7 @@ pub fn provider() -> CryptoProvider {
     ring::default_provider()
 }
 
-/// What each file had when it could be used last.
+/// The last successfully parsed contents of each TLS file.
 #[derive(Default)]
 pub struct Contents {
     identity: Option<Arc<SingleCertAndKey>>,
@@ -51,7 +51,8 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Reads all files, and says which cannot be used. Those hold back no other, least of all a new revocation list.
+    /// Reloads all files and returns the errors. A file that fails keeps its previous contents and does not block the
+    /// others, so a new CRL always takes effect.
     #[must_use]
     pub fn read(&mut self, config: &TlsConfig) -> Vec<TlsError> {
         fn keep<T>(former: &mut Option<T>, read: Option<Result<T, TlsError>>) -> Option<TlsError> {
@@ -68,17 +69,17 @@ impl Contents {
     }
 }
 
-/// What rustls needs of them.
+/// The rustls configurations built from the TLS files.
 #[derive(Clone)]
 pub struct Loaded {
-    /// For ports, if there is something to show.
+    /// The configuration for incoming connections, if a certificate is configured.
     pub server: Option<Arc<ServerConfig>>,
-    /// For dialling.
+    /// The configuration for outgoing connections.
     pub client: Arc<ClientConfig>,
 }
 
 impl Loaded {
-    /// Of files that have all been read once.
+    /// Builds the configurations. Every configured file must have been loaded into `contents` at least once.
     pub fn new(config: &TlsConfig, contents: &Contents) -> Result<Loaded, TlsError> {
         let provider = Arc::new(CryptoProvider { cipher_suites: config.suites.all.clone(), ..provider() });
         let (identity, client_identity) = (contents.identity.clone(), contents.client_identity.clone());

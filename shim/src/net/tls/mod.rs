@@ -1,8 +1,8 @@
-//! TLS: the same checks on every port, by one function, [`Tls::accept`]; and towards other members.
+//! TLS for all ports and for outgoing peer connections. [`Tls::accept`] applies the same checks on every port.
 //!
-//! Certificates, authorities and revocation lists are read anew when their files change. If one cannot be read then,
-//! that is told, and its former contents go on. No session is resumed, so that each connection is judged by what counts
-//! now.
+//! Certificates, CAs and CRLs are reloaded when their files change. If a reload fails, the error is logged and the
+//! previous contents stay in use. Session resumption is disabled, so every connection is verified against the current
+//! files.
 
 mod auto_tls;
 mod certificate;
@@ -28,61 +28,61 @@ use self::files::{Contents, FileStamps, Loaded};
 use crate::config::urls::Url;
 use crate::runtime::host::{Host, Stream};
 
-/// A file, and the flag that names it.
+/// A file path and the flag that supplied it, for error messages.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FlagFile {
-    /// The flag.
+    /// The flag name.
     pub flag: &'static str,
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
 }
 
-/// What one end of a connection shows.
+/// A certificate chain and its private key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pair {
-    /// Certificates in PEM, its own first.
+    /// The PEM certificate chain, leaf first.
     pub certificate: FlagFile,
-    /// The key of the first.
+    /// The private key of the leaf certificate.
     pub key: FlagFile,
 }
 
-/// What flags say about TLS with clients, or with members.
+/// The TLS settings for either client or peer connections.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TlsConfig {
-    /// What this member shows. It is there if one of its ports has TLS.
+    /// The certificate and key that this member presents. Always set if one of the ports uses TLS.
     pub identity: Option<Pair>,
-    /// What it shows when it dials, if that is something else.
+    /// A separate certificate and key for outgoing connections. Defaults to `identity`.
     pub client_identity: Option<Pair>,
-    /// Who signs the others' certificates. With it, whoever connects has to have one.
+    /// The CA certificates that verify the remote end. If set, incoming connections must present a certificate.
     pub trusted_cas: Option<FlagFile>,
-    /// Certificates that do not count any more.
+    /// The certificate revocation list (CRL).
     pub revoked: Option<FlagFile>,
-    /// Hosts for one of which the other's certificate has to be; none for any.
+    /// The remote certificate must be valid for one of these hosts. An empty list allows any.
     pub hostnames: Vec<String>,
-    /// Common names of which it has to have one; none for any.
+    /// The remote certificate must have one of these Common Names. An empty list allows any.
     pub common_names: Vec<String>,
-    /// Whether a flag says that not everybody is let in.
+    /// Whether a flag asks for client certificates: `client-cert-auth`, or a list of allowed names.
     pub requires_client_cert: bool,
-    /// Whether one that names addresses or hosts counts from those alone.
+    /// Whether an incoming connection must come from an address in its certificate's SANs, if it has any.
     pub checks_client_san: bool,
-    /// What may be agreed on.
+    /// The enabled cipher suites.
     pub suites: Suites,
-    /// Versions of the protocol.
+    /// The enabled TLS versions.
     pub versions: Versions,
-    /// Whether the member makes the certificate itself if it is not there: for these hosts, and so many years.
+    /// If set, a missing certificate is generated and self-signed, for these hosts and this many years.
     pub auto_tls: Option<(Vec<String>, u32)>,
 }
 
-/// A version of HTTP.
+/// The HTTP version to prefer in ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Http {
-    /// 1.1 or 1.0.
+    /// HTTP/1.1 or HTTP/1.0.
     One,
-    /// That of gRPC.
+    /// HTTP/2, which gRPC needs.
     Two,
 }
 
-/// TLS as it is now.
+/// Accepts and initiates TLS connections, reloading the certificate files when they change.
 pub struct Tls {
     host: Host,
     config: TlsConfig,
@@ -97,7 +97,7 @@ struct Current {
     loaded: Loaded,
 }
 
-/// Why there can be no TLS; completes the sentence that names the flag.
+/// An unusable TLS file or setting. It displays as one line that names the flag.
 #[derive(Debug, thiserror::Error)]
 #[error("--{flag}: {what}")]
 pub struct TlsError {
@@ -106,10 +106,10 @@ pub struct TlsError {
 }
 
 impl Tls {
-    /// Reads all files for the first time.
+    /// Loads all files in `config`, first generating a self-signed certificate if auto-TLS needs one.
     ///
     /// # Errors
-    /// One of them is missing, or is not what its flag takes.
+    /// Fails if a file is missing or invalid.
     pub fn new(host: Host, config: TlsConfig) -> Result<Arc<Tls>, TlsError> {
         if let (Some((hosts, years)), Some(Pair { certificate, key })) = (&config.auto_tls, &config.identity) {
             auto_tls::make(&certificate.path, &key.path, hosts, *years).map_err(|error| certificate.error(&error))?;
@@ -123,7 +123,7 @@ impl Tls {
         Ok(Arc::new(Tls { host, config, current }))
     }
 
-    /// What counts now. A look at the files costs a hundredth of a handshake.
+    /// Returns the current configurations, reloading changed files first. The check costs about 1% of a handshake.
     fn current(&self) -> Loaded {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = FileStamps::of(&self.config);
@@ -144,11 +144,11 @@ impl Tls {
         current.loaded.clone()
     }
 
-    /// Agrees on keys with whoever has connected, and looks who it is. Who speaks both versions of HTTP is told to take
-    /// the preferred one.
+    /// Performs the server side of a handshake, and returns the stream with the client's address and certificate. A
+    /// client that offers both HTTP versions in ALPN gets `preferred`.
     ///
     /// # Errors
-    /// It speaks no TLS, or is not let in.
+    /// Fails if the client does not speak TLS or its certificate is rejected.
     pub async fn accept(
         &self,
         stream: Stream,
@@ -168,17 +168,17 @@ impl Tls {
         Ok((stream, Peer { address, certificate }))
     }
 
-    /// Agrees on keys with the member at `url`, and makes sure that it is the one.
+    /// Performs the client side of a handshake with the member at `url`, and verifies its certificate for that host.
     ///
     /// # Errors
-    /// It speaks no TLS, or its certificate does not count.
+    /// Fails if the member does not speak TLS or its certificate is rejected.
     pub async fn connect(&self, stream: Stream, url: &Url) -> io::Result<client::TlsStream<Stream>> {
         let name = ServerName::try_from(url.server_name().to_string()).map_err(io::Error::other)?;
         TlsConnector::from(self.current().client).connect(name, stream).await
     }
 }
 
-/// An error of TLS as an operator is told: with which end objects, in the words that etcd has for that.
+/// Rewrites a rustls error for operators, so that it says which end rejected the certificate, in etcd's wording.
 pub(crate) fn describe_error(error: io::Error) -> io::Error {
     use rustls::AlertDescription as Alert;
     use rustls::{CertificateError, Error};

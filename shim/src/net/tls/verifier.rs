@@ -1,7 +1,7 @@
-//! Whose certificate counts, at either end of a connection.
+//! Verifies client and server certificates.
 //!
-//! Chains are webpki's to judge. It refuses two kinds that etcd takes, and that `openssl` makes unless it is told
-//! otherwise: a certificate that is its own authority, and one of version 1. Both count if no chain is needed.
+//! webpki validates the chains. It rejects two kinds of certificate that etcd accepts and `openssl` creates by default:
+//! one that is its own CA, and an X.509 version 1 certificate. This module accepts both if no intermediate is needed.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -30,7 +30,7 @@ static OF_THE_SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
     roots
 });
 
-/// Who signs certificates that count.
+/// The trusted CA certificates.
 #[derive(Clone, Debug)]
 pub struct TrustedCas {
     certificates: Vec<CertificateDer<'static>>,
@@ -38,7 +38,7 @@ pub struct TrustedCas {
 }
 
 impl TrustedCas {
-    /// Those with these certificates.
+    /// Creates the set. Fails if a certificate cannot be used as a trust anchor.
     pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<TrustedCas, Box<dyn std::error::Error>> {
         let mut all = RootCertStore::empty();
         certificates.iter().try_for_each(|authority| all.add(authority.clone()))?;
@@ -62,20 +62,21 @@ impl TrustedCas {
     }
 }
 
-/// Judges the other end.
+/// Verifies the remote end's certificate, for both incoming and outgoing connections.
 #[derive(Debug)]
 pub struct Verifier {
-    /// Without them no client is asked for a certificate.
+    /// The trusted CAs. Without them, clients are not asked for a certificate, and servers are verified against the
+    /// system's CAs.
     pub trusted_cas: Option<TrustedCas>,
-    /// Members make their certificates themselves, so there is nothing to judge.
+    /// Whether to accept any server certificate, because the members use self-signed ones (auto-TLS).
     pub takes_any_server: bool,
-    /// Serial numbers that do not count.
+    /// The serial numbers of revoked certificates.
     pub revoked: BTreeSet<BigUint>,
-    /// As in [`super::TlsConfig`].
+    /// The remote certificate must be valid for one of these hosts. An empty list allows any.
     pub hostnames: Vec<String>,
-    /// The same.
+    /// The remote certificate must have one of these Common Names. An empty list allows any.
     pub common_names: Vec<String>,
-    /// Which signatures count.
+    /// The accepted signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -95,7 +96,7 @@ fn is_signed(
 }
 
 impl Verifier {
-    /// Whether a certificate counts without a chain.
+    /// Returns whether a certificate is itself trusted, or is a version 1 certificate signed directly by a trusted CA.
     fn is_valid_without_chain(&self, der: &CertificateDer<'_>) -> Result<bool, Error> {
         let Some(all) = &self.trusted_cas else { return Ok(false) };
         let presented = parse(der)?;

@@ -1,4 +1,4 @@
-//! What is counted of clients' calls.
+//! Prometheus metrics for client RPCs.
 
 use std::sync::{PoisonError, RwLock};
 
@@ -9,18 +9,18 @@ use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterV
 
 use super::{Metrics, add, powers_of_two};
 
-/// One method, as its counters tell it.
+/// Describes an RPC method for the purpose of labelling its metrics.
 #[derive(Clone, Copy, Debug)]
 pub struct MethodInfo<'a> {
-    /// Its path.
+    /// The gRPC path, such as `/etcdserverpb.KV/Range`.
     pub path: &'a str,
-    /// Whether clients send many messages, and get many.
+    /// Whether the method is client-streaming, and whether it is server-streaming.
     pub streams: (bool, bool),
-    /// Whether they write.
+    /// Whether the method is a write.
     pub writes: bool,
 }
 
-/// What is counted of each call.
+/// The counters and histograms for client RPCs.
 pub struct CallMetrics {
     /// By the numbers of the methods.
     methods: Vec<MethodCounters>,
@@ -57,7 +57,8 @@ struct MethodCounters {
 }
 
 impl Metrics {
-    /// Counters for methods; with `is_extensive`, also how long their calls take, as with etcd's `--metrics extensive`.
+    /// Registers the RPC metrics for `methods`. `is_extensive` adds latency histograms, like etcd's `--metrics
+    /// extensive`.
     pub fn calls<'a>(&self, methods: impl Iterator<Item = MethodInfo<'a>>, is_extensive: bool) -> CallMetrics {
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
         let counters = |name: &str, help: &str, labels: &[&str]| {
@@ -111,12 +112,12 @@ impl Metrics {
 }
 
 impl CallMetrics {
-    /// A call of this method has begun.
+    /// Counts the start of an RPC. `method` is its index in the method table.
     pub fn begun(&self, method: usize) {
         self.methods[method].begun.inc();
     }
 
-    /// A client says what it is.
+    /// Counts a request under the API version in its `client-api-version` metadata.
     pub fn count_client_version(&self, call: &Call) {
         let version = call.request.field("client-api-version").unwrap_or(b"unknown");
         let kind = usize::from(call.method.asks == Asks::Often);
@@ -135,7 +136,7 @@ impl CallMetrics {
         versions.push((Bytes::copy_from_slice(version), counters));
     }
 
-    /// A call has ended.
+    /// Records a finished RPC: its status code, latency and bytes.
     pub fn ended(&self, report: &Report) {
         if let Some(method) = report.method {
             let of_method = &self.methods[method.number];

@@ -1,5 +1,5 @@
-//! What a member counts and measures, under etcd's names, so that etcd's dashboard and alert rules work as they are
-//! (contract, section 3).
+//! Prometheus metrics. They have etcd's names, so etcd's dashboards and alert rules work unchanged (contract, section
+//! 3).
 
 mod calls;
 mod peers;
@@ -20,13 +20,13 @@ use crate::disk::Synced;
 use crate::observe::version;
 use crate::runtime::calls::Calls;
 
-/// Everything that is counted. Cheap to clone.
+/// All metrics of a member. Cheap to clone.
 #[derive(Clone)]
 pub struct Metrics {
     registry: Registry,
     /// Of the log, and of what stands beside it.
     syncs: [Histogram; 2],
-    /// What is counted between members.
+    /// The metrics for peer traffic.
     pub peers: PeerMetrics,
     gauges: Arc<StateGauges>,
     leader_changes: IntCounter,
@@ -35,7 +35,7 @@ pub struct Metrics {
     health: [IntCounter; 2],
 }
 
-/// What follows from how the node stands when somebody looks.
+/// Gauges that are set from the node's status and view on each scrape.
 struct StateGauges {
     has_leader: IntGauge,
     is_leader: IntGauge,
@@ -74,7 +74,7 @@ fn fact(registry: &Registry, name: &str, help: &str, label: &str, value: &str) {
 }
 
 impl Metrics {
-    /// Nothing has happened yet to the member with this id, whose store may take so many bytes.
+    /// Creates and registers the metrics for a member with this ID and storage quota.
     pub fn new(member: NodeId, quota_bytes: i64) -> Metrics {
         let registry = Registry::new();
         let new = |name, help| gauge(&registry, name, help);
@@ -122,22 +122,22 @@ impl Metrics {
         }
     }
 
-    /// A sync took so long.
+    /// Records the latency of an fsync.
     pub fn synced(&self, what: Synced, time: Duration) {
         self.syncs[what as usize].observe(time.as_secs_f64());
     }
 
-    /// Somebody was told by `/health` whether all is well.
+    /// Counts a successful or failed `/health` check.
     pub fn record_health_check(&self, is_well: bool) {
         self.health[usize::from(is_well)].inc();
     }
 
-    /// The member has seen another leader.
+    /// Counts a leader change.
     pub fn leader_changed(&self) {
         self.leader_changes.inc();
     }
 
-    /// All of it, as Prometheus reads it.
+    /// Updates the gauges, and returns all metrics in the Prometheus text format.
     pub fn text(&self, calls: &Calls) -> Vec<u8> {
         let (status, view) = (calls.status(), calls.view());
         let NodeStatus { role, leader, commit, applied, .. } = status;

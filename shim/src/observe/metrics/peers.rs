@@ -1,11 +1,11 @@
-//! What is counted between members.
+//! Prometheus metrics for peer traffic.
 
 use detcd_core::types::NodeId;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 
 use super::{add, powers_of_two};
 
-/// Counters for all other members. Cheap to clone.
+/// The traffic metrics for all peers, labelled by member ID. Cheap to clone.
 #[derive(Clone)]
 pub struct PeerMetrics {
     sent: IntCounterVec,
@@ -14,16 +14,16 @@ pub struct PeerMetrics {
     round_trips: HistogramVec,
 }
 
-/// Those of one member.
+/// The traffic metrics for one peer.
 #[derive(Clone, Debug)]
 pub struct PeerCounters {
-    /// Bytes to it.
+    /// Bytes sent to the peer.
     pub sent: IntCounter,
-    /// Bytes from it.
+    /// Bytes received from the peer.
     pub received: IntCounter,
-    /// Messages to it that were lost before they left.
+    /// Messages to the peer that were dropped before sending.
     pub failed: IntCounter,
-    /// How many seconds it takes to answer.
+    /// The round-trip time to the peer, in seconds.
     pub round_trips: Histogram,
 }
 
@@ -46,7 +46,7 @@ impl PeerMetrics {
         }
     }
 
-    /// Those of a member.
+    /// Returns the metrics for `peer`, creating them if needed.
     pub fn of(&self, peer: NodeId) -> PeerCounters {
         let name = &[peer.to_string()];
         PeerCounters {
@@ -57,7 +57,7 @@ impl PeerMetrics {
         }
     }
 
-    /// A member has left: what was counted is told no longer.
+    /// Removes the metrics of a peer that has left the cluster.
     pub fn forget(&self, peer: NodeId) {
         let name = &[peer.to_string()];
         for counters in [&self.sent, &self.received, &self.failed] {
