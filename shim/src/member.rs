@@ -141,8 +141,8 @@ impl Member {
         let calls = Arc::new(calls);
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
-        let (timeout, chunk_bytes) = (config.election_timeout, config.request_bytes_max);
-        let services = Services::new(Arc::clone(&calls), users, stops.clone(), timeout, chunk_bytes);
+        let (election_timeout, chunk_bytes) = (config.election_timeout, config.request_bytes_max);
+        let services = Services::new(Arc::clone(&calls), users, stops.clone(), election_timeout, chunk_bytes);
         let (plain, memory, connections) =
             (http::router(Arc::clone(&calls), metrics.clone()), memory(), connections(host.files_max()));
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));

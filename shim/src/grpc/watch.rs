@@ -68,12 +68,8 @@ impl Services {
             // Each watcher that is asked for gets one such response, in order.
             let keys = message.head().created.then(|| {
                 creates_answered += 1;
-                state
-                    .audit_keys
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .remove(&creates_answered)
-                    .unwrap_or_default()
+                let mut audit_keys = state.audit_keys.lock().unwrap_or_else(PoisonError::into_inner);
+                audit_keys.remove(&creates_answered).unwrap_or_default()
             });
             if let Some(keys) = keys
                 && let Some((_, text)) = message.head().cancel_reason.split_once(" desc = ")

@@ -197,8 +197,8 @@ mod tests {
     #[test]
     fn objects_end_where_their_last_bracket_is_and_not_in_texts() {
         let text = br#" {"a":{"b":"}\"}"},"c":[{}]}{} nonsense"#;
-        let mut place = Place::default();
-        let ends: Vec<usize> = (0..text.len()).filter(|at| place.go_on(text[*at])).collect();
+        let mut scanner = JsonScanner::default();
+        let ends: Vec<usize> = (0..text.len()).filter(|at| scanner.advance(text[*at])).collect();
         assert_eq!(ends, [27, 29]);
     }
 
@@ -207,24 +207,24 @@ mod tests {
     async fn only_what_is_not_whole_takes_room() {
         let pieces = ["{} ", "{}\n", "\n", "\r\n {}{", "}"];
         let frames = stream::iter(pieces.map(|piece| Ok(Frame::data(Bytes::from(piece)))));
-        let bodies = Bodies::new(Arc::clone(&Played::new(1).calls), 1_000);
+        let bodies = Bodies::new(Arc::clone(&FakeNode::new(1).calls), 1_000);
         let reading = Reading {
             body: Body::new(StreamBody::new(frames)),
             bodies: bodies.clone(),
-            room: None,
+            reserved: None,
             read: BytesMut::new(),
             seen: 0,
-            place: Place::default(),
+            scanner: JsonScanner::default(),
         };
         let texts = stream::unfold(reading, async |mut reading| {
             let text = reading.next().await.expect("whole objects")?;
             let held = TEXT_BYTES_MAX - reading.bodies.free.available_permits();
-            assert_eq!((held, reading.room.is_some()), (reading.read.len(), !reading.read.is_empty()));
+            assert_eq!((held, reading.reserved.is_some()), (reading.read.len(), !reading.read.is_empty()));
             Some((text, reading))
         });
         assert_eq!(texts.count().await, 4);
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);
-        let answer = bodies.hold(vec![0; 10]).expect("there is reserved");
+        let answer = bodies.hold(vec![0; 10]).expect("there is room");
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX - 10);
         drop(answer);
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);
