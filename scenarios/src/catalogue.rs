@@ -7,7 +7,7 @@ use std::path::Path;
 use detcd_core::digest::Digest;
 use detcd_sim::scenario::{Scenario, ScenarioError};
 
-use crate::marks;
+use crate::coverage_marks;
 use crate::usage::UsageError;
 
 /// A scenario and the text that it was read from, which failure files carry along.
@@ -126,7 +126,7 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
     }
     if Path::new(argument).extension().is_some_and(|extension| extension == "toml") {
         let text = fs::File::open(argument)
-            .and_then(crate::input::text)
+            .and_then(detcd_history::input::text)
             .map_err(|error| UsageError(format!("{argument}: {error}")))?;
         let source = parse(argument, &text)?;
         // Not in `parse`: the scenario of a failure file of another build may name a mark that is gone.
@@ -144,7 +144,7 @@ fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
     source.scenario.expect.marks.iter().try_for_each(|mark| {
         let line = source.toml.lines().position(|line| line.contains(mark.as_str()));
         let place = line.map_or(String::new(), |line| format!(":{}", line + 1));
-        marks::check(mark).map_err(|what| format!("{file_name}{place}: expect.marks: {what}"))
+        coverage_marks::check(mark).map_err(|what| format!("{file_name}{place}: expect.marks: {what}"))
     })
 }
 

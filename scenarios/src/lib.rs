@@ -1,44 +1,45 @@
-//! The catalogue of fault-injection scenarios, and what runs it: many seeds on all cores, failure files, summaries,
-//! and the zoo of planted bugs.
+//! The catalogue of fault-injection scenarios, and the programs `detcd-sim` and `zoo`, which run them.
 //!
-//! What this crate does *not* know: how a world is simulated or judged (`detcd-sim`), how a run is looked at afterwards
-//! (`detcd-replay`), real networks.
+//! | Module | Purpose |
+//! |---|---|
+//! | [`catalogue`] | The built-in scenarios, and loading scenarios from TOML files. |
+//! | [`cli`] | The flags and subcommands of `detcd-sim`. |
+//! | [`campaign`] | Runs scenarios on many seeds in parallel, and stores and summarizes the results. |
+//! | [`failure`] | Failure files, from which `detcd-replay` reproduces a failed run. |
+//! | [`zoo`] | Mutation testing: plants known bugs in a copy of the source and verifies that the checkers catch them. |
+//!
+//! The deterministic simulator and its checkers are in the crate `detcd-sim`. The history checker, and the gRPC client
+//! that records real clusters, are in `detcd-history`; this crate provides their subcommands (`check`, `export`,
+//! `record`). Replaying, shrinking and viewing a failed run is the job of `detcd-replay`.
 
-pub mod args;
 pub mod campaign;
 pub mod catalogue;
-pub mod check;
-pub mod crashpoints;
-mod deceived;
-pub mod export;
+pub mod cli;
+pub mod coverage_marks;
+pub mod doc_tables;
 pub mod failure;
-pub mod fold;
-pub mod foreign;
-pub mod given;
-pub mod history_file;
-pub mod input;
 pub mod interrupt;
-pub mod judge;
-mod lease_times;
-pub mod ledger;
-#[cfg(feature = "endpoints")]
-pub mod live;
-pub mod marks;
-pub mod merge;
-pub mod must_fail;
-pub mod orders;
-pub mod record;
-#[cfg(test)]
-mod reference;
-pub mod results;
-pub mod row;
-pub mod run;
-pub mod seeds;
-pub mod signature;
 pub mod size;
-pub mod summary;
-pub mod trial;
 pub mod usage;
-#[cfg(test)]
-mod written;
 pub mod zoo;
+
+// Former module paths, which keep working.
+#[doc(hidden)]
+pub use campaign::{
+    aggregate as fold, canary as must_fail, merge_inputs as given, results, results_file as ledger, run_result as row,
+    runner as trial, seeds, signature, summary,
+};
+#[doc(hidden)]
+pub use cli::{args, check, crashpoints, export, merge, record, run};
+#[doc(hidden)]
+pub use coverage_marks as marks;
+#[doc(hidden)]
+pub use detcd_history::{
+    format as history_file, import as foreign, input, linearizability as orders, streaming as judge,
+};
+
+#[cfg(feature = "endpoints")]
+#[doc(hidden)]
+pub mod live {
+    pub use crate::cli::record::record_cluster as record;
+}

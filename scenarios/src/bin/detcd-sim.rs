@@ -3,9 +3,10 @@
 use std::io;
 use std::process::ExitCode;
 
-use detcd_scenarios::args::{Cli, Command, RunArgs};
+use detcd_scenarios::cli::args::{Cli, Command, RunArgs};
+use detcd_scenarios::cli::{check, crashpoints, export, merge, record, run};
 use detcd_scenarios::interrupt::{self, EXIT_INTERRUPTED};
-use detcd_scenarios::{check, crashpoints, export, merge, record, run, usage};
+use detcd_scenarios::usage;
 
 /// A simulated world makes and drops small things all the time; this allocator halves what that costs.
 #[global_allocator]

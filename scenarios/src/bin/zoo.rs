@@ -7,12 +7,12 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use detcd_core::digest::Digest;
-use detcd_scenarios::seeds::fresh_seed;
+use detcd_scenarios::campaign::seeds::fresh_seed;
 use detcd_scenarios::size::{Shrunk, Size};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::zoo::hunt::{Catch, Hunt, shrink};
-use detcd_scenarios::zoo::plant::Plant;
-use detcd_scenarios::zoo::state::{Done, key};
+use detcd_scenarios::zoo::planted_bug::Plant;
+use detcd_scenarios::zoo::resume::{Done, key};
 use detcd_scenarios::zoo::table::{CLEAN, Line, head};
 use detcd_scenarios::zoo::tree::Tree;
 

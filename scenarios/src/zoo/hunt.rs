@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::row::{Row, Verdict};
+use crate::campaign::run_result::{Row, Verdict};
 use crate::size::Shrunk;
 use crate::zoo::tree::Binaries;
 

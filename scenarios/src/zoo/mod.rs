@@ -2,9 +2,13 @@
 //! oracle has to notice every one of them, by the right checker, and nothing in the tree as it is.
 
 pub mod hunt;
-pub mod library;
 pub mod patch;
-pub mod plant;
-pub mod state;
+pub mod planted_bug;
+pub mod raft_source;
+pub mod resume;
 pub mod table;
 pub mod tree;
+
+// Former module names.
+#[doc(hidden)]
+pub use self::{planted_bug as plant, raft_source as library, resume as state};

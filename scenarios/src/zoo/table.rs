@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::size::Shrunk;
 use crate::zoo::hunt::Catch;
-use crate::zoo::plant::Plant;
+use crate::zoo::planted_bug::Plant;
 
 /// The name of the last row: the tree as it is.
 pub const CLEAN: &str = "clean";
@@ -124,7 +124,7 @@ pub fn head(slug_width: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::{Row, Verdict};
+    use crate::campaign::run_result::{Row, Verdict};
 
     fn plant() -> Plant {
         let expect = vec!["a".to_string(), "b".to_string()];

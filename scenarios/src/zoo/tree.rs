@@ -8,8 +8,8 @@ use std::{env, fs, io};
 
 use detcd_core::digest::Digest;
 
-use crate::zoo::library;
 use crate::zoo::patch::Patch;
+use crate::zoo::raft_source;
 
 /// Two programs of one build.
 #[derive(Clone, Debug)]
@@ -34,8 +34,8 @@ pub struct Tree {
 const LEFT_OUT: [&str; 2] = ["target", ".git"];
 
 /// What a build reads of the workspace, beside the manifests at its root.
-const BUILT_FROM: [&str; 8] =
-    [".cargo", "source-digest", "core", "substitutes", "sim", "scenarios", "recording", "replay"];
+const BUILT_FROM: [&str; 9] =
+    [".cargo", "core", "substitutes", "source-digest", "sim", "history", "scenarios", "recording", "replay"];
 
 /// The new text of some files; nothing for those that are removed.
 type Changes = BTreeMap<String, Option<String>>;
@@ -49,7 +49,7 @@ impl Tree {
         let lock = original.join("Cargo.lock");
         let lock = fs::read_to_string(&lock).map_err(|error| format!("{}: {error}", lock.display()))?;
         let home = original.join("target").join("zoo");
-        Ok(Tree { original: original.to_path_buf(), library: library::source(&lock)?, home })
+        Ok(Tree { original: original.to_path_buf(), library: raft_source::source(&lock)?, home })
     }
 
     /// Where the failure files of a plant go.
@@ -87,11 +87,13 @@ impl Tree {
     /// One line: the patch does not apply, or what it gives does not compile.
     pub fn build(&self, slug: &str, patch: Option<&str>) -> Result<Binaries, String> {
         let mut changes = patch.map_or(Ok(Changes::new()), |patch| self.patched(patch))?;
-        for (name, edit) in [("Cargo.toml", library::manifest as fn(&str) -> String), ("Cargo.lock", library::lock)] {
+        for (name, edit) in
+            [("Cargo.toml", raft_source::manifest as fn(&str) -> String), ("Cargo.lock", raft_source::lock)]
+        {
             let text = changes.get(name).cloned().flatten().or_else(|| self.read(name));
             changes.insert(name.to_string(), text.map(|text| edit(&text)));
         }
-        let of_library = |name: &str| name.strip_prefix(library::PREFIX).map(str::to_string);
+        let of_library = |name: &str| name.strip_prefix(raft_source::PREFIX).map(str::to_string);
         let of_raft = changes.iter().filter_map(|(name, text)| Some((of_library(name)?, text.clone()))).collect();
         changes.retain(|name, _| of_library(name).is_none());
         let copied = mirror(&self.library, &self.home.join("raft"), &of_raft);
@@ -111,8 +113,8 @@ impl Tree {
     }
 
     fn read(&self, name: &str) -> Option<String> {
-        match name.strip_prefix(library::PREFIX) {
-            Some(name) => library::read(&self.library, name),
+        match name.strip_prefix(raft_source::PREFIX) {
+            Some(name) => raft_source::read(&self.library, name),
             None => fs::read_to_string(self.original.join(name)).ok(),
         }
     }

@@ -1,0 +1,275 @@
+//! `detcd-sim check`: a verdict on a history from a file.
+//!
+//! One with a witness and all numbers goes through the simulator's checkers, line by line. Any other is read once more,
+//! whole, and judged by what it has ([`crate::linearizability`]).
+
+use std::fmt;
+use std::io::{self, BufRead, Read};
+use std::path::Path;
+
+use bytes::Bytes;
+use detcd_core::api::Response;
+use detcd_sim::check::Violation;
+use detcd_sim::history::{HistoryEvent, Outcome};
+use serde::Serialize;
+
+use crate::format::{BadLine, Gaps, Header, Line, Reader, What};
+use crate::import::{Origin, jepsen, robustness};
+use crate::input;
+use crate::linearizability::{self, Proof, UNDECIDED, Unjudged};
+use crate::streaming::Judge;
+use crate::verdict::{Verdict, describe_violation};
+
+/// Nothing was found, and that does not mean much; as of a campaign that did too little.
+pub const EXIT_NOT_JUDGED: u8 = 4;
+
+/// What a history held and came to, as `--json` prints it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Checked {
+    /// Lines of the file, up to the one that proved a violation.
+    pub lines: u64,
+    /// Operations that were invoked.
+    pub ops: u64,
+    /// Operations that were acknowledged.
+    pub acknowledged: u64,
+    /// Operations of which nobody knows how they ended; without those that never returned.
+    pub unknown: u64,
+    /// Revisions that the witness told of.
+    pub revisions: u64,
+    /// Events that watchers received.
+    pub events: u64,
+    /// Times that a member died.
+    pub deaths: u64,
+    /// How it ended. One that is ok and has a `detail` was not judged, and is printed as `not-judged`.
+    pub verdict: Verdict,
+    /// Who noticed, if it did not end well.
+    pub checker: Option<String>,
+    /// What happened, or why there is no verdict, in one line.
+    pub detail: Option<String>,
+    /// Why it was judged key by key, if it was.
+    pub by_key: Option<String>,
+    /// What was not judged, and how many of each.
+    pub unjudged: Unjudged,
+    #[serde(skip)]
+    refused: u64,
+    /// A violation as people read it.
+    #[serde(skip)]
+    said: String,
+}
+
+impl Checked {
+    /// That of `detcd-sim check`.
+    pub fn exit_status(&self) -> u8 {
+        if self.verdict == Verdict::Ok && self.detail.is_some() { EXIT_NOT_JUDGED } else { self.verdict.exit_status() }
+    }
+
+    fn count(&mut self, line: &Line) {
+        let What::History(event) = &line.what else { return self.deaths += 1 };
+        match event {
+            HistoryEvent::Invoke { .. } => self.ops += 1,
+            HistoryEvent::Return { outcome: Outcome::Ok(response), .. } => {
+                use Response::{DeleteRange, LeaseGrant, LeaseRevoke, MemberList, Put, Range, Status, Txn};
+                self.acknowledged += 1;
+                match response {
+                    Range(_) | Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_) => {}
+                    MemberList(_) | Status(_) => self.pass_over("answers about members"),
+                    _ if self.by_key.is_some() => self.pass_over("answers about leases and maintenance"),
+                    _ => {}
+                }
+            }
+            HistoryEvent::Return { outcome: Outcome::Unknown, .. } => self.unknown += 1,
+            HistoryEvent::Return { .. } => self.refused += 1,
+            HistoryEvent::Revision { .. } => self.revisions += 1,
+            HistoryEvent::WatchReceive { response, .. } => self.events += response.events.len() as u64,
+            HistoryEvent::WatchOpen { .. } if self.by_key.is_some() => {
+                self.pass_over("watchers, for events whose revision nobody else has");
+            }
+            _ => {}
+        }
+    }
+
+    fn pass_over(&mut self, what: &'static str) {
+        *self.unjudged.entry(what).or_default() += 1;
+    }
+
+    fn judged(mut self, violation: Option<Violation>) -> Checked {
+        self.unjudged.retain(|_, count| *count > 0);
+        if let Some(violation) = violation {
+            self.verdict = Verdict::of(violation.kind);
+            self.said = describe_violation(violation.checker, violation.at, self.verdict, &violation.detail);
+            (self.checker, self.detail) = (Some(violation.checker.to_string()), Some(violation.detail));
+        } else if self.acknowledged + self.refused + self.events == 0 {
+            self.detail = Some("nothing was answered".into());
+        } else if self.unjudged.contains_key(UNDECIDED) {
+            self.detail = Some("the search for an order has given up".into());
+        }
+        self
+    }
+}
+
+impl fmt::Display for Checked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Checked { lines, ops, acknowledged, unknown, revisions, events, deaths, said, .. } = self;
+        match (self.verdict, &self.detail) {
+            (Verdict::Ok, None) => f.write_str("ok: ")?,
+            (Verdict::Ok, Some(why)) => write!(f, "not judged: {why}. ")?,
+            _ if *lines == 0 => return f.write_str(said),
+            _ => return write!(f, "line {lines}: {said}"),
+        }
+        write!(f, "{ops} operations, {acknowledged} of them acknowledged and {unknown} of unknown outcome; ")?;
+        write!(f, "{revisions} revisions, {events} watched events, {deaths} deaths of members")?;
+        self.by_key.iter().try_for_each(|why| write!(f, "\n  key by key, since {why}"))?;
+        self.unjudged.iter().try_for_each(|(what, count)| write!(f, "\n  passed over: {what}: {count}"))
+    }
+}
+
+/// Judges the history that `from` holds.
+///
+/// # Errors
+/// The line that no history has.
+pub fn judge(mut from: impl BufRead) -> Result<Checked, BadLine> {
+    let mut bytes = Vec::new();
+    from.read_to_end(&mut bytes).map_err(unreadable)?;
+    judge_own(|| input::plain(&bytes[..]))
+}
+
+fn unreadable(error: io::Error) -> BadLine {
+    BadLine { line: 1, what: error.to_string() }
+}
+
+fn judge_own<R: BufRead>(anew: impl Fn() -> io::Result<R>) -> Result<Checked, BadLine> {
+    let begin = || Reader::begin(anew().map_err(unreadable)?);
+    let first = with_witness(begin()?)?;
+    if first.by_key.is_none() {
+        return Ok(first);
+    }
+    let (mut reader, mut lines, mut numbers) = (begin()?, Vec::new(), Vec::new());
+    while let Some(line) = reader.next() {
+        lines.push(line?);
+        numbers.push(reader.lines());
+    }
+    let checked = Checked { lines: reader.lines(), by_key: first.by_key, detail: first.detail, ..Checked::default() };
+    Ok(by_key(checked, reader.header(), &lines, &numbers))
+}
+
+/// The verdict, or why it has to be found key by key.
+fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
+    let (mut judge, mut gaps, mut checked) = (Judge::new(reader.header()), Gaps::default(), Checked::default());
+    while let Some(line) = reader.next() {
+        let (line, mut created) = (line?, None);
+        checked.lines = reader.lines();
+        checked.count(&line);
+        if let What::History(event) = &line.what {
+            if let Some(gap) = gaps.find(event) {
+                return Ok(Checked { by_key: Some(format!("line {} has {gap}", checked.lines)), ..checked });
+            }
+            // No operation of this history can have led there.
+            let reach = 2..=2 + checked.ops as i64;
+            if checked.revisions == 1
+                && matches!(event, HistoryEvent::Revision { revision, .. } if !reach.contains(revision))
+            {
+                let what = "revision: a witness begins with 2; leave it out if the cluster was not empty".into();
+                return Err(BadLine { line: checked.lines, what });
+            }
+            created = gaps.created_before(event).map(|event| Line { at: line.at, what: What::History(event) });
+        }
+        created.iter().for_each(|_| checked.pass_over("beginnings of watchers without a created response"));
+        if let Err(violation) = created.iter().chain([&line]).try_for_each(|line| judge.take(line)) {
+            let tells = |line: Line| matches!(line.what, What::History(HistoryEvent::Revision { .. }));
+            if checked.revisions > 0 || gaps.newest <= 1 || reader.by_ref().map_while(Result::ok).any(tells) {
+                return Ok(checked.judged(Some(violation)));
+            }
+            break;
+        }
+    }
+    checked.lines = reader.lines();
+    let (told, newest) = (checked.revisions as i64 + 1, gaps.newest);
+    if told == 1 && newest > 1 {
+        return Ok(Checked { by_key: Some("there is no witness".into()), ..checked });
+    }
+    let violation = judge.end().err();
+    if violation.is_some() && newest > told {
+        let detail = Some(format!("nothing tells of revision {newest}: it was lost or not recorded, or others wrote"));
+        return Ok(Checked { by_key: Some(format!("the witness ends at revision {told}")), detail, ..checked });
+    }
+    checked.unjudged.extend(judge.passed_over());
+    checked.unjudged.extend(reader.header().has_users.then_some(("operations, for who may do what", checked.ops)));
+    Ok(checked.judged(violation))
+}
+
+fn by_key(mut checked: Checked, header: &Header, lines: &[Line], numbers: &[u64]) -> Checked {
+    lines.iter().for_each(|line| checked.count(line));
+    checked.unjudged.insert("answers, for their versions, counts and order of keys", checked.acknowledged);
+    checked.unjudged.insert("reasons of refusals", checked.refused);
+    let proof = linearizability::contradiction(lines).err().or_else(|| {
+        let operations = linearizability::of_history(header, lines, &mut checked.unjudged);
+        linearizability::disorder(&operations, None, &mut checked.unjudged)
+    });
+    checked.lines = proof.as_ref().and_then(|proof| numbers.get(proof.place)).copied().unwrap_or(checked.lines);
+    checked.judged(proof.map(|Proof { place, checker, detail }| Violation::safety(checker, lines[place].at, detail)))
+}
+
+fn judge_report(mut lines: Vec<Line>) -> Checked {
+    // Operations that only touch may be in any order.
+    let is_call = |line: &Line| matches!(line.what, What::History(HistoryEvent::Invoke { .. }));
+    lines.sort_by_key(|line| (line.at, !is_call(line)));
+    let checked = Checked { by_key: Some("there is no witness".into()), ..Checked::default() };
+    by_key(checked, &Header::of_real_cluster(Vec::new()), &lines, &[])
+}
+
+fn judge_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> Checked {
+    let ([ops, acknowledged, refused, unknown], by_key) = (history.counts, Some("there is no witness".into()));
+    let lines = history.lines.last().copied().unwrap_or(0);
+    let mut checked = Checked { lines, ops, acknowledged, refused, unknown, by_key, ..Checked::default() };
+    if history.strange > 0 {
+        let why = format!("{} operations are none of a register, a mutex or a list", history.strange);
+        return Checked { detail: Some(why), ..checked };
+    }
+    let Some(proof) = linearizability::disorder(&history.operations, initial, &mut checked.unjudged) else {
+        return checked.judged(None);
+    };
+    let (lines, said) = (history.lines[proof.place], format!("{} violated: {}", proof.checker, proof.detail));
+    Checked { lines, said, ..checked.judged(Some(Violation::safety(proof.checker, 0, proof.detail))) }
+}
+
+/// Judges one file of any origin. `initial` is what the registers of Jepsen and Porcupine have at first.
+///
+/// # Errors
+/// What is wrong with it, in one line.
+pub fn judge_from(origin: Origin, from: impl Read, initial: Option<&Bytes>) -> Result<Checked, String> {
+    let text = input::text(from).map_err(|error| error.to_string())?;
+    let dialect = jepsen::Dialect { is_porcupine: origin == Origin::Porcupine, has_initial: initial.is_some() };
+    match origin {
+        Origin::Detcd => judge(text.as_bytes()),
+        Origin::Jepsen | Origin::Porcupine => jepsen::read(&text, dialect).map(|it| judge_jepsen(&it, initial)),
+        Origin::EtcdRobustness => {
+            let mut lines = Vec::new();
+            robustness::read(text.as_bytes(), &mut lines)?;
+            Ok(judge_report(lines))
+        }
+    }
+    .map_err(|bad| bad.to_string())
+}
+
+/// Checks the history at `path`: a file, `-` for standard input, or the directory of an etcd robustness test report.
+/// `initial` is the initial value of all registers in a Jepsen or Porcupine history; other formats ignore it.
+///
+/// # Errors
+/// Returns a one-line message if the history cannot be read or is malformed.
+pub fn check_path(origin: Origin, path: &Path, initial: Option<&Bytes>) -> Result<Checked, String> {
+    let open = || input::open(path).map_err(|error| error.to_string());
+    match origin {
+        Origin::Jepsen | Origin::Porcupine => {
+            let file = open()?;
+            judge_from(origin, input::anew(&file).map_err(|error| error.to_string())?, initial)
+        }
+        Origin::EtcdRobustness => robustness::read_folder(path).map(judge_report),
+        Origin::Detcd => {
+            let file = open()?;
+            judge_own(|| input::anew(&file)).map_err(|bad| match bad.line {
+                1 => format!("{bad} (--from reads the histories of other tools)"),
+                _ => format!("{bad} (a mistake of the recorder, not of the cluster)"),
+            })
+        }
+    }
+}

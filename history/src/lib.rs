@@ -1,0 +1,31 @@
+//! Records client histories of any etcd v3 cluster and checks them for consistency violations.
+//!
+//! A *history* lists the requests that clients sent, and the responses and watch events that they received, in time
+//! order. It may come from detcd, from etcd, from the simulator, or from another testing tool. This crate is the
+//! library behind `detcd-sim check`, `export` and `record --endpoints`. `docs/history-format.md` specifies the format.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`check`] | The entry point: checks a history and returns a verdict. |
+//! | [`mod@format`] | Reads and writes history files (JSON Lines). |
+//! | [`streaming`] | Checks a complete history in one pass, with the simulator's checkers. |
+//! | [`linearizability`] | Checks an incomplete history, by searching for a linearization of each key. |
+//! | [`import`], [`export`] | Convert from and to the formats of other tools, such as Jepsen and Porcupine. |
+//! | `recorder` | A gRPC client that loads a real cluster and records its history (feature `endpoints`). |
+//!
+//! A history is *complete* if its responses carry all revision numbers, and if it includes the events of a *reference
+//! watcher* (called `witness` in the file): a watcher that reports every revision since the cluster was empty.
+
+pub mod check;
+pub mod export;
+pub mod format;
+pub mod import;
+pub mod input;
+mod lease_times;
+pub mod linearizability;
+#[cfg(feature = "endpoints")]
+pub mod recorder;
+pub mod streaming;
+pub mod verdict;
+
+pub use verdict::Verdict;

@@ -1,0 +1,190 @@
+//! What the revisions that were recorded prove without a witness (contract, sections 1.1 and 1.2):
+//!
+//! * A linearizable answer is not behind one that came before it was asked for, and a write has a revision of its own.
+//! * A value that anybody sees was written, and a key has one value in a revision.
+//! * A watcher gets its own events, in order and once, and passes over none that anybody else knows of.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
+use detcd_core::types::Revision;
+use detcd_sim::check::{KeyRange, has_effect, is_linearizable, revisions, serializability, watches};
+use detcd_sim::history::HistoryEvent;
+
+use super::Proof;
+use super::operations::{Asked, asked, events};
+use super::register::shown;
+use crate::format::{Line, Part};
+
+/// A revision, the type of an event, and its key.
+type Change = (Revision, i32, Bytes);
+
+#[derive(Default)]
+struct Claims {
+    newest: Revision,
+    /// The same when each open operation began.
+    floors: BTreeMap<u64, Revision>,
+    owners: BTreeMap<Revision, u64>,
+    written: BTreeSet<(Bytes, Bytes)>,
+    /// With the value, unless nobody told it.
+    changes: BTreeMap<Change, Bytes>,
+}
+
+/// The first line that contradicts others.
+pub(crate) fn contradiction(lines: &[Line]) -> Result<(), Proof> {
+    let (asked, mut claims) = (asked(lines), Claims::default());
+    let proof = |place, checker, who: String| move |what| Proof { place, checker, detail: format!("{who}: {what}") };
+    for (place, event) in events(lines) {
+        match event {
+            HistoryEvent::Invoke { op, .. } if let Some(call) = asked.get(&op.0) => claims.invoked(call),
+            HistoryEvent::Return { op, .. } if let Some(call) = asked.get(&op.0) => {
+                claims.returned(call).map_err(proof(place, serializability::NAME, format!("operation {}", op.0)))?;
+            }
+            HistoryEvent::WatchReceive { watcher, response } => {
+                claims.events(&response.events, 0).map_err(proof(
+                    place,
+                    watches::NAME,
+                    format!("watcher {}", watcher.0),
+                ))?;
+            }
+            HistoryEvent::Revision { revision, events } => {
+                claims.events(events, *revision).map_err(proof(place, revisions::NAME, "the witness".into()))?;
+            }
+            _ => {}
+        }
+    }
+    let mut watchers = BTreeMap::new();
+    for (place, event) in events(lines) {
+        if let HistoryEvent::WatchOpen { watcher, request, .. } = event {
+            watchers.insert(watcher, Watcher { request, next: request.start_revision, got: Vec::new() });
+        }
+        if let HistoryEvent::WatchReceive { watcher, response } = event
+            && let Some(one) = watchers.get_mut(watcher)
+        {
+            one.receive(response, &claims).map_err(proof(place, watches::NAME, format!("watcher {}", watcher.0)))?;
+        }
+    }
+    Ok(())
+}
+
+impl Claims {
+    fn invoked(&mut self, call: &Asked<'_>) {
+        self.floors.insert(call.number, self.newest);
+        for (part, _) in call.parts() {
+            if let Part::Put(put, _) = part {
+                self.written.insert((put.key.clone(), put.value.clone()));
+            }
+        }
+    }
+
+    fn returned(&mut self, call: &Asked<'_>) -> Result<(), String> {
+        let (Some(floor), Some((_, response))) = (self.floors.remove(&call.number), call.answer) else { return Ok(()) };
+        let (revision, wrote) = (call.revision(), has_effect(response));
+        if revision > 0 && is_linearizable(call.request) && revision - Revision::from(wrote) < floor {
+            return Err(format!("it was answered with revision {revision}, but {floor} was seen before it began"));
+        }
+        if let Some(other) = (wrote && revision > 0).then(|| self.owners.insert(revision, call.number)).flatten() {
+            return Err(format!("it wrote revision {revision}, and so did operation {other}"));
+        }
+        self.newest = self.newest.max(revision);
+        for (part, _) in call.parts().into_iter().filter(|(_, is_certain)| *is_certain) {
+            is_possible(part, revision)?;
+            part.shown().iter().try_for_each(|kv| self.told(kv.mod_revision, EventType::Put, &kv.key, &kv.value))?;
+            match part {
+                Part::Put(put, _) => self.told(revision, EventType::Put, &put.key, &put.value)?,
+                Part::Delete(it, Some(told)) if it.range_end.is_empty() && told.deleted > 0 => {
+                    self.told(revision, EventType::Delete, &it.key, &Bytes::new())?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn events(&mut self, events: &[Event], revision: Revision) -> Result<(), String> {
+        for event in events {
+            let KeyValue { key, value, mod_revision, .. } = event.kv.clone().unwrap_or_default();
+            self.newest = self.newest.max(mod_revision);
+            self.told(revision.max(mod_revision), event.r#type(), &key, &value)?;
+            event.prev_kv.iter().try_for_each(|kv| self.told(kv.mod_revision, EventType::Put, &kv.key, &kv.value))?;
+        }
+        Ok(())
+    }
+
+    fn told(&mut self, revision: Revision, kind: EventType, key: &Bytes, value: &Bytes) -> Result<(), String> {
+        let has = || format!("it has {} for {}", shown(value), shown(key));
+        if !key.is_empty() && !value.is_empty() && !self.written.contains(&(key.clone(), value.clone())) {
+            return Err(format!("{}, which nobody had written", has()));
+        }
+        if revision > 0 && !key.is_empty() {
+            match self.changes.entry((revision, kind.into(), key.clone())).or_default() {
+                known if known.is_empty() => known.clone_from(value),
+                known if value.is_empty() || known == value => {}
+                known => return Err(format!("{} in revision {revision}, where another has {}", has(), shown(known))),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether any store can give that answer at that revision.
+fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), String> {
+    let (range, most) = match part {
+        Part::Range(it, _) => (KeyRange::new(&it.key, &it.range_end), it.limit),
+        Part::Delete(it, _) => (KeyRange::new(&it.key, &it.range_end), 0),
+        Part::Put(it, _) => (KeyRange::new(&it.key, &Bytes::new()), 0),
+    };
+    let mut seen = BTreeSet::new();
+    for kv in part.shown().iter().filter(|kv| !kv.key.is_empty()) {
+        if !range.contains(&kv.key) || !seen.insert(&kv.key) || (1..seen.len() as i64).contains(&most) {
+            return Err(format!("it has {} twice, or without having asked for it", shown(&kv.key)));
+        }
+        if ![kv.create_revision, kv.mod_revision, revision].into_iter().filter(|it| *it != 0).is_sorted() {
+            return Err(format!("it has {} as written before its creation, or after the answer", shown(&kv.key)));
+        }
+    }
+    Ok(())
+}
+
+struct Watcher<'a> {
+    request: &'a WatchCreateRequest,
+    /// The first revision that it has still to get; 0 if nobody knows.
+    next: Revision,
+    /// What came in fragments.
+    got: Vec<Change>,
+}
+
+impl Watcher<'_> {
+    fn receive(&mut self, response: &WatchResponse, claims: &Claims) -> Result<(), String> {
+        let header = response.header.map_or(0, |header| header.revision);
+        if response.created && self.next == 0 && header > 0 {
+            self.next = header.saturating_add(1);
+        }
+        let change = |event: &Event| event.kv.as_ref().map(|kv| (kv.mod_revision, event.r#type, kv.key.clone()));
+        self.got.extend(response.events.iter().map(|event| change(event).unwrap_or_default()));
+        if response.created || response.canceled || response.fragment {
+            return Ok(());
+        }
+        let (got, WatchCreateRequest { key, range_end, filters, .. }) = (std::mem::take(&mut self.got), self.request);
+        if got.iter().any(|(revision, _, key)| *revision <= 0 || key.is_empty()) {
+            self.next = 0;
+            return Ok(());
+        }
+        // Filters have the numbers of the types of events that they leave out.
+        let wants = |(_, kind, of): &Change| !filters.contains(kind) && KeyRange::new(key, range_end).contains(of);
+        let said = |(revision, _, key): &Change| format!("the event of {} in revision {revision}", shown(key));
+        let is_late =
+            |at: usize| got[at].0 < self.next || (at > 0 && (got[at].0 < got[at - 1].0 || got[at] == got[at - 1]));
+        if let Some(at) = (0..got.len()).find(|at| !wants(&got[*at]) || is_late(*at)) {
+            return Err(format!("it got {}, which is not for it, or lies behind it", said(&got[at])));
+        }
+        let last = got.last().map_or(header, |(revision, ..)| *revision);
+        let first = if self.next > 0 { self.next } else { got.first().map_or(Revision::MAX, |change| change.0) };
+        self.next = self.next.max(if last > 0 { last.saturating_add(1) } else { 0 });
+        let (known, got) = (claims.changes.range((first, 0, Bytes::new())..), BTreeSet::from_iter(&got));
+        let missed = known.map(|(it, _)| it).take_while(|it| it.0 <= last).find(|it| wants(it) && !got.contains(it));
+        missed.map_or(Ok(()), |missed| Err(format!("it came to revision {last} without {}", said(missed))))
+    }
+}

@@ -1,0 +1,129 @@
+//! A client's connection to one member. It never sends anything twice, so that each call is one operation.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb as pb;
+use prost::Message;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::Streaming;
+use tonic::client::Grpc;
+use tonic::metadata::MetadataMap;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use super::Options;
+
+/// After this long nobody waits for an answer any more.
+pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Where the members are, and who asks them.
+pub(super) struct Cluster {
+    pub endpoints: Vec<Endpoint>,
+    login: Option<pb::AuthenticateRequest>,
+}
+
+pub(super) struct Connection {
+    grpc: Grpc<Channel>,
+    metadata: MetadataMap,
+}
+
+/// The last cause says the most.
+fn cause(error: impl Error) -> String {
+    std::iter::successors(error.source(), |error| (*error).source())
+        .last()
+        .map_or(error.to_string(), ToString::to_string)
+}
+
+pub(super) async fn in_time<T>(work: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, String> {
+    let said = |status: tonic::Status| if status.source().is_some() { cause(status) } else { status.message().into() };
+    tokio::time::timeout(PATIENCE, work).await.map_err(|_| "no answer in time")?.map_err(said)
+}
+
+impl Cluster {
+    pub fn of(options: &Options) -> Result<Cluster, String> {
+        let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+        let mut tls = ClientTlsConfig::new();
+        if let Some((cert, key)) = options.cert.as_ref().zip(options.key.as_ref()) {
+            tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
+        }
+        let tls =
+            options.cacert.as_ref().map(read).transpose()?.map(|pem| tls.ca_certificate(Certificate::from_pem(pem)));
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let endpoint = |url: &String| {
+            let (given, address) = url.split_once("://").unwrap_or((scheme, url));
+            if given != scheme {
+                return Err(format!("{url}: URLs are https with --cacert, and http without"));
+            }
+            let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"));
+            let endpoint = endpoint.and_then(|it| tls.iter().cloned().try_fold(it, Endpoint::tls_config));
+            endpoint.map_err(|error| format!("{url}: {}", cause(error)))
+        };
+        let login = options.user.as_ref().map(|user| {
+            let password = std::env::var("ETCDCTL_PASSWORD").unwrap_or_default();
+            let (name, password) = user.split_once(':').unwrap_or((user, &password));
+            pb::AuthenticateRequest { name: name.into(), password: password.into() }
+        });
+        Ok(Cluster { endpoints: options.endpoints.iter().map(endpoint).collect::<Result<_, _>>()?, login })
+    }
+
+    /// To the member whose turn it is.
+    pub async fn connect(&self, turn: usize) -> Result<Connection, String> {
+        let channel = in_time(async { Ok(self.endpoints[turn % self.endpoints.len()].connect().await) }).await?;
+        let grpc = Grpc::new(channel.map_err(cause)?).max_decoding_message_size(usize::MAX);
+        let mut connection = Connection { grpc, metadata: MetadataMap::new() };
+        if let Some(login) = self.login.clone() {
+            let told: pb::AuthenticateResponse = connection.ask("Auth/Authenticate", login).await?;
+            connection.metadata.insert("token", told.token.parse().map_err(cause)?);
+        }
+        Ok(connection)
+    }
+}
+
+impl Connection {
+    /// The error is the text that came.
+    pub async fn call(&mut self, request: Request) -> Result<Response, String> {
+        match request {
+            Request::Range(it) => self.ask("KV/Range", it).await.map(Response::Range),
+            Request::Put(it) => self.ask("KV/Put", it).await.map(Response::Put),
+            Request::DeleteRange(it) => self.ask("KV/DeleteRange", it).await.map(Response::DeleteRange),
+            Request::Txn(it) => self.ask("KV/Txn", it).await.map(Response::Txn),
+            Request::LeaseGrant(it) => self.ask("Lease/LeaseGrant", it).await.map(Response::LeaseGrant),
+            Request::LeaseRevoke(it) => self.ask("Lease/LeaseRevoke", it).await.map(Response::LeaseRevoke),
+            Request::LeaseKeepAlive(it) => self.ask("Lease/LeaseKeepAlive", it).await.map(Response::LeaseKeepAlive),
+            other => unreachable!("the load has no {}", other.name()),
+        }
+    }
+
+    pub async fn watch(&mut self, create: pb::WatchCreateRequest) -> Result<Streaming<pb::WatchResponse>, String> {
+        let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        self.open("Watch/Watch", tokio_stream::once(request).chain(tokio_stream::pending())).await
+    }
+
+    async fn ask<A: Message + Default + 'static>(
+        &mut self,
+        call: &str,
+        it: impl Message + 'static,
+    ) -> Result<A, String> {
+        let mut answers = self.open(call, tokio_stream::once(it)).await?;
+        let answer = in_time(answers.message()).await?.ok_or("an empty answer")?;
+        // A stream that is dropped before its end is reset, which servers hold against a client.
+        let _ = in_time(answers.trailers()).await;
+        Ok(answer)
+    }
+
+    async fn open<Q: Message + 'static, A: Message + Default + 'static>(
+        &mut self,
+        call: &str,
+        requests: impl Stream<Item = Q> + Send + 'static,
+    ) -> Result<Streaming<A>, String> {
+        let request = tonic::Request::from_parts(self.metadata.clone(), Default::default(), requests);
+        let path = format!("/etcdserverpb.{call}").parse().expect("it is a path");
+        in_time(async {
+            self.grpc.ready().await.map_err(|error| tonic::Status::from_error(error.into()))?;
+            Ok(self.grpc.streaming(request, path, tonic_prost::ProstCodec::default()).await?.into_inner())
+        })
+        .await
+    }
+}

@@ -1,0 +1,230 @@
+//! `detcd-sim record --endpoints`: loads any etcd cluster, writes down what its clients do and see, and judges that.
+//! Faults are the user's to make.
+//!
+//! All clients run on one thread, so lines are in the order in which things happened. Nobody tells them of a member's
+//! death, so each goes on under a new number when it connects again. A cluster in which nothing was ever written has a
+//! witness, until somebody else writes.
+
+mod connection;
+mod workload;
+
+use std::cell::{Cell, RefCell};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use detcd_core::api::{Code, Request, Response};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::proto::mvccpb::Event;
+use detcd_core::types::Revision;
+use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId};
+use detcd_sim::weather::nth;
+use tokio::task::{JoinSet, LocalSet};
+use tokio::time::sleep;
+
+use self::connection::{Cluster, Connection, PATIENCE, in_time};
+use self::workload::{Load, Prefix};
+use crate::format::{Header, Line, What, Writer, outcome_of_error};
+
+const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(200);
+
+/// The cluster to record, the load to put on it, and the file to write.
+#[derive(Clone)]
+pub struct Options {
+    /// The client URLs of the members.
+    pub endpoints: Vec<String>,
+    /// The CA certificate file for verifying the members. If it is set, the connections use TLS.
+    pub cacert: Option<PathBuf>,
+    /// The client certificate file, for mutual TLS.
+    pub cert: Option<PathBuf>,
+    /// The private key file of the client certificate.
+    pub key: Option<PathBuf>,
+    /// The user to authenticate as: `NAME:PASSWORD`, or `NAME` with the password in `ETCDCTL_PASSWORD`.
+    pub user: Option<String>,
+    /// The number of concurrent clients.
+    pub clients: u32,
+    /// How long the clients send requests.
+    pub duration: Duration,
+    /// A number that is unique to this recording. All keys are written under the prefix `/detcd-sim/ID/`.
+    pub id: u64,
+    /// The seed from which the clients choose their requests.
+    pub seed: u64,
+    /// The history file to create. It must not exist yet.
+    pub path: PathBuf,
+}
+
+/// Lets the caller end a recording early, typically on Ctrl-C. The history is still complete and the keys are deleted.
+#[derive(Clone, Copy, Debug)]
+pub struct Stop {
+    /// Called once, after all endpoints have responded and before the load starts. Install the signal hook here, so
+    /// that Ctrl-C still ends the process at once while it is connecting.
+    pub arm: fn(),
+    /// Polled during the recording; returns true once the recording should end.
+    pub is_requested: fn() -> bool,
+}
+
+struct Session {
+    cluster: Cluster,
+    prefix: Prefix,
+    began: Instant,
+    time: Duration,
+    stop: Stop,
+    writer: RefCell<io::Result<Writer<BufWriter<File>>>>,
+    /// The last that an operation, a client or a watcher got.
+    number: Cell<u32>,
+    /// The revision that the witness tells next, as long as there is one.
+    witnessed: Cell<Option<Revision>>,
+}
+
+/// Runs the workload against the cluster, and writes the history to `options.path`.
+///
+/// # Errors
+/// Returns a one-line message if an endpoint cannot be reached at the start, or if the file cannot be written.
+pub fn record(options: &Options, stop: Stop) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| error.to_string())?;
+    LocalSet::new().block_on(&runtime, run(options, stop))
+}
+
+async fn run(options: &Options, stop: Stop) -> Result<(), String> {
+    let (cluster, name, path) = (Cluster::of(options)?, options.id, &options.path);
+    let prefix = Prefix(format!("/detcd-sim/{name}"));
+    let (mut members, mut revision) = (Vec::new(), 1);
+    for (turn, url) in options.endpoints.iter().enumerate() {
+        // It finds nothing, and needs a leader and the permission to write.
+        let told = async { cluster.connect(turn).await?.call(prefix.deletion()).await }.await;
+        let header = told.map_err(|why| format!("{url}: {why}"))?.header().copied().unwrap_or_default();
+        members.push(header.member_id);
+        revision = revision.max(header.revision);
+    }
+    let unwritten = |error: io::Error| format!("{}: {error}", path.display());
+    let header = Header { has_users: options.user.is_some(), ..Header::of_real_cluster(members) };
+    let writer = Writer::begin(BufWriter::new(File::create_new(path).map_err(unwritten)?), &header).into();
+    let (began, time, witnessed) = (Instant::now(), options.duration, (revision == 1).then_some(2).into());
+    let _ = writeln!(io::stderr(), "loading {}/ for {time:?}; the history goes to {}", prefix.0, path.display());
+    (stop.arm)();
+    let session = Rc::new(Session { cluster, prefix, began, time, stop, writer, number: 0.into(), witnessed });
+    let (mut clients, mut watchers) = (JoinSet::new(), JoinSet::new());
+    for turn in 0..=options.endpoints.len() {
+        watchers.spawn_local(Rc::clone(&session).watch(turn, revision + 1, turn == 0));
+    }
+    for turn in 0..options.clients {
+        clients.spawn_local(Rc::clone(&session).work(turn as usize, nth(options.seed, turn.into())));
+    }
+    clients.join_all().await;
+    if !session.tidy().await {
+        let _ = writeln!(io::stderr(), "the cluster does not answer, so {}/ stays", session.prefix.0);
+    }
+    watchers.shutdown().await;
+    let writer = Rc::into_inner(session).expect("all clients are gone").writer.into_inner();
+    writer.and_then(Writer::end).map_err(unwritten)?;
+    Ok(())
+}
+
+fn revision_of(event: &Event) -> Revision {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+impl Session {
+    fn number(&self) -> u32 {
+        self.number.replace(self.number.get() + 1) + 1
+    }
+
+    fn line(&self, event: HistoryEvent) {
+        let line = Line { at: detcd_core::time::nanos(self.began.elapsed()), what: What::History(event) };
+        let mut writer = self.writer.borrow_mut();
+        if let Ok(Err(error)) = writer.as_mut().map(|writer| writer.line(&line)) {
+            *writer = Err(error);
+        }
+    }
+
+    fn goes_on(&self) -> bool {
+        self.began.elapsed() < self.time && !(self.stop.is_requested)() && self.writer.borrow().is_ok()
+    }
+
+    async fn call(&self, connection: &mut Connection, client: u32, request: Request) -> Outcome {
+        let op = OpId(self.number().into());
+        self.line(HistoryEvent::Invoke { op, client: ClientId(client), request: request.clone() });
+        let outcome = connection.call(request).await.map_or_else(|text| outcome_of_error(&text), Outcome::Ok);
+        self.line(HistoryEvent::Return { op, outcome: outcome.clone() });
+        outcome
+    }
+
+    async fn work(self: Rc<Self>, first_turn: usize, mut draw: u64) {
+        let mut load = Load::default();
+        for turn in (first_turn..).take_while(|_| self.goes_on()) {
+            let (mut connection, client) = (self.cluster.connect(turn).await, self.number());
+            while let Some(connection) = connection.as_mut().ok().filter(|_| self.goes_on()) {
+                draw = nth(draw, 7);
+                match self.call(connection, client, load.request(&self.prefix, draw)).await {
+                    Outcome::Ok(response) => load.learn(&response),
+                    Outcome::Failed(status) if status.code() == Code::NotFound => {}
+                    _ => break,
+                }
+                sleep(PAUSE).await;
+            }
+            sleep(PAUSE_AFTER_ERROR).await;
+        }
+    }
+
+    /// Reads all once more and deletes it, and waits for the witness; whether the cluster answered.
+    async fn tidy(&self) -> bool {
+        let until = Instant::now() + 10 * PATIENCE;
+        let may_try = |turn: &usize| *turn < self.cluster.endpoints.len() || !(self.stop.is_requested)();
+        for turn in (0..).take_while(|turn| Instant::now() < until && may_try(turn)) {
+            if let Ok(connection) = &mut self.cluster.connect(turn).await
+                && let Outcome::Ok(_) = self.call(connection, self.number(), Request::Range(self.prefix.range())).await
+                && let Outcome::Ok(Response::DeleteRange(told)) =
+                    self.call(connection, self.number(), self.prefix.deletion()).await
+            {
+                let last = told.header.unwrap_or_default().revision;
+                while self.witnessed.get().is_some_and(|next| next <= last) && Instant::now() < until {
+                    sleep(PAUSE).await;
+                }
+                return true;
+            }
+            sleep(PAUSE_AFTER_ERROR).await;
+        }
+        false
+    }
+
+    /// Follows all keys, and resumes at the next member when one falls silent.
+    async fn watch(self: Rc<Self>, first_turn: usize, mut start_revision: Revision, is_witness: bool) {
+        for turn in (first_turn..).take_while(|_| !is_witness || self.witnessed.get().is_some()) {
+            let (pb::RangeRequest { key, range_end, .. }, client) = (self.prefix.range(), ClientId(self.number()));
+            let request = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+            let (watcher, tell) = (WatcherId(client.0.into()), |event| (!is_witness).then(|| self.line(event)));
+            if let Ok(mut connection) = self.cluster.connect(turn).await {
+                tell(HistoryEvent::WatchOpen { watcher, client, request: request.clone() });
+                let mut stream = connection.watch(request).await;
+                while let Ok(stream) = &mut stream
+                    && let Ok(Some(response)) = in_time(stream.message()).await
+                {
+                    // Who compacted, or took its permission, is not in the history.
+                    if response.canceled {
+                        start_revision = start_revision.max(response.compact_revision);
+                        break;
+                    }
+                    start_revision = response.events.last().map_or(start_revision, |event| revision_of(event) + 1);
+                    is_witness.then(|| self.witness(&response.events));
+                    tell(HistoryEvent::WatchReceive { watcher, response });
+                }
+                tell(HistoryEvent::WatchEnd { watcher });
+            }
+            sleep(PAUSE_AFTER_ERROR).await;
+        }
+    }
+
+    fn witness(&self, events: &[Event]) {
+        for events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
+            let revision = revision_of(&events[0]);
+            if self.witnessed.take().is_some_and(|next| revision <= next) {
+                self.witnessed.set(Some(revision + 1));
+                self.line(HistoryEvent::Revision { revision, events: events.into() });
+            }
+        }
+    }
+}

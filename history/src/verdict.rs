@@ -1,0 +1,68 @@
+//! The verdict of a simulated run or of a checked history, and the one-line description of a violation.
+
+use detcd_sim::check::ViolationKind;
+use serde::{Deserialize, Serialize};
+
+/// How a run ended, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// Every promise was kept.
+    #[default]
+    Ok,
+    /// Something right did not happen in time.
+    Liveness,
+    /// Something wrong happened.
+    Safety,
+    /// A node panicked.
+    Crash,
+}
+
+impl Verdict {
+    /// That of a run with such a violation.
+    pub fn of(kind: ViolationKind) -> Verdict {
+        match kind {
+            ViolationKind::Safety => Verdict::Safety,
+            ViolationKind::Liveness => Verdict::Liveness,
+            ViolationKind::Crash => Verdict::Crash,
+        }
+    }
+
+    /// The exit status of a campaign in which this was the worst.
+    pub fn exit_status(self) -> u8 {
+        match self {
+            Verdict::Ok => 0,
+            Verdict::Safety => 1,
+            Verdict::Liveness => 2,
+            Verdict::Crash => 3,
+        }
+    }
+
+    /// Its word in `--json`, failure files and tables.
+    pub fn word(self) -> &'static str {
+        match self {
+            Verdict::Ok => "ok",
+            Verdict::Safety => "safety",
+            Verdict::Liveness => "liveness",
+            Verdict::Crash => "crash",
+        }
+    }
+}
+
+/// Formats a violation as one line: the checker, the time (given in nanoseconds), the verdict and the detail.
+pub fn describe_violation(checker: &str, at_ns: u64, verdict: Verdict, detail: &str) -> String {
+    let (ms, ns) = (at_ns / 1_000_000, at_ns % 1_000_000);
+    format!("{checker} violated at {ms}.{ns:06} ms ({}): {detail}", verdict.word())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_is_worse_than_a_safety_violation_and_that_than_a_liveness_violation() {
+        assert!(Verdict::Crash > Verdict::Safety);
+        assert!(Verdict::Safety > Verdict::Liveness);
+        assert!(Verdict::Liveness > Verdict::Ok);
+    }
+}

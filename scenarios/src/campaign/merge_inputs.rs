@@ -1,0 +1,140 @@
+//! What `detcd-sim merge` was given: a run that is given twice counts once, and shards that are missing are told.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use detcd_core::digest::Digest;
+
+use crate::campaign::results::Head;
+use crate::campaign::run_result::Row;
+use crate::campaign::seeds::{Shard, parse_shard};
+
+/// How many missing shards of one campaign are named.
+const NAMED_MAX: usize = 8;
+
+/// The runs and shards that were given so far.
+#[derive(Debug, Default)]
+pub struct Given {
+    /// Of each run a digest, since there may be millions.
+    runs: BTreeSet<Digest>,
+    repeated: u64,
+    shards: BTreeMap<Campaign, BTreeSet<u64>>,
+}
+
+/// What all shards of a campaign have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Campaign {
+    scenarios: Vec<String>,
+    /// None if each shard draws fresh ones.
+    seeds: Option<(u64, u64)>,
+    parts: u64,
+}
+
+impl Given {
+    /// Takes a run; tells whether it is given for the first time.
+    pub fn is_new(&mut self, row: &Row) -> bool {
+        let Row { scenario, seed, digest, verdict, .. } = row;
+        // Builds and scenarios change, and with them what a seed means: the same run is one with the same events. A
+        // verdict that only one of two has must not get lost.
+        let run = format!("{scenario}\n{seed}\n{digest}\n{}", verdict.word());
+        let is_new = self.runs.insert(Digest::of(run.as_bytes()));
+        self.repeated += u64::from(!is_new);
+        is_new
+    }
+
+    /// Takes the first head of a shard's results.
+    ///
+    /// # Errors
+    /// It names no shard.
+    pub fn shard(&mut self, head: &Head) -> Result<(), String> {
+        let Shard { remainder, parts } = parse_shard(&head.shard)?;
+        let seeds = head.end_seed.map(|end| (head.first_seed, end));
+        let campaign = Campaign { scenarios: head.scenarios.clone(), seeds, parts };
+        self.shards.entry(campaign).or_default().insert(remainder);
+        Ok(())
+    }
+
+    /// A line for whatever was given twice or not at all.
+    pub fn notes(&self) -> Vec<String> {
+        let said = format!("runs that were given more than once, and count once: {}", self.repeated);
+        let repeated = (self.repeated > 0).then_some(said);
+        let missing = self.shards.iter().filter_map(|(campaign, given)| campaign.missing(given));
+        repeated.into_iter().chain(missing).collect()
+    }
+}
+
+impl Campaign {
+    /// Which shards are not among the `given` ones.
+    fn missing(&self, given: &BTreeSet<u64>) -> Option<String> {
+        let Campaign { seeds, parts, .. } = self;
+        // With fewer seeds than shards some shards are empty, and have no results.
+        let (first, shards) = seeds.map_or((0, *parts), |(start, end)| (start, end.saturating_sub(start).min(*parts)));
+        let missing = shards.saturating_sub(given.len() as u64);
+        let all = (0..shards).map(|place| (first + place) % parts);
+        let mut named: Vec<u64> = all.filter(|remainder| !given.contains(remainder)).take(NAMED_MAX).collect();
+        named.sort_unstable();
+        if named.is_empty() {
+            return None;
+        }
+        let names: Vec<String> =
+            named.iter().map(|remainder| Shard { remainder: *remainder, parts: *parts }.to_string()).collect();
+        let more = match missing.saturating_sub(named.len() as u64) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let seeds = seeds.map_or("fresh seeds".to_string(), |(start, end)| format!("seeds {start}..{end}"));
+        Some(format!("of the campaign on {seeds} these shards are missing: {}{more}", names.join(", ")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::campaign::results::Commit;
+    use crate::campaign::run_result::Verdict;
+    use crate::campaign::seeds::SeedRange;
+    use crate::campaign::seeds::Seeds;
+
+    fn notes(seeds: Seeds, shards: &[&str]) -> Vec<String> {
+        let mut given = Given::default();
+        for shard in shards {
+            let head = Head::new(&Commit::default(), &[], seeds, shard.to_string());
+            given.shard(&head).expect("it names a shard");
+        }
+        given.notes()
+    }
+
+    #[test]
+    fn a_run_is_new_once_for_each_digest_and_verdict() {
+        let mut given = Given::default();
+        let row = Row { scenario: "calm".into(), seed: 7, ..Row::default() };
+        assert!(given.is_new(&row) && given.is_new(&Row { digest: Digest(1).to_string(), ..row.clone() }));
+        assert!(given.is_new(&Row { verdict: Verdict::Safety, ..row.clone() }));
+        assert!(given.notes().is_empty());
+        assert!(!given.is_new(&Row { wall_ms: 9, ..row }));
+        assert_eq!(given.notes(), ["runs that were given more than once, and count once: 1"]);
+    }
+
+    #[test]
+    fn missing_shards_are_named_and_empty_ones_are_not() {
+        let range = |start, end| Seeds::Range(SeedRange { start, end });
+        assert!(notes(range(0, 9), &["1/3", "2/3", "3/3"]).is_empty());
+        let missing = "of the campaign on seeds 0..9 these shards are missing: 1/3, 3/3";
+        assert_eq!(notes(range(0, 9), &["2/3"]), [missing]);
+        assert!(notes(range(7, 9), &["8/1000000000000", "9/1000000000000"]).is_empty(), "the others have no seed");
+        let many = notes(Seeds::From(5), &["1/1000000000000"]);
+        assert!(
+            many[0].contains("fresh seeds") && many[0].ends_with(", 9/1000000000000 and 999999999991 more"),
+            "{many:?}"
+        );
+    }
+
+    #[test]
+    fn shards_on_fresh_seeds_belong_together_wherever_they_begin() {
+        let mut given = Given::default();
+        for (start, shard) in [(5, "1/2"), (900, "2/2")] {
+            let head = Head::new(&Commit::default(), &[], Seeds::From(start), shard.to_string());
+            given.shard(&head).expect("it names a shard");
+        }
+        assert!(given.notes().is_empty());
+    }
+}

@@ -1,0 +1,65 @@
+//! `detcd-sim merge`: the results of many campaigns, or of the shards of one, as one summary.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+
+use detcd_history::input;
+
+use crate::campaign::aggregate::Fold;
+use crate::campaign::merge_inputs::Given;
+use crate::campaign::results::{Commit, Head, Line, is_torn};
+use crate::cli::args::MergeArgs;
+use crate::usage::UsageError;
+
+/// Folds the results in all files and prints the summary to `to`; the exit status.
+///
+/// # Errors
+/// A file cannot be read, or a line of it is wrong.
+pub fn merge(args: &MergeArgs, mut to: impl Write) -> Result<u8, UsageError> {
+    let (mut fold, mut given) = (Fold::default(), Given::default());
+    for file in &args.files {
+        add_file(&mut fold, &mut given, file)?;
+    }
+    given.notes().into_iter().for_each(|note| fold.note(note));
+    fold.judge_work(&args.at_least);
+    let text = if args.json { format!("{}\n", fold.json()) } else { fold.text(true) };
+    // Without a reader the status has to do.
+    let _ = to.write_all(text.as_bytes());
+    Ok(fold.exit_status())
+}
+
+/// Adds the results in one file. The last line may be torn: the campaign may be running still, or was killed.
+fn add_file(fold: &mut Fold, given: &mut Given, path: &Path) -> Result<(), UsageError> {
+    let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", path.display()));
+    let mut from = File::open(path).and_then(input::plain).map_err(|error| wrong(&error))?;
+    let mut commit = Commit::default();
+    let (mut begun, mut planted): (Option<Box<Head>>, Option<bool>) = (None, None);
+    let mut text = Vec::new();
+    for number in 1_u64.. {
+        input::line(&mut from, &mut text).map_err(|error| wrong(&error))?;
+        if is_torn(&text) {
+            break;
+        }
+        let line = std::str::from_utf8(&text).map_err(|error| error.to_string()).and_then(Line::parse);
+        let wrong_line = |what: String| wrong(&format!("line {number}: {what}"));
+        match line.map_err(wrong_line)? {
+            Line::Head(head) => {
+                commit = head.commit.parse().unwrap_or_default();
+                if !begun.as_ref().is_some_and(|begun| head.continues(begun)) {
+                    given.shard(&head).map_err(wrong_line)?;
+                    begun = Some(head);
+                }
+            }
+            Line::Run(told) => match told.planted {
+                Some(reported) => planted = Some(planted.unwrap_or(false) || reported),
+                None if given.is_new(&told.row) => drop(fold.add(&told, &commit)),
+                None => {}
+            },
+        }
+    }
+    if begun.is_some() && planted != Some(true) {
+        fold.lacks(format!("{} does not report the planted failure", path.display()));
+    }
+    Ok(())
+}

@@ -1,0 +1,9 @@
+//! The command line of `detcd-sim`. [`args`] defines the flags; the other modules implement the subcommands.
+
+pub mod args;
+pub mod check;
+pub mod crashpoints;
+pub mod export;
+pub mod merge;
+pub mod record;
+pub mod run;

@@ -1,0 +1,59 @@
+//! The marks that there are, so that a misspelt one is refused before anything is run.
+
+/// Every mark that a run can reach, by its text.
+pub fn known() -> impl Iterator<Item = &'static str> {
+    let members = detcd_core::Mark::ALL.iter().map(|mark| mark.text());
+    members.chain(detcd_sim::mark::Mark::ALL.iter().map(|mark| mark.text()))
+}
+
+/// Whether there is a mark of this `name`.
+///
+/// # Errors
+/// There is none; a sentence with the nearest that there is.
+pub fn check(name: &str) -> Result<(), String> {
+    if known().any(|mark| mark == name) {
+        return Ok(());
+    }
+    // Who gives a part of a name means one that has it, however long that is.
+    let nearest = known().min_by_key(|mark| (!mark.contains(name), strsim::levenshtein(name, mark)));
+    let nearest = nearest.expect("there are marks");
+    Err(format!("there is no mark '{name}'; the nearest is '{nearest}', and docs/coverage-marks.md has all"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::doc_tables;
+
+    #[test]
+    fn a_misspelt_mark_is_told_the_nearest() {
+        assert_eq!(check("snapshot: installed"), Ok(()));
+        let nearest = |name: &str| check(name).expect_err("there is none").split('\'').nth(3).map(str::to_string);
+        assert_eq!(nearest("wal: a torn tial was cut").as_deref(), Some("wal: a torn tail was cut"));
+        assert_eq!(nearest("rotated").as_deref(), Some("wal: a segment was rotated"));
+    }
+
+    #[test]
+    fn no_two_marks_have_the_same_text() {
+        assert_eq!(known().collect::<BTreeSet<_>>().len(), known().count());
+    }
+
+    /// A row for each mark of a table.
+    macro_rules! rows {
+        ($who:literal, $marks:expr) => {
+            $marks.iter().map(|mark| {
+                let only_in_tests = if mark.is_only_in_tests() { " Only tests bring it about." } else { "" };
+                format!("| `{mark}` | {} | {}{only_in_tests} |\n", $who, mark.shows())
+            })
+        };
+    }
+
+    #[test]
+    fn the_list_of_marks_is_that_of_the_code() {
+        let rows: String =
+            rows!("member", detcd_core::Mark::ALL).chain(rows!("simulator", detcd_sim::mark::Mark::ALL)).collect();
+        doc_tables::check("docs/coverage-marks.md", "# Marks: rare places that runs have to reach", &rows);
+    }
+}

@@ -1,0 +1,49 @@
+//! Tables in documents that the code has, too: compared with it, or written anew.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+/// Set to `rewrite`, the tables are written anew instead of compared.
+const VARIABLE: &str = "DETCD_TABLES";
+
+fn path(document: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate lies in the workspace").join(document)
+}
+
+/// The text of a document of the workspace.
+pub fn read(document: &str) -> String {
+    std::fs::read_to_string(path(document)).unwrap_or_else(|error| panic!("{document}: {error}"))
+}
+
+/// Compares the rows of the first table below `heading` in a document of the workspace with `rows`, or puts them there.
+pub fn check(document: &str, heading: &str, rows: &str) {
+    let text = read(document);
+    let begin = rows_below(&text, heading).unwrap_or_else(|| panic!("{document}: no table below '{heading}'"));
+    let (before, rest) = text.split_at(begin);
+    let end = rest.split_inclusive('\n').take_while(|line| line.starts_with('|')).map(str::len).sum();
+    let (written, after) = rest.split_at(end);
+    match std::env::var(VARIABLE).as_deref() {
+        Ok("rewrite") => {
+            let text = [before, rows, after].concat();
+            std::fs::write(path(document), text).expect("the document can be written");
+        }
+        Ok(other) => panic!("{VARIABLE}={other}: it is 'rewrite' or not set"),
+        Err(_) => {
+            let line = before.lines().count() + 1;
+            for (at, (written, row)) in written.lines().zip(rows.lines()).enumerate() {
+                assert_eq!(written, row, "{document}:{}: {VARIABLE}=rewrite writes it anew", line + at);
+            }
+            assert_eq!(written.lines().count(), rows.lines().count(), "{document}: {VARIABLE}=rewrite writes it anew");
+        }
+    }
+}
+
+/// Where the rows begin, behind the head of the table.
+fn rows_below(text: &str, heading: &str) -> Option<usize> {
+    let line = format!("\n{heading}\n");
+    let below = if text.starts_with(&line[1..]) { 0 } else { text.find(&line)? } + line.len();
+    let rule = below + text[below..].find("\n|---")? + 1;
+    Some(rule + text[rule..].find('\n')? + 1)
+}

@@ -1,0 +1,88 @@
+//! `docs/scenarios.md` says what the code does.
+
+use std::ops::RangeInclusive;
+
+use detcd_core::NodeConfig;
+use detcd_core::types::{ClusterId, NodeId};
+use detcd_sim::Scenario;
+use detcd_sim::scenario::{
+    ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LockSpec, MemberSpec, Mix, NetworkSpec, Phases, Span,
+    UserSpec, WorkloadSpec,
+};
+
+use crate::doc_tables;
+
+const DOCUMENT: &str = "docs/scenarios.md";
+
+fn takes(range: &RangeInclusive<u64>) -> String {
+    match (range.start(), range.end()) {
+        (least, &u64::MAX) => format!("{least} or more"),
+        (least, most) => format!("{least} to {most}"),
+    }
+}
+
+fn rows(fields: Vec<Field>) -> String {
+    let row = |Field { name, means, span, takes: range }: Field| {
+        let usual = match span {
+            Some(Span { min, max }) if min == max => min.to_string(),
+            Some(Span { min, max }) => format!("{min} to {max}"),
+            None => String::new(),
+        };
+        format!("| `{name}` | {} | {usual} | {means} |\n", range.as_ref().map(takes).unwrap_or_default())
+    };
+    fields.into_iter().map(row).collect()
+}
+
+#[test]
+fn the_tables_are_those_of_the_code() {
+    let usual = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+    let kind = |kind: &FaultKind| {
+        let strength = kind.strengths().as_ref().map(takes).unwrap_or_default();
+        format!("| `{}` | {strength} | {} |\n", kind.name(), kind.means())
+    };
+    for (heading, rows) in [
+        ("## `[phases]`", rows(Phases::default().fields())),
+        ("## `[users]`", rows(UserSpec::default().fields())),
+        ("## `[members]`", rows(MemberSpec::default().fields())),
+        ("## `[network]`", rows(NetworkSpec::default().fields())),
+        ("## `[disk]`", rows(DiskSpec::default().fields())),
+        ("## `[clock]`", rows(ClockSpec::default().fields())),
+        ("## `[knobs]`", rows(KnobSpec::of(usual).fields())),
+        ("## `[workload]`", rows(WorkloadSpec::default().fields())),
+        ("### `[workload.mix]`", rows(Mix::default().fields())),
+        ("### `[workload.locks]`", rows(LockSpec::default().fields())),
+        ("### Kinds", FaultKind::ALL.iter().map(kind).collect()),
+        ("## `[expect]`", rows(Expect::default().fields())),
+    ] {
+        doc_tables::check(DOCUMENT, heading, &rows);
+    }
+}
+
+/// The fields that there are where `text` has one that there is not.
+fn fields_there(text: &str) -> Vec<String> {
+    let error = Scenario::parse("x.toml", text).expect_err("it has an unknown field").to_string();
+    let (_, fields) = error.split_once("expected one of").expect("it is told what there is");
+    fields.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_fields_of_scenarios_and_faults_are_explained() {
+    let document = doc_tables::read(DOCUMENT);
+    for (text, begin) in [("luck = 1", "# Scenarios"), ("[[faults]]\nluck = 1", "## `[[faults]]`")] {
+        let (_, part) = document.split_once(begin).expect("it is there");
+        let part = part.split("\n#").next().expect("a split has a first part");
+        let first_cells: String =
+            part.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next()).collect();
+        let explained: Vec<&str> = first_cells.split('`').skip(1).step_by(2).collect();
+        assert_eq!(explained, fields_there(text), "below '{begin}'");
+    }
+}
+
+#[test]
+fn the_example_is_a_scenario() {
+    let document = doc_tables::read(DOCUMENT);
+    let (_, example) = document.split_once("```toml\n").expect("there is one");
+    let example = example.split("```").next().expect("a split has a first part");
+    let scenario = Scenario::parse("mine.toml", example).expect("it is right");
+    assert!(scenario.expect.marks.iter().all(|mark| crate::coverage_marks::check(mark).is_ok()));
+}
