@@ -1,7 +1,8 @@
-//! `detcd-sim check`: a verdict on a history from a file.
+//! Checks a recorded history and returns a verdict.
 //!
-//! One with a witness and all numbers goes through the simulator's checkers, line by line. Any other is read once more,
-//! whole, and judged by what it has ([`crate::linearizability`]).
+//! A complete history, with a reference watcher and all revision numbers, is checked in one pass by the simulator's
+//! checkers ([`crate::streaming`]). Any other history is read again into memory and checked key by key, with the
+//! information that it has ([`crate::linearizability`]).
 
 use std::fmt;
 use std::io::{self, BufRead, Read};
@@ -20,45 +21,46 @@ use crate::linearizability::{self, Proof, UNDECIDED, Unjudged};
 use crate::streaming::Judge;
 use crate::verdict::{Verdict, describe_violation};
 
-/// Nothing was found, and that does not mean much; as of a campaign that did too little.
+/// The exit status of an inconclusive check: no violation was found, but the history could not be checked properly. A
+/// campaign that did too little work exits with the same status.
 pub const EXIT_NOT_JUDGED: u8 = 4;
 
-/// What a history held and came to, as `--json` prints it.
+/// The statistics and the verdict of a checked history, as `detcd-sim check --json` prints them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Checked {
-    /// Lines of the file, up to the one that proved a violation.
+    /// The number of lines read. If there is a violation, this is the number of the line that proves it.
     pub lines: u64,
-    /// Operations that were invoked.
+    /// The number of operations that were invoked.
     pub ops: u64,
-    /// Operations that were acknowledged.
+    /// The number of operations that succeeded.
     pub acknowledged: u64,
-    /// Operations of which nobody knows how they ended; without those that never returned.
+    /// The number of operations that returned with an unknown outcome. Operations that never returned are not counted.
     pub unknown: u64,
-    /// Revisions that the witness told of.
+    /// The number of revisions that the reference watcher reported.
     pub revisions: u64,
-    /// Events that watchers received.
+    /// The number of events that watchers received.
     pub events: u64,
-    /// Times that a member died.
+    /// The number of member crashes.
     pub deaths: u64,
-    /// How it ended. One that is ok and has a `detail` was not judged, and is printed as `not-judged`.
+    /// The verdict. `Ok` with a `detail` means that the check was inconclusive, and is printed as `not-judged`.
     pub verdict: Verdict,
-    /// Who noticed, if it did not end well.
+    /// The name of the checker that found the violation, if there is one.
     pub checker: Option<String>,
-    /// What happened, or why there is no verdict, in one line.
+    /// A one-line description of the violation, or the reason why the check was inconclusive.
     pub detail: Option<String>,
-    /// Why it was judged key by key, if it was.
+    /// The reason why the history had to be checked key by key. `None` if it was complete.
     pub by_key: Option<String>,
-    /// What was not judged, and how many of each.
+    /// The parts of the history that could not be checked, with a count for each kind.
     pub unjudged: Unjudged,
     #[serde(skip)]
     refused: u64,
-    /// A violation as people read it.
+    /// The violation, formatted for display.
     #[serde(skip)]
     said: String,
 }
 
 impl Checked {
-    /// That of `detcd-sim check`.
+    /// Returns the exit status of `detcd-sim check` for this result.
     pub fn exit_status(&self) -> u8 {
         if self.verdict == Verdict::Ok && self.detail.is_some() { EXIT_NOT_JUDGED } else { self.verdict.exit_status() }
     }
@@ -123,10 +125,10 @@ impl fmt::Display for Checked {
     }
 }
 
-/// Judges the history that `from` holds.
+/// Reads a history in detcd's own format from `from`, and checks it.
 ///
 /// # Errors
-/// The line that no history has.
+/// Returns the first malformed line. A consistency violation is not an error; it is reported in the result.
 pub fn judge(mut from: impl BufRead) -> Result<Checked, BadLine> {
     let mut bytes = Vec::new();
     from.read_to_end(&mut bytes).map_err(unreadable)?;
@@ -152,7 +154,7 @@ fn judge_own<R: BufRead>(anew: impl Fn() -> io::Result<R>) -> Result<Checked, Ba
     Ok(by_key(checked, reader.header(), &lines, &numbers))
 }
 
-/// The verdict, or why it has to be found key by key.
+/// Checks a history in one pass. If the history turns out to be incomplete, the result has `by_key` set.
 fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
     let (mut judge, mut gaps, mut checked) = (Judge::new(reader.header()), Gaps::default(), Checked::default());
     while let Some(line) = reader.next() {
@@ -232,10 +234,11 @@ fn judge_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> Checked {
     Checked { lines, said, ..checked.judged(Some(Violation::safety(proof.checker, 0, proof.detail))) }
 }
 
-/// Judges one file of any origin. `initial` is what the registers of Jepsen and Porcupine have at first.
+/// Reads a history in the format `origin` from `from`, and checks it. `initial` is the initial value of all registers
+/// in a Jepsen or Porcupine history.
 ///
 /// # Errors
-/// What is wrong with it, in one line.
+/// Returns a one-line message if the history cannot be read or is malformed.
 pub fn judge_from(origin: Origin, from: impl Read, initial: Option<&Bytes>) -> Result<Checked, String> {
     let text = input::text(from).map_err(|error| error.to_string())?;
     let dialect = jepsen::Dialect { is_porcupine: origin == Origin::Porcupine, has_initial: initial.is_some() };

@@ -1,5 +1,5 @@
-//! `detcd-sim export`: a history for other checkers and viewers. What they cannot say is left out in such a way that a
-//! right history stays right.
+//! Converts a history for other checkers (Porcupine, Elle) and for the Perfetto trace viewer. Operations that the
+//! target format cannot express are omitted in a way that keeps a correct history correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +12,14 @@ use serde_json::json;
 use crate::format::{Header, Line, What};
 use crate::linearizability::{Fact, Operation, Step, of_history};
 
-/// Whom a history is exported for.
+/// The tool for which a history is exported.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub enum Tool {
-    /// Gets and puts, as the key-value model of its tests reads them
+    /// Gets and puts, in the format of the key-value model in Porcupine's tests
     Porcupine,
-    /// Transactions in EDN, for its model rw-register
+    /// Transactions in EDN, for Elle's rw-register model
     Elle,
-    /// Trace events in JSON
+    /// JSON trace events, for the Perfetto trace viewer
     Perfetto,
 }
 

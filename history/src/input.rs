@@ -1,4 +1,4 @@
-//! Files as people have them: packed with gzip or zstd, in UTF-16, or behind a byte order mark.
+//! Reads text input that may be compressed with gzip or zstd, encoded in UTF-16, or start with a byte order mark.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek as _};
@@ -11,10 +11,11 @@ use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
 /// No line is longer, and no file that is read as one text.
 const TEXT_BYTES_MAX: u64 = 128 << 20;
 
-/// Opens a file, or standard input for `-`, so that it can be read more than once.
+/// Opens a file, or standard input for `-`. Input that cannot seek is copied to a temporary file, so that the result
+/// can be read more than once.
 ///
 /// # Errors
-/// Whatever the file system says.
+/// Returns any I/O error.
 pub fn open(path: &Path) -> io::Result<File> {
     let from: Box<dyn Read> = match path == Path::new("-") {
         true => Box::new(io::stdin().lock()),
@@ -28,19 +29,19 @@ pub fn open(path: &Path) -> io::Result<File> {
     Ok(copy.into_inner()?)
 }
 
-/// The text of such a file, from its beginning.
+/// Rewinds a file from [`open`], and returns a reader of its decoded text.
 ///
 /// # Errors
-/// As [`plain`].
+/// Fails if the file cannot be rewound, or if [`decoded`] fails.
 pub fn anew(mut file: &File) -> io::Result<impl BufRead> {
     file.rewind()?;
     plain(file)
 }
 
-/// The text in some bytes, as UTF-8.
+/// Wraps `from` in a reader that decompresses it if necessary and converts it to UTF-8.
 ///
 /// # Errors
-/// They cannot be read.
+/// Fails if the first bytes cannot be read, or if a zstd header is invalid.
 pub fn plain<'a>(from: impl Read + 'a) -> io::Result<impl BufRead + 'a> {
     let mut from = BufReader::new(from);
     let unpacked: Box<dyn Read> = match from.fill_buf()? {
@@ -51,19 +52,19 @@ pub fn plain<'a>(from: impl Read + 'a) -> io::Result<impl BufRead + 'a> {
     Ok(BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(unpacked)))
 }
 
-/// Reads the next line in the place of the last; whether there was one.
+/// Replaces the contents of `text` with the next line. Returns false at the end of the input.
 ///
 /// # Errors
-/// It cannot be read, or has no end in sight.
+/// Fails on an I/O error, or if the line is 128 MiB or longer.
 pub fn line(from: &mut impl BufRead, text: &mut Vec<u8>) -> io::Result<bool> {
     text.clear();
     Ok(bounded(from.take(TEXT_BYTES_MAX).read_until(b'\n', text)?)? > 0)
 }
 
-/// All the text in some bytes.
+/// Reads all of `from` into a string, decompressing and decoding it as [`decoded`] does.
 ///
 /// # Errors
-/// They cannot be read, are no text, or too much.
+/// Fails on an I/O error, or if the input is not valid text or is 128 MiB or longer.
 pub fn text(from: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     bounded(plain(from)?.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?)?;

@@ -1,8 +1,9 @@
-//! Until when the leases of a recorded history had to live, and keys that went before that.
+//! Checks that no lease in a recorded history expired too early.
 //!
-//! A simulated member says when it ends a lease; of a real one only the deletions show. A lease that was granted once
-//! lives for its TTL from the invocation of each acknowledged renewal, unless somebody asks to revoke it (contract,
-//! section 1.3). A key was gone at the latest when the witness told so.
+//! A simulated member reports when it expires a lease, but in a real cluster only the deletion of the lease's keys is
+//! visible. A lease that was granted exactly once must live for its TTL from the invocation of each acknowledged
+//! renewal, unless a client asks to revoke it (contract, section 1.3). A key was deleted no later than the time at
+//! which the reference watcher reported the deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ struct Lease {
     promised: Nanos,
 }
 
-/// Follows the leases of a history.
+/// Tracks the earliest time at which each lease of a history may expire.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTimes {
     skew_ppm: u64,
@@ -34,7 +35,7 @@ pub(crate) struct LeaseTimes {
     leases: BTreeMap<i64, Lease>,
     attached: BTreeMap<Bytes, i64>,
     told: Revision,
-    /// Revisions of acknowledged writes that the witness has still to tell.
+    /// Revisions of acknowledged writes that the reference watcher has not reported yet.
     claimed: BTreeSet<Revision>,
     /// Revisions that deleted a key of a lease, and that nobody has claimed.
     ends: BTreeMap<Revision, (Nanos, i64, Bytes)>,
@@ -46,7 +47,7 @@ impl LeaseTimes {
         LeaseTimes { skew_ppm: header.clock_skew_ppm_max, steps: header.clock_steps, ..LeaseTimes::default() }
     }
 
-    /// Before this, a lease was not gone.
+    /// Returns the time until which `lease` must have existed, or 0 if that is unknown.
     pub fn lives_until(&self, lease: i64) -> Nanos {
         let Some(lease) = self.leases.get(&lease).filter(|lease| lease.grants.len() == 1) else { return 0 };
         lease.revocations.values().fold(lease.promised, |until, asked| until.min(*asked))

@@ -1,4 +1,4 @@
-//! The checkers that watch clients, on a history that was recorded elsewhere.
+//! Checks a complete recorded history in one pass, with those of the simulator's checkers that only observe clients.
 
 use detcd_core::types::NodeId;
 use detcd_sim::check::{self, CheckConfig, Checker, Violation};
@@ -9,7 +9,7 @@ use detcd_sim::observe::{Observation, Observed};
 use crate::format::{Header, Line, What};
 use crate::lease_times::LeaseTimes;
 
-/// Judges a history line by line. Nothing is said about progress: nobody knows what the network did.
+/// Checks the safety of a history line by line. Liveness is not checked, because the network faults are unknown.
 pub struct Judge {
     members: Members,
     checkers: Vec<Box<dyn Checker>>,
@@ -17,7 +17,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// For a history that begins so, on a cluster that was empty.
+    /// Creates a checker for a history with this header. The cluster must have been empty when the history began.
     pub fn new(header: &Header) -> Judge {
         let members = Members::of_real_cluster(header.members.iter().copied());
         let mut config = CheckConfig::new(members.count());
@@ -37,13 +37,13 @@ impl Judge {
         Judge { members, checkers, now: 0 }
     }
 
-    /// Takes the next line.
+    /// Checks the next line of the history.
     ///
     /// # Errors
-    /// The violation that it proves; the history is judged then.
+    /// Returns the violation that this line proves. No further lines should be passed after that.
     ///
     /// # Panics
-    /// A member that died is none of the header's; a reader refuses such a line.
+    /// Panics if the line reports the crash of a member that is not in the header. The file reader rejects such lines.
     pub fn take(&mut self, line: &Line) -> Result<(), Violation> {
         self.now = line.at;
         let what = match &line.what {
@@ -57,15 +57,15 @@ impl Judge {
         self.checkers.iter_mut().try_for_each(|checker| checker.observe(&seen))
     }
 
-    /// What could not be judged, and how many of each.
+    /// Returns the kinds of events that the checkers had to skip, with a count for each.
     pub fn passed_over(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.checkers.iter().filter_map(|checker| checker.passed_over())
     }
 
-    /// The history is over.
+    /// Runs the final checks after the last line.
     ///
     /// # Errors
-    /// The violation that its end proves.
+    /// Returns a violation that only the end of the history proves.
     pub fn end(&mut self) -> Result<(), Violation> {
         let now = self.now;
         self.checkers.iter_mut().try_for_each(|checker| checker.finish(now))

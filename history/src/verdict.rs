@@ -3,23 +3,23 @@
 use detcd_sim::check::ViolationKind;
 use serde::{Deserialize, Serialize};
 
-/// How a run ended, from best to worst.
+/// The verdict of a simulated run or a checked history. The variants are ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// Every promise was kept.
+    /// No invariant was violated.
     #[default]
     Ok,
-    /// Something right did not happen in time.
+    /// A liveness violation: the cluster did not make the required progress in time.
     Liveness,
-    /// Something wrong happened.
+    /// A safety violation, such as a lost write or a stale linearizable read.
     Safety,
     /// A node panicked.
     Crash,
 }
 
 impl Verdict {
-    /// That of a run with such a violation.
+    /// Returns the verdict for a violation of this kind.
     pub fn of(kind: ViolationKind) -> Verdict {
         match kind {
             ViolationKind::Safety => Verdict::Safety,
@@ -28,7 +28,7 @@ impl Verdict {
         }
     }
 
-    /// The exit status of a campaign in which this was the worst.
+    /// Returns the process exit status for this verdict. A campaign exits with the status of its worst verdict.
     pub fn exit_status(self) -> u8 {
         match self {
             Verdict::Ok => 0,
@@ -38,7 +38,7 @@ impl Verdict {
         }
     }
 
-    /// Its word in `--json`, failure files and tables.
+    /// Returns the name of the verdict, as used in JSON output, failure files and tables.
     pub fn word(self) -> &'static str {
         match self {
             Verdict::Ok => "ok",

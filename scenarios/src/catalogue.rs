@@ -1,4 +1,5 @@
-//! The scenarios: those of the catalogue, embedded so that the program runs from any folder, and those of files.
+//! Loads scenarios from the built-in catalogue or from TOML files. The catalogue is embedded in the binary, so an
+//! installed `detcd-sim` needs no source checkout.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,34 +11,35 @@ use detcd_sim::scenario::{Scenario, ScenarioError};
 use crate::coverage_marks;
 use crate::usage::UsageError;
 
-/// A scenario and the text that it was read from, which failure files carry along.
+/// A parsed scenario together with its TOML text, which is copied into failure files.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// The scenario.
+    /// The parsed scenario.
     pub scenario: Scenario,
-    /// Its whole file.
+    /// The complete text of the scenario file.
     pub toml: String,
 }
 
 impl Source {
-    /// Whether it is one of those that are built in.
+    /// Returns whether this is a built-in scenario.
     pub fn is_of_catalogue(&self) -> bool {
         self.must_fail() || EMBEDDED.iter().any(|(_, text)| *text == self.toml)
     }
 
-    /// A checksum of its text.
+    /// Returns a checksum of the TOML text.
     pub fn checksum(&self) -> String {
         Digest::of(self.toml.as_bytes()).to_string()
     }
 
-    /// Whether it is [`MUST_FAIL`]. Only its very name and reason make the oracle hear the lie.
+    /// Returns whether this is the canary scenario [`MUST_FAIL`]. Both its `name` and its `why` must match, so that a
+    /// user's scenario of the same name does not get the injected failure.
     pub fn must_fail(&self) -> bool {
         let Scenario { name, why, .. } = &self.scenario;
         MUST_FAIL_TEXT.starts_with(&format!("name = {name:?}\nwhy = {why:?}\n"))
     }
 }
 
-/// The name of the planted failure, which is in no list.
+/// The name of the canary scenario, which always fails by design. `detcd-sim list` does not show it.
 pub const MUST_FAIL: &str = "must-fail";
 
 const MUST_FAIL_TEXT: &str = "name = \"must-fail\"
@@ -83,19 +85,19 @@ embedded! {
     "swarm"
 }
 
-/// The whole catalogue.
+/// Returns all built-in scenarios.
 ///
 /// # Errors
-/// A file of the catalogue is wrong; a test sees to it that none is.
+/// Fails if a built-in scenario does not parse, which a test rules out.
 pub fn all() -> Result<Vec<Source>, UsageError> {
     EMBEDDED.iter().map(|(name, text)| parse(&format!("{name}.toml"), text)).collect()
 }
 
-/// The scenarios that `wanted` names, by their names in the catalogue or by the paths of their files; the whole
-/// catalogue if it names none.
+/// Loads the scenarios in `wanted`, each given as a built-in name or a file path. Returns all built-in scenarios if
+/// `wanted` is empty.
 ///
 /// # Errors
-/// A name that is neither, a file that cannot be read or is wrong, or two scenarios of one name.
+/// Fails if a name is unknown, a file is unreadable or invalid, or two scenarios have the same name.
 pub fn select(wanted: &[String]) -> Result<Vec<Source>, UsageError> {
     if wanted.is_empty() {
         return all();
@@ -113,10 +115,10 @@ pub fn select(wanted: &[String]) -> Result<Vec<Source>, UsageError> {
     Ok(sources)
 }
 
-/// The scenario that `argument` names: one of the catalogue, or the path of a `.toml` file.
+/// Loads one scenario, given as a built-in name or as the path of a `.toml` file.
 ///
 /// # Errors
-/// It is neither, or the file cannot be read or is wrong.
+/// Fails if the name is unknown, or if the file is unreadable or invalid.
 pub fn one(argument: &str) -> Result<Source, UsageError> {
     if argument == MUST_FAIL {
         return parse(argument, MUST_FAIL_TEXT);
@@ -138,8 +140,7 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
     Err(UsageError(format!("no scenario '{argument}'; there are {names}, and paths of .toml files")))
 }
 
-/// Whether there are all marks that `source` expects of a run; otherwise one line, with the line of
-/// `file_name` that names another.
+/// Checks that every coverage mark that `source` expects exists. The error names the offending line of `file_name`.
 fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
     source.scenario.expect.marks.iter().try_for_each(|mark| {
         let line = source.toml.lines().position(|line| line.contains(mark.as_str()));
@@ -148,10 +149,10 @@ fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
     })
 }
 
-/// A scenario from the text of the file `file_name`.
+/// Parses a scenario from TOML text. `file_name` is only used in error messages.
 ///
 /// # Errors
-/// One line with file, line and what is allowed there.
+/// Returns a one-line message with the file name, the line number and the allowed values.
 pub fn parse(file_name: &str, text: &str) -> Result<Source, UsageError> {
     let scenario = Scenario::parse(file_name, text).map_err(|error: ScenarioError| UsageError(error.to_string()))?;
     Ok(Source { scenario, toml: text.to_string() })

@@ -1,15 +1,16 @@
-//! The marks that there are, so that a misspelt one is refused before anything is run.
+//! Looks up coverage marks by name, so that a misspelled name is rejected before any run starts. A coverage mark is a
+//! counter on a rarely reached code path; `docs/coverage-marks.md` lists them.
 
-/// Every mark that a run can reach, by its text.
+/// Returns the names of all coverage marks, both of the node and of the simulator.
 pub fn known() -> impl Iterator<Item = &'static str> {
     let members = detcd_core::Mark::ALL.iter().map(|mark| mark.text());
     members.chain(detcd_sim::mark::Mark::ALL.iter().map(|mark| mark.text()))
 }
 
-/// Whether there is a mark of this `name`.
+/// Checks that a coverage mark with this name exists.
 ///
 /// # Errors
-/// There is none; a sentence with the nearest that there is.
+/// Returns a message that suggests the most similar existing name.
 pub fn check(name: &str) -> Result<(), String> {
     if known().any(|mark| mark == name) {
         return Ok(());

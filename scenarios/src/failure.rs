@@ -1,5 +1,5 @@
-//! Failure files: everything that a fresh process needs to run a failing seed again and to see that it fails the same
-//! way. JSON with a format name, a version and a checksum around a body.
+//! Failure files, which contain everything that another process needs to reproduce a failed run and to verify that it
+//! fails in the same way. A file is a JSON object with a format name, a version, a checksum and a body.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,68 +19,69 @@ use crate::campaign::run_result::Verdict;
 /// The name of the format, the first thing in each file.
 const FORMAT: &str = "detcd-failure";
 
-/// The version of the format that this build writes and reads.
+/// The format version that this build writes and reads.
 pub const VERSION: u64 = 1;
 
-/// A run that ended badly.
+/// The contents of a failure file: the inputs of a failed run, and its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Failure {
-    /// The scenario's name.
+    /// The name of the scenario.
     pub scenario: String,
-    /// The whole text of the scenario's file, so that the run needs no catalogue.
+    /// The complete TOML text of the scenario, so that a replay does not depend on the catalogue.
     pub scenario_toml: String,
-    /// The seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// Client operations that the run leaves out, by their ids.
+    /// The IDs of planned client operations that the run omits.
     pub removed_ops: BTreeSet<u64>,
-    /// Faults that the run leaves out, by their ids.
+    /// The IDs of planned faults that the run omits.
     pub removed_faults: BTreeSet<u64>,
-    /// A crash beside those of the scenario.
+    /// A crash that `detcd-sim crashpoints` injected in addition to the scenario's faults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crash: Option<CrashPoint>,
-    /// Which build found it.
+    /// The build of the simulator that found the failure.
     pub build: Build,
-    /// How the run ended.
+    /// The violation that ended the run.
     pub verdict: Ending,
-    /// The digest over every event of the run.
+    /// The digest of all events of the run.
     pub digest: String,
-    /// How many events the run had.
+    /// The number of events in the run.
     pub events: u64,
-    /// The digests on the way.
+    /// Intermediate digests at regular intervals, which locate the point where a replay diverges.
     pub trail: DigestTrail,
 }
 
-/// How a run ended, and who says so.
+/// The violation that ended a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ending {
-    /// The kind of promise that was broken.
+    /// The kind of violation: safety, liveness or crash.
     pub kind: Verdict,
-    /// Who noticed.
+    /// The name of the checker that detected it.
     pub checker: String,
-    /// What happened, in one line.
+    /// A one-line description of the violation.
     pub detail: String,
-    /// When, in nanoseconds of virtual time.
+    /// The simulated time of the violation, in nanoseconds.
     pub at_ns: u64,
 }
 
-/// A build of the simulator. Runs of different sources may differ; of different profiles they must not.
+/// Identifies a build of the simulator. The same seed may run differently if the sources differ, but it must run
+/// identically under every Cargo profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Build {
-    /// The version of the package.
+    /// The package version.
     pub version: String,
-    /// A digest of the sources that decide how a run goes.
+    /// A digest of the source files that determine the course of a run.
     pub source: String,
-    /// Cargo's profile.
+    /// The Cargo profile.
     pub profile: String,
-    /// Operating system and processor.
+    /// The operating system and CPU architecture.
     pub target: String,
 }
 
 impl Build {
-    /// This build.
+    /// Returns the description of the running build.
     pub fn this() -> Build {
         Build {
             version: env!("CARGO_PKG_VERSION").to_string(),
@@ -91,18 +92,18 @@ impl Build {
     }
 }
 
-/// Why a failure file cannot be used. One line each.
+/// An error in reading or writing a failure file. Each variant displays as one line.
 #[derive(Debug)]
 pub enum FailureError {
     /// The file cannot be read or written.
     Io(PathBuf, std::io::Error),
-    /// It is no JSON, or ends too early.
+    /// The file is not valid JSON, is truncated, or has an invalid body.
     Unreadable(PathBuf, String),
-    /// It is JSON, but no failure file.
+    /// The file is JSON, but not a failure file.
     Foreign(PathBuf),
-    /// It was written for another version of the format.
+    /// The file has an unsupported format version.
     Version(PathBuf, String),
-    /// Its contents are not those that were written.
+    /// The checksum does not match the body.
     Checksum(PathBuf),
 }
 
@@ -137,7 +138,7 @@ struct Envelope<'a> {
 }
 
 impl Failure {
-    /// What is different from a plain run, and the digests that the run should have.
+    /// Returns the options that reproduce this run, including the digests that the replay is expected to match.
     pub fn options(&self) -> RunOptions {
         RunOptions {
             removed_ops: self.removed_ops.clone(),
@@ -148,7 +149,7 @@ impl Failure {
         }
     }
 
-    /// The name of the file that [`Failure::write`] makes: scenario, seed, and the crash beside those of the scenario.
+    /// Returns the file name that [`Failure::write`] uses. It is made of the scenario, the seed and any injected crash.
     pub fn file_name(&self) -> String {
         let crash = self.crash.as_ref().map_or(String::new(), |CrashPoint { machine, moment, image }| {
             let image = Digest::of(format!("{image:?}").as_bytes()).0 & 0xffff;
@@ -157,11 +158,11 @@ impl Failure {
         format!("{}-{}{crash}.json", self.scenario, self.seed)
     }
 
-    /// Writes the failure into `folder`, which is made if need be, in one rename, and gives the file's path. An older
-    /// failure of the same scenario and seed is replaced.
+    /// Writes the failure file atomically into `directory`, which is created if necessary, and returns its path. An
+    /// existing file for the same scenario and seed is replaced.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Fails if the directory or the file cannot be written.
     pub fn write(&self, folder: &Path) -> Result<PathBuf, FailureError> {
         let path = folder.join(self.file_name());
         let written = (|| {
@@ -175,17 +176,17 @@ impl Failure {
         Ok(path)
     }
 
-    /// Reads a failure file and checks that it is whole.
+    /// Reads a failure file and verifies its checksum.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the file is unreadable, truncated, modified, or of another format or version.
     pub fn read(path: &Path) -> Result<Failure, FailureError> {
         let text =
             fs::File::open(path).and_then(input::text).map_err(|error| FailureError::Io(path.to_path_buf(), error))?;
         Failure::from_text(&text, path)
     }
 
-    /// The text of its file.
+    /// Serializes the failure to the text of a failure file.
     pub fn to_text(&self) -> String {
         let body = serde_json::to_value(self).expect("a failure is JSON");
         let envelope = Envelope { format: FORMAT, version: VERSION, checksum: checksum(&body), body: &body };
@@ -194,10 +195,10 @@ impl Failure {
         text
     }
 
-    /// Reads the text of the file at `path`.
+    /// Parses the text of a failure file and verifies its checksum. `path` is only used in error messages.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the text is truncated, modified, or of another format or version.
     pub fn from_text(text: &str, path: &Path) -> Result<Failure, FailureError> {
         let unreadable = |error: serde_json::Error| FailureError::Unreadable(path.to_path_buf(), error.to_string());
         let mut envelope: Value = serde_json::from_str(text).map_err(unreadable)?;

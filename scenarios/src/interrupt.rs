@@ -1,4 +1,4 @@
-//! Ctrl-C: the first one lets long work end in order, and the second ends the process.
+//! Ctrl-C handling: the first SIGINT asks long-running work to stop cleanly, and the second terminates the process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -6,18 +6,19 @@ use std::sync::{Arc, LazyLock};
 use signal_hook::consts::SIGINT;
 use signal_hook::flag;
 
-/// What a shell says of a process that Ctrl-C has ended.
+/// The conventional exit status of a process that was interrupted by SIGINT.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
 static HAS_COME: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
-/// From here on, the first Ctrl-C is only noted. Where that cannot be had, it ends the process as before.
+/// Installs the SIGINT hook, so that the first Ctrl-C only sets the flag that [`is_requested`] returns. If the hook
+/// cannot be installed, Ctrl-C keeps terminating the process.
 pub fn catch() {
     let second = flag::register_conditional_default(SIGINT, Arc::clone(&HAS_COME));
     let _ = second.and_then(|_| flag::register(SIGINT, Arc::clone(&HAS_COME)));
 }
 
-/// Whether there was one.
+/// Returns whether Ctrl-C has been pressed since [`catch`] was called.
 pub fn has_come() -> bool {
     HAS_COME.load(Ordering::Relaxed)
 }

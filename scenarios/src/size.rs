@@ -1,30 +1,30 @@
-//! How large a run is, before and after it was shrunk.
+//! The size of a failing run, before and after shrinking.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a failing run has up to its violation. The fields and their names are stable.
+/// The size of a failing run, measured up to its violation. The JSON field names are stable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Size {
-    /// Planned faults.
+    /// The number of planned faults.
     pub faults: u64,
-    /// Planned operations; a watch is one, and so is a session with locks.
+    /// The number of planned client operations. A watch counts as one, and so does a lock session.
     pub operations: u64,
-    /// Those who do them.
+    /// The number of clients that perform those operations.
     pub clients: u64,
-    /// Founders of the cluster.
+    /// The number of initial cluster members.
     pub members: u64,
-    /// Knobs that are turned.
+    /// The number of knobs (node configuration settings) that differ from their defaults.
     pub knobs: u64,
-    /// Virtual time.
+    /// The simulated time, in milliseconds.
     pub sim_ms: u64,
-    /// Events.
+    /// The number of simulator events.
     pub events: u64,
 }
 
 impl Size {
-    /// The median of each figure by itself, the greater one of two; nothing of none.
+    /// Returns the median of each field separately (the upper median for an even count), or `None` if `all` is empty.
     pub fn median(all: &[Size]) -> Option<Size> {
         let of = |figure: fn(&Size) -> u64| {
             let mut figures: Vec<u64> = all.iter().map(figure).collect();
@@ -54,21 +54,21 @@ impl fmt::Display for Size {
     }
 }
 
-/// What `detcd-replay shrink --json` prints. The fields and their names are stable.
+/// The result of shrinking a failed run, as `detcd-replay shrink --json` prints it. The JSON field names are stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shrunk {
-    /// The run that was given.
+    /// The size of the original run.
     pub before: Size,
-    /// The smallest one that was found.
+    /// The size of the smallest failing run that was found.
     pub after: Size,
-    /// How many runs were tried.
+    /// The number of candidate runs that were tried.
     pub runs: u64,
-    /// Whether nothing was left to try before the time was up.
+    /// Whether the shrinker ran out of candidates before its time limit.
     pub finished: bool,
-    /// The path of its failure file.
+    /// The path of the shrunk run's failure file.
     pub repro: String,
-    /// The path of its scenario; `null` if it needs a crash point, which no scenario can say.
+    /// The path of the shrunk scenario file. `null` if the failure needs a crash point, which scenarios cannot express.
     pub scenario: Option<String>,
-    /// The seed with which that fails.
+    /// The seed on which the shrunk scenario fails.
     pub seed: u64,
 }

@@ -1,4 +1,4 @@
-//! What a user cannot have: one line and an exit status, the same in all programs.
+//! Usage errors, which `detcd-sim`, `detcd-replay` and `zoo` all report as one line on stderr with exit status 64.
 
 use std::fmt;
 use std::io::{self, Write as _};
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Something that the user asked for and cannot have: one line that says what, and what is possible.
+/// An invalid argument or input file. The message is one line that states the problem and, if possible, the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageError(pub String);
 
@@ -19,7 +19,7 @@ impl fmt::Display for UsageError {
 impl std::error::Error for UsageError {}
 
 impl From<clap::Error> for UsageError {
-    /// Clap explains in paragraphs; the first says what is wrong.
+    /// Keeps only the first paragraph of clap's message, which states the problem, and joins it into one line.
     fn from(error: clap::Error) -> UsageError {
         let text = error.to_string();
         let first: Vec<&str> = text.lines().take_while(|line| !line.trim().is_empty()).map(str::trim).collect();
@@ -27,10 +27,10 @@ impl From<clap::Error> for UsageError {
     }
 }
 
-/// Reads a command line. Otherwise says why not, or what was asked for, and how the process ends.
+/// Parses the process's command line. Prints the help, the version or a usage error if it cannot return arguments.
 ///
 /// # Errors
-/// The exit status, when everything is told: success after `--help` and `--version`, else [`EXIT_USAGE`].
+/// Returns the status to exit with: success after `--help` or `--version`, and otherwise [`EXIT_USAGE`].
 pub fn parse<C: Parser>() -> Result<C, ExitCode> {
     C::try_parse().map_err(|error| {
         if error.use_stderr() {
@@ -42,7 +42,7 @@ pub fn parse<C: Parser>() -> Result<C, ExitCode> {
     })
 }
 
-/// Tells what the user cannot have, in one line that begins with the program's name, and gives [`EXIT_USAGE`].
+/// Prints `error` to stderr, prefixed with the program name, and returns [`EXIT_USAGE`].
 pub fn refuse<C: Parser>(error: &UsageError) -> ExitCode {
     // Without a reader the status has to do.
     let _ = writeln!(io::stderr(), "{}: {error}", C::command().get_name());

@@ -1,4 +1,5 @@
-//! What a recorder left out. A missing field has its default, unless no cluster can have sent that.
+//! Detects information that a recorder omitted. A missing field normally has its default value; if no cluster could
+//! have sent that value (such as revision 0), the field is a gap and the history is incomplete.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ pub(crate) enum Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// The keys in its answer.
+    /// Returns the key-value pairs in the response.
     pub fn shown(self) -> &'a [KeyValue] {
         match self {
             Part::Range(_, Some(told)) => &told.kvs,
@@ -29,7 +30,8 @@ impl<'a> Part<'a> {
     }
 }
 
-/// What an operation did or may have done, in order, each with whether that is certain.
+/// Splits an operation into the reads and writes that it did or may have done, in order. The flag is true for those
+/// that certainly happened.
 pub(crate) fn parts<'a>(request: &'a Request, response: Option<&'a Response>) -> Vec<(Part<'a>, bool)> {
     macro_rules! told {
         ($from:expr, $Variant:path) => {
@@ -62,13 +64,13 @@ pub(crate) fn parts<'a>(request: &'a Request, response: Option<&'a Response>) ->
     vec![(part, response.is_some())]
 }
 
-/// Follows a history, to tell what its lines lack.
+/// Scans a history for omitted fields and omitted watch creation responses.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
     open: BTreeMap<OpId, Request>,
     /// Watchers that have received nothing yet, with the id and the start revision that they asked for.
     uncreated: BTreeMap<WatcherId, (i64, Revision)>,
-    /// The newest revision that a client was told of.
+    /// The highest revision that any client has seen.
     pub newest: Revision,
 }
 
@@ -86,7 +88,7 @@ fn gap_in(events: &[Event]) -> Option<&'static str> {
 }
 
 impl Gaps {
-    /// What the next line has that no cluster sends.
+    /// Processes the next event. Returns a description of the gap if it lacks something that a cluster always sends.
     pub fn find(&mut self, event: &HistoryEvent) -> Option<&'static str> {
         match event {
             HistoryEvent::Invoke { op, request, .. } => self.open.insert(*op, request.clone()).and(None),
@@ -127,8 +129,8 @@ impl Gaps {
         (revision == 0).then_some("no header with a revision")
     }
 
-    /// The created response that has to have come before the next line, if it was left out: client libraries keep it to
-    /// themselves. It claims as little as can be.
+    /// Synthesizes the `created` response that must have preceded `event`, if the recorder omitted it (client libraries
+    /// hide it). The response asserts as little as possible.
     pub fn created_before(&mut self, event: &HistoryEvent) -> Option<HistoryEvent> {
         if let HistoryEvent::WatchOpen { watcher, request, .. } = event {
             self.uncreated.insert(*watcher, (request.watch_id, request.start_revision));

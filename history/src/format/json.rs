@@ -1,15 +1,15 @@
-//! Messages of etcd's contract as JSON and back: field by field, under their names in etcd's `.proto` files.
+//! Converts etcd API messages to and from JSON, with the field names of etcd's `.proto` files.
 //!
-//! A field that has its default value is left out. Bytes are a string if they are text, else `{"base64": "..."}`; a
-//! number may be given as a string of decimal digits too; enumerations go by their names. A field that does not exist
-//! is refused, so that a misspelt one is not taken for a default.
+//! Fields with their default value are omitted. Bytes are written as a string if they are valid UTF-8, and otherwise as
+//! `{"base64": "..."}`. A number may also be given as a decimal string. Enum values are written by name. Unknown fields
+//! are rejected, so that a misspelled field is not mistaken for a default.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-/// Why a value is not what it should be: where in it, and what would be right.
+/// An invalid JSON value: the path to it, and a description of the problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wrong {
     /// The way to the place from the outside in, dotted; empty for the value itself.
@@ -18,12 +18,12 @@ pub(super) struct Wrong {
 }
 
 impl Wrong {
-    /// The value itself should be something else.
+    /// Creates an error about the top-level value.
     pub(super) fn new(what: impl Into<String>) -> Wrong {
         Wrong { place: String::new(), what: what.into() }
     }
 
-    /// The same, seen from one level further out.
+    /// Prepends `field` to the path of the error.
     pub(super) fn inside(mut self, field: &str) -> Wrong {
         let dot = if self.place.is_empty() || self.place.starts_with('[') { "" } else { "." };
         self.place = format!("{field}{dot}{}", self.place);
@@ -38,7 +38,7 @@ impl std::fmt::Display for Wrong {
     }
 }
 
-/// Something that can stand in a file.
+/// A type that has a JSON representation in history files.
 pub(super) trait Json: Sized {
     /// Whether it is what a reader takes it for when it is left out.
     fn is_default(&self) -> bool;

@@ -1,4 +1,4 @@
-//! One line of a history as JSON and back.
+//! Converts the header and the event lines of a history file to and from JSON.
 
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb as pb;
@@ -72,7 +72,8 @@ pub(super) fn to_json(line: &Line) -> Option<Value> {
     Some(value)
 }
 
-/// An event as a line has it, without its time; `None` for a call that histories do not hold.
+/// Converts an event to the JSON of a history line, without the timestamp. Returns `None` if the format does not
+/// support the event's RPC.
 pub fn event_to_json(event: &HistoryEvent) -> Option<Value> {
     let value = match event {
         HistoryEvent::Invoke { op, client, request } => {
@@ -200,10 +201,13 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// What an error with this text says of the operation that got it. It claims that nothing was done only if it is a
-/// refusal of etcd's with a code that says so. Whatever has to do with availability may hide a write that happens yet.
-/// A member of etcd's that finds its quota exceeded while it applies a write has done it, and answers `NoSpace` all the
-/// same (`quotaApplierV3` there); detcd's refuse before, but a history may be of either.
+/// Classifies an error message that a client received: the operation either definitely failed or has an unknown
+/// outcome.
+///
+/// The result is `Failed` only for a known etcd error whose code guarantees that nothing was applied. After an
+/// availability error, such as a timeout, the write may still be applied. `NoSpace` is unknown too: an etcd member that
+/// exceeds its quota while applying a write applies it and still returns that error (`quotaApplierV3` in etcd). detcd
+/// rejects such writes beforehand, but a history may come from either server.
 pub fn outcome_of_error(text: &str) -> Outcome {
     match Status::of_message(text) {
         Some(Status::NoSpace) => Outcome::Unknown,

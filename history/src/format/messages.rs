@@ -1,4 +1,4 @@
-//! The messages of etcd's contract that a history holds, and their fields.
+//! Lists the etcd API messages that a history can contain, with the JSON names of their fields.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::{etcdserverpb as pb, mvccpb};

@@ -1,8 +1,9 @@
-//! Histories on file: what clients did and saw, one JSON object a line, so that a recorded run of any etcd cluster can
-//! be judged by the simulator's checkers. `docs/history-format.md` describes the format for those who write one.
+//! The history file format: client requests, responses and watch events, one JSON object per line. It lets the
+//! simulator's checkers run on a recording of any etcd cluster. `docs/history-format.md` is the specification.
 //!
-//! The first line is the [`Header`]; each other line has its time and an event. Reading checks what any history has to
-//! keep to, whatever the cluster did (times in order, answers to what was asked); everything else is for the checkers.
+//! The first line is the [`Header`]; every other line has a timestamp and an event. The [`Reader`] only validates that
+//! the history is well-formed (timestamps are in order, responses match requests). Whether the cluster behaved
+//! correctly is left to the checkers.
 
 mod gaps;
 mod json;
@@ -23,31 +24,32 @@ pub(crate) use gaps::{Gaps, Part, parts};
 pub use line::{event_to_json, outcome_of_error};
 pub use read::Reader;
 
-/// The name of the format, on the first line.
+/// The format name, which appears in the header line.
 pub const FORMAT: &str = "detcd-history";
 
-/// The version of the format that this build writes and reads.
+/// The format version that this build writes and reads.
 pub const VERSION: u64 = 1;
 
-/// What has to be known of a history beforehand: its first line.
+/// The first line of a history, with the facts about the cluster that the checkers need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The ids of the cluster's members, as headers show them.
+    /// The IDs of the cluster's members, as they appear in response headers.
     pub members: Vec<u64>,
-    /// Whether revisions are told as they come about, or by a watcher that may lag.
+    /// Whether the reference watcher reports each revision at the moment it is created, or may lag behind.
     pub witness: Witness,
-    /// The members' `--max-txn-ops`; the smallest, if they differ.
+    /// The members' `--max-txn-ops`, or the smallest value if they differ.
     pub txn_ops_max: usize,
-    /// How far the rate of a member's clock may be off from that of the recorder's, in parts per million.
+    /// The maximum difference between the rate of a member's clock and the recorder's, in parts per million.
     pub clock_skew_ppm_max: u64,
-    /// How far members' clocks may jump ahead during the history, all jumps taken together.
+    /// The maximum total of all forward jumps of the members' clocks during the history, in nanoseconds.
     pub clock_steps: Nanos,
-    /// Whether a caller may be refused for who it is.
+    /// Whether authentication is enabled, so that requests may be rejected for lack of permission.
     pub has_users: bool,
 }
 
 impl Header {
-    /// For a real cluster of these members with etcd's defaults and clocks that are right to a tenth of a percent.
+    /// Returns the header for a real cluster with these members, etcd's default limits, and clock drift of at most
+    /// 0.1%.
     pub fn of_real_cluster(members: Vec<u64>) -> Header {
         Header {
             members,
@@ -60,30 +62,30 @@ impl Header {
     }
 }
 
-/// One line after the first.
+/// An event line of a history, that is, any line after the header.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Line {
-    /// When, in nanoseconds on the recorder's clock; never less than on the line before.
+    /// The time on the recorder's clock, in nanoseconds. It never decreases from one line to the next.
     pub at: Nanos,
-    /// What.
+    /// The event.
     pub what: What,
 }
 
-/// What a line tells.
+/// The event on a history line.
 #[derive(Clone, Debug, PartialEq)]
 pub enum What {
-    /// A client did or saw something, or the witness told of a revision.
+    /// A client sent or received something, or the reference watcher reported a revision.
     History(HistoryEvent),
-    /// The member with this id is dead and will be started again: it may be behind what it told before.
+    /// The member with this ID crashed. After its restart it may return older revisions than it did before.
     Died(u64),
 }
 
-/// A line that cannot be used.
+/// A malformed line in a history file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadLine {
-    /// Which, counted from 1.
+    /// The line number, counted from 1.
     pub line: u64,
-    /// What is wrong with it, and what would be right.
+    /// A description of the problem.
     pub what: String,
 }
 
@@ -95,7 +97,7 @@ impl fmt::Display for BadLine {
 
 impl std::error::Error for BadLine {}
 
-/// Whether histories hold this call. The others change no key and no lease.
+/// Returns whether the history format supports this request's RPC. The unsupported RPCs change no key and no lease.
 pub fn holds(request: &Request) -> bool {
     messages::CALLS.contains(&request.name())
 }
@@ -107,19 +109,19 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a history with its first line.
+    /// Creates a writer and writes the header line.
     ///
     /// # Errors
-    /// Whatever `to` says.
+    /// Returns any I/O error from `to`.
     pub fn begin(mut to: W, header: &Header) -> io::Result<Writer<W>> {
         writeln!(to, "{}", line::header_to_json(header))?;
         Ok(Writer { to })
     }
 
-    /// Writes one line.
+    /// Writes one event line.
     ///
     /// # Errors
-    /// The line is about a call that histories do not hold; or whatever the file says.
+    /// Fails if the format does not support the event's RPC, or on an I/O error.
     pub fn line(&mut self, line: &Line) -> io::Result<()> {
         let Some(json) = line::to_json(line) else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("histories do not hold {:?}", line.what)));
@@ -127,10 +129,10 @@ impl<W: Write> Writer<W> {
         writeln!(self.to, "{json}")
     }
 
-    /// Sees to it that everything is written, and gives the file back.
+    /// Flushes the output and returns the underlying writer.
     ///
     /// # Errors
-    /// Whatever the file says.
+    /// Returns any I/O error from the flush.
     pub fn end(mut self) -> io::Result<W> {
         self.to.flush()?;
         Ok(self.to)

@@ -1,4 +1,4 @@
-//! Reading a history: each line by itself, and what it has to do with the lines before it.
+//! Reads a history file, and validates each line both by itself and against the lines before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
@@ -13,7 +13,7 @@ use crate::input;
 /// The threads of a recorder read the clock a little before they write: the order of the lines counts.
 const STEP_BACK_MAX: Nanos = 1_000_000;
 
-/// Reads a history, line by line.
+/// An iterator over the event lines of a history file. It returns an error for a malformed line.
 #[derive(Debug)]
 pub struct Reader<R> {
     from: R,
@@ -25,10 +25,10 @@ pub struct Reader<R> {
 }
 
 impl<R: BufRead> Reader<R> {
-    /// Reads the first line.
+    /// Creates a reader and parses the header line.
     ///
     /// # Errors
-    /// It is not that of a history.
+    /// Fails if the first line cannot be read or is not a valid history header.
     pub fn begin(mut from: R) -> Result<Reader<R>, BadLine> {
         let mut text = Vec::new();
         let bad = |what: String| BadLine { line: 1, what };
@@ -38,12 +38,12 @@ impl<R: BufRead> Reader<R> {
         Ok(Reader { from, header, lines: 1, text, order: Order::default() })
     }
 
-    /// What the first line said.
+    /// Returns the history's header.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// How many lines were read so far.
+    /// Returns the number of lines read so far, including the header.
     pub fn lines(&self) -> u64 {
         self.lines
     }
@@ -83,7 +83,7 @@ fn no_json(error: &serde_json::Error) -> String {
     format!("not a JSON object on one line: {what} at column {}", error.column())
 }
 
-/// What no recorder can have seen, whatever the cluster did.
+/// Validates that a history is well-formed: it rejects sequences of lines that no recorder can have observed.
 #[derive(Debug, Default)]
 struct Order {
     now: Nanos,

@@ -1,4 +1,4 @@
-//! What a file holds comes back, and a line that no recorder can have meant is told what would be right.
+//! Tests that every kind of line survives a round trip, and that malformed lines get a useful error message.
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response, Status};

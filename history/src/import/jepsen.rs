@@ -1,4 +1,4 @@
-//! Jepsen's histories: maps of EDN, in a list or one after the other; or lines of a log, `3 :invoke :write 4`.
+//! Parses Jepsen histories: EDN maps, either in a list or in sequence, or log lines such as `3 :invoke :write 4`.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use clojure_reader::edn::{self, Edn};
 use crate::format::BadLine;
 use crate::linearizability::{Fact, Operation, Step, Steps};
 
-/// A history, whose places are its lines.
+/// A parsed Jepsen history. Operations refer to its entries by index.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub operations: Vec<Operation>,
-    /// The line of each place.
+    /// The line number of each entry.
     pub lines: Vec<u64>,
     /// How many there are of each type: `:invoke`, `:ok`, `:fail`, `:info`.
     pub counts: [u64; 4],

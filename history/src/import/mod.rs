@@ -1,18 +1,18 @@
-//! Histories as other tools write them.
+//! Importers for histories that other tools wrote: Jepsen, Porcupine, and etcd's robustness tests.
 
 pub(crate) mod jepsen;
 pub(crate) mod robustness;
 
-/// Who wrote a history.
+/// The format of a history, named after the tool that wrote it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Origin {
-    /// Lines of JSON, as docs/history-format.md has them
+    /// detcd's own JSON Lines format, as written by `detcd-sim record` (docs/history-format.md)
     #[default]
     Detcd,
-    /// history.edn, or a log, of registers, mutexes or transactions
+    /// A Jepsen history.edn or log, with register, mutex or transaction operations
     Jepsen,
-    /// The same as Porcupine's tests read it: a cas that fails has found another value
+    /// Jepsen's format as Porcupine's tests interpret it: a failed cas means that the register held another value
     Porcupine,
-    /// The folder of a report of etcd's robustness tests
+    /// The report directory of etcd's robustness tests
     EtcdRobustness,
 }

@@ -1,5 +1,6 @@
-//! Reports of etcd's robustness tests: a folder `client-N` for each client, with `operations.json` and `watch.json`,
-//! which are JSON objects one after the other. They have hashes for long values, and no TTLs.
+//! Parses the reports of etcd's robustness tests. A report has a directory `client-N` for each client, with the files
+//! `operations.json` and `watch.json`; each is a sequence of JSON objects. Reports replace long values with hashes, and
+//! contain no lease TTLs.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -16,7 +17,7 @@ use serde_json::Value;
 use crate::format::{Line, What};
 use crate::input;
 
-/// The lines of a report, in no order.
+/// Reads all files of a report, and returns their events unsorted.
 pub(crate) fn read_folder(folder: &Path) -> Result<Vec<Line>, String> {
     let entries = fs::read_dir(folder).map_err(|error| error.to_string())?.flatten().map(|entry| entry.file_name());
     let mut clients: Vec<_> = entries.filter(|name| name.to_string_lossy().starts_with("client-")).collect();
@@ -32,7 +33,7 @@ pub(crate) fn read_folder(folder: &Path) -> Result<Vec<Line>, String> {
     if clients.is_empty() { Err("a report has folders client-1, client-2 and so on".into()) } else { Ok(lines) }
 }
 
-/// Adds those of one file.
+/// Reads one file of a report, and appends its events to `lines`.
 pub(crate) fn read(from: impl Read, lines: &mut Vec<Line>) -> Result<(), String> {
     for (count, object) in (1..).zip(serde_json::Deserializer::from_reader(from).into_iter::<Value>()) {
         let (object, number) = (object.map_err(|error| error.to_string())?, lines.len() as u64);

@@ -1,7 +1,8 @@
-//! Histories without a witness, or without all numbers: for each key, an order of its operations is searched for.
+//! Checks per-key linearizability, for histories that lack a reference watcher or some revision numbers.
 //!
-//! A history that is strictly serializable is linearizable on each key (Herlihy and Wing, 1990), so a key without an
-//! order proves a violation. The reverse holds only for operations of one key.
+//! For each key, the checker searches for a linearization of the operations on it. A strictly serializable history is
+//! linearizable on every key (Herlihy and Wing, 1990), so a key without a linearization proves a violation. The
+//! converse holds only if every operation touches a single key.
 
 mod operations;
 mod register;
@@ -20,20 +21,20 @@ pub(crate) use self::revisions::contradiction;
 pub(crate) type Steps = Vec<(Bytes, Step)>;
 use self::search::{Call, Found};
 
-/// What was not judged, and how many of each.
+/// The parts of a history that could not be checked: a description of each kind, and how often it occurred.
 pub type Unjudged = BTreeMap<&'static str, u64>;
 
 /// What an operation did and saw, key by key. One that did nothing is left out.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub number: u64,
-    /// The places of its lines in the history. One that may or may not have happened has not returned.
+    /// The indexes of its invocation and its response in the history. `returned` is `None` if the outcome is unknown.
     pub invoked: usize,
     pub returned: Option<usize>,
     pub steps: Vec<(Bytes, Step)>,
 }
 
-/// What the line at a place of a history proves.
+/// A violation, with the index of the history line that proves it.
 #[derive(Clone, Debug)]
 pub(crate) struct Proof {
     pub place: usize,
@@ -44,7 +45,8 @@ pub(crate) struct Proof {
 /// Keys on which the search has given up.
 pub(crate) const UNDECIDED: &str = "keys with too many possible orders";
 
-/// The earliest operation that has no place in the order of one of its keys, which all have `initial` at first.
+/// Returns the earliest operation that cannot be linearized on one of its keys. All keys start with the value
+/// `initial`.
 pub(crate) fn disorder(operations: &[Operation], initial: Option<&Bytes>, unjudged: &mut Unjudged) -> Option<Proof> {
     let mut by_key: BTreeMap<&Bytes, Vec<Call>> = BTreeMap::new();
     for &Operation { number, invoked, returned, ref steps } in operations {

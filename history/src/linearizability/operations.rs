@@ -1,4 +1,5 @@
-//! What etcd's calls say about single keys (contract, section 1.1). Whatever is in doubt says nothing.
+//! Translates etcd requests and responses into reads and writes of single keys (contract, section 1.1). Anything
+//! ambiguous is omitted, so that it cannot cause a false violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use super::{Fact, Operation, Step, Steps, Unjudged};
 use crate::format::{Header, Line, Part, What, parts};
 use crate::lease_times::LeaseTimes;
 
-/// A call that was not refused, with the places of its lines.
+/// An operation that was not rejected, with the indexes of its invocation and response lines.
 pub(super) struct Asked<'a> {
     pub number: u64,
     pub invoked: usize,
@@ -28,7 +29,7 @@ impl<'a> Asked<'a> {
         parts(self.request, self.answer.map(|(_, response)| response))
     }
 
-    /// That of its header; 0 if nobody knows.
+    /// Returns the revision in the response header, or 0 if it is unknown.
     pub fn revision(&self) -> Revision {
         self.answer.and_then(|(_, response)| header_revision(response)).unwrap_or(0)
     }
@@ -58,7 +59,7 @@ pub(super) fn asked(lines: &[Line]) -> BTreeMap<u64, Asked<'_>> {
     all
 }
 
-/// The operations of a history, and the ends that its leases may have had.
+/// Returns the operations of a history, plus an optional operation for each possible lease expiry.
 pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Unjudged) -> Vec<Operation> {
     let (asked, mut times, mut all) = (asked(lines), LeaseTimes::new(header), Vec::new());
     events(lines).for_each(|(place, event)| times.take(lines[place].at, event));

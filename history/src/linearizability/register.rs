@@ -1,4 +1,4 @@
-//! One key, and what operations do to it.
+//! The sequential model for the linearizability search: one key as a register, and the steps that read or change it.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,8 +1,8 @@
-//! What the revisions that were recorded prove without a witness (contract, sections 1.1 and 1.2):
+//! Checks the revision numbers in a history that has no reference watcher (contract, sections 1.1 and 1.2):
 //!
-//! * A linearizable answer is not behind one that came before it was asked for, and a write has a revision of its own.
-//! * A value that anybody sees was written, and a key has one value in a revision.
-//! * A watcher gets its own events, in order and once, and passes over none that anybody else knows of.
+//! * A linearizable response has no lower revision than any seen before its request, and each write has its own.
+//! * Every value that a client sees was written by some client, and a key has only one value at each revision.
+//! * A watcher receives only matching events, in order and once, and skips no event that another client has seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ type Change = (Revision, i32, Bytes);
 #[derive(Default)]
 struct Claims {
     newest: Revision,
-    /// The same when each open operation began.
+    /// The value of `newest` when each open operation was invoked.
     floors: BTreeMap<u64, Revision>,
     owners: BTreeMap<Revision, u64>,
     written: BTreeSet<(Bytes, Bytes)>,
@@ -32,7 +32,7 @@ struct Claims {
     changes: BTreeMap<Change, Bytes>,
 }
 
-/// The first line that contradicts others.
+/// Checks the rules above. The error identifies the first line that contradicts other lines.
 pub(crate) fn contradiction(lines: &[Line]) -> Result<(), Proof> {
     let (asked, mut claims) = (asked(lines), Claims::default());
     let proof = |place, checker, who: String| move |what| Proof { place, checker, detail: format!("{who}: {what}") };

@@ -1,10 +1,11 @@
-//! The search for an order of the operations of one key: depth first, with each placed only when one returns (Lowe,
-//! "Testing for linearizability", 2017). These keep it small, and lose no order:
+//! Searches for a linearization of the operations on one key. The search is depth-first and linearizes just in time,
+//! when an operation returns (Lowe, "Testing for linearizability", 2017). These optimizations lose no solution:
 //!
-//! * A read that fits is placed at once. Of open operations that do the same, the one that returns first is.
-//! * Operations of unknown outcome that do the same are a stock. None is spent on what is overwritten unseen, and a
-//!   state is not visited again with less in stock.
-//! * A first search has stocks without end. It is quick, and if it finds no order, there is none.
+//! * A read that matches the current value is linearized at once. Among equivalent pending operations, the one that
+//!   returns first is chosen.
+//! * Equivalent operations of unknown outcome form a pool, called a stock. None is spent on a write that is overwritten
+//!   before it is read, and a state is not revisited with fewer of them left.
+//! * A first pass treats the stocks as unlimited. It is fast, and if it finds no linearization, there is none.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;

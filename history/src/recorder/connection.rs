@@ -1,4 +1,5 @@
-//! A client's connection to one member. It never sends anything twice, so that each call is one operation.
+//! A gRPC connection from a recording client to one member. It never retries, so each call is exactly one operation in
+//! the history.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -15,10 +16,10 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 use super::Options;
 
-/// After this long nobody waits for an answer any more.
+/// The timeout for connecting and for each response.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Where the members are, and who asks them.
+/// The members' endpoints, and the credentials to authenticate with.
 pub(super) struct Cluster {
     pub endpoints: Vec<Endpoint>,
     login: Option<pb::AuthenticateRequest>,
@@ -68,7 +69,7 @@ impl Cluster {
         Ok(Cluster { endpoints: options.endpoints.iter().map(endpoint).collect::<Result<_, _>>()?, login })
     }
 
-    /// To the member whose turn it is.
+    /// Connects and authenticates to endpoint number `turn`, modulo the number of endpoints.
     pub async fn connect(&self, turn: usize) -> Result<Connection, String> {
         let channel = in_time(async { Ok(self.endpoints[turn % self.endpoints.len()].connect().await) }).await?;
         let grpc = Grpc::new(channel.map_err(cause)?).max_decoding_message_size(usize::MAX);
@@ -82,7 +83,7 @@ impl Cluster {
 }
 
 impl Connection {
-    /// The error is the text that came.
+    /// Sends a request and waits for the response. The error is the message of the gRPC status.
     pub async fn call(&mut self, request: Request) -> Result<Response, String> {
         match request {
             Request::Range(it) => self.ask("KV/Range", it).await.map(Response::Range),

@@ -1,9 +1,9 @@
-//! `detcd-sim record --endpoints`: loads any etcd cluster, writes down what its clients do and see, and judges that.
-//! Faults are the user's to make.
+//! The recorder behind `detcd-sim record --endpoints`: it runs a workload against any etcd v3 cluster and writes the
+//! history of its clients. It injects no faults; that is up to the user.
 //!
-//! All clients run on one thread, so lines are in the order in which things happened. Nobody tells them of a member's
-//! death, so each goes on under a new number when it connects again. A cluster in which nothing was ever written has a
-//! witness, until somebody else writes.
+//! All clients run on one thread, so the lines are in real-time order. The recorder does not learn of member crashes,
+//! so a client takes a new ID whenever it reconnects. If the cluster has never been written to, the history includes a
+//! reference watcher, which ends as soon as some other client writes to the cluster.
 
 mod connection;
 mod workload;
@@ -75,7 +75,7 @@ struct Session {
     writer: RefCell<io::Result<Writer<BufWriter<File>>>>,
     /// The last that an operation, a client or a watcher got.
     number: Cell<u32>,
-    /// The revision that the witness tells next, as long as there is one.
+    /// The next revision that the reference watcher must report, or `None` if there is no reference watcher (any more).
     witnessed: Cell<Option<Revision>>,
 }
 

@@ -1,4 +1,5 @@
-//! What a client asks of a real cluster: all on a few keys below one prefix. It never compacts.
+//! Generates the requests that the recorder sends to a real cluster: reads, writes, transactions and lease operations
+//! on a few keys under one prefix. It never compacts.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ impl Prefix {
     }
 }
 
-/// What a client remembers.
+/// One client's request generator. It remembers the client's lease and the revisions that the client has read.
 #[derive(Debug, Default)]
 pub(super) struct Load {
     modified: BTreeMap<Bytes, Revision>,

@@ -1,4 +1,4 @@
-//! `detcd-sim`: runs fault-injection scenarios of a simulated cluster from seeds.
+//! The entry point of `detcd-sim`, which runs fault-injection scenarios on a simulated cluster.
 
 use std::io;
 use std::process::ExitCode;

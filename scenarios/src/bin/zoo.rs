@@ -1,5 +1,6 @@
-//! `cargo zoo`: plants known bugs, one after the other, in a scratch copy of the workspace, and shows which checker
-//! catches each, after how many seeds; then runs the tree as it is over the same budget, which must be silent.
+//! `cargo zoo`: mutation testing of the simulator's checkers. It plants known bugs, one at a time, in a scratch copy of
+//! the workspace, and reports which checker catches each bug and after how many seeds. It then runs the unpatched code
+//! for the same time, which must produce no violation.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -16,35 +17,36 @@ use detcd_scenarios::zoo::resume::{Done, key};
 use detcd_scenarios::zoo::table::{CLEAN, Line, head};
 use detcd_scenarios::zoo::tree::Tree;
 
-/// Plants known bugs and shows which checker catches them.
+/// Plants known bugs in a copy of the source code, one at a time, and reports which simulator checker catches each.
 #[derive(Debug, Parser)]
 #[command(name = "zoo", version)]
 struct Cli {
-    /// Names of planted bugs (files in scenarios/bugs); all of them by default
+    /// Names of the bugs to plant, as in scenarios/bugs/SLUG.patch (default: all)
     #[arg(value_name = "SLUG")]
     slugs: Vec<String>,
-    /// Hunt each bug for at most this long
+    /// Maximum number of seconds to search for each bug
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// The scenario whose seeds are run
+    /// Scenario to simulate while searching
     #[arg(long, value_name = "SCENARIO", default_value = "swarm")]
     scenario: String,
-    /// Begin each hunt with this seed; a fresh one by default
+    /// First seed of each search (default: random)
     #[arg(long, value_name = "N", conflicts_with = "resume")]
     seed: Option<u64>,
-    /// Run this many seeds at once; as many as there are cores by default
+    /// Number of runs to execute in parallel (default: number of CPUs)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     jobs: Option<u64>,
-    /// Plant this patch instead, where raft/ is raft-rs; whichever checker catches it is right
+    /// Plant this patch file instead of the known bugs; any checker may catch it. Paths under raft/ refer to raft-rs
     #[arg(long, value_name = "FILE", conflicts_with = "slugs")]
     patch: Option<PathBuf>,
-    /// Go on where the last run stopped: what was done with the same tree, patch and time is told again
+    /// Resume an interrupted invocation: reuse its results where the source, patch, scenario and --seconds are
+    /// unchanged
     #[arg(long)]
     resume: bool,
-    /// Shrink what is caught, for at most --seconds more, and tell the median sizes
+    /// Shrink each failing run to a smaller reproduction, for up to --seconds each, and print the median sizes
     #[arg(long)]
     shrink: bool,
-    /// Print one JSON object a bug, a line each
+    /// Print one line of JSON for each bug
     #[arg(long)]
     json: bool,
 }
@@ -61,7 +63,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Hunts every wanted plant, then the clean tree; whether all went as it should.
+/// Searches for each selected bug, then tests the unpatched code. Returns whether every result was as expected.
 fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     let workspace = workspace()?;
     let plants = match &cli.patch {
@@ -90,7 +92,7 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     Ok(zoo.all_ok)
 }
 
-/// A run through the zoo.
+/// The state of one invocation of `zoo`.
 struct Zoo<'a> {
     cli: &'a Cli,
     tree: Tree,
@@ -103,7 +105,7 @@ struct Zoo<'a> {
 }
 
 impl Zoo<'_> {
-    /// Makes and tells the row of a plant, or of the tree as it is; or tells it again if it was made before.
+    /// Tests one planted bug, or the unpatched code for `None`, and prints its row. A saved result is reused.
     fn row(&mut self, plant: Option<&Plant>) -> Result<(), UsageError> {
         let slug = plant.map_or(CLEAN, |plant| &plant.slug);
         let patch = plant.map_or("", |plant| &plant.patch);
@@ -169,8 +171,8 @@ fn print(line: &str) -> Result<(), UsageError> {
     }
 }
 
-/// The workspace whose copy gets the bugs: the nearest folder upwards that has `scenarios/bugs`, or where this was
-/// built.
+/// Returns the workspace to copy: the nearest ancestor of the working directory that contains `scenarios/bugs`, or else
+/// the directory in which this program was built.
 fn workspace() -> Result<PathBuf, UsageError> {
     let here = std::env::current_dir().map_err(|error| UsageError(format!("no current folder: {error}")))?;
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -1,5 +1,5 @@
-//! Many runs folded into one summary: sums for each scenario, marks, failures by their signatures, and whether enough
-//! was done for the silence of the others to mean something.
+//! Aggregates the results of many runs: totals per scenario, coverage mark counts, and failures grouped by signature.
+//! It also decides whether a campaign without failures did enough work to be meaningful.
 
 use std::collections::BTreeMap;
 
@@ -12,40 +12,41 @@ use crate::campaign::runner::replay_command;
 use crate::campaign::signature::grouped_by;
 use crate::campaign::summary::{AtLeast, Summary};
 
-/// A campaign of which fewer runs than this, of 100 of a scenario, did what is expected of a run did too little.
+/// A campaign is inconclusive if fewer than this percentage of a scenario's runs met its `[expect]` section.
 const COUNTING_PERCENT_MIN: u64 = 50;
 
-/// Exit status of a campaign that found nothing and proves nothing: it did too little, or lost the planted failure.
+/// The exit status of an inconclusive campaign: it found no failure, but did too little work or did not report the
+/// canary failure.
 pub const EXIT_LACKING: u8 = 4;
 
-/// All failures with one signature.
+/// A group of failures with the same signature, represented by the shortest run on the newest commit.
 #[derive(Clone, Debug, Serialize)]
 pub struct Group {
-    /// What they have in common.
+    /// The signature that the failures share.
     pub signature: String,
-    /// How often it was seen.
+    /// The number of failed runs in the group.
     pub count: u64,
-    /// The newest commit on which it was.
+    /// The newest commit on which the failure occurred.
     pub commit: String,
-    /// The shortest run of those on that commit.
+    /// The scenario of the representative run.
     pub scenario: String,
-    /// Its seed.
+    /// The seed of the representative run.
     pub seed: u64,
-    /// Its length.
+    /// The number of events in the representative run.
     pub events: u64,
-    /// How long it took.
+    /// The wall-clock duration of the representative run, in milliseconds.
     pub wall_ms: u64,
-    /// How it ended.
+    /// The verdict of the representative run.
     pub verdict: Verdict,
-    /// What happened in it.
+    /// A one-line description of the representative run's violation.
     pub detail: Option<String>,
-    /// Its failure file.
+    /// The path of the representative run's failure file.
     pub repro: Option<String>,
     #[serde(skip)]
     newest: Commit,
 }
 
-/// What a campaign came to so far.
+/// The accumulated results of a campaign.
 #[derive(Debug, Default)]
 pub struct Fold {
     summary: Summary,
@@ -56,12 +57,12 @@ pub struct Fold {
 }
 
 impl Fold {
-    /// A fold with a line in its table for each of `scenarios`, whether they are run or not.
+    /// Creates an empty aggregate whose table has a line for each of `scenarios`, even for those that are never run.
     pub fn of(scenarios: impl IntoIterator<Item = String>) -> Fold {
         Fold { summary: Summary::of(scenarios), ..Fold::default() }
     }
 
-    /// Adds a run that was made with a build of `commit`; tells whether it failed as none before.
+    /// Adds a run that was executed by a build of `commit`. Returns true if it failed with a signature not seen before.
     pub fn add(&mut self, told: &Told, commit: &Commit) -> bool {
         self.summary.add(&told.row, told.shortfalls.is_empty());
         for (mark, count) in &told.marks {
@@ -98,17 +99,18 @@ impl Fold {
         false
     }
 
-    /// Something is missing, so that the campaign proves nothing.
+    /// Records a reason why the campaign is inconclusive. Without failures, the exit status is then [`EXIT_LACKING`].
     pub fn lacks(&mut self, what: String) {
         self.lacking.push(what);
     }
 
-    /// Something that whoever reads the summary has to know, and that does not make it worth less.
+    /// Adds a note to the summary. Notes do not affect the exit status.
     pub fn note(&mut self, what: String) {
         self.notes.push(what);
     }
 
-    /// Notes what is missing of what a campaign has to do at least.
+    /// Marks the campaign as inconclusive if it has no runs, if a total is below its minimum in `wanted`, or if fewer
+    /// than half of a scenario's runs met the scenario's `[expect]` section.
     pub fn judge_work(&mut self, wanted: &[AtLeast]) {
         for (scenario, runs, counting) in self.summary.counting() {
             if counting * 100 < runs * COUNTING_PERCENT_MIN {
@@ -133,22 +135,23 @@ impl Fold {
         }
     }
 
-    /// How many runs there were.
+    /// Returns the number of runs.
     pub fn runs(&self) -> u64 {
         self.summary.runs()
     }
 
-    /// How many of them failed.
+    /// Returns the number of failed runs.
     pub fn failures(&self) -> u64 {
         self.summary.failures()
     }
 
-    /// The worst verdict of all runs.
+    /// Returns the most severe verdict of all runs.
     pub fn worst(&self) -> Verdict {
         self.summary.worst()
     }
 
-    /// The exit status: the worst verdict decides; if all is well, whether enough was done.
+    /// Returns the exit status of the most severe verdict, or [`EXIT_LACKING`] if no run failed but the campaign is
+    /// inconclusive.
     pub fn exit_status(&self) -> u8 {
         match self.worst() {
             Verdict::Ok if !self.lacking.is_empty() => EXIT_LACKING,
@@ -156,14 +159,15 @@ impl Fold {
         }
     }
 
-    /// The failures: on newest commits first, and those seen most often first of those.
+    /// Returns the failure groups, sorted by commit (newest first) and then by count (highest first).
     pub fn groups(&self) -> Vec<&Group> {
         let mut groups: Vec<&Group> = self.groups.values().collect();
         groups.sort_by(|a, b| (&b.newest, b.count).cmp(&(&a.newest, a.count)));
         groups
     }
 
-    /// All of it for people; without failures that were seen once only, if those are told already.
+    /// Formats the summary as text. Failures that occurred only once are included only if `with_single` is set, because
+    /// the caller may have printed them already.
     pub fn text(&self, with_single: bool) -> String {
         let mut text = self.summary.table();
         for group in self.groups().into_iter().filter(|group| with_single || group.count > 1) {
@@ -185,7 +189,7 @@ impl Fold {
         text
     }
 
-    /// All of it for programs.
+    /// Returns the summary as JSON.
     pub fn json(&self) -> Value {
         let mut value = self.summary.json();
         value["marks"] = json!(self.marks);

@@ -1,5 +1,6 @@
-//! The planted failure of every campaign: a run whose oracle is told a lie. Whoever reports no failures has to report
-//! this one, or nobody can know whether there were none.
+//! The canary: a run at the start of every campaign that must fail, because its checker is given a falsified response.
+//! If the canary's failure is not reported, the campaign's "no failures" cannot be trusted. The results call it the
+//! planted failure.
 
 use std::path::Path;
 
@@ -10,14 +11,14 @@ use crate::campaign::runner::{self, Trial};
 use crate::catalogue::Source;
 use crate::failure::Failure;
 
-/// The seed on which campaigns run it.
+/// The seed of the canary run.
 pub const SEED: u64 = 1;
 
-/// Whether `trial`, a run of the planted failure, was reported as it has to be: with the right verdict by the right
-/// checker, and a failure file that a fresh run of the same reproduces.
+/// Verifies that the canary run `outcome` was reported correctly: as a safety violation, by the serializability
+/// checker, and with a failure file that reproduces it.
 ///
 /// # Errors
-/// What is missing, in one line.
+/// Returns a one-line description of what was wrong.
 pub fn was_reported(source: &Source, trial: &Trial) -> Result<(), String> {
     let row = &trial.row;
     if row.verdict != Verdict::Safety || row.checker.as_deref() != Some(serializability::NAME) {

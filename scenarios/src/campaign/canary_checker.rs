@@ -1,4 +1,5 @@
-//! The lie that the planted failure of a campaign is made of.
+//! Injects the canary failure: a serializability checker that is given a falsified response, so that it must report a
+//! violation.
 
 use detcd_core::api::Response;
 use detcd_sim::check::serializability::{self, Serializability};
@@ -6,22 +7,22 @@ use detcd_sim::check::{CheckConfig, Checker, Interest, Violation};
 use detcd_sim::history::{HistoryEvent, Outcome};
 use detcd_sim::observe::{Observation, Observed};
 
-/// Which acknowledged put the oracle is lied to about.
+/// The ordinal number of the acknowledged put whose response is falsified.
 const LIE_AT: u64 = 20;
 
-/// A checker that hears of one put that it took effect at another revision.
+/// A serializability checker that sees one put response with its revision decremented by one.
 pub struct Deceived {
     checker: Serializability,
     puts: u64,
 }
 
 impl Deceived {
-    /// For a run of which this has to be known.
+    /// Creates the checker for a run with this configuration.
     pub fn new(config: &CheckConfig) -> Deceived {
         Deceived { checker: Serializability::new(config), puts: 0 }
     }
 
-    /// What it is told instead, and the true revision.
+    /// If `event` is the put response to falsify, returns the falsified event and the true revision.
     fn lie(&mut self, event: &HistoryEvent) -> Option<(HistoryEvent, i64)> {
         let HistoryEvent::Return { op, outcome: Outcome::Ok(Response::Put(put)) } = event else { return None };
         self.puts += 1;

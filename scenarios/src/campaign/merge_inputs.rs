@@ -1,4 +1,4 @@
-//! What `detcd-sim merge` was given: a run that is given twice counts once, and shards that are missing are told.
+//! Tracks the inputs of `detcd-sim merge`, in order to count duplicate runs once and to report missing shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::campaign::seeds::{Shard, parse_shard};
 /// How many missing shards of one campaign are named.
 const NAMED_MAX: usize = 8;
 
-/// The runs and shards that were given so far.
+/// The runs and shards that `detcd-sim merge` has read so far.
 #[derive(Debug, Default)]
 pub struct Given {
     /// Of each run a digest, since there may be millions.
@@ -30,7 +30,7 @@ struct Campaign {
 }
 
 impl Given {
-    /// Takes a run; tells whether it is given for the first time.
+    /// Records a run. Returns true if it is new, and false if the same run was recorded before.
     pub fn is_new(&mut self, row: &Row) -> bool {
         let Row { scenario, seed, digest, verdict, .. } = row;
         // Builds and scenarios change, and with them what a seed means: the same run is one with the same events. A
@@ -41,10 +41,10 @@ impl Given {
         is_new
     }
 
-    /// Takes the first head of a shard's results.
+    /// Records the shard that a session header belongs to.
     ///
     /// # Errors
-    /// It names no shard.
+    /// Fails if the header's `shard` field is not of the form `I/N`.
     pub fn shard(&mut self, head: &Head) -> Result<(), String> {
         let Shard { remainder, parts } = parse_shard(&head.shard)?;
         let seeds = head.end_seed.map(|end| (head.first_seed, end));
@@ -53,7 +53,7 @@ impl Given {
         Ok(())
     }
 
-    /// A line for whatever was given twice or not at all.
+    /// Returns notes for the summary about duplicate runs and missing shards.
     pub fn notes(&self) -> Vec<String> {
         let said = format!("runs that were given more than once, and count once: {}", self.repeated);
         let repeated = (self.repeated > 0).then_some(said);

@@ -1,5 +1,5 @@
-//! Many runs on all cores. Which runs there are, and in which order they are told, does not depend on how many go at
-//! once; only how far a campaign gets in its time does.
+//! Orders the runs of a campaign and executes them in parallel. The set of runs and the order of their results do not
+//! depend on the number of threads; only the number of runs that fit into a time limit does.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,38 +10,38 @@ use std::time::{Duration, Instant};
 use crate::campaign::seeds::{Seeds, Shard};
 use crate::interrupt;
 
-/// What a campaign goes through: every scenario on each seed, seed after seed.
+/// The ordered list of runs in a campaign: every scenario on the first seed, then every scenario on the next seed.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How many scenarios there are.
+    /// The number of scenarios.
     pub scenarios: usize,
-    /// The seeds.
+    /// The seeds to run.
     pub seeds: Seeds,
-    /// Which of them.
+    /// The shard of those seeds that this process runs.
     pub shard: Shard,
-    /// No run starts later than this after the beginning.
+    /// The wall-clock time after which no further run is started.
     pub for_time: Option<Duration>,
-    /// How many runs go at once.
+    /// The number of runs that execute in parallel.
     pub jobs: usize,
-    /// The place of the first run; those before it were made in earlier sittings.
+    /// The index of the first run to execute. Runs before it were completed before the campaign was resumed.
     pub begin: u64,
 }
 
 impl Plan {
-    /// The number of runs, if the seeds have an end.
+    /// Returns the total number of runs, or `None` if the seeds are unbounded.
     pub fn runs(&self) -> Option<u64> {
         self.seeds.count(self.shard).map(|seeds| seeds.saturating_mul(self.scenarios as u64))
     }
 
-    /// The run at `place`, counted from 0: the scenario's place in the list and the seed.
+    /// Returns the scenario index and the seed of the run at `index`, counted from 0.
     fn at(&self, place: u64) -> Option<(usize, u64)> {
         let scenarios = self.scenarios as u64;
         let seed = self.seeds.at(place / scenarios, self.shard)?;
         Some(((place % scenarios) as usize, seed))
     }
 
-    /// Makes each run by `run(scenario, seed)`, on `jobs` threads, and hands what it gives to `tell`, on the calling
-    /// thread, in the order of the plan.
+    /// Calls `run(scenario, seed)` for each run, on `jobs` threads. Passes the results to `report` on the calling
+    /// thread, in plan order. Stops starting runs when the time limit is reached or Ctrl-C is pressed.
     pub fn go<T: Send>(&self, run: impl Fn(usize, u64) -> T + Sync, mut tell: impl FnMut(T)) {
         assert!(self.scenarios > 0, "a plan has a scenario");
         let began = Instant::now();

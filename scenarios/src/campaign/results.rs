@@ -1,4 +1,5 @@
-//! The results of a campaign as JSON lines: a head for each sitting, then a line a run, which is that of `--json`.
+//! The JSON Lines format of campaign results. Each session (one invocation of `detcd-sim run`) writes a header line,
+//! followed by one line per run in the format of `run --json`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,19 +22,19 @@ const FORMAT: &str = "detcd-campaign";
 /// The version of the format that this build writes and reads.
 const VERSION: u64 = 1;
 
-/// A commit: newer ones are greater.
+/// Identifies the commit that a build was made from. Commits are ordered by time, so newer ones compare greater.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Commit {
-    /// When it was made, in seconds since 1970; 0 if nobody knows.
+    /// The commit time in seconds since the Unix epoch, or 0 if it is unknown.
     pub at_s: u64,
-    /// Its hash, or whatever else it is called.
+    /// The commit hash, or the label given with `--commit`.
     pub name: String,
 }
 
 impl FromStr for Commit {
     type Err = std::convert::Infallible;
 
-    /// `SECONDS NAME`, or only a name.
+    /// Parses `SECONDS NAME`, or a name alone.
     fn from_str(text: &str) -> Result<Commit, Self::Err> {
         let timed = text.split_once(' ').and_then(|(at_s, name)| Some((at_s.parse().ok()?, name)));
         let (at_s, name) = timed.unwrap_or((0, text));
@@ -52,37 +53,37 @@ impl fmt::Display for Commit {
 }
 
 impl Commit {
-    /// That of this build, if it was built in a git repository or was told.
+    /// Returns the commit of the running build. It is empty unless the build had a git repository or `DETCD_COMMIT`.
     pub fn of_this_build() -> Commit {
         env!("DETCD_COMMIT").parse().unwrap_or_default()
     }
 }
 
-/// What a sitting of a campaign sets out to do, and with which build.
+/// The line that starts each session of a campaign. It records the build, the scenarios and the seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Head {
     format: String,
     version: u64,
-    /// The commit of the build, as [`Commit`] reads it.
+    /// The commit of the build, in the text form of [`Commit`].
     pub commit: String,
-    /// The build.
+    /// The build that ran the session.
     pub build: Build,
     /// The names of the scenarios, in the order in which they are run on each seed.
     pub scenarios: Vec<String>,
-    /// A checksum of the text of each; none in results of older builds.
+    /// A checksum of each scenario file. Empty in results that older builds wrote.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub texts: Vec<String>,
     /// The first seed.
     pub first_seed: u64,
-    /// The seed after the last, if there is a last.
+    /// The end of the seed range (exclusive), or `None` if the seeds are unbounded.
     pub end_seed: Option<u64>,
-    /// Which part of how many.
+    /// The shard, as `I/N`.
     pub shard: String,
 }
 
 impl Head {
-    /// The head of a sitting with this build.
+    /// Creates the header for a session of the running build.
     pub fn new(commit: &Commit, sources: &[Source], seeds: Seeds, shard: String) -> Head {
         let scenarios = sources.iter().map(|source| source.scenario.name.clone()).collect();
         let texts = sources.iter().map(Source::checksum).collect();
@@ -94,13 +95,13 @@ impl Head {
         Head { format, version, commit, build: Build::this(), scenarios, texts, first_seed, end_seed, shard }
     }
 
-    /// Whether it is that of a later sitting of the campaign that began with `first`.
+    /// Returns whether this session resumes the campaign that began with `first`: same seeds, scenarios and shard.
     pub fn continues(&self, first: &Head) -> bool {
         let campaign = |head: &Head| (head.first_seed, head.end_seed);
         campaign(self) == campaign(first) && self.scenarios == first.scenarios && self.shard == first.shard
     }
 
-    /// The seeds of all sittings.
+    /// Returns the seeds of the whole campaign.
     pub fn seeds(&self) -> Seeds {
         match self.end_seed {
             Some(end) => Seeds::Range(SeedRange { start: self.first_seed, end }),
@@ -109,28 +110,28 @@ impl Head {
     }
 }
 
-/// One run, as `--json` prints it and a campaign keeps it: with all that a summary of many is made from.
+/// The record of one run, as `run --json` prints it and a campaign stores it. It has all that a summary needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
-    /// What it came to.
+    /// The statistics and the verdict of the run.
     #[serde(flatten)]
     pub row: Row,
-    /// What it did not reach of what its scenario expects of one run.
+    /// The requirements of the scenario's `[expect]` section that the run did not meet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shortfalls: Vec<String>,
-    /// How often each rare place was reached.
+    /// The number of times that each coverage mark was hit.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub marks: BTreeMap<String, u64>,
-    /// Who noticed what, without numbers, if it did not end well.
+    /// The failure signature, if the run failed: the verdict, the checker and the message without its numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
-    /// It is the planted failure, and was reported as it has to be (or was not).
+    /// Set only for the canary run: whether its failure was reported correctly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planted: Option<bool>,
 }
 
 impl Told {
-    /// What is kept of a run.
+    /// Creates the record of a finished run.
     pub fn of(trial: &Trial) -> Told {
         let row = trial.row.clone();
         let shortfalls = trial.shortfalls.clone();
@@ -138,13 +139,13 @@ impl Told {
         Told { signature: signature_of(&row), row, shortfalls, marks, planted: None }
     }
 
-    /// The signature of its failure.
+    /// Returns the failure signature, or `None` if the run passed. It is computed for older records that have none.
     pub fn signature(&self) -> Option<String> {
         self.signature.clone().or_else(|| signature_of(&self.row))
     }
 }
 
-/// The signature of a run's failure, if it failed.
+/// Returns the failure signature of a run, or `None` if the run passed.
 pub fn signature_of(row: &Row) -> Option<String> {
     if row.verdict == Verdict::Ok {
         return None;
@@ -153,25 +154,25 @@ pub fn signature_of(row: &Row) -> Option<String> {
     Some(signature(row.verdict, &text(&row.checker), &text(&row.detail)))
 }
 
-/// A line of results.
+/// A line of a results file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
-    /// A sitting begins.
+    /// The start of a session.
     Head(Box<Head>),
-    /// A run.
+    /// The record of one run.
     Run(Box<Told>),
 }
 
-/// Whether this is the end of a file of results: nothing, or what a kill left of a line.
+/// Returns whether `line` marks the end of a results file: it is empty, or a partial line left by a killed process.
 pub fn is_torn(line: &[u8]) -> bool {
     !line.ends_with(b"\n") && matches!(line.first(), None | Some(b'{' | 0))
 }
 
 impl Line {
-    /// Reads a line: of a campaign's results, or of the output of `run --json`.
+    /// Parses a line of a campaign's results file, or of the output of `run --json`.
     ///
     /// # Errors
-    /// It is neither.
+    /// Fails if the line is neither a session header of a supported version nor a run record.
     pub fn parse(text: &str) -> Result<Line, String> {
         let neither = |error: serde_json::Error| format!("neither a head nor a run of a campaign: {error}");
         let value: Value = serde_json::from_str(text).map_err(neither)?;

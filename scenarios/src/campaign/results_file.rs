@@ -1,7 +1,7 @@
-//! The folder of a campaign: its results so far, from which an interrupted one goes on.
+//! The `results.jsonl` file in a campaign's directory, from which an interrupted campaign resumes.
 //!
-//! `results.jsonl` gets each run in one write, in the order of the plan, so the number of its runs is the place of the
-//! next one; a line that was torn when the machine went down is cut.
+//! Each run is appended with a single write, in plan order, so the number of stored runs is the index of the next one.
+//! A last line that was torn by a crash is truncated when the file is opened.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -13,26 +13,27 @@ use serde::Serialize;
 use crate::campaign::results::{Head, Line, Told, is_torn};
 use crate::usage::UsageError;
 
-/// The folder of a campaign, while somebody works on it.
+/// A campaign's results file, open for appending and locked against other processes.
 #[derive(Debug)]
 pub struct Ledger {
     results: File,
 }
 
-/// What earlier sittings left.
+/// The results that earlier sessions of a campaign have stored. A session is one invocation of `detcd-sim run`.
 #[derive(Debug, Default)]
 pub struct Past {
-    /// The heads and runs, in order.
+    /// The session headers and runs, in file order.
     pub lines: Vec<Line>,
 }
 
 impl Past {
-    /// What the first sitting set out to do.
+    /// Returns the header of the first session, which defines the campaign's scenarios and seeds.
     pub fn head(&self) -> Option<&Head> {
         self.heads().next()
     }
 
-    /// The checksums of the scenarios' texts, in their order; none if only older builds worked on it, which wrote none.
+    /// Returns the checksums of the scenario files, in scenario order. The list is empty if all sessions were run by
+    /// older builds, which stored no checksums.
     pub fn texts(&self) -> &[String] {
         self.heads().map(|head| &head.texts[..]).find(|texts| !texts.is_empty()).unwrap_or_default()
     }
@@ -44,7 +45,7 @@ impl Past {
         })
     }
 
-    /// The runs, without the planted one.
+    /// Returns the stored runs, excluding the canary run.
     pub fn runs(&self) -> impl Iterator<Item = &Told> {
         self.lines.iter().filter_map(|line| match line {
             Line::Run(told) if told.planted.is_none() => Some(&**told),
@@ -52,17 +53,17 @@ impl Past {
         })
     }
 
-    /// Whether the planted failure was reported as it has to be.
+    /// Returns whether an earlier session has reported the canary failure correctly.
     pub fn planted(&self) -> bool {
         self.lines.iter().any(|line| matches!(line, Line::Run(told) if told.planted == Some(true)))
     }
 }
 
 impl Ledger {
-    /// Opens a campaign's folder, which is made if it is not there.
+    /// Opens and locks the results file in `directory`, creating both if necessary, and reads the stored results.
     ///
     /// # Errors
-    /// The folder cannot be had, somebody else works on it, or a line of its results is wrong.
+    /// Fails on an I/O error, if another process holds the lock, or if a line of the file is invalid.
     pub fn open(folder: &Path) -> Result<(Ledger, Past), UsageError> {
         let path = folder.join("results.jsonl");
         let wrong = |what: &dyn std::fmt::Display| UsageError(format!("--campaign {}: {what}", folder.display()));
@@ -78,10 +79,10 @@ impl Ledger {
         Ok((Ledger { results }, Past { lines }))
     }
 
-    /// Keeps a line for good.
+    /// Appends `line` to the file as one line of JSON.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Returns any I/O error.
     pub fn keep(&mut self, line: &impl Serialize) -> io::Result<()> {
         let mut text = serde_json::to_string(line).expect("a line is JSON");
         text.push('\n');

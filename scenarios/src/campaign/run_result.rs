@@ -1,36 +1,37 @@
-//! What one run came to: the line of `--json`, and the worst of many.
+//! The statistics and the verdict of one run, as they appear in the output of `run --json`.
 
 pub use detcd_history::Verdict;
 use serde::{Deserialize, Serialize};
 
-/// One run: the first fields of its line of `--json`. They, their order and their names are stable.
+/// The result of one run: the first fields of its line in `run --json`. The field names and their order are stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// The scenario's name.
+    /// The name of the scenario.
     pub scenario: String,
-    /// The seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// The digest over every event of the run, in hexadecimal digits.
+    /// The digest of all events of the run, in hexadecimal.
     pub digest: String,
-    /// Events of the simulated world.
+    /// The number of simulator events.
     pub events: u64,
-    /// Virtual time that passed, in milliseconds.
+    /// The simulated duration of the run, in milliseconds.
     pub sim_ms: u64,
-    /// Real time that the run took, in milliseconds.
+    /// The wall-clock duration of the run, in milliseconds.
     pub wall_ms: u64,
-    /// Acknowledged client operations.
+    /// The number of acknowledged client operations.
     pub ops: u64,
-    /// Faults that struck.
+    /// The number of faults that were injected.
     pub faults: u64,
-    /// How often a member became leader after the first.
+    /// The number of times that a member became leader, not counting the first leader.
     pub leader_changes: u64,
-    /// How it ended.
+    /// The verdict of the run.
     pub verdict: Verdict,
-    /// Who noticed, if it did not end well.
+    /// The name of the checker that found the violation, if the run failed.
     pub checker: Option<String>,
-    /// What happened, in one line.
+    /// A one-line description of the violation. For a run that passed after losing quorum, the reason why liveness was
+    /// not required.
     pub detail: Option<String>,
-    /// The path of the failure file.
+    /// The path of the failure file, if the run failed.
     pub repro: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! One run of a campaign: played, judged, and put on file if it failed.
+//! Executes one simulated run, and writes a failure file if a checker reports a violation.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,23 +19,24 @@ use crate::campaign::run_result::{Row, Verdict};
 use crate::catalogue::Source;
 use crate::failure::{Build, Ending, Failure};
 
-/// Who notices that two runs of one seed differ.
+/// The checker name that is reported when two runs of the same seed differ.
 pub const DETERMINISM: &str = "determinism";
 
-/// What a run came to.
+/// The outcome of one run of a campaign.
 #[derive(Clone, Debug)]
 pub struct Trial {
-    /// Its line.
+    /// The statistics and the verdict.
     pub row: Row,
-    /// What it did not reach of what its scenario expects of one run.
+    /// The requirements of the scenario's `[expect]` section that the run did not meet.
     pub shortfalls: Vec<String>,
-    /// How often each rare place was reached.
+    /// The number of times that each coverage mark was hit.
     pub marks: BTreeMap<&'static str, u64>,
-    /// What a human should read, if it failed.
+    /// If the run failed, a message for the user with the violation and the command that reproduces it.
     pub notice: Option<String>,
 }
 
-/// Runs `source` on `seed`, twice if `verify`; a failure is written into the folder `out`.
+/// Simulates `source` on `seed`, and writes a failure file into the directory `out` if the run fails. With `verify`,
+/// the run is repeated, and any difference is reported as a determinism violation.
 pub fn make(source: &Source, seed: u64, verify: bool, out: &Path) -> Trial {
     let options = RunOptions::default();
     let began = Instant::now();
@@ -44,7 +45,8 @@ pub fn make(source: &Source, seed: u64, verify: bool, out: &Path) -> Trial {
     put_on_file(source, &options, report, difference, began, out)
 }
 
-/// Runs `source` on `seed` with `options`; `differs` says how the run differs from what it has to be, if it does.
+/// Simulates `source` on `seed` with `options`, and writes a failure file into the directory `out` if the run fails. If
+/// `differs` returns a message for the run's report, that is reported as a determinism violation.
 pub fn make_with(
     source: &Source,
     seed: u64,
@@ -100,8 +102,8 @@ fn put_on_file(
     Trial { row, shortfalls, marks, notice: Some(notice) }
 }
 
-/// Runs `source` on `seed`. A panic of the simulator itself (those of nodes it catches) is a crash like any other, so
-/// that it does not end a campaign.
+/// Simulates `source` on `seed` and returns the report. A panic in the simulator itself is reported as a crash verdict,
+/// like a panic in a node, so that it does not abort a campaign.
 pub fn play(source: &Source, seed: u64, options: &RunOptions) -> RunReport {
     let played = catch_unwind(AssertUnwindSafe(|| {
         if source.must_fail() {
@@ -112,13 +114,14 @@ pub fn play(source: &Source, seed: u64, options: &RunOptions) -> RunReport {
     played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
 }
 
-/// As [`play`] without options; the report lists the moments for a crash of a member in a window of virtual time.
+/// Like [`simulate`] with default options, but the report also lists the crash points of `machine` within `window`, in
+/// nanoseconds of simulated time.
 pub fn play_scouting(source: &Source, seed: u64, machine: MachineId, window: Range<u64>) -> RunReport {
     let played = catch_unwind(AssertUnwindSafe(|| run::run_scouting(&source.scenario, seed, machine, window)));
     played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
 }
 
-/// As [`play`], under the eyes of one checker more.
+/// Like [`simulate`] with default options, but with one additional checker, which `observer` creates.
 pub fn play_observed<'a>(
     source: &Source,
     seed: u64,
@@ -129,7 +132,7 @@ pub fn play_observed<'a>(
     played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
 }
 
-/// As [`play`], with the same judges, and gives `sink` a line for every event.
+/// Like [`simulate`], but also calls `sink` with a trace line for every event.
 pub fn play_traced(source: &Source, seed: u64, options: &RunOptions, sink: &mut dyn FnMut(&TraceLine)) -> RunReport {
     let played = catch_unwind(AssertUnwindSafe(|| {
         if source.must_fail() {
@@ -141,7 +144,7 @@ pub fn play_traced(source: &Source, seed: u64, options: &RunOptions, sink: &mut 
     played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
 }
 
-/// How `report` ended, if it ended badly.
+/// Returns the violation that ended the run, or `None` if the run passed.
 pub fn ending_of(report: &RunReport) -> Option<Ending> {
     report.verdict.violation().map(ending)
 }
@@ -151,28 +154,28 @@ fn ending(violation: &Violation) -> Ending {
     Ending { kind: Verdict::of(violation.kind), checker, detail, at_ns: violation.at }
 }
 
-/// A violation as people read it.
+/// Formats a checker's violation as one line, as [`describe`] does.
 pub fn said_of(violation: &Violation) -> String {
     said(&ending(violation))
 }
 
-/// An ending as people read it.
+/// Formats the violation that ended a run as one line: checker, simulated time, verdict and detail.
 pub fn said(ending: &Ending) -> String {
     describe_violation(&ending.checker, ending.at_ns, ending.kind, &ending.detail)
 }
 
-/// The command that runs a failure file again.
+/// Returns the shell command that replays the failure file at `path`.
 pub fn replay_command(path: &str) -> String {
     format!("detcd-replay run {}", quoted(path))
 }
 
-/// A path as a shell takes it.
+/// Quotes `path` for a POSIX shell, if it contains special characters.
 pub fn quoted(path: &str) -> String {
     let plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+:@".contains(c));
     if plain { path.to_string() } else { format!("'{}'", path.replace('\'', "'\\''")) }
 }
 
-/// What is put on file of a run that ended so.
+/// Builds the contents of the failure file for a run that ended with `verdict`.
 pub fn failure_of(source: &Source, report: &RunReport, options: &RunOptions, verdict: Ending) -> Failure {
     Failure {
         scenario: report.scenario.clone(),

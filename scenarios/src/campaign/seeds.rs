@@ -1,27 +1,27 @@
-//! Which seeds are run: a range or all from one on, and which part of them.
+//! Seed ranges, their division into shards, and the parsers for both.
 
 use std::fmt;
 
-/// Seeds from `start` up to, and without, `end`; never empty.
+/// A non-empty range of seeds, from `start` (inclusive) to `end` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeedRange {
-    /// The first.
+    /// The first seed.
     pub start: u64,
-    /// The one after the last.
+    /// One past the last seed.
     pub end: u64,
 }
 
-/// One part of a campaign that is spread over machines: the seeds that leave `remainder` when divided by `parts`.
+/// One part of a campaign that is split across machines: the seeds for which `seed % parts == remainder`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
-    /// Which seeds, below `parts`.
+    /// The zero-based index of this shard; less than `parts`.
     pub remainder: u64,
-    /// Into how many parts the seeds are cut.
+    /// The total number of shards.
     pub parts: u64,
 }
 
 impl Shard {
-    /// The whole.
+    /// The single shard that contains all seeds.
     pub const WHOLE: Shard = Shard { remainder: 0, parts: 1 };
 }
 
@@ -31,17 +31,17 @@ impl fmt::Display for Shard {
     }
 }
 
-/// Where a campaign's seeds come from.
+/// The seeds of a campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seeds {
-    /// From a range that the user named.
+    /// A bounded range.
     Range(SeedRange),
-    /// From this one on, without end.
+    /// All seeds from this one upwards.
     From(u64),
 }
 
 impl Seeds {
-    /// The seed at `place`, counted from 0, of those that belong to `shard`.
+    /// Returns the seed at zero-based `index` among those in `shard`, or `None` past the end.
     pub fn at(&self, place: u64, shard: Shard) -> Option<u64> {
         let (start, last) = match self {
             Seeds::Range(range) => (range.start, range.end - 1),
@@ -52,7 +52,7 @@ impl Seeds {
         (seed <= last).then_some(seed)
     }
 
-    /// How many belong to `shard`, if there is an end.
+    /// Returns the number of seeds in `shard`, or `None` if the seeds are unbounded.
     pub fn count(&self, shard: Shard) -> Option<u64> {
         let Seeds::Range(range) = self else { return None };
         let first = self.at(0, shard);
@@ -60,24 +60,24 @@ impl Seeds {
     }
 }
 
-/// A seed that nobody has run, from the system's entropy; short enough to be read aloud.
+/// Returns a random seed from the system's entropy. It has at most 12 digits, so that it is easy to pass on.
 pub fn fresh_seed() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(std::process::id()) % 1_000_000_000_000
 }
 
-/// A seed: a decimal number of 64 bits.
+/// Parses a seed, which is an unsigned 64-bit decimal number.
 ///
 /// # Errors
-/// A sentence that says what a seed is.
+/// Returns a message that describes the expected format.
 pub fn parse_seed(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("a seed is a number from 0 to {}", u64::MAX))
 }
 
-/// Seeds from A up to, and without, B: `0..200`.
+/// Parses a half-open seed range such as `0..200`.
 ///
 /// # Errors
-/// A sentence that says what such a range is.
+/// Returns a message if the range is malformed or empty.
 pub fn parse_seeds(text: &str) -> Result<SeedRange, String> {
     let form = || format!("seeds are A..B with numbers from 0 to {}, for example 0..200", u64::MAX);
     let (start, end) = text.split_once("..").ok_or_else(form)?;
@@ -88,10 +88,10 @@ pub fn parse_seeds(text: &str) -> Result<SeedRange, String> {
     Ok(range)
 }
 
-/// Part I of N: `2/8`.
+/// Parses a shard of the form `I/N`, such as `2/8`, where `I` counts from 1.
 ///
 /// # Errors
-/// A sentence that says what a shard is.
+/// Returns a message that describes the expected format.
 pub fn parse_shard(text: &str) -> Result<Shard, String> {
     let form = || "a shard is I/N with I from 1 to N, for example 2/8".to_string();
     let (part, parts) = text.split_once('/').ok_or_else(form)?;

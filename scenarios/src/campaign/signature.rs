@@ -1,16 +1,17 @@
-//! What two failures have in common that are the same mistake seen twice: who noticed, and the shape of what was said.
+//! Failure signatures, which group the failures that the same bug causes on different seeds.
 
 use crate::campaign::run_result::Verdict;
 
-/// The signature of a failure: the same for the same mistake on other seeds, as far as words can tell.
+/// Returns the signature of a failure: its verdict, its checker and its normalized message.
 ///
-/// Numbers, quoted keys and values, and how many of them there are, are left out of the detail.
+/// Numbers and quoted keys or values are replaced by placeholders, and repeated placeholders are collapsed. The same
+/// bug therefore usually has the same signature on every seed.
 pub fn signature(verdict: Verdict, checker: &str, detail: &str) -> String {
     format!("{} {checker}: {}", verdict.word(), shape(detail))
 }
 
-/// What a signature is grouped by. Builds before this one called members `node 1` and `member 2`, or just gave their
-/// numbers, where they are `m2` now: the same mistake is one, whoever saw it.
+/// Returns the key by which a signature is grouped. It normalizes member names, which older builds wrote as `node 1`,
+/// `member 2` or a bare number instead of `m2`, so that failures from different builds fall into one group.
 pub fn grouped_by(signature: &str) -> String {
     let names = ["node #", "member #", "NodeId(#)", "m#"];
     let without = names.iter().fold(signature.to_string(), |text, name| text.replace(name, "#"));

@@ -1,4 +1,4 @@
-//! The table at the end of a campaign: one line a scenario.
+//! The summary table that is printed at the end of a campaign, with one line per scenario.
 
 use std::fmt::Write;
 
@@ -59,19 +59,19 @@ impl Sum {
     }
 }
 
-/// What [`Summary::total_of`] knows.
+/// The names of the totals that [`Summary::total_of`] and `--at-least` accept.
 pub const AMOUNTS: [&str; 6] = ["runs", "ops", "faults", "leader-changes", "events", "sim-s"];
 
-/// The least that a campaign has to have done of something.
+/// A minimum amount of work that a campaign must do, as given with `--at-least`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AtLeast {
-    /// Of what: `runs`, `ops`, `faults`, `leader-changes`, `events`, `sim-s`, or `mark:NAME`.
+    /// The quantity: `runs`, `ops`, `faults`, `leader-changes`, `events`, `sim-s`, or `mark:NAME`.
     pub what: String,
-    /// How much.
+    /// The minimum total over all runs.
     pub least: u64,
 }
 
-/// What a campaign came to so far.
+/// The per-scenario totals of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     sums: Vec<Sum>,
@@ -79,13 +79,13 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// A summary with a line for each of `scenarios`, in that order.
+    /// Creates an empty summary with a line for each of `scenarios`, in that order.
     pub fn of(scenarios: impl IntoIterator<Item = String>) -> Summary {
         let sums = scenarios.into_iter().map(|scenario| Sum { scenario, ..Sum::default() }).collect();
         Summary { sums, worst: Verdict::Ok }
     }
 
-    /// Adds a run; it counts if it did all that its scenario expects of a run.
+    /// Adds a run to the totals. `counts` is whether the run met its scenario's `[expect]` section.
     pub fn add(&mut self, row: &Row, counts: bool) {
         let sum = match self.sums.iter_mut().position(|sum| sum.scenario == row.scenario) {
             Some(place) => &mut self.sums[place],
@@ -98,42 +98,43 @@ impl Summary {
         self.worst = self.worst.max(row.verdict);
     }
 
-    /// Each scenario that was run, with the number of its runs and of those that count.
+    /// For each scenario that was run, returns its name, its number of runs, and how many of them met its `[expect]`
+    /// section.
     pub fn counting(&self) -> impl Iterator<Item = (&str, u64, u64)> {
         let run = self.sums.iter().filter(|sum| sum.runs > 0);
         run.map(|sum| (sum.scenario.as_str(), sum.runs, sum.counting))
     }
 
-    /// How much of `what` there was in all: `runs`, `ops`, `faults`, `leader-changes`, `events` or `sim-s`.
+    /// Returns the total of `what` over all runs, or `None` if `what` is not one of [`AMOUNTS`].
     pub fn total_of(&self, what: &str) -> Option<u64> {
         let total = self.total();
         let amounts = [total.runs, total.ops, total.faults, total.leader_changes, total.events, total.sim_ms / 1_000];
         AMOUNTS.iter().zip(amounts).find(|(name, _)| **name == what).map(|(_, amount)| amount)
     }
 
-    /// The sums for programs: those of all runs, and those of each scenario.
+    /// Returns the overall totals and the per-scenario totals as JSON.
     pub fn json(&self) -> Value {
         let mut value = json!(self.total());
         value["scenarios"] = json!(self.sums);
         value
     }
 
-    /// The worst verdict of all runs.
+    /// Returns the most severe verdict of all runs.
     pub fn worst(&self) -> Verdict {
         self.worst
     }
 
-    /// How many runs there were.
+    /// Returns the number of runs.
     pub fn runs(&self) -> u64 {
         self.sums.iter().map(|sum| sum.runs).sum()
     }
 
-    /// How many of them ended badly.
+    /// Returns the number of failed runs.
     pub fn failures(&self) -> u64 {
         self.sums.iter().map(|sum| sum.safety + sum.liveness + sum.crash).sum()
     }
 
-    /// The table.
+    /// Formats the summary as a text table.
     pub fn table(&self) -> String {
         let mut lines = vec![HEAD.map(str::to_string)];
         lines.extend(self.sums.iter().map(cells));

@@ -1,4 +1,4 @@
-//! The command line of `detcd-sim`, and the values that its flags take.
+//! The flags and subcommands of `detcd-sim`, and the parsers for flag values.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,111 +12,113 @@ use crate::campaign::seeds::{SeedRange, Shard, parse_seed, parse_seeds, parse_sh
 use crate::campaign::summary::{AMOUNTS, AtLeast};
 use crate::coverage_marks;
 
-/// Fault-injection scenarios for a simulated detcd cluster, from seeds.
+/// Runs fault-injection scenarios on a deterministically simulated detcd cluster, and checks client histories.
 #[derive(Debug, Parser)]
 #[command(name = "detcd-sim", version)]
 pub struct Cli {
-    /// What to do; without a word: `run`.
+    /// The subcommand. The default is `run`.
     #[command(subcommand)]
     pub command: Option<Command>,
 }
 
-/// What `detcd-sim` can do.
+/// The subcommands of `detcd-sim`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Lists the scenarios of the catalogue
+    /// List the built-in scenarios
     List,
-    /// Runs scenarios on seeds: without SCENARIO all of the catalogue, without seeds fresh ones for a minute
+    /// Simulate scenarios on many seeds (by default: all built-in scenarios, on random seeds, for 60 seconds)
     Run(RunArgs),
-    /// Runs SCENARIO on a seed again and again, with a crash of one member at every moment and every outcome of it
+    /// Test crash recovery: repeat one run many times, crashing one member at a different point each time
     #[command(name = "crashpoints")]
     CrashPoints(CrashPointsArgs),
-    /// Folds the results of campaigns, or of the shards of one, into one summary
+    /// Combine the result files of several campaigns or shards into one summary
     Merge(MergeArgs),
-    /// Judges the history of a cluster, real or simulated, that was recorded in FILE (docs/history-format.md)
+    /// Check a recorded client history of a real or simulated cluster for consistency violations
     Check(CheckArgs),
-    /// Records what clients do and see, as `check` reads it: in SCENARIO on a seed, or at the --endpoints of any etcd
+    /// Record a client history for `check`, from a simulated scenario or from any etcd v3 cluster (--endpoints)
     Record(RecordArgs),
-    /// Prints a history for another tool
+    /// Convert a recorded history to the format of another tool, and print it
     Export(ExportArgs),
 }
 
-/// What `detcd-sim crashpoints` takes.
+/// The arguments of `detcd-sim crashpoints`.
 #[derive(Args, Debug)]
 pub struct CrashPointsArgs {
-    /// A name from `detcd-sim list`, or the path of a .toml file
+    /// Scenario name (see `detcd-sim list`) or path of a scenario .toml file
     #[arg(value_name = "SCENARIO")]
     pub scenario: String,
-    /// The seed
+    /// Seed of the run to repeat
     #[arg(long, value_name = "N", value_parser = parse_seed, allow_hyphen_values = true)]
     pub seed: u64,
-    /// The machine that crashes: m2, or only 2
+    /// Simulated machine to crash, such as m2 or 2
     #[arg(long, value_name = "M", default_value_t = MachineId::at(0), allow_hyphen_values = true)]
     pub node: MachineId,
-    /// Leave out the moments before this virtual time
+    /// Skip crash points before this simulated time, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = parse_ms, allow_hyphen_values = true)]
     pub from_ms: u64,
-    /// Leave out the moments from this virtual time on
+    /// Skip crash points at or after this simulated time, in milliseconds
     #[arg(long, value_name = "MS", value_parser = parse_ms, allow_hyphen_values = true)]
     pub to_ms: Option<u64>,
-    /// Run so many crashes at most: moments at even distances, a few outcomes of each
+    /// Maximum number of runs. If there are more combinations of crash point and post-crash disk state, test an evenly
+    /// spaced sample
     #[arg(long, value_name = "RUNS", default_value_t = 1_000, value_parser = parse_runs, allow_hyphen_values = true)]
     pub max: usize,
-    /// Run so many at once; as many as there are cores by default
+    /// Number of runs to execute in parallel (default: number of CPUs)
     #[arg(long, value_name = "N", value_parser = parse_jobs, allow_hyphen_values = true)]
     pub jobs: Option<usize>,
-    /// Print one JSON object
+    /// Print the summary as one JSON object
     #[arg(long)]
     pub json: bool,
-    /// Put failure files there; target/failures by default
+    /// Directory for the failure files from which detcd-replay reproduces failed runs (default: target/failures)
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
 }
 
-/// What `detcd-sim merge` takes.
+/// The arguments of `detcd-sim merge`.
 #[derive(Args, Debug)]
 pub struct MergeArgs {
-    /// Files of results: DIR/results.jsonl of `run --campaign DIR`, or the output of `run --json`
+    /// Result files: DIR/results.jsonl from `run --campaign DIR`, or the saved output of `run --json`
     #[arg(value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
-    /// Fail if less was done: runs=1000, ops=100000, faults=.., leader-changes=.., events=.., sim-s=.., mark:NAME=..
+    /// Exit with status 4 unless the total of WHAT over all runs is at least N. WHAT is runs, ops, faults,
+    /// leader-changes, events, sim-s (simulated seconds) or mark:NAME (hits of a coverage mark). May be repeated
     #[arg(long, value_name = "WHAT=N", value_parser = parse_at_least)]
     pub at_least: Vec<AtLeast>,
-    /// Print one JSON object
+    /// Print the summary as one JSON object
     #[arg(long)]
     pub json: bool,
 }
 
-/// What `detcd-sim check` takes.
+/// The arguments of `detcd-sim check`.
 #[derive(Args, Debug)]
 pub struct CheckArgs {
-    /// The history, also packed with gzip or zstd; - for standard input
+    /// History file, optionally compressed with gzip or zstd; - reads standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Who wrote it
+    /// Format of the history, named after the tool that wrote it
     #[arg(long, value_name = "TOOL", value_enum, default_value_t)]
     pub from: Origin,
-    /// With --from jepsen or porcupine: the value that all registers have at first; none by default
+    /// Initial value of all registers, for --from jepsen or porcupine (default: no value)
     #[arg(long, value_name = "VALUE")]
     pub initial: Option<String>,
-    /// Print one JSON object
+    /// Print the result as one JSON object
     #[arg(long)]
     pub json: bool,
 }
 
-/// What `detcd-sim export` takes.
+/// The arguments of `detcd-sim export`.
 #[derive(Args, Debug)]
 pub struct ExportArgs {
-    /// For whom
+    /// Tool whose input format to print
     pub tool: Tool,
-    /// The history; - for standard input
+    /// History file; - reads standard input
     pub file: PathBuf,
 }
 
-/// What `detcd-sim record` takes.
+/// The arguments of `detcd-sim record`.
 #[derive(Args, Debug)]
 pub struct RecordArgs {
-    /// A name from `detcd-sim list`, or the path of a .toml file
+    /// Scenario to simulate: a name (see `detcd-sim list`) or the path of a .toml file
     #[arg(
         value_name = "SCENARIO",
         required_unless_present = "endpoints",
@@ -124,87 +126,90 @@ pub struct RecordArgs {
         conflicts_with = "LiveArgs"
     )]
     pub scenario: Option<String>,
-    /// The seed
+    /// Seed of the simulated run; with --endpoints, seed of the clients' random requests
     #[arg(long, value_name = "N", value_parser = parse_seed, allow_hyphen_values = true)]
     pub seed: Option<u64>,
-    /// Write the history there; by default to standard output, or with --endpoints to a new history-N.jsonl
+    /// File to write the history to (default: standard output, or a new history-N.jsonl with --endpoints)
     #[arg(long, value_name = "FILE")]
     pub to: Option<PathBuf>,
-    /// A real cluster in the place of the scenario.
+    /// The flags for recording a real cluster instead of a scenario.
     #[command(flatten)]
     pub live: LiveArgs,
 }
 
-/// What `detcd-sim record --endpoints` takes beside that.
+/// The arguments of `detcd-sim record --endpoints`.
 #[derive(Args, Clone, Debug)]
 pub struct LiveArgs {
-    /// Load the cluster at these URLs, below a new prefix in /detcd-sim/ that is deleted afterwards; then judge it
+    /// Comma-separated client URLs of a real cluster to load, record and check. The keys are written under a new prefix
+    /// in /detcd-sim/ and deleted afterwards
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     pub endpoints: Vec<String>,
-    /// For so long, or until Ctrl-C
+    /// How long to load the cluster, such as 20s or 10m; Ctrl-C stops earlier
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "20s")]
     pub for_time: Duration,
-    /// With so many clients, each with up to a hundred operations a second
+    /// Number of concurrent clients; each sends up to 100 requests per second
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub clients: u32,
-    /// The authority of the members' certificates
+    /// CA certificate for verifying the members' TLS certificates
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
-    /// The clients' certificate
+    /// Client certificate for mutual TLS
     #[arg(long, value_name = "FILE", requires = "key", requires = "cacert")]
     pub cert: Option<PathBuf>,
-    /// Its key
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// NAME:PASSWORD, or NAME with the password in the variable ETCDCTL_PASSWORD
+    /// User to authenticate as: NAME:PASSWORD, or NAME with the password in the environment variable ETCDCTL_PASSWORD
     #[arg(long)]
     pub user: Option<String>,
 }
 
-/// What `detcd-sim run` takes.
+/// The arguments of `detcd-sim run`.
 #[derive(Args, Debug)]
 pub struct RunArgs {
-    /// Names from `detcd-sim list`, or paths of .toml files
+    /// Scenario names (see `detcd-sim list`) or paths of scenario .toml files (default: all built-in scenarios)
     #[arg(value_name = "SCENARIO")]
     pub scenarios: Vec<String>,
-    /// Run this seed only
+    /// Run only this seed
     #[arg(long, value_name = "N", value_parser = parse_seed, allow_hyphen_values = true, conflicts_with = "seeds")]
     pub seed: Option<u64>,
-    /// Run the seeds from A up to, and without, B
+    /// Run the seeds from A (inclusive) to B (exclusive)
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, allow_hyphen_values = true)]
     pub seeds: Option<SeedRange>,
-    /// Start no run after this time: 500ms, 60s, 10m, 2h
+    /// Stop starting new runs after this much wall-clock time, such as 500ms, 60s, 10m or 2h
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub for_time: Option<Duration>,
-    /// Run this many seeds at once; as many as there are cores by default
+    /// Number of runs to execute in parallel (default: number of CPUs)
     #[arg(long, value_name = "N", value_parser = parse_jobs, allow_hyphen_values = true)]
     pub jobs: Option<usize>,
-    /// Take part I of N of the seeds, I from 1 to N
+    /// Split the seeds into N shards, for example one per machine, and run only shard I (from 1 to N)
     #[arg(long, value_name = "I/N", value_parser = parse_shard, allow_hyphen_values = true)]
     pub shard: Option<Shard>,
-    /// Run everything twice and compare the digests
+    /// Run each seed twice, and fail if the two runs do not produce the same events
     #[arg(long)]
     pub verify_determinism: bool,
-    /// Print one JSON object a run, a line each
+    /// Print one line of JSON for each run
     #[arg(long)]
     pub json: bool,
-    /// Put failure files there; target/failures by default, or failures in the campaign's folder
+    /// Directory for the failure files from which detcd-replay reproduces failed runs (default: target/failures, or
+    /// failures/ in the --campaign directory)
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// Keep the results in this folder, and go on where they end if there are some
+    /// Save the result of every run in this directory. If it already holds results, resume after the last saved run
     #[arg(long, value_name = "DIR")]
     pub campaign: Option<PathBuf>,
-    /// With --campaign: fail if less was done: runs=1000, ops=.., faults=.., leader-changes=.., events=.., sim-s=..,
-    /// mark:NAME=..
+    /// With --campaign: exit with status 4 unless the total of WHAT over all runs is at least N. WHAT is runs, ops,
+    /// faults, leader-changes, events, sim-s (simulated seconds) or mark:NAME (hits of a coverage mark). May be
+    /// repeated
     #[arg(long, value_name = "WHAT=N", value_parser = parse_at_least, requires = "campaign")]
     pub at_least: Vec<AtLeast>,
-    /// With --campaign: what is run is called so in its results; the commit that was built by default
+    /// With --campaign: label that identifies the tested code in the results (default: the git commit of this build)
     #[arg(long, value_name = "NAME", requires = "campaign")]
     pub commit: Option<String>,
 }
 
 impl Default for RunArgs {
-    /// What `detcd-sim run` means without more words.
+    /// Returns the arguments of `detcd-sim run` without any flags.
     fn default() -> RunArgs {
         RunArgs {
             scenarios: Vec::new(),
@@ -223,21 +228,21 @@ impl Default for RunArgs {
     }
 }
 
-/// Where failure files go when nothing else is said.
+/// The default directory for failure files, relative to the working directory.
 pub const DEFAULT_OUT: &str = "target/failures";
 
-/// A virtual time: whole milliseconds.
+/// Parses a simulated time, given as a whole number of milliseconds.
 ///
 /// # Errors
-/// A sentence that says what such a time is.
+/// Returns a message that describes the expected format.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("a virtual time is a number of milliseconds from 0 to {}", u64::MAX))
 }
 
-/// A time with its unit: `500ms`, `60s`, `10m`, `2h`.
+/// Parses a non-zero duration with a unit: `500ms`, `60s`, `10m` or `2h`.
 ///
 /// # Errors
-/// A sentence that says what a time is.
+/// Returns a message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let form = || "a time is a whole number with its unit: 500ms, 60s, 10m, 2h".to_string();
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(form)?;
@@ -272,10 +277,10 @@ fn parse_runs(text: &str) -> Result<usize, String> {
     }
 }
 
-/// How many runs go at once.
+/// Parses the number of parallel runs (`--jobs`).
 ///
 /// # Errors
-/// A sentence that says what is allowed.
+/// Returns a message that gives the allowed range.
 pub fn parse_jobs(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(jobs) if (1..=1024).contains(&jobs) => Ok(jobs),

@@ -1,7 +1,8 @@
-//! `detcd-sim crashpoints`: one run, and the same again with a crash at each moment of one member, for each outcome
-//! that the disk model allows there.
+//! `detcd-sim crashpoints`: systematic testing of crash recovery. It simulates one run, and then repeats it with one
+//! member crashing at each crash point, once for each disk state that the disk model allows after that crash.
 //!
-//! A moment is before or after an effect of the member: whatever it does, it may die just then.
+//! There is a crash point (a `Moment`) before and after every effect of the member, such as a write, an fsync or a sent
+//! message.
 
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
@@ -65,10 +66,11 @@ impl Sweep {
     }
 }
 
-/// Runs the sweep and prints what comes of it; the exit status.
+/// Runs the crash point sweep, prints its summary, and returns the exit status.
 ///
 /// # Errors
-/// What the user asked for cannot be had; nothing was run but the scenario once.
+/// Fails if the arguments are invalid, if the run fails even without a crash, or if the time window has no crash
+/// points. At most the baseline run has been executed then.
 pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
     let source = catalogue::one(&args.scenario)?;
     check_machine(args.node, &source)?;
@@ -80,10 +82,10 @@ pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
     Ok(fold.exit_status())
 }
 
-/// Refuses what `--node` names if no run of the scenario has that machine.
+/// Checks that the machine given with `--node` can exist in a run of the scenario.
 ///
 /// # Errors
-/// How many there are.
+/// Returns a message with the scenario's maximum number of machines.
 pub fn check_machine(machine: MachineId, source: &Source) -> Result<(), UsageError> {
     let most = source.scenario.nodes.max;
     if machine.number() > most {

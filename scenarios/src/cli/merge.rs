@@ -1,4 +1,4 @@
-//! `detcd-sim merge`: the results of many campaigns, or of the shards of one, as one summary.
+//! `detcd-sim merge`: combines the results of several campaigns, or of the shards of one, into one summary.
 
 use std::fs::File;
 use std::io::Write;
@@ -12,10 +12,10 @@ use crate::campaign::results::{Commit, Head, Line, is_torn};
 use crate::cli::args::MergeArgs;
 use crate::usage::UsageError;
 
-/// Folds the results in all files and prints the summary to `to`; the exit status.
+/// Aggregates the results in all files, prints the summary to `to`, and returns the exit status.
 ///
 /// # Errors
-/// A file cannot be read, or a line of it is wrong.
+/// Fails if a file cannot be read or contains an invalid line.
 pub fn merge(args: &MergeArgs, mut to: impl Write) -> Result<u8, UsageError> {
     let (mut fold, mut given) = (Fold::default(), Given::default());
     for file in &args.files {

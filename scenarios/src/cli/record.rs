@@ -1,4 +1,4 @@
-//! `detcd-sim record`: what the clients of a simulated cluster did and saw, as a file for `detcd-sim check`.
+//! `detcd-sim record`: writes the client history of a simulated run or of a real cluster, for `detcd-sim check`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -16,7 +16,7 @@ use crate::catalogue;
 use crate::cli::args::RecordArgs;
 use crate::usage::UsageError;
 
-/// Writes down what it is told; it never objects.
+/// A checker that writes the events it observes to a history file. It never reports a violation.
 struct Recorder<'a, W> {
     members: Members,
     /// Open calls that histories do not hold.
@@ -79,10 +79,10 @@ impl<W: Write> Checker for Recorder<'_, W> {
     }
 }
 
-/// Records what `args` names; the exit status of its verdict.
+/// Records the scenario or the cluster that `args` names, and returns the exit status of the verdict.
 ///
 /// # Errors
-/// There is no such scenario or cluster, or the file cannot be written.
+/// Fails if the scenario does not exist, the cluster cannot be reached, or the history cannot be written.
 pub fn record(args: &RecordArgs) -> Result<u8, UsageError> {
     match args.scenario.as_ref().zip(args.seed) {
         Some((scenario, seed)) => simulated(args, scenario, seed).map(Verdict::exit_status),

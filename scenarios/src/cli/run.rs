@@ -1,4 +1,4 @@
-//! `detcd-sim list` and `detcd-sim run`.
+//! `detcd-sim run`, which runs a campaign and prints its progress and summary, and `detcd-sim list`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,10 +24,10 @@ use crate::usage::{EXIT_USAGE, UsageError};
 /// How long a campaign goes on when neither seeds nor a time were named.
 const FOR_DEFAULT: Duration = Duration::from_secs(60);
 
-/// Prints each scenario of the catalogue and what it puts to the test.
+/// Prints the name and the purpose of each built-in scenario.
 ///
 /// # Errors
-/// A file of the catalogue is wrong.
+/// Fails if a built-in scenario does not parse, or if the output cannot be written.
 pub fn list(mut to: impl Write) -> Result<(), UsageError> {
     let sources = catalogue::all()?;
     let width = sources.iter().map(|source| source.scenario.name.len()).max().unwrap_or(0);
@@ -43,10 +43,11 @@ pub fn list(mut to: impl Write) -> Result<(), UsageError> {
     Ok(())
 }
 
-/// Runs a campaign and prints what comes of it; the exit status.
+/// Runs a campaign, prints its failures and its summary, and returns the exit status.
 ///
 /// # Errors
-/// What the user asked for cannot be had; nothing was run and nothing was written.
+/// Fails before the first run if the arguments are invalid, conflict with the campaign being resumed, or name a
+/// directory that cannot be written.
 pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
     let Some(folder) = &args.campaign else {
         let sources = catalogue::select(&args.scenarios)?;
@@ -174,7 +175,7 @@ fn opening(plan: &Plan, sources: &[Source]) -> String {
     format!("{scenarios}, {seeds}{shard}, {} at once{time}", plan.jobs)
 }
 
-/// What is kept of a campaign, and what the user sees of it.
+/// Stores the results of a campaign as they arrive, and prints failures, progress and the summary.
 struct Told {
     json: bool,
     bar: ProgressBar,
@@ -192,7 +193,7 @@ impl Told {
         Told { json: args.json, bar, fold, commit: Commit::of_this_build(), ledger: None, wants: BTreeSet::new() }
     }
 
-    /// Takes in what earlier sittings did.
+    /// Adds the results of earlier sessions to the aggregate.
     fn remember(&mut self, past: &Past) {
         let mut commit = Commit::default();
         for line in &past.lines {
@@ -204,7 +205,7 @@ impl Told {
         }
     }
 
-    /// Runs the planted failure, unless an earlier sitting has reported it.
+    /// Runs the canary, unless an earlier session has reported it.
     fn plant(&mut self, past: &Past, out: &Path) -> Result<(), UsageError> {
         if past.planted() {
             return Ok(());

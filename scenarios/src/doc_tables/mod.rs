@@ -1,4 +1,7 @@
-//! Tables in documents that the code has, too: compared with it, or written anew.
+//! Test support that keeps Markdown tables in the documentation equal to rows generated from the code.
+//!
+//! Tests call [`check`] with the generated rows. With `DETCD_TABLES=rewrite` in the environment, it updates the
+//! document instead of comparing. This module only works in a source checkout; no program uses it.
 
 #[cfg(test)]
 mod tests;
@@ -12,12 +15,19 @@ fn path(document: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate lies in the workspace").join(document)
 }
 
-/// The text of a document of the workspace.
+/// Returns the text of `document`, a path relative to the workspace root.
+///
+/// # Panics
+/// Panics if the file cannot be read.
 pub fn read(document: &str) -> String {
     std::fs::read_to_string(path(document)).unwrap_or_else(|error| panic!("{document}: {error}"))
 }
 
-/// Compares the rows of the first table below `heading` in a document of the workspace with `rows`, or puts them there.
+/// Asserts that the first table below `heading` in `document` has exactly the body `rows`. With `DETCD_TABLES=rewrite`,
+/// replaces the table's body with `rows` instead.
+///
+/// # Panics
+/// Panics if the table is missing or differs.
 pub fn check(document: &str, heading: &str, rows: &str) {
     let text = read(document);
     let begin = rows_below(&text, heading).unwrap_or_else(|| panic!("{document}: no table below '{heading}'"));

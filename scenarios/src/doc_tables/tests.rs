@@ -1,4 +1,4 @@
-//! `docs/scenarios.md` says what the code does.
+//! Tests that the tables and the example in `docs/scenarios.md` match the scenario parser.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,5 @@
-//! Running fresh seeds of the swarm until something is caught, and running that again in a fresh process.
+//! Searches for a planted bug: runs a patched `detcd-sim` on successive seeds until a run fails, and then verifies that
+//! the failure replays in a new process.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -11,37 +12,37 @@ use crate::campaign::run_result::{Row, Verdict};
 use crate::size::Shrunk;
 use crate::zoo::tree::Binaries;
 
-/// What a hunt came to.
+/// The result of a search for a planted bug.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catch {
-    /// How many seeds were run.
+    /// The number of seeds that were run.
     pub seeds: u64,
-    /// How many events those had; where there is a catch, how many the run had that ended badly.
+    /// The number of events in the first failed run, or in all runs together if none failed.
     pub events: u64,
-    /// Real time until the catch, or the whole budget, in milliseconds.
+    /// The wall-clock time until the last counted run finished, in milliseconds.
     pub wall_ms: u64,
-    /// The run that ended badly.
+    /// The first failed run, if any.
     pub caught: Option<Row>,
-    /// How many runs ended badly, where the hunt goes on after the first.
+    /// The number of failed runs. It can exceed 1 only if the search continues after the first.
     pub violations: u64,
-    /// Whether the failure file gave the same violation and digests again.
+    /// Whether replaying the failure file reproduced the same violation and digests.
     pub replayed: bool,
-    /// What it was shrunk to, if that was asked for.
+    /// The result of shrinking the failed run, if `--shrink` was given.
     pub shrunk: Option<Shrunk>,
 }
 
-/// How a hunt goes.
+/// The parameters of a search for a planted bug.
 #[derive(Clone, Debug)]
 pub struct Hunt {
-    /// The scenario whose seeds are run.
+    /// The name or path of the scenario to simulate.
     pub scenario: String,
-    /// The budget.
+    /// The time limit, in seconds.
     pub seconds: u64,
-    /// Whether it ends with the first violation.
+    /// Whether to stop at the first violation.
     pub until_first: bool,
     /// The first seed.
     pub seed: u64,
-    /// How many runs go at once; nothing for as many as there are cores.
+    /// The number of parallel runs, or `None` for the number of CPUs.
     pub jobs: Option<u64>,
 }
 
@@ -49,10 +50,10 @@ pub struct Hunt {
 const GRACE: Duration = Duration::from_secs(60);
 
 impl Hunt {
-    /// Hunts with the programs of one build; failure files go to `out`.
+    /// Runs the search with the programs in `binaries`. Failure files are written to the directory `out`.
     ///
     /// # Errors
-    /// One line: a program could not be run, or said something unexpected.
+    /// Fails if `detcd-sim` cannot be started, hangs, completes no run, or prints unexpected output.
     pub fn go(&self, binaries: &Binaries, out: &Path) -> Result<Catch, String> {
         let mut sim = Command::new(&binaries.sim);
         sim.args(["run", &self.scenario, "--json", "--seeds", &format!("{}..{}", self.seed, u64::MAX)]);
@@ -123,10 +124,11 @@ fn replays(replay: &Path, file: &str) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-/// Has a failure shrunk by the build that found it, for at most so long, and runs the result in a fresh process.
+/// Shrinks the failure in `file` with the build that found it, within the time limit of `hunt`, and verifies that the
+/// result replays in a new process.
 ///
 /// # Errors
-/// One line: what went wrong.
+/// Fails if `detcd-replay` cannot be started, shrinking fails, or the shrunk run does not replay.
 pub fn shrink(binaries: &Binaries, file: &str, hunt: &Hunt) -> Result<Shrunk, String> {
     let mut replay = Command::new(&binaries.replay);
     replay.args(["shrink", file, "--json", "--for", &format!("{}s", hunt.seconds)]);

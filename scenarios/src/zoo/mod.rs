@@ -1,5 +1,6 @@
-//! Planted bugs: known mistakes of real consensus stores, each a small patch to a scratch copy of the workspace. The
-//! oracle has to notice every one of them, by the right checker, and nothing in the tree as it is.
+//! The bug zoo: mutation testing of the simulator's checkers. Each planted bug is a small patch that reintroduces a
+//! known mistake of real consensus systems into a scratch copy of the workspace. The expected checker must catch every
+//! one of them, and no checker may report a violation in the unpatched code.
 
 pub mod hunt;
 pub mod patch;

@@ -1,10 +1,10 @@
-//! Unified diffs, as `git diff` prints them, applied without any tool: strictly, so that a patch that no longer fits is
-//! noticed instead of guessed into place. A hunk may have moved up or down; its lines must be there to the letter.
+//! Parses and applies unified diffs, as `git diff` prints them, without an external tool. A hunk may have moved up or
+//! down, but its lines must match exactly, so that an outdated patch is rejected instead of applied in the wrong place.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A patch of one or more files.
+/// A parsed unified diff, which may change several files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
     files: Vec<FilePatch>,
@@ -27,7 +27,7 @@ struct Hunk {
     after: Vec<String>,
 }
 
-/// Why a patch cannot be read or applied. One line.
+/// A one-line error from parsing or applying a patch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PatchError(String);
 
@@ -40,10 +40,10 @@ impl fmt::Display for PatchError {
 impl std::error::Error for PatchError {}
 
 impl Patch {
-    /// Reads a unified diff.
+    /// Parses a unified diff.
     ///
     /// # Errors
-    /// The line that cannot be understood.
+    /// Fails if a line is malformed or if the diff has no hunks.
     pub fn parse(text: &str) -> Result<Patch, PatchError> {
         let mut files: Vec<FilePatch> = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
@@ -71,11 +71,11 @@ impl Patch {
         Ok(Patch { files })
     }
 
-    /// The files that change, by their paths relative to the root, each with its new text; `None` for a file that is
-    /// removed. `read` gives the text that a file has now.
+    /// Applies the patch in memory. `read` returns the current text of a file. The result maps the path of each changed
+    /// file to its new text, or to `None` if the patch deletes it.
     ///
     /// # Errors
-    /// The first hunk that does not fit; nothing is changed then.
+    /// Fails if a file is missing or a hunk does not match.
     pub fn apply(&self, read: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, Option<String>>, PatchError> {
         let mut changed = BTreeMap::new();
         for file in &self.files {

@@ -1,4 +1,4 @@
-//! The planted bugs that there are: `scenarios/bugs/SLUG.patch` with `SLUG.toml` beside it.
+//! Loads planted bugs. Each is a patch, `scenarios/bugs/SLUG.patch`, with a description in `SLUG.toml`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,18 +7,18 @@ use serde::Deserialize;
 
 use crate::usage::UsageError;
 
-/// A planted bug.
+/// A planted bug: a patch that introduces a known defect, and the checkers that are expected to catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plant {
-    /// Its name, that of its files.
+    /// The name of the bug, which is also the stem of its file names.
     pub slug: String,
-    /// The patch that plants it, against the root of the workspace; paths under `raft/` mean raft-rs.
+    /// The unified diff, relative to the workspace root. Paths under `raft/` refer to raft-rs.
     pub patch: String,
-    /// What is wrong then. Empty for a patch without a description.
+    /// A description of the defect. Empty for a patch that has no description file.
     pub what: String,
-    /// Which checkers may catch it: any of them is right. Empty: any checker at all.
+    /// The checkers that may catch the bug; any one of them suffices. If empty, every checker is accepted.
     pub expect: Vec<String>,
-    /// Why it is hard to find, if it is: what has to come together.
+    /// For a bug that is hard to find, the conditions that must coincide to trigger it.
     pub hard: Option<String>,
 }
 
@@ -35,10 +35,10 @@ struct Description {
 }
 
 impl Plant {
-    /// The planted bugs in `folder`, by name: all of them, or those that `slugs` names.
+    /// Loads the planted bugs named in `slugs` from `directory`, sorted by name. Loads all of them if `slugs` is empty.
     ///
     /// # Errors
-    /// A name that is not there, or a description that cannot be used.
+    /// Fails if a name is unknown, or if a patch or description is unreadable or invalid.
     pub fn all(folder: &Path, slugs: &[String]) -> Result<Vec<Plant>, UsageError> {
         let entries = fs::read_dir(folder).map_err(|error| UsageError(format!("{}: {error}", folder.display())))?;
         let patches = entries.filter_map(|entry| Some(entry.ok()?.path()));
@@ -52,10 +52,10 @@ impl Plant {
         wanted.map(Plant::described).collect()
     }
 
-    /// A patch that has no description: whichever checker catches it is right.
+    /// Loads a patch file that has no description. Any checker is accepted as catching it.
     ///
     /// # Errors
-    /// The file is not there.
+    /// Fails if the file cannot be read.
     pub fn undescribed(patch: &Path) -> Result<Plant, UsageError> {
         Ok(Plant { slug: stem(patch), patch: read(patch)?, what: String::new(), expect: Vec::new(), hard: None })
     }
@@ -72,7 +72,7 @@ impl Plant {
         Ok(Plant { slug: stem(&patch), patch: read(&patch)?, what, expect, hard })
     }
 
-    /// Whether `checker` is one of those that should catch it.
+    /// Returns whether `checker` is one of the checkers that are expected to catch this bug.
     pub fn expects(&self, checker: &str) -> bool {
         self.expect.is_empty() || self.expect.iter().any(|expected| expected == checker)
     }

@@ -1,11 +1,11 @@
-//! The source of raft-rs, for bugs that are planted in it: a scratch copy of what cargo has downloaded, which takes the
-//! place of the published crate in the scratch copy of the workspace, and nowhere else.
+//! Provides the source of raft-rs, so that bugs can be planted in it. A copy of the source that Cargo downloaded
+//! replaces the published crate, but only in the scratch copy of the workspace.
 
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What a patch's paths begin with if they mean raft-rs.
+/// The path prefix by which a patch refers to files of raft-rs.
 pub const PREFIX: &str = "raft/";
 
 /// Where the workspace's manifest says which crates take the place of published ones.
@@ -14,10 +14,11 @@ const REPLACEMENTS: &str = "[patch.crates-io]\n";
 /// What it also says there in the scratch copy; the library lies beside that.
 const REPLACEMENT: &str = "raft = { path = \"../raft\" }\n";
 
-/// Where cargo keeps the source of raft-rs, in the version that `lock`, a `Cargo.lock`, names.
+/// Returns the directory in Cargo's registry cache that holds the raft-rs version named in `lock`, the text of a
+/// `Cargo.lock`.
 ///
 /// # Errors
-/// One line: it is not there.
+/// Fails if the lock file does not list raft-rs, or if its source has not been downloaded.
 pub fn source(lock: &str) -> Result<PathBuf, String> {
     let version = entry(lock).and_then(|entry| value(entry, "version")).ok_or("Cargo.lock names no raft-rs")?;
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
@@ -32,18 +33,18 @@ pub fn source(lock: &str) -> Result<PathBuf, String> {
     found.into_iter().next().ok_or_else(missing)
 }
 
-/// The text of a file of the library.
+/// Returns the text of the raft-rs file `name` under `source`, or `None` if it cannot be read.
 pub fn read(source: &Path, name: &str) -> Option<String> {
     fs::read_to_string(source.join(name)).ok()
 }
 
-/// The workspace's `Cargo.toml`, with raft-rs from the folder beside the workspace.
+/// Rewrites the text of the workspace's `Cargo.toml` to take raft-rs from `../raft`.
 pub fn manifest(text: &str) -> String {
     text.replacen(REPLACEMENTS, &format!("{REPLACEMENTS}{REPLACEMENT}"), 1)
 }
 
-/// A `Cargo.lock` that fits such a manifest, so that cargo needs no network to find that out: a package of a folder has
-/// neither source nor checksum.
+/// Rewrites the text of a `Cargo.lock` to match [`manifest`], by removing the source and checksum of raft-rs. Cargo
+/// then needs no network access to update the lock file.
 pub fn lock(text: &str) -> String {
     let Some(entry) = entry(text) else { return text.to_string() };
     let is_kept = |line: &&str| !line.starts_with("source = ") && !line.starts_with("checksum = ");

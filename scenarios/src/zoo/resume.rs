@@ -1,5 +1,5 @@
-//! What an interrupted run of the zoo has done: a file that gets a line with each row, so that `--resume` goes on
-//! behind the last one.
+//! The state file for `cargo zoo --resume`. Each finished result is appended as one line, so that an interrupted
+//! invocation can continue after the last one.
 
 use std::fs;
 use std::io::Write;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::zoo::table::Line;
 
-/// The rows that are done, and where they are written down.
+/// The results that are already finished, and the file that stores them.
 #[derive(Debug)]
 pub struct Done {
     file: PathBuf,
@@ -23,7 +23,7 @@ struct Row {
     line: Line,
 }
 
-/// Names a row: the same name is the same tree with the same patch, hunted in the same way.
+/// Returns the key under which a result is saved. Equal keys mean the same source tree, patch, scenario and time limit.
 pub fn key(slug: &str, tree: Digest, patch: &str, scenario: &str, seconds: u64) -> String {
     let parts = [slug, patch, scenario].map(|part| Digest::of(part.as_bytes()));
     let all = parts.into_iter().fold(tree, Digest::then).then(Digest::of(&seconds.to_le_bytes()));
@@ -31,10 +31,10 @@ pub fn key(slug: &str, tree: Digest, patch: &str, scenario: &str, seconds: u64) 
 }
 
 impl Done {
-    /// Begins with what `file` holds if the run goes on where one stopped, else with nothing.
+    /// Opens the state file. Loads its results if `resumes` is set, and otherwise empties it.
     ///
     /// # Errors
-    /// One line: the file cannot be made or removed.
+    /// Fails if the file or its directory cannot be written.
     pub fn begin(file: &Path, resumes: bool) -> Result<Done, String> {
         let text = if resumes { fs::read_to_string(file).unwrap_or_default() } else { String::new() };
         // What is not a whole line was cut off when the run was.
@@ -51,15 +51,15 @@ impl Done {
         fs::write(&self.file, lines.collect::<String>())
     }
 
-    /// The row of that name.
+    /// Returns the latest result that was saved under `key`.
     pub fn get(&self, key: &str) -> Option<&Line> {
         self.rows.iter().rev().find(|row| row.key == key).map(|row| &row.line)
     }
 
-    /// Writes a row down.
+    /// Saves a result under `key` and appends it to the state file.
     ///
     /// # Errors
-    /// One line: the file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn add(&mut self, key: String, line: Line) -> Result<(), String> {
         let row = Row { key, line };
         let text = serde_json::to_string(&row).expect("a row is JSON") + "\n";

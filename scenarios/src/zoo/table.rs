@@ -1,4 +1,4 @@
-//! What the zoo prints: one line a planted bug, as a table or as JSON.
+//! The output of `zoo`: one line per planted bug, as a table row or as JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,43 +6,43 @@ use crate::size::Shrunk;
 use crate::zoo::hunt::Catch;
 use crate::zoo::planted_bug::Plant;
 
-/// The name of the last row: the tree as it is.
+/// The name of the last row, which reports on the unpatched code.
 pub const CLEAN: &str = "clean";
 
-/// The line of one planted bug, or of the tree as it is, as `--json` prints it. The fields and their names are stable.
+/// The result for one planted bug or for the unpatched code, as `--json` prints it. The JSON field names are stable.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Line {
-    /// The bug's name; `clean` for the tree as it is.
+    /// The name of the bug, or `clean` for the unpatched code.
     pub slug: String,
-    /// Whether something was caught; in the tree as it is, that would be a false alarm.
+    /// Whether a run failed. For the unpatched code, that is a false positive.
     pub found: bool,
-    /// Who caught it.
+    /// The checker that reported the violation.
     pub checker: Option<String>,
-    /// Who should catch it; empty where anybody may, or where nobody may.
+    /// The checkers that are expected to catch the bug. Empty if any checker is accepted, and for the unpatched code.
     pub expected: Vec<String>,
-    /// Seeds run.
+    /// The number of seeds that were run.
     pub seeds: u64,
-    /// Real seconds until the catch, or the whole budget.
+    /// The wall-clock seconds until the bug was caught, or until the time limit.
     pub seconds: f64,
-    /// Events of the run that was caught; of all runs, if none was.
+    /// The number of events in the failed run, or in all runs together if none failed.
     pub events: u64,
-    /// How many runs of the tree as it is ended badly; `null` for a planted bug.
+    /// The number of failed runs of the unpatched code; `null` for a planted bug.
     pub false_positives: Option<u64>,
-    /// Whether a fresh process gave the same violation and digests again; `null` where nothing was caught.
+    /// Whether a new process reproduced the same violation and digests; `null` if no run failed.
     pub replayed: Option<bool>,
-    /// Whether all is as it should be.
+    /// Whether the result is as expected.
     pub ok: bool,
-    /// What is not, in one line.
+    /// A one-line description of the problem, if `ok` is false.
     pub problem: Option<String>,
     /// The path of the failure file.
     pub repro: Option<String>,
-    /// What it was shrunk to; only with `--shrink`.
+    /// The result of shrinking the failed run; only present with `--shrink`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shrunk: Option<Shrunk>,
 }
 
 impl Line {
-    /// The line of a planted bug.
+    /// Builds the line for a planted bug. It is `ok` if an expected checker caught the bug and the failure replays.
     pub fn of_plant(plant: &Plant, result: Result<Catch, String>) -> Line {
         let expected = plant.expect.clone();
         let catch = match result {
@@ -59,7 +59,7 @@ impl Line {
         Line::new(&plant.slug, expected, &catch, problem)
     }
 
-    /// The line of the tree as it is, in which every violation is false.
+    /// Builds the line for the unpatched code, where every violation is a false positive.
     pub fn of_clean(result: Result<Catch, String>) -> Line {
         match result {
             Ok(catch) => {
@@ -93,7 +93,7 @@ impl Line {
         Line::new(slug, expected, &Catch::default(), Some(problem))
     }
 
-    /// The line as people read it; `slug_width` makes the columns straight.
+    /// Formats the line as a table row. `slug_width` is the width of the first column.
     pub fn text(&self, slug_width: usize) -> String {
         let replayed = self.replayed.map_or("-", |replayed| if replayed { "yes" } else { "no" });
         let ok = self.false_positives.map_or("ok".to_string(), |count| format!("ok: {count} false positives"));
@@ -113,7 +113,7 @@ impl Line {
     }
 }
 
-/// The line above all others.
+/// Returns the header row of the table. `slug_width` is the width of the first column.
 pub fn head(slug_width: usize) -> String {
     format!(
         "{:<slug_width$}  {:<24}  {:>6}  {:>8}  {:>12}  {:<8}  {:<40}  {}",

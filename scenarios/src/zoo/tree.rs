@@ -1,5 +1,5 @@
-//! The scratch copy of the workspace, and of raft-rs beside it, in which bugs are planted. There is one, used again for
-//! each plant, so that only what a patch changes is compiled anew.
+//! Maintains and builds the scratch copy of the workspace and of raft-rs in which bugs are planted. All bugs share one
+//! copy, so that Cargo only recompiles what a patch changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,16 +11,16 @@ use detcd_core::digest::Digest;
 use crate::zoo::patch::Patch;
 use crate::zoo::raft_source;
 
-/// Two programs of one build.
+/// The paths of the two programs from one build.
 #[derive(Clone, Debug)]
 pub struct Binaries {
-    /// `detcd-sim`.
+    /// The path of `detcd-sim`.
     pub sim: PathBuf,
-    /// `detcd-replay`.
+    /// The path of `detcd-replay`.
     pub replay: PathBuf,
 }
 
-/// A scratch copy of a workspace.
+/// A scratch copy of a workspace, in which patches are applied and built.
 #[derive(Debug)]
 pub struct Tree {
     original: PathBuf,
@@ -41,10 +41,10 @@ const BUILT_FROM: [&str; 9] =
 type Changes = BTreeMap<String, Option<String>>;
 
 impl Tree {
-    /// The scratch copy of the workspace at `original`; made when it is first needed.
+    /// Prepares a scratch copy of the workspace at `original`. No files are copied until [`Tree::build`] is called.
     ///
     /// # Errors
-    /// One line: the source of raft-rs is not there.
+    /// Fails if `Cargo.lock` cannot be read, or if the source of raft-rs has not been downloaded.
     pub fn of(original: &Path) -> Result<Tree, String> {
         let lock = original.join("Cargo.lock");
         let lock = fs::read_to_string(&lock).map_err(|error| format!("{}: {error}", lock.display()))?;
@@ -52,20 +52,20 @@ impl Tree {
         Ok(Tree { original: original.to_path_buf(), library: raft_source::source(&lock)?, home })
     }
 
-    /// Where the failure files of a plant go.
+    /// Returns the directory for the failure files of the bug `slug`.
     pub fn failures(&self, slug: &str) -> PathBuf {
         self.home.join("failures").join(slug)
     }
 
-    /// Where it is written down which rows are done.
+    /// Returns the path of the state file for `--resume`.
     pub fn state_file(&self) -> PathBuf {
         self.home.join("done.jsonl")
     }
 
-    /// The digest of everything that a build of the workspace is made from; planted bugs are not part of it.
+    /// Returns a digest of all workspace files that affect the build, excluding the planted bugs.
     ///
     /// # Errors
-    /// One line: a file cannot be read.
+    /// Fails if a file cannot be read.
     pub fn digest(&self) -> Result<Digest, String> {
         let mut digest = Digest::default();
         let files = files_below(&self.original).map_err(|error| format!("cannot read the workspace: {error}"))?;
@@ -80,11 +80,11 @@ impl Tree {
         Ok(digest)
     }
 
-    /// Makes the copy equal to the workspace, applies `patch` if there is one, and builds; the programs are kept under
-    /// the name `slug`.
+    /// Synchronizes the copy with the workspace, applies `patch` if there is one, and builds both programs. They are
+    /// saved in a directory named `slug`.
     ///
     /// # Errors
-    /// One line: the patch does not apply, or what it gives does not compile.
+    /// Fails if the patch does not apply, the files cannot be copied, or the patched code does not compile.
     pub fn build(&self, slug: &str, patch: Option<&str>) -> Result<Binaries, String> {
         let mut changes = patch.map_or(Ok(Changes::new()), |patch| self.patched(patch))?;
         for (name, edit) in
@@ -103,10 +103,11 @@ impl Tree {
         self.keep(slug)
     }
 
-    /// What a patch makes of the workspace and of raft-rs.
+    /// Applies `patch` in memory to the workspace and raft-rs. Returns the new text of each changed file, or `None` for
+    /// a deleted file.
     ///
     /// # Errors
-    /// One line: it cannot be read, or does not fit.
+    /// Fails if the patch is malformed or does not apply.
     pub fn patched(&self, patch: &str) -> Result<BTreeMap<String, Option<String>>, String> {
         let changed = Patch::parse(patch).and_then(|patch| patch.apply(|name| self.read(name)));
         changed.map_err(|error| format!("the patch no longer applies: {error}"))

@@ -1,4 +1,4 @@
-//! `detcd-sim` as a user meets it.
+//! End-to-end tests of the `detcd-sim` command line: `list`, `run`, `merge`, `record` and `check`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! `detcd-sim crashpoints`: a small cluster survives a crash between any two effects of a member, and a failing one can
-//! be run again.
+//! Tests of `detcd-sim crashpoints`: a small cluster survives a crash between any two effects of a member, and a
+//! failing crash point can be reproduced.
 
 use std::fs;
 use std::path::Path;

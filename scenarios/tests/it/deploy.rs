@@ -1,5 +1,4 @@
-//! The ready-made files under `deploy/`: that they are well-formed as far as that can be told here, and that the
-//! commands in them are ours.
+//! Tests that the job templates in `deploy/` are well-formed, and that the `detcd-sim` commands in them parse.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Histories as the recorders of other clusters write them: what is missing is not blamed on the cluster, and what is
-//! there is judged.
+//! Tests of the history checker on incomplete and imported histories: missing information must not cause a false
+//! violation, and the information that is present must still be checked.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! `zoo` as a user meets it, and its hunt with the real `detcd-sim`; what takes a build of a patched tree is left to
-//! `cargo zoo` itself.
+//! Tests of the `zoo` command line, and of its search with the real `detcd-sim`. Anything that needs a build of a
+//! patched tree is left to `cargo zoo` itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};
