@@ -74,8 +74,8 @@ impl Checked {
                 self.acknowledged += 1;
                 match response {
                     Range(_) | Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_) => {}
-                    MemberList(_) | Status(_) => self.pass_over("answers about members"),
-                    _ if self.by_key.is_some() => self.pass_over("answers about leases and maintenance"),
+                    MemberList(_) | Status(_) => self.pass_over("member list and status responses"),
+                    _ if self.by_key.is_some() => self.pass_over("lease and maintenance responses"),
                     _ => {}
                 }
             }
@@ -84,7 +84,7 @@ impl Checked {
             HistoryEvent::Revision { .. } => self.revisions += 1,
             HistoryEvent::WatchReceive { response, .. } => self.events += response.events.len() as u64,
             HistoryEvent::WatchOpen { .. } if self.by_key.is_some() => {
-                self.pass_over("watchers, for events whose revision nobody else has");
+                self.pass_over("watchers, for missed events that no other client saw");
             }
             _ => {}
         }
@@ -101,9 +101,9 @@ impl Checked {
             self.said = describe_violation(violation.checker, violation.at, self.verdict, &violation.detail);
             (self.checker, self.detail) = (Some(violation.checker.to_string()), Some(violation.detail));
         } else if self.acknowledged + self.refused + self.events == 0 {
-            self.detail = Some("nothing was answered".into());
+            self.detail = Some("no request got a response".into());
         } else if self.unjudged.contains_key(UNDECIDED) {
-            self.detail = Some("the search for an order has given up".into());
+            self.detail = Some("the linearizability search reached its work limit".into());
         }
         self
     }
@@ -119,9 +119,9 @@ impl fmt::Display for Checked {
             _ => return write!(f, "line {lines}: {said}"),
         }
         write!(f, "{ops} operations, {acknowledged} of them acknowledged and {unknown} of unknown outcome; ")?;
-        write!(f, "{revisions} revisions, {events} watched events, {deaths} deaths of members")?;
-        self.by_key.iter().try_for_each(|why| write!(f, "\n  key by key, since {why}"))?;
-        self.unjudged.iter().try_for_each(|(what, count)| write!(f, "\n  passed over: {what}: {count}"))
+        write!(f, "{revisions} revisions, {events} watched events, {deaths} member crashes")?;
+        self.by_key.iter().try_for_each(|why| write!(f, "\n  checked key by key, because {why}"))?;
+        self.unjudged.iter().try_for_each(|(what, count)| write!(f, "\n  not checked: {what}: {count}"))
     }
 }
 
@@ -170,12 +170,13 @@ fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
             if checked.revisions == 1
                 && matches!(event, HistoryEvent::Revision { revision, .. } if !reach.contains(revision))
             {
-                let what = "revision: a witness begins with 2; leave it out if the cluster was not empty".into();
+                let what =
+                    "revision: must start at 2; omit the \"revision\" events if the cluster was not empty".into();
                 return Err(BadLine { line: checked.lines, what });
             }
             created = gaps.created_before(event).map(|event| Line { at: line.at, what: What::History(event) });
         }
-        created.iter().for_each(|_| checked.pass_over("beginnings of watchers without a created response"));
+        created.iter().for_each(|_| checked.pass_over("start revisions of watchers without a created response"));
         if let Err(violation) = created.iter().chain([&line]).try_for_each(|line| judge.take(line)) {
             let tells = |line: Line| matches!(line.what, What::History(HistoryEvent::Revision { .. }));
             if checked.revisions > 0 || gaps.newest <= 1 || reader.by_ref().map_while(Result::ok).any(tells) {
@@ -187,22 +188,27 @@ fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
     checked.lines = reader.lines();
     let (told, newest) = (checked.revisions as i64 + 1, gaps.newest);
     if told == 1 && newest > 1 {
-        return Ok(Checked { by_key: Some("there is no witness".into()), ..checked });
+        return Ok(Checked { by_key: Some("there is no reference watcher".into()), ..checked });
     }
     let violation = judge.end().err();
     if violation.is_some() && newest > told {
-        let detail = Some(format!("nothing tells of revision {newest}: it was lost or not recorded, or others wrote"));
-        return Ok(Checked { by_key: Some(format!("the witness ends at revision {told}")), detail, ..checked });
+        let detail =
+            Some(format!("no event for revision {newest}: it was lost, unrecorded, or another client's write"));
+        return Ok(Checked {
+            by_key: Some(format!("the reference watcher ends at revision {told}")),
+            detail,
+            ..checked
+        });
     }
     checked.unjudged.extend(judge.passed_over());
-    checked.unjudged.extend(reader.header().has_users.then_some(("operations, for who may do what", checked.ops)));
+    checked.unjudged.extend(reader.header().has_users.then_some(("permissions of operations", checked.ops)));
     Ok(checked.judged(violation))
 }
 
 fn by_key(mut checked: Checked, header: &Header, lines: &[Line], numbers: &[u64]) -> Checked {
     lines.iter().for_each(|line| checked.count(line));
-    checked.unjudged.insert("answers, for their versions, counts and order of keys", checked.acknowledged);
-    checked.unjudged.insert("reasons of refusals", checked.refused);
+    checked.unjudged.insert("versions, counts and key order in responses", checked.acknowledged);
+    checked.unjudged.insert("error codes of rejected requests", checked.refused);
     let proof = linearizability::contradiction(lines).err().or_else(|| {
         let operations = linearizability::of_history(header, lines, &mut checked.unjudged);
         linearizability::disorder(&operations, None, &mut checked.unjudged)
@@ -215,16 +221,17 @@ fn judge_report(mut lines: Vec<Line>) -> Checked {
     // Operations that only touch may be in any order.
     let is_call = |line: &Line| matches!(line.what, What::History(HistoryEvent::Invoke { .. }));
     lines.sort_by_key(|line| (line.at, !is_call(line)));
-    let checked = Checked { by_key: Some("there is no witness".into()), ..Checked::default() };
+    let checked = Checked { by_key: Some("there is no reference watcher".into()), ..Checked::default() };
     by_key(checked, &Header::of_real_cluster(Vec::new()), &lines, &[])
 }
 
 fn judge_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> Checked {
-    let ([ops, acknowledged, refused, unknown], by_key) = (history.counts, Some("there is no witness".into()));
+    let ([ops, acknowledged, refused, unknown], by_key) =
+        (history.counts, Some("there is no reference watcher".into()));
     let lines = history.lines.last().copied().unwrap_or(0);
     let mut checked = Checked { lines, ops, acknowledged, refused, unknown, by_key, ..Checked::default() };
     if history.strange > 0 {
-        let why = format!("{} operations are none of a register, a mutex or a list", history.strange);
+        let why = format!("{} operations are not register, mutex or list operations", history.strange);
         return Checked { detail: Some(why), ..checked };
     }
     let Some(proof) = linearizability::disorder(&history.operations, initial, &mut checked.unjudged) else {
@@ -270,8 +277,8 @@ pub fn check_path(origin: Origin, path: &Path, initial: Option<&Bytes>) -> Resul
         Origin::Detcd => {
             let file = open()?;
             judge_own(|| input::anew(&file)).map_err(|bad| match bad.line {
-                1 => format!("{bad} (--from reads the histories of other tools)"),
-                _ => format!("{bad} (a mistake of the recorder, not of the cluster)"),
+                1 => format!("{bad} (use --from for a history written by another tool)"),
+                _ => format!("{bad} (the history is malformed; this is not a fault of the cluster)"),
             })
         }
     }

@@ -68,11 +68,11 @@ pub fn line(from: &mut impl BufRead, text: &mut Vec<u8>) -> io::Result<bool> {
 pub fn text(from: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     bounded(plain(from)?.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?)?;
-    String::from_utf8(bytes).map_err(|_| io::Error::other("it is not text in UTF-8 or UTF-16"))
+    String::from_utf8(bytes).map_err(|_| io::Error::other("the input is not UTF-8 or UTF-16 text"))
 }
 
 fn bounded(length: usize) -> io::Result<usize> {
-    let too_long = || io::Error::other(format!("it is too long: {} MiB or more", TEXT_BYTES_MAX >> 20));
+    let too_long = || io::Error::other(format!("the input is too long: {} MiB or more", TEXT_BYTES_MAX >> 20));
     if (length as u64) < TEXT_BYTES_MAX { Ok(length) } else { Err(too_long()) }
 }
 
@@ -91,7 +91,7 @@ impl<R: BufRead> Read for Frames<R> {
             }
             let (mut rest, done) = self.0.take().expect("it was there").into_parts();
             if done.get_checksum_from_data().is_some_and(|sum| Some(sum) != done.get_calculated_checksum()) {
-                return Err(io::Error::other("zstd's checksum does not fit"));
+                return Err(io::Error::other("zstd checksum mismatch"));
             }
             if !rest.fill_buf()?.is_empty() {
                 self.0 = Some(frame(rest)?);

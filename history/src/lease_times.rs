@@ -142,7 +142,8 @@ impl Checker for LeaseTimes {
                 self.unjudged += 1;
             } else if at < until {
                 let (key, early_ms) = (key.escape_ascii(), (until - at) / 1_000_000);
-                let what = format!("lease {lease:x} ended {early_ms} ms too early: revision {revision} took \"{key}\"");
+                let what =
+                    format!("lease {lease:x} ended {early_ms} ms too early: revision {revision} deleted \"{key}\"");
                 return Err(Violation::safety(leases::NAME, at, what));
             }
         }
@@ -150,6 +151,6 @@ impl Checker for LeaseTimes {
     }
 
     fn passed_over(&self) -> Option<(&'static str, u64)> {
-        Some(("ends of leases beside a grant or a deletion of unknown outcome", self.unjudged))
+        Some(("lease expiries that overlap a grant or delete of unknown outcome", self.unjudged))
     }
 }

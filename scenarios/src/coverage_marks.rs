@@ -18,7 +18,7 @@ pub fn check(name: &str) -> Result<(), String> {
     // Who gives a part of a name means one that has it, however long that is.
     let nearest = known().min_by_key(|mark| (!mark.contains(name), strsim::levenshtein(name, mark)));
     let nearest = nearest.expect("there are marks");
-    Err(format!("there is no mark '{name}'; the nearest is '{nearest}', and docs/coverage-marks.md has all"))
+    Err(format!("unknown coverage mark '{name}'; did you mean '{nearest}'? See docs/coverage-marks.md"))
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ impl fmt::Display for FailureError {
         match self {
             FailureError::Io(path, error) => write!(f, "{}: {error}", path.display()),
             FailureError::Unreadable(path, why) => {
-                write!(f, "{}: not a whole failure file: {why}", path.display())
+                write!(f, "{}: truncated or malformed failure file: {why}", path.display())
             }
             FailureError::Foreign(path) => write!(f, "{}: not a failure file of detcd-sim", path.display()),
             FailureError::Version(path, version) => {
@@ -120,7 +120,7 @@ impl fmt::Display for FailureError {
                 write!(f, "{path}: failure file of format version {version}; this build reads version {VERSION}")
             }
             FailureError::Checksum(path) => {
-                write!(f, "{}: the checksum does not fit the contents; the file was changed", path.display())
+                write!(f, "{}: checksum mismatch; the file was changed or damaged", path.display())
             }
         }
     }

@@ -64,12 +64,12 @@ fn kind(value: &Value) -> &'static str {
 
 /// The fields of an object.
 pub(super) fn fields(value: &Value) -> Result<&Map<String, Value>, Wrong> {
-    value.as_object().ok_or_else(|| Wrong::new(format!("it is {}, not an object", kind(value))))
+    value.as_object().ok_or_else(|| Wrong::new(format!("expected an object, found {}", kind(value))))
 }
 
 /// The complaint about a field that does not exist.
 pub(super) fn unknown_field(name: &str, allowed: &[&str]) -> Wrong {
-    Wrong::new(format!("there is no field '{name}' here; there are {}", allowed.join(", ")))
+    Wrong::new(format!("unknown field '{name}'; expected one of: {}", allowed.join(", ")))
 }
 
 /// The only field of an object, of those that are told apart by which one there is.
@@ -78,7 +78,7 @@ pub(super) fn only_field<'a>(value: &'a Value, allowed: &[&str]) -> Result<(&'a 
     let mut all = fields.iter();
     match (all.next(), all.next()) {
         (Some((name, value)), None) => Ok((name, value)),
-        _ => Err(Wrong::new(format!("it has {} fields, not one of {}", fields.len(), allowed.join(", ")))),
+        _ => Err(Wrong::new(format!("found {} fields; expected exactly one of: {}", fields.len(), allowed.join(", ")))),
     }
 }
 
@@ -95,7 +95,7 @@ impl Json for Bytes {
     }
 
     fn from_json(value: &Value) -> Result<Bytes, Wrong> {
-        let form = || Wrong::new("bytes are a string if they are text, else {\"base64\": \"...\"}");
+        let form = || Wrong::new("expected a string, or for binary data {\"base64\": \"...\"}");
         if let Value::String(text) = value {
             return Ok(Bytes::copy_from_slice(text.as_bytes()));
         }
@@ -122,16 +122,16 @@ macro_rules! numbers {
                     Value::String(digits) => digits.parse().ok(),
                     _ => None,
                 };
-                number.ok_or_else(|| Wrong::new(format!("{} is {value}, not {}", kind(value), $form)))
+                number.ok_or_else(|| Wrong::new(format!("expected {}, found {value}", $form)))
             }
         }
     )*};
 }
 
 numbers! {
-    i64, as_i64, "a whole number of 64 bits";
-    u64, as_u64, "a whole number of 64 bits that is not negative";
-    u32, as_u64, "a whole number of 32 bits that is not negative";
+    i64, as_i64, "a 64-bit integer";
+    u64, as_u64, "an unsigned 64-bit integer";
+    u32, as_u64, "an unsigned 32-bit integer";
 }
 
 impl Json for bool {
@@ -144,7 +144,7 @@ impl Json for bool {
     }
 
     fn from_json(value: &Value) -> Result<bool, Wrong> {
-        value.as_bool().ok_or_else(|| Wrong::new(format!("it is {}, not true or false", kind(value))))
+        value.as_bool().ok_or_else(|| Wrong::new(format!("expected true or false, found {}", kind(value))))
     }
 }
 
@@ -158,7 +158,10 @@ impl Json for String {
     }
 
     fn from_json(value: &Value) -> Result<String, Wrong> {
-        value.as_str().map(str::to_string).ok_or_else(|| Wrong::new(format!("it is {}, not a string", kind(value))))
+        value
+            .as_str()
+            .map(str::to_string)
+            .ok_or_else(|| Wrong::new(format!("expected a string, found {}", kind(value))))
     }
 }
 
@@ -192,7 +195,7 @@ impl<T: Json> Json for Vec<T> {
 
 /// What `one` makes of each element of an array.
 pub(super) fn each<T>(value: &Value, one: impl Fn(&Value) -> Result<T, Wrong>) -> Result<Vec<T>, Wrong> {
-    let all = value.as_array().ok_or_else(|| Wrong::new(format!("it is {}, not an array", kind(value))))?;
+    let all = value.as_array().ok_or_else(|| Wrong::new(format!("expected an array, found {}", kind(value))))?;
     let at = |(place, value)| one(value).map_err(|wrong| wrong.inside(&format!("[{place}]")));
     all.iter().enumerate().map(at).collect()
 }
@@ -209,7 +212,7 @@ pub(super) fn enumerated(value: &Value, number_of: impl Fn(&str) -> Option<i32>)
         Value::Number(number) => number.as_i64().and_then(|number| i32::try_from(number).ok()),
         _ => None,
     };
-    number.ok_or_else(|| Wrong::new(format!("{value} is not the name of a value that etcd knows here")))
+    number.ok_or_else(|| Wrong::new(format!("{value} is not a valid value of this enum")))
 }
 
 /// How a message of these fields stands in a file: `field` under its own name, or under the one that is given after

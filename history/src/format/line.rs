@@ -29,13 +29,13 @@ pub(super) fn header_to_json(header: &Header) -> Value {
 }
 
 pub(super) fn header_from_json(value: &Value) -> Result<Header, Wrong> {
-    let begin = || format!("the first line of a history is {{\"format\": \"{FORMAT}\", \"version\": {VERSION}, ...}}");
+    let begin = || format!("expected a history header: {{\"format\": \"{FORMAT}\", \"version\": {VERSION}, ...}}");
     if value.get("format").and_then(Value::as_str) != Some(FORMAT) {
         return Err(Wrong::new(begin()));
     }
     let version = value.get("version").unwrap_or(&Value::Null);
     if *version != VERSION {
-        let what = format!("a history of format version {version}; this build reads version {VERSION}");
+        let what = format!("unsupported history format version {version}; this build reads version {VERSION}");
         return Err(Wrong::new(what));
     }
     let mut taken = Fields::of(value)?;
@@ -43,22 +43,23 @@ pub(super) fn header_from_json(value: &Value) -> Result<Header, Wrong> {
     taken.skip("version");
     let members: Vec<u64> = taken.need("members")?;
     if members.is_empty() {
-        return Err(Wrong::new("the ids of the cluster's members, at least one").inside("members"));
+        return Err(Wrong::new("expected at least one member ID").inside("members"));
     }
     let witness = match taken.optional::<String>("witness")?.as_deref() {
         None | Some("recorded") => Witness::Recorded,
         Some("live") => Witness::Live,
-        Some(_) => return Err(Wrong::new("a witness is \"recorded\" or \"live\"").inside("witness")),
+        Some(_) => return Err(Wrong::new("expected \"recorded\" or \"live\"").inside("witness")),
     };
     let txn_ops_max = taken.optional::<u64>("max_txn_ops")?.unwrap_or(128);
     let clock_skew_ppm_max = taken.optional::<u64>("clock_skew_ppm")?.unwrap_or(1_000);
     if clock_skew_ppm_max >= 1_000_000 {
-        return Err(Wrong::new("a clock that is off by less than 1000000 parts in a million").inside("clock_skew_ppm"));
+        return Err(Wrong::new("must be less than 1000000").inside("clock_skew_ppm"));
     }
     let clock_steps = taken.optional("clock_steps_ns")?.unwrap_or(0);
     let has_users = taken.optional("users")?.unwrap_or(false);
     taken.end()?;
-    let txn_ops_max = usize::try_from(txn_ops_max).map_err(|_| Wrong::new("it is too large").inside("max_txn_ops"))?;
+    let txn_ops_max =
+        usize::try_from(txn_ops_max).map_err(|_| Wrong::new("the value is too large").inside("max_txn_ops"))?;
     Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users })
 }
 
@@ -133,7 +134,7 @@ pub(super) fn from_json(value: &Value) -> Result<Line, Wrong> {
             revision: taken.need("revision")?,
             events: taken.need::<Vec<mvccpb::Event>>("events")?.into(),
         }),
-        _ => return Err(Wrong::new(format!("there is no '{event}'; there are {EVENTS}")).inside("event")),
+        _ => return Err(Wrong::new(format!("unknown kind '{event}'; expected one of: {EVENTS}")).inside("event")),
     };
     taken.end()?;
     Ok(Line { at, what })
@@ -170,7 +171,8 @@ impl<'a> Fields<'a> {
 
     fn client(&mut self) -> Result<ClientId, Wrong> {
         let number: u64 = self.need("client")?;
-        let number = u32::try_from(number).map_err(|_| Wrong::new("a number of 32 bits").inside("client"))?;
+        let number =
+            u32::try_from(number).map_err(|_| Wrong::new("expected an unsigned 32-bit integer").inside("client"))?;
         Ok(ClientId(number))
     }
 
@@ -190,7 +192,7 @@ impl<'a> Fields<'a> {
             (None, None, Some(text), None) => Ok(outcome_of_error(&text)),
             (None, None, None, Some(true)) => Ok(Outcome::Unknown),
             _ => Err(Wrong::new(
-                "an operation returns with exactly one of \"response\", \"refused\", \"error\" and \"unknown\": true",
+                "a return event needs exactly one of \"response\", \"refused\", \"error\" and \"unknown\": true",
             )),
         }
     }

@@ -152,7 +152,7 @@ impl Json for pb::Compare {
         for (name, value) in fields(value)? {
             let union = compare.target_union.clone();
             let against = |taken: Result<TargetUnion, Wrong>| match union {
-                Some(_) => Err(Wrong::new("there is something else to compare with already")),
+                Some(_) => Err(Wrong::new("a comparison can have only one target value")),
                 None => taken.map(Some),
             };
             let taken =

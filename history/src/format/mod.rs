@@ -124,7 +124,7 @@ impl<W: Write> Writer<W> {
     /// Fails if the format does not support the event's RPC, or on an I/O error.
     pub fn line(&mut self, line: &Line) -> io::Result<()> {
         let Some(json) = line::to_json(line) else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("histories do not hold {:?}", line.what)));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("cannot be recorded: {:?}", line.what)));
         };
         writeln!(self.to, "{json}")
     }

@@ -50,7 +50,9 @@ impl<R: BufRead> Reader<R> {
 
     fn take(&mut self) -> Result<Option<Line>, String> {
         loop {
-            if !input::line(&mut self.from, &mut self.text).map_err(|error| format!("behind it, {error}"))? {
+            if !input::line(&mut self.from, &mut self.text)
+                .map_err(|error| format!("cannot read the next line: {error}"))?
+            {
                 return Ok(None);
             }
             self.lines += 1;
@@ -124,7 +126,7 @@ impl Order {
         self.now = self.now.max(line.at);
         match &line.what {
             What::Died(member) if !header.members.contains(member) => {
-                Err(format!("member: {member} is not among the members of the first line"))
+                Err(format!("member: {member} is not among the members in the header"))
             }
             What::Died(_) => Ok(()),
             What::History(event) => self.event(event),
@@ -137,16 +139,16 @@ impl Order {
             HistoryEvent::Return { op, outcome } => self.end(*op, outcome),
             HistoryEvent::WatchOpen { watcher, .. } => {
                 if !self.used_watchers.insert(watcher.0) {
-                    return Err(format!("watcher: {} was used before; each watcher has its own number", watcher.0));
+                    return Err(format!("watcher: {} was used before; watcher IDs must be unique", watcher.0));
                 }
                 self.watchers.insert(*watcher);
                 Ok(())
             }
             HistoryEvent::WatchReceive { watcher, .. } if !self.watchers.contains(watcher) => {
-                Err(format!("watcher: {} is not open; it has to be opened by an event \"watch\" first", watcher.0))
+                Err(format!("watcher: {} is not open; a \"watch\" event must come first", watcher.0))
             }
             HistoryEvent::WatchEnd { watcher } if !self.watchers.remove(watcher) => {
-                Err(format!("watcher: {} is not open; it has to be opened by an event \"watch\" first", watcher.0))
+                Err(format!("watcher: {} is not open; a \"watch\" event must come first", watcher.0))
             }
             HistoryEvent::WatchReceive { .. }
             | HistoryEvent::WatchEnd { .. }
@@ -158,13 +160,13 @@ impl Order {
     fn invoke(&mut self, op: OpId, client: ClientId, call: &'static str) -> Result<(), String> {
         if let Some(other) = self.busy.get(&client) {
             return Err(format!(
-                "client: {} still waits for operation {}; a client has one operation at a time, so whatever runs \
-                 beside others needs a client of its own",
+                "client: {} still waits for operation {}; a client has one operation at a time, so concurrent \
+                 operations need different client IDs",
                 client.0, other.0
             ));
         }
         if !self.used_ops.insert(op.0) {
-            return Err(format!("op: {} was used before; each operation has its own number", op.0));
+            return Err(format!("op: {} was used before; operation IDs must be unique", op.0));
         }
         self.open.insert(op, (client, call));
         self.busy.insert(client, op);
@@ -173,7 +175,7 @@ impl Order {
 
     fn end(&mut self, op: OpId, outcome: &Outcome) -> Result<(), String> {
         let Some((client, call)) = self.open.remove(&op) else {
-            return Err(format!("op: {} is not open; it has to be opened by an event \"invoke\" first", op.0));
+            return Err(format!("op: {} is not open; an \"invoke\" event must come first", op.0));
         };
         self.busy.remove(&client);
         match outcome {
@@ -184,7 +186,7 @@ impl Order {
 }
 
 fn wrong_call(op: OpId, call: &str, response: &Response) -> String {
-    format!("response: operation {} is a {call}, which {} does not answer", op.0, response.name())
+    format!("response: operation {} is a {call}, but the response is for {}", op.0, response.name())
 }
 
 #[cfg(test)]

@@ -253,16 +253,16 @@ fn an_error_of_any_text_is_a_refusal_only_if_it_says_so() {
 fn a_first_line_that_is_none_is_refused() {
     let first = |text: &str| read(text).expect_err("it is wrong").to_string();
     assert!(first("").starts_with("line 1: not a JSON object on one line"));
-    assert!(first("[]").contains("line 1: the first line of a history is {\"format\": \"detcd-history\""));
+    assert!(first("[]").contains("line 1: expected a history header: {\"format\": \"detcd-history\""));
     let version = first("{\"format\": \"detcd-history\", \"version\": 2, \"members\": [1]}");
     assert!(version.contains("version 2") && version.contains("version 1"), "{version}");
     let form = |rest: &str| first(&format!("{{\"format\": \"detcd-history\", \"version\": 1{rest}}}"));
     assert!(form("").contains("the field 'members' is missing"));
-    assert!(form(", \"members\": []").contains("members: the ids"));
-    assert!(form(", \"members\": [-1]").contains("members[0]: a number is -1"));
+    assert!(form(", \"members\": []").contains("members: expected at least one"));
+    assert!(form(", \"members\": [-1]").contains("members[0]: expected an unsigned 64-bit integer, found -1"));
     assert!(form(", \"members\": [1], \"witness\": \"me\"").contains("\"recorded\" or \"live\""));
     assert!(form(", \"members\": [1], \"clock_skew_ppm\": 1000000").contains("clock_skew_ppm: "));
-    assert!(form(", \"members\": [1], \"nodes\": 3").contains("there is no field 'nodes' here; there are format, "));
+    assert!(form(", \"members\": [1], \"nodes\": 3").contains("unknown field 'nodes'; expected one of: format, "));
 }
 
 #[test]
@@ -270,29 +270,32 @@ fn a_line_that_is_wrong_is_told_its_number_and_what_would_be_right() {
     let put = "{\"at_ns\":5,\"event\":\"invoke\",\"op\":1,\"client\":1,\"request\":{\"put\":{\"key\":\"k\"}}}";
     for (lines, wanted) in [
         (vec![put, "{\"at_ns\""], "line 3: not a JSON object on one line: EOF while parsing"),
-        (vec![put, "7"], "line 3: it is a number, not an object"),
+        (vec![put, "7"], "line 3: expected an object, found a number"),
         (vec![put, "", "{\"event\":\"died\"}"], "line 4: the field 'at_ns' is missing"),
-        (vec!["{\"at_ns\":1,\"event\":\"dies\"}"], "line 2: event: there is no 'dies'; there are invoke, return"),
+        (vec!["{\"at_ns\":1,\"event\":\"dies\"}"], "line 2: event: unknown kind 'dies'; expected one of: invoke"),
         (vec!["{\"at_ns\":1,\"event\":\"died\",\"member\":4}"], "line 2: member: 4 is not among the members"),
-        (vec!["{\"at_ns\":1,\"event\":\"died\",\"member\":1,\"why\":2}"], "line 2: there is no field 'why' here"),
+        (vec!["{\"at_ns\":1,\"event\":\"died\",\"member\":1,\"why\":2}"], "line 2: unknown field 'why'"),
         (vec![&put.replace(":5", ":1000006"), put], "line 3: at_ns: 5 comes before 1000006"),
         (vec![put, put], "line 3: client: 1 still waits for operation 1"),
         (vec![put, &put.replace("\"client\":1", "\"client\":2")], "line 3: op: 1 was used before"),
-        (vec![&put.replace("\"client\":1", "\"client\":-2")], "line 2: client: a number is -2, not a whole number"),
-        (vec![&put.replace("key", "kye")], "line 2: request.put: there is no field 'kye' here; there are key, value"),
-        (vec![&put.replace("\"k\"", "[1]")], "line 2: request.put.key: bytes are a string if they are text"),
+        (
+            vec![&put.replace("\"client\":1", "\"client\":-2")],
+            "line 2: client: expected an unsigned 64-bit integer, found -2",
+        ),
+        (vec![&put.replace("key", "kye")], "line 2: request.put: unknown field 'kye'; expected one of: key, value"),
+        (vec![&put.replace("\"k\"", "[1]")], "line 2: request.put.key: expected a string, or for binary data"),
         (vec![&put.replace("\"k\"", "{\"base64\":\"*\"}")], "line 2: request.put.key.base64: "),
-        (vec![&put.replace("put", "putt")], "line 2: request: there is no field 'putt' here; there are range, put"),
+        (vec![&put.replace("put", "putt")], "line 2: request: unknown field 'putt'; expected one of: range, put"),
         (vec!["{\"at_ns\":1,\"event\":\"return\",\"op\":1,\"unknown\":true}"], "line 2: op: 1 is not open"),
-        (vec![put, "{\"at_ns\":9,\"event\":\"return\",\"op\":1}"], "line 3: an operation returns with exactly one of"),
+        (vec![put, "{\"at_ns\":9,\"event\":\"return\",\"op\":1}"], "line 3: a return event needs exactly one of"),
         (
             vec![put, "{\"at_ns\":9,\"event\":\"return\",\"op\":1,\"response\":{\"range\":{}}}"],
-            "line 3: response: operation 1 is a put, which range does not answer",
+            "line 3: response: operation 1 is a put, but the response is for range",
         ),
         (vec!["{\"at_ns\":1,\"event\":\"watch-end\",\"watcher\":3}"], "line 2: watcher: 3 is not open"),
         (
             vec!["{\"at_ns\":1,\"event\":\"revision\",\"revision\":2,\"events\":[{\"type\":\"POT\"}]}"],
-            "line 2: events[0].type: \"POT\" is not the name of a value",
+            "line 2: events[0].type: \"POT\" is not a valid value",
         ),
     ] {
         let line = refused(&lines);

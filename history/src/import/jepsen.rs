@@ -39,15 +39,19 @@ pub(crate) fn read(text: &str, dialect: Dialect) -> Result<History, BadLine> {
     entries(text, &mut |line, entry| {
         // The others are the nemesis.
         let Edn::Int(process) = entry[0] else { return Ok(()) };
-        let kind = TYPES.iter().position(|kind| *kind == word(&entry[1])).ok_or(":type is none of Jepsen's four")?;
+        let kind = TYPES
+            .iter()
+            .position(|kind| *kind == word(&entry[1]))
+            .ok_or(":type must be :invoke, :ok, :fail or :info")?;
         let (place, number) = (history.lines.len(), history.counts[0] + 1);
         history.lines.push(line);
         history.counts[kind] += 1;
         if kind == 0 {
             let before = open.insert(process, (number, place, dialect.steps(&entry, false)));
-            return before.map_or(Ok(()), |_| Err(format!("process {process} still waits for another operation")));
+            return before.map_or(Ok(()), |_| Err(format!("process {process} already has a pending operation")));
         }
-        let (number, invoked, asked) = open.remove(&process).ok_or(format!("process {process} has invoked nothing"))?;
+        let (number, invoked, asked) =
+            open.remove(&process).ok_or(format!("process {process} has no pending :invoke"))?;
         match (TYPES[kind], asked.as_deref()) {
             ("ok", _) => history.add(number, invoked, Some(place), dialect.steps(&entry, true)),
             ("fail", Some([(key, Step::Finds(fact, is_so)), _]))
@@ -100,7 +104,7 @@ fn entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), String
         let (read, behind) = edn::read(rest).map_err(|error| bad(format!("not EDN: {:?}", error.code)))?;
         let map = if let Edn::Tagged(_, inner) = &read { inner } else { &read };
         let field = |name: &'static str| map.get(&Edn::Key(name.into())).filter(|it| is_flat(it, 6)).cloned();
-        field("type").ok_or_else(|| bad("an operation is a map with :process, :type, :f and :value".into()))?;
+        field("type").ok_or_else(|| bad("expected a map with :process, :type, :f and :value".into()))?;
         take(line, ["process", "type", "f", "value", "key"].map(|name| field(name).unwrap_or(Edn::Nil)))
             .map_err(bad)?;
         rest = skipped(behind);
@@ -111,7 +115,7 @@ fn entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), String
 /// Other lines of a log are about other things.
 fn log_entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), String>) -> Result<(), BadLine> {
     let mut found =
-        Err(BadLine { line: 1, what: "neither EDN, nor a log with lines like `3 :invoke :read nil`".into() });
+        Err(BadLine { line: 1, what: "expected EDN, or a log with lines like `3 :invoke :read nil`".into() });
     for (line, text) in (1..).zip(text.lines()) {
         let Some(at) = TYPES.iter().filter_map(|kind| text.find(&format!(":{kind}"))).min() else { continue };
         let Some(Ok(process)) = text[..at].split_whitespace().next_back().map(str::parse) else { continue };
@@ -122,7 +126,7 @@ fn log_entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), St
             Some(read)
         };
         let entry = (|| Some([Edn::Int(process), next()?, next()?, next()?, Edn::Nil]))();
-        let taken = entry.ok_or("its :f or its value is missing".into()).and_then(|entry| take(line, entry));
+        let taken = entry.ok_or("the operation lacks :f or a value".into()).and_then(|entry| take(line, entry));
         found = Ok(taken.map_err(|what| BadLine { line, what })?);
     }
     found

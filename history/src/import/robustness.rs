@@ -30,7 +30,7 @@ pub(crate) fn read_folder(folder: &Path) -> Result<Vec<Line>, String> {
         }
         .map_err(|why| format!("{}: {why}", name.display()))?;
     }
-    if clients.is_empty() { Err("a report has folders client-1, client-2 and so on".into()) } else { Ok(lines) }
+    if clients.is_empty() { Err("not a report: no client-N directories found".into()) } else { Ok(lines) }
 }
 
 /// Reads one file of a report, and appends its events to `lines`.
@@ -39,7 +39,7 @@ pub(crate) fn read(from: impl Read, lines: &mut Vec<Line>) -> Result<(), String>
         let (object, number) = (object.map_err(|error| error.to_string())?, lines.len() as u64);
         let told = if object["Request"].is_object() { watch(&object, number) } else { operation(&object, number) };
         let told = told.filter(|told| told.is_sorted_by_key(|(at, _)| *at));
-        let told = told.ok_or(format!("object {count} is no operation or watch with its times in order"))?;
+        let told = told.ok_or(format!("object {count} is not a valid operation or watch with ordered timestamps"))?;
         lines.extend(told.into_iter().map(|(at, event)| Line { at, what: What::History(event) }));
     }
     Ok(())

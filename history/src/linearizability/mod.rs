@@ -43,7 +43,7 @@ pub(crate) struct Proof {
 }
 
 /// Keys on which the search has given up.
-pub(crate) const UNDECIDED: &str = "keys with too many possible orders";
+pub(crate) const UNDECIDED: &str = "keys on which the search reached its work limit";
 
 /// Returns the earliest operation that cannot be linearized on one of its keys. All keys start with the value
 /// `initial`.
@@ -55,7 +55,7 @@ pub(crate) fn disorder(operations: &[Operation], initial: Option<&Bytes>, unjudg
             calls.entry(key).or_insert(Call { number, invoked, returned, steps: Vec::new() }).steps.push(step.clone());
         }
         let has_many = returned.is_some() && calls.len() > 1;
-        *unjudged.entry("operations of several keys, for being one step").or_default() += u64::from(has_many);
+        *unjudged.entry("atomicity of operations on several keys").or_default() += u64::from(has_many);
         calls.into_iter().for_each(|(key, call)| by_key.entry(key).or_default().push(call));
     }
     let proofs = by_key.into_iter().filter_map(|(key, calls)| match search::search(calls, initial) {
@@ -67,7 +67,7 @@ pub(crate) fn disorder(operations: &[Operation], initial: Option<&Bytes>, unjudg
         Found::Misfit(Call { number, returned, steps, .. }, could_be) => {
             let (key, steps) = (key.escape_ascii(), steps.iter().map(Step::to_string).collect::<Vec<_>>().join(", "));
             let detail =
-                format!("operation {number} ({steps}) fits no order of \"{key}\", which can be {could_be} then");
+                format!("operation {number} ({steps}) cannot be linearized on \"{key}\", which can only be {could_be}");
             Some(Proof { place: returned?, checker: "linearizability", detail })
         }
     });

@@ -50,7 +50,11 @@ pub(crate) fn contradiction(lines: &[Line]) -> Result<(), Proof> {
                 ))?;
             }
             HistoryEvent::Revision { revision, events } => {
-                claims.events(events, *revision).map_err(proof(place, revisions::NAME, "the witness".into()))?;
+                claims.events(events, *revision).map_err(proof(
+                    place,
+                    revisions::NAME,
+                    "the reference watcher".into(),
+                ))?;
             }
             _ => {}
         }
@@ -83,7 +87,7 @@ impl Claims {
         let (Some(floor), Some((_, response))) = (self.floors.remove(&call.number), call.answer) else { return Ok(()) };
         let (revision, wrote) = (call.revision(), has_effect(response));
         if revision > 0 && is_linearizable(call.request) && revision - Revision::from(wrote) < floor {
-            return Err(format!("it was answered with revision {revision}, but {floor} was seen before it began"));
+            return Err(format!("its response has revision {revision}, but {floor} was seen before it began"));
         }
         if let Some(other) = (wrote && revision > 0).then(|| self.owners.insert(revision, call.number)).flatten() {
             return Err(format!("it wrote revision {revision}, and so did operation {other}"));
@@ -114,15 +118,17 @@ impl Claims {
     }
 
     fn told(&mut self, revision: Revision, kind: EventType, key: &Bytes, value: &Bytes) -> Result<(), String> {
-        let has = || format!("it has {} for {}", shown(value), shown(key));
+        let has = || format!("it saw the value {} for {}", shown(value), shown(key));
         if !key.is_empty() && !value.is_empty() && !self.written.contains(&(key.clone(), value.clone())) {
-            return Err(format!("{}, which nobody had written", has()));
+            return Err(format!("{}, which no client had written", has()));
         }
         if revision > 0 && !key.is_empty() {
             match self.changes.entry((revision, kind.into(), key.clone())).or_default() {
                 known if known.is_empty() => known.clone_from(value),
                 known if value.is_empty() || known == value => {}
-                known => return Err(format!("{} in revision {revision}, where another has {}", has(), shown(known))),
+                known => {
+                    return Err(format!("{} in revision {revision}, where another client saw {}", has(), shown(known)));
+                }
             }
         }
         Ok(())
@@ -139,10 +145,10 @@ fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     for kv in part.shown().iter().filter(|kv| !kv.key.is_empty()) {
         if !range.contains(&kv.key) || !seen.insert(&kv.key) || (1..seen.len() as i64).contains(&most) {
-            return Err(format!("it has {} twice, or without having asked for it", shown(&kv.key)));
+            return Err(format!("its response has {} twice, or outside the requested range or limit", shown(&kv.key)));
         }
         if ![kv.create_revision, kv.mod_revision, revision].into_iter().filter(|it| *it != 0).is_sorted() {
-            return Err(format!("it has {} as written before its creation, or after the answer", shown(&kv.key)));
+            return Err(format!("{} has a mod revision before its creation or after the response", shown(&kv.key)));
         }
     }
     Ok(())
@@ -178,13 +184,13 @@ impl Watcher<'_> {
         let is_late =
             |at: usize| got[at].0 < self.next || (at > 0 && (got[at].0 < got[at - 1].0 || got[at] == got[at - 1]));
         if let Some(at) = (0..got.len()).find(|at| !wants(&got[*at]) || is_late(*at)) {
-            return Err(format!("it got {}, which is not for it, or lies behind it", said(&got[at])));
+            return Err(format!("it received {}, which is unrequested, repeated or out of order", said(&got[at])));
         }
         let last = got.last().map_or(header, |(revision, ..)| *revision);
         let first = if self.next > 0 { self.next } else { got.first().map_or(Revision::MAX, |change| change.0) };
         self.next = self.next.max(if last > 0 { last.saturating_add(1) } else { 0 });
         let (known, got) = (claims.changes.range((first, 0, Bytes::new())..), BTreeSet::from_iter(&got));
         let missed = known.map(|(it, _)| it).take_while(|it| it.0 <= last).find(|it| wants(it) && !got.contains(it));
-        missed.map_or(Ok(()), |missed| Err(format!("it came to revision {last} without {}", said(missed))))
+        missed.map_or(Ok(()), |missed| Err(format!("it reached revision {last} but missed {}", said(missed))))
     }
 }

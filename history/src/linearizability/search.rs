@@ -184,7 +184,7 @@ impl Search {
         let furthest = visited.clone().map(|state| state.next).max().expect("there was a first state");
         let said = visited.filter(|state| state.next == furthest).map(|state| match &state.key {
             None => "absent".to_string(),
-            Some(held) if held.value == self.values.unseen => "a value that nobody read".to_string(),
+            Some(held) if held.value == self.values.unseen => "a value that no client read".to_string(),
             Some(Held { value, revision: 0, .. }) => shown(value),
             Some(Held { value, revision, .. }) => format!("{} of revision {revision}", shown(value)),
         });

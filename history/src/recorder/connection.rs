@@ -39,7 +39,7 @@ fn cause(error: impl Error) -> String {
 
 pub(super) async fn in_time<T>(work: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, String> {
     let said = |status: tonic::Status| if status.source().is_some() { cause(status) } else { status.message().into() };
-    tokio::time::timeout(PATIENCE, work).await.map_err(|_| "no answer in time")?.map_err(said)
+    tokio::time::timeout(PATIENCE, work).await.map_err(|_| "request timed out")?.map_err(said)
 }
 
 impl Cluster {
@@ -55,7 +55,7 @@ impl Cluster {
         let endpoint = |url: &String| {
             let (given, address) = url.split_once("://").unwrap_or((scheme, url));
             if given != scheme {
-                return Err(format!("{url}: URLs are https with --cacert, and http without"));
+                return Err(format!("{url}: use https with --cacert, and http without it"));
             }
             let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"));
             let endpoint = endpoint.and_then(|it| tls.iter().cloned().try_fold(it, Endpoint::tls_config));
@@ -108,7 +108,7 @@ impl Connection {
         it: impl Message + 'static,
     ) -> Result<A, String> {
         let mut answers = self.open(call, tokio_stream::once(it)).await?;
-        let answer = in_time(answers.message()).await?.ok_or("an empty answer")?;
+        let answer = in_time(answers.message()).await?.ok_or("the server sent no response message")?;
         // A stream that is dropped before its end is reset, which servers hold against a client.
         let _ = in_time(answers.trailers()).await;
         Ok(answer)

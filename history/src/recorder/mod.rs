@@ -104,7 +104,12 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
     let header = Header { has_users: options.user.is_some(), ..Header::of_real_cluster(members) };
     let writer = Writer::begin(BufWriter::new(File::create_new(path).map_err(unwritten)?), &header).into();
     let (began, time, witnessed) = (Instant::now(), options.duration, (revision == 1).then_some(2).into());
-    let _ = writeln!(io::stderr(), "loading {}/ for {time:?}; the history goes to {}", prefix.0, path.display());
+    let _ = writeln!(
+        io::stderr(),
+        "sending load to the keys under {}/ for {time:?}; recording to {}",
+        prefix.0,
+        path.display()
+    );
     (stop.arm)();
     let session = Rc::new(Session { cluster, prefix, began, time, stop, writer, number: 0.into(), witnessed });
     let (mut clients, mut watchers) = (JoinSet::new(), JoinSet::new());
@@ -116,7 +121,11 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
     }
     clients.join_all().await;
     if !session.tidy().await {
-        let _ = writeln!(io::stderr(), "the cluster does not answer, so {}/ stays", session.prefix.0);
+        let _ = writeln!(
+            io::stderr(),
+            "the cluster does not respond; the keys under {}/ were not deleted",
+            session.prefix.0
+        );
     }
     watchers.shutdown().await;
     let writer = Rc::into_inner(session).expect("all clients are gone").writer.into_inner();

@@ -86,7 +86,8 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     }
     zoo.row(None)?;
     if let Some((before, after)) = Size::median(&zoo.sizes.0).zip(Size::median(&zoo.sizes.1)) {
-        let medians = format!("medians of {}\n  before: {before}\n  after:  {after}", zoo.sizes.0.len());
+        let medians =
+            format!("median sizes of {} failing runs\n  before: {before}\n  after:  {after}", zoo.sizes.0.len());
         if cli.json { eprintln!("{medians}") } else { print(&medians)? }
     }
     Ok(zoo.all_ok)
@@ -115,7 +116,7 @@ impl Zoo<'_> {
             return self.tell(&line);
         }
         let what = plant.map_or("", |plant| &plant.what);
-        eprintln!("{slug}: {}", if what.is_empty() { "building and hunting" } else { what });
+        eprintln!("{slug}: {}", if what.is_empty() { "building and simulating" } else { what });
         let result = self.hunt(slug, plant);
         let is_made = result.is_ok();
         let line = match plant {
@@ -123,7 +124,7 @@ impl Zoo<'_> {
             None => Line::of_clean(result),
         };
         if let Some(hard) = plant.and_then(|plant| plant.hard.as_ref()).filter(|_| is_made && !line.found) {
-            eprintln!("{slug}: not found this time; hard to find, since {hard}");
+            eprintln!("{slug}: not caught in this attempt; it is known to be hard to find: {hard}");
         }
         if is_made {
             self.done.add(key, line.clone()).map_err(UsageError)?;
@@ -174,9 +175,11 @@ fn print(line: &str) -> Result<(), UsageError> {
 /// Returns the workspace to copy: the nearest ancestor of the working directory that contains `scenarios/bugs`, or else
 /// the directory in which this program was built.
 fn workspace() -> Result<PathBuf, UsageError> {
-    let here = std::env::current_dir().map_err(|error| UsageError(format!("no current folder: {error}")))?;
+    let here = std::env::current_dir()
+        .map_err(|error| UsageError(format!("cannot determine the working directory: {error}")))?;
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let found = here.ancestors().chain([built.as_path()]).find(|folder| folder.join("scenarios/bugs").is_dir());
-    let found = found.ok_or_else(|| UsageError("run this inside a checkout of detcd".to_string()))?;
+    let found =
+        found.ok_or_else(|| UsageError("cannot find scenarios/bugs; run this in a detcd checkout".to_string()))?;
     found.canonicalize().map_err(|error| UsageError(format!("{}: {error}", found.display())))
 }

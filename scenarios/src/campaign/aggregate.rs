@@ -114,16 +114,16 @@ impl Fold {
     pub fn judge_work(&mut self, wanted: &[AtLeast]) {
         for (scenario, runs, counting) in self.summary.counting() {
             if counting * 100 < runs * COUNTING_PERCENT_MIN {
-                self.lacking.push(format!("only {counting} of {runs} runs of {scenario} did what it expects of a run"));
+                self.lacking.push(format!("only {counting} of {runs} runs of {scenario} met its [expect] section"));
             }
         }
         if self.summary.runs() == 0 {
-            self.lacking.push("nothing was run".to_string());
+            self.lacking.push("no runs were executed".to_string());
         }
         for AtLeast { what, least } in wanted {
             let done = self.done(what).unwrap_or(0);
             if done < *least {
-                self.lacking.push(format!("{what} is {done}, not at least {least}"));
+                self.lacking.push(format!("{what} is {done}, below the minimum of {least}"));
             }
         }
     }

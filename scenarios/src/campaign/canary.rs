@@ -22,18 +22,18 @@ pub const SEED: u64 = 1;
 pub fn was_reported(source: &Source, trial: &Trial) -> Result<(), String> {
     let row = &trial.row;
     if row.verdict != Verdict::Safety || row.checker.as_deref() != Some(serializability::NAME) {
-        let said = row.checker.as_deref().unwrap_or("nobody");
+        let said = row.checker.as_deref().unwrap_or("no checker");
         return Err(format!(
             "the verdict is {} by {said}, not safety by {}",
             row.verdict.word(),
             serializability::NAME
         ));
     }
-    let path = row.repro.as_deref().ok_or("it has no failure file")?;
+    let path = row.repro.as_deref().ok_or("no failure file was written")?;
     let failure = Failure::read(Path::new(path)).map_err(|error| error.to_string())?;
     let again = runner::play(source, failure.seed, &failure.options());
     if again.digest.to_string() != failure.digest || runner::ending_of(&again) != Some(failure.verdict) {
-        return Err("running it again gives something else".to_string());
+        return Err("its failure file does not reproduce it".to_string());
     }
     Ok(())
 }

@@ -46,7 +46,7 @@ impl Checker for Deceived {
             && let Some((lie, revision)) = self.lie(event)
         {
             let judged = self.checker.observe(&Observed { at: seen.at, what: Observation::History(&lie) });
-            let planted = format!("planted: the answer has revision {revision}, and the checker was told one less");
+            let planted = format!("planted: the response has revision {revision}, but the checker was given one less");
             return judged.map_err(|found| Violation { detail: format!("{}; {planted}", found.detail), ..found });
         }
         self.checker.observe(seen)

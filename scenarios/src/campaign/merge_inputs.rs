@@ -55,7 +55,7 @@ impl Given {
 
     /// Returns notes for the summary about duplicate runs and missing shards.
     pub fn notes(&self) -> Vec<String> {
-        let said = format!("runs that were given more than once, and count once: {}", self.repeated);
+        let said = format!("duplicate runs, counted only once: {}", self.repeated);
         let repeated = (self.repeated > 0).then_some(said);
         let missing = self.shards.iter().filter_map(|(campaign, given)| campaign.missing(given));
         repeated.into_iter().chain(missing).collect()
@@ -81,8 +81,8 @@ impl Campaign {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let seeds = seeds.map_or("fresh seeds".to_string(), |(start, end)| format!("seeds {start}..{end}"));
-        Some(format!("of the campaign on {seeds} these shards are missing: {}{more}", names.join(", ")))
+        let seeds = seeds.map_or("random seeds".to_string(), |(start, end)| format!("seeds {start}..{end}"));
+        Some(format!("missing shards of the campaign on {seeds}: {}{more}", names.join(", ")))
     }
 }
 
@@ -111,19 +111,19 @@ mod tests {
         assert!(given.is_new(&Row { verdict: Verdict::Safety, ..row.clone() }));
         assert!(given.notes().is_empty());
         assert!(!given.is_new(&Row { wall_ms: 9, ..row }));
-        assert_eq!(given.notes(), ["runs that were given more than once, and count once: 1"]);
+        assert_eq!(given.notes(), ["duplicate runs, counted only once: 1"]);
     }
 
     #[test]
     fn missing_shards_are_named_and_empty_ones_are_not() {
         let range = |start, end| Seeds::Range(SeedRange { start, end });
         assert!(notes(range(0, 9), &["1/3", "2/3", "3/3"]).is_empty());
-        let missing = "of the campaign on seeds 0..9 these shards are missing: 1/3, 3/3";
+        let missing = "missing shards of the campaign on seeds 0..9: 1/3, 3/3";
         assert_eq!(notes(range(0, 9), &["2/3"]), [missing]);
         assert!(notes(range(7, 9), &["8/1000000000000", "9/1000000000000"]).is_empty(), "the others have no seed");
         let many = notes(Seeds::From(5), &["1/1000000000000"]);
         assert!(
-            many[0].contains("fresh seeds") && many[0].ends_with(", 9/1000000000000 and 999999999991 more"),
+            many[0].contains("random seeds") && many[0].ends_with(", 9/1000000000000 and 999999999991 more"),
             "{many:?}"
         );
     }

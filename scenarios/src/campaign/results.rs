@@ -174,17 +174,17 @@ impl Line {
     /// # Errors
     /// Fails if the line is neither a session header of a supported version nor a run record.
     pub fn parse(text: &str) -> Result<Line, String> {
-        let neither = |error: serde_json::Error| format!("neither a head nor a run of a campaign: {error}");
+        let neither = |error: serde_json::Error| format!("neither a session header nor a run record: {error}");
         let value: Value = serde_json::from_str(text).map_err(neither)?;
         if value.get("format").is_none() {
             return serde_json::from_value(value).map(|told| Line::Run(Box::new(told))).map_err(neither);
         }
         if value["format"] != FORMAT {
-            return Err(format!("its format is {}, not \"{FORMAT}\"", value["format"]));
+            return Err(format!("the format is {}, not \"{FORMAT}\"", value["format"]));
         }
         if value["version"] != VERSION {
             let version = &value["version"];
-            return Err(format!("results of format version {version}; this build reads version {VERSION}"));
+            return Err(format!("unsupported results format version {version}; this build reads version {VERSION}"));
         }
         serde_json::from_value(value).map(|head| Line::Head(Box::new(head))).map_err(neither)
     }

@@ -72,7 +72,7 @@ impl Ledger {
         let mut results = opened.map_err(|error| wrong(&error))?;
         match results.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(wrong(&"another process works on it")),
+            Err(TryLockError::WouldBlock) => return Err(wrong(&"in use by another process")),
             Err(TryLockError::Error(error)) => return Err(wrong(&error)),
         }
         let lines = whole_lines(&mut results).map_err(|error| wrong(&error))?;
@@ -119,7 +119,7 @@ mod tests {
         let folder = folder.path().join("a/campaign");
         let (mut ledger, past) = Ledger::open(&folder).expect("it is made");
         assert!(past.lines.is_empty() && past.head().is_none());
-        assert!(Ledger::open(&folder).expect_err("it is taken").0.contains("another process works on it"));
+        assert!(Ledger::open(&folder).expect_err("it is taken").0.contains("in use by another process"));
         (1..4).try_for_each(|seed| ledger.keep(&told(seed))).expect("there is room");
         drop(ledger);
         let path = folder.join("results.jsonl");
@@ -138,6 +138,6 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         fs::write(folder.path().join("results.jsonl"), "{\"seed\":\"x\"}\n").expect("written");
         let line = Ledger::open(folder.path()).expect_err("it is wrong").0;
-        assert!(line.contains("results.jsonl: line 1: neither a head nor a run"), "{line}");
+        assert!(line.contains("results.jsonl: line 1: neither a session header nor a run record"), "{line}");
     }
 }

@@ -208,7 +208,7 @@ fn broken_off(source: &Source, seed: u64, panic: &(dyn std::any::Any + Send)) ->
         leader_changes: 0,
         messages: 0,
         marks: BTreeMap::new(),
-        shortfalls: vec!["the run broke off".to_string()],
+        shortfalls: vec!["the simulator panicked".to_string()],
         entitled: None,
         verdict: report::Verdict::Broken(violation),
         parting: None,
@@ -228,8 +228,8 @@ fn differs_when_repeated(source: &Source, seed: u64, first: &RunReport) -> Optio
     let last = second.parting.map_or(first.events.min(second.events) + stride, |parting| parting.event);
     let window = last.saturating_sub(stride) + 1..=last;
     let detail = match first_difference(source, seed, &window) {
-        Some((one, other)) => format!("two runs of this seed part: \"{one}\" in one is \"{other}\" in the other"),
-        None => format!("two runs of this seed part between the events {} and {last}", window.start()),
+        Some((one, other)) => format!("two runs of this seed diverge: \"{one}\" in one is \"{other}\" in the other"),
+        None => format!("two runs of this seed diverge between events {} and {last}", window.start()),
     };
     let at_ns = second.parting.map_or(0, |parting| parting.at_ms * 1_000_000);
     Some(Ending { kind: Verdict::Safety, checker: DETERMINISM.to_string(), detail, at_ns })

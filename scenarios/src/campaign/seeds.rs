@@ -71,7 +71,7 @@ pub fn fresh_seed() -> u64 {
 /// # Errors
 /// Returns a message that describes the expected format.
 pub fn parse_seed(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("a seed is a number from 0 to {}", u64::MAX))
+    text.parse().map_err(|_| format!("a seed must be a number from 0 to {}", u64::MAX))
 }
 
 /// Parses a half-open seed range such as `0..200`.
@@ -79,11 +79,11 @@ pub fn parse_seed(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Returns a message if the range is malformed or empty.
 pub fn parse_seeds(text: &str) -> Result<SeedRange, String> {
-    let form = || format!("seeds are A..B with numbers from 0 to {}, for example 0..200", u64::MAX);
+    let form = || format!("expected A..B with numbers from 0 to {}, for example 0..200", u64::MAX);
     let (start, end) = text.split_once("..").ok_or_else(form)?;
     let range = SeedRange { start: start.parse().map_err(|_| form())?, end: end.parse().map_err(|_| form())? };
     if range.start >= range.end {
-        return Err(format!("there is no seed from {} up to, and without, {}", range.start, range.end));
+        return Err(format!("the range {}..{} is empty; its end is exclusive", range.start, range.end));
     }
     Ok(range)
 }
@@ -93,7 +93,7 @@ pub fn parse_seeds(text: &str) -> Result<SeedRange, String> {
 /// # Errors
 /// Returns a message that describes the expected format.
 pub fn parse_shard(text: &str) -> Result<Shard, String> {
-    let form = || "a shard is I/N with I from 1 to N, for example 2/8".to_string();
+    let form = || "expected I/N with I from 1 to N, for example 2/8".to_string();
     let (part, parts) = text.split_once('/').ok_or_else(form)?;
     let part: u64 = part.parse().map_err(|_| form())?;
     let parts: u64 = parts.parse().map_err(|_| form())?;

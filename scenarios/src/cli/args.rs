@@ -236,7 +236,7 @@ pub const DEFAULT_OUT: &str = "target/failures";
 /// # Errors
 /// Returns a message that describes the expected format.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("a virtual time is a number of milliseconds from 0 to {}", u64::MAX))
+    text.parse().map_err(|_| format!("expected a whole number of milliseconds from 0 to {}", u64::MAX))
 }
 
 /// Parses a non-zero duration with a unit: `500ms`, `60s`, `10m` or `2h`.
@@ -244,7 +244,7 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Returns a message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let form = || "a time is a whole number with its unit: 500ms, 60s, 10m, 2h".to_string();
+    let form = || "expected a whole number with a unit, such as 500ms, 60s, 10m or 2h".to_string();
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(form)?;
     let (number, unit) = text.split_at(unit_at);
     let number: u64 = number.parse().map_err(|_| form())?;
@@ -256,11 +256,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         _ => return Err(form()),
     };
     let time = number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(form)?;
-    if time.is_zero() { Err("no time is not enough for anything: at least 1ms".into()) } else { Ok(time) }
+    if time.is_zero() { Err("the duration must be at least 1ms".into()) } else { Ok(time) }
 }
 
 fn parse_at_least(text: &str) -> Result<AtLeast, String> {
-    let form = || format!("the least of something is WHAT=N, where WHAT is {} or mark:NAME", AMOUNTS.join(", "));
+    let form = || format!("expected WHAT=N, where WHAT is {} or mark:NAME", AMOUNTS.join(", "));
     let (what, least) = text.rsplit_once('=').ok_or_else(form)?;
     match what.strip_prefix("mark:") {
         Some(mark) => coverage_marks::check(mark)?,
@@ -273,7 +273,7 @@ fn parse_at_least(text: &str) -> Result<AtLeast, String> {
 fn parse_runs(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(runs) if (1..=100_000_000).contains(&runs) => Ok(runs),
-        _ => Err("the number of runs is from 1 to 100000000".to_string()),
+        _ => Err("the number of runs must be from 1 to 100000000".to_string()),
     }
 }
 
@@ -284,7 +284,7 @@ fn parse_runs(text: &str) -> Result<usize, String> {
 pub fn parse_jobs(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(jobs) if (1..=1024).contains(&jobs) => Ok(jobs),
-        _ => Err("the number of runs at once is from 1 to 1024".to_string()),
+        _ => Err("the number of parallel runs must be from 1 to 1024".to_string()),
     }
 }
 
@@ -319,6 +319,6 @@ mod tests {
         let error = Cli::try_parse_from(["detcd-sim", "run", "--seed", "x"]).expect_err("x is no seed");
         let line = UsageError::from(error).to_string();
         assert!(!line.contains('\n'), "{line}");
-        assert!(line.contains("'x'") && line.contains("a seed is a number"), "{line}");
+        assert!(line.contains("'x'") && line.contains("a seed must be a number"), "{line}");
     }
 }

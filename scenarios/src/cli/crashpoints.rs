@@ -62,7 +62,7 @@ impl Sweep {
     fn said(&self) -> String {
         let Sweep { points, moments, moments_tried, outcomes } = self;
         let outcomes = if *outcomes > 1_000_000_000 { "more than a billion".to_string() } else { outcomes.to_string() };
-        format!("{moments_tried} of {moments} moments, {} of the {outcomes} outcomes that they can have", points.len())
+        format!("tested {moments_tried} of {moments} crash points, {} of their {outcomes} disk states", points.len())
     }
 }
 
@@ -89,7 +89,7 @@ pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
 pub fn check_machine(machine: MachineId, source: &Source) -> Result<(), UsageError> {
     let most = source.scenario.nodes.max;
     if machine.number() > most {
-        return Err(UsageError(format!("--node {machine}: there are at most {most} machines")));
+        return Err(UsageError(format!("--node {machine}: the scenario has at most {most} machines")));
     }
     Ok(())
 }
@@ -104,7 +104,7 @@ fn scout(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, UsageErro
     let base = runner::play_scouting(source, args.seed, args.node, window);
     if let Some(ending) = runner::ending_of(&base) {
         let said = runner::said(&ending);
-        return Err(UsageError(format!("the run fails without a crash, which detcd-sim run shows: {said}")));
+        return Err(UsageError(format!("this seed fails without a crash injected (see detcd-sim run): {said}")));
     }
     if base.moments.is_empty() {
         let (machine, sim_ms) = (args.node, base.sim_ms);
@@ -148,8 +148,8 @@ fn parts_before_the_crash(report: &RunReport, moment: &Moment) -> Option<String>
         Some(struck) if struck == moment => None,
         // A run that breaks off has said why.
         _ if runner::ending_of(report).is_some() => None,
-        Some(struck) => Some(format!("the crash came at {struck:?}, not at {moment:?}")),
-        None => Some(format!("the crash at {moment:?} did not come")),
+        Some(struck) => Some(format!("the crash was injected at {struck:?}, not at {moment:?}")),
+        None => Some(format!("the crash point {moment:?} was never reached")),
     }
 }
 
@@ -160,7 +160,7 @@ fn tell(args: &CrashPointsArgs, sweep: &Sweep, fold: &Fold) {
         value["outcomes"] = json!({ "all": sweep.outcomes.to_string(), "tried": sweep.points.len() });
         format!("{value}\n")
     } else {
-        let verdict = if fold.worst() == Verdict::Ok { "every run was ok" } else { "not every run was ok" };
+        let verdict = if fold.worst() == Verdict::Ok { "all runs passed" } else { "some runs failed" };
         format!("{}: {}; {verdict}\n{}", args.node, sweep.said(), fold.text(true))
     };
     // Without a reader the status has to do.
@@ -181,14 +181,14 @@ mod tests {
     fn a_sweep_that_fits_is_complete() {
         let sweep = Sweep::choose(&moments(10, &[1, 2]), 1, 1_000);
         assert_eq!((sweep.points.len(), sweep.moments_tried, sweep.outcomes), (80, 10, 80));
-        assert_eq!(sweep.said(), "10 of 10 moments, 80 of the 80 outcomes that they can have");
+        assert_eq!(sweep.said(), "tested 10 of 10 crash points, 80 of their 80 disk states");
     }
 
     #[test]
     fn a_sweep_that_does_not_fit_says_what_it_leaves_out() {
         let sweep = Sweep::choose(&moments(1_000, &[1, 30]), 1, 100);
         assert_eq!((sweep.points.len(), sweep.moments_tried, sweep.moments), (100, 25, 1_000));
-        assert!(sweep.said().starts_with("25 of 1000 moments, 100 of the more than a billion outcomes"));
+        assert!(sweep.said().starts_with("tested 25 of 1000 crash points, 100 of their more than a billion disk"));
         assert_eq!(Sweep::choose(&moments(3, &[]), 1, 1).points.len(), 1);
     }
 }

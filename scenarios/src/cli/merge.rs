@@ -59,7 +59,7 @@ fn add_file(fold: &mut Fold, given: &mut Given, path: &Path) -> Result<(), Usage
         }
     }
     if begun.is_some() && planted != Some(true) {
-        fold.lacks(format!("{} does not report the planted failure", path.display()));
+        fold.lacks(format!("{} does not report the canary failure", path.display()));
     }
     Ok(())
 }

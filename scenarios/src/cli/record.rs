@@ -133,7 +133,7 @@ fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, Us
         Err(error) => return Err(refused(error)),
     }
     let ending = runner::ending_of(&report);
-    let said = ending.as_ref().map_or("every promise was kept".to_string(), runner::said);
+    let said = ending.as_ref().map_or("no invariant was violated".to_string(), runner::said);
     let _ = writeln!(io::stderr(), "{said}");
     Ok(ending.map_or(Verdict::Ok, |ending| ending.kind))
 }

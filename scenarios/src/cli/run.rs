@@ -79,7 +79,7 @@ fn go(args: &RunArgs, sources: &[Source], plan: &Plan, out: &Path, mut told: Tol
     for Source { scenario, toml } in sources.iter().filter(|source| !source.is_of_catalogue()) {
         let added = Mix::added_to(toml).join(", ");
         if !added.is_empty() && scenario.only.is_none() {
-            told.say(&format!("{}: the mix also has {added}; `others = 0` leaves them out", scenario.name));
+            told.say(&format!("{}: the mix also has {added} by default; `others = 0` disables them", scenario.name));
         }
     }
     let make = |place: usize, seed| runner::make(&sources[place], seed, args.verify_determinism, out);
@@ -95,13 +95,14 @@ fn sources_of(args: &RunArgs, past: &Past) -> Result<Vec<Source>, UsageError> {
     let names: Vec<&str> = sources.iter().map(|source| source.scenario.name.as_str()).collect();
     if names != head.scenarios {
         let (was, is) = (head.scenarios.join(", "), names.join(", "));
-        return Err(UsageError(format!("--campaign: it was begun with the scenarios {was}, not {is}")));
+        return Err(UsageError(format!("--campaign: the campaign was started with the scenarios {was}, not {is}")));
     }
     let changed = sources.iter().zip(past.texts()).find(|(source, text)| source.checksum() != **text);
     if let Some((source, _)) = changed {
         let (name, build) = (&source.scenario.name, &head.commit);
-        let way_out = "take both as they were, or a new folder for a new campaign";
-        let what = format!("the scenario {name} has changed since it was begun, by the build {build}; {way_out}");
+        let way_out = "restore that scenario and build, or use a new directory for a new campaign";
+        let what =
+            format!("the scenario {name} has changed since the campaign was started by build {build}; {way_out}");
         return Err(UsageError(format!("--campaign: {what}")));
     }
     Ok(sources)
@@ -120,7 +121,7 @@ fn plan(args: &RunArgs, scenarios: usize, past: &Past) -> Result<Plan, UsageErro
         if named.is_some_and(|named| named != head.seeds())
             || shard.is_some_and(|shard| shard.to_string() != head.shard)
         {
-            let what = "it was begun with other seeds or another shard; leave out --seed, --seeds and --shard to go on";
+            let what = "it was started with other seeds or another shard; omit --seed, --seeds and --shard to resume";
             return Err(UsageError(format!("--campaign: {what}")));
         }
         seeds = head.seeds();
@@ -137,7 +138,7 @@ fn plan(args: &RunArgs, scenarios: usize, past: &Past) -> Result<Plan, UsageErro
         begin: past.runs().count() as u64,
     };
     if plan.runs() == Some(0) {
-        return Err(UsageError("--shard leaves no seed of those to run".to_string()));
+        return Err(UsageError("--shard leaves no seed to run".to_string()));
     }
     Ok(plan)
 }
@@ -150,7 +151,7 @@ fn make_room(out: &Path) -> Result<(), UsageError> {
     let there = |folder: &&Path| folder.symlink_metadata().is_ok();
     let nearest = out.ancestors().filter(|folder| !folder.as_os_str().is_empty()).find(there).unwrap_or(here);
     if !fs::metadata(nearest).map_err(refused)?.is_dir() {
-        return Err(UsageError(format!("--out {}: {} is no folder", out.display(), nearest.display())));
+        return Err(UsageError(format!("--out {}: {} is not a directory", out.display(), nearest.display())));
     }
     let probe = nearest.join(format!(".detcd-sim-{}", std::process::id()));
     fs::File::create_new(&probe).and_then(|_| fs::remove_file(&probe)).map_err(refused)
@@ -160,19 +161,19 @@ fn opening(plan: &Plan, sources: &[Source]) -> String {
     let seeds = match plan.seeds {
         Seeds::Range(SeedRange { start, end }) if start + 1 == end => format!("seed {start}"),
         Seeds::Range(SeedRange { start, end }) => format!("seeds {start}..{end}"),
-        Seeds::From(start) => format!("fresh seeds from {start} on"),
+        Seeds::From(start) => format!("seeds from {start} (chosen at random)"),
     };
     let shard = if plan.shard == Shard::WHOLE {
         String::new()
     } else {
-        format!(", part {} of {}", plan.shard.remainder + 1, plan.shard.parts)
+        format!(", shard {} of {}", plan.shard.remainder + 1, plan.shard.parts)
     };
     let time = plan.for_time.map_or(String::new(), |time| format!(", for {} s", time.as_secs_f64()));
     let scenarios = match sources {
         [only] => only.scenario.name.clone(),
         all => format!("{} scenarios", all.len()),
     };
-    format!("{scenarios}, {seeds}{shard}, {} at once{time}", plan.jobs)
+    format!("{scenarios}, {seeds}{shard}, {} in parallel{time}", plan.jobs)
 }
 
 /// Stores the results of a campaign as they arrive, and prints failures, progress and the summary.
@@ -215,8 +216,8 @@ impl Told {
         let reported = canary::was_reported(&source, &trial);
         self.keep(&results::Told { planted: Some(reported.is_ok()), ..results::Told::of(&trial) });
         match reported {
-            Ok(()) => self.say("the planted failure was reported, as it has to be"),
-            Err(what) => self.fold.lacks(format!("the planted failure was not reported: {what}")),
+            Ok(()) => self.say("self-test passed: the canary failure was reported"),
+            Err(what) => self.fold.lacks(format!("the canary failure was not reported: {what}")),
         }
         Ok(())
     }
@@ -265,7 +266,7 @@ impl Told {
         let (name, seed) = (&trial.row.scenario, trial.row.seed);
         let wants = trial.shortfalls.iter().map(|want| format!("{name}{}", want.trim_start_matches(char::is_numeric)));
         if trial.notice.is_none() && wants.filter(|want| self.wants.insert(want.clone())).count() > 0 {
-            self.say(&format!("{name} (seed {seed}) does not count: it has {}", trial.shortfalls.join(", ")));
+            self.say(&format!("{name} (seed {seed}) did not meet [expect]: it has {}", trial.shortfalls.join(", ")));
         }
         let (runs, failures) = (self.fold.runs(), self.fold.failures());
         self.bar.set_message(format!("{runs} runs, {failures} failed"));

@@ -39,13 +39,17 @@ pub fn check(document: &str, heading: &str, rows: &str) {
             let text = [before, rows, after].concat();
             std::fs::write(path(document), text).expect("the document can be written");
         }
-        Ok(other) => panic!("{VARIABLE}={other}: it is 'rewrite' or not set"),
+        Ok(other) => panic!("{VARIABLE}={other}: the value must be 'rewrite' or unset"),
         Err(_) => {
             let line = before.lines().count() + 1;
             for (at, (written, row)) in written.lines().zip(rows.lines()).enumerate() {
-                assert_eq!(written, row, "{document}:{}: {VARIABLE}=rewrite writes it anew", line + at);
+                assert_eq!(written, row, "{document}:{}: {VARIABLE}=rewrite updates the table", line + at);
             }
-            assert_eq!(written.lines().count(), rows.lines().count(), "{document}: {VARIABLE}=rewrite writes it anew");
+            assert_eq!(
+                written.lines().count(),
+                rows.lines().count(),
+                "{document}: {VARIABLE}=rewrite updates the table"
+            );
         }
     }
 }

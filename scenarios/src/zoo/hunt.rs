@@ -64,7 +64,7 @@ impl Hunt {
         let heard = self.listen(&mut child);
         // It may be in the middle of its next run; nobody waits for that.
         let _ = child.kill();
-        child.wait().map_err(|error| format!("detcd-sim does not end: {error}"))?;
+        child.wait().map_err(|error| format!("cannot wait for detcd-sim to exit: {error}"))?;
         let mut catch = heard?;
         let file = catch.caught.as_ref().and_then(|row| row.repro.as_deref());
         catch.replayed = file.is_some_and(|file| replays(&binaries.replay, file));
@@ -80,10 +80,10 @@ impl Hunt {
         loop {
             let line = match lines.recv_timeout(patience.saturating_sub(began.elapsed())) {
                 Ok(line) => line,
-                Err(mpsc::RecvTimeoutError::Timeout) => return Err("a run goes on for ever".to_string()),
+                Err(mpsc::RecvTimeoutError::Timeout) => return Err("timed out waiting for a run".to_string()),
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,
             };
-            let row: Row = serde_json::from_str(&line).map_err(|error| format!("detcd-sim said {line}: {error}"))?;
+            let row: Row = serde_json::from_str(&line).map_err(|error| format!("unexpected output {line}: {error}"))?;
             catch.seeds += 1;
             catch.wall_ms = wall_ms(began);
             if row.verdict == Verdict::Ok {
@@ -99,7 +99,7 @@ impl Hunt {
                 break;
             }
         }
-        if catch.seeds == 0 { Err("detcd-sim ran nothing".to_string()) } else { Ok(catch) }
+        if catch.seeds == 0 { Err("detcd-sim completed no run".to_string()) } else { Ok(catch) }
     }
 }
 
@@ -134,7 +134,7 @@ pub fn shrink(binaries: &Binaries, file: &str, hunt: &Hunt) -> Result<Shrunk, St
     replay.args(["shrink", file, "--json", "--for", &format!("{}s", hunt.seconds)]);
     replay.args(hunt.jobs.iter().flat_map(|jobs| ["--jobs".to_string(), jobs.to_string()]));
     let output = replay.output().map_err(|error| format!("cannot run {}: {error}", binaries.replay.display()))?;
-    let said = |_| format!("not shrunk: {}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or(""));
+    let said = |_| format!("cannot shrink: {}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or(""));
     let shrunk: Shrunk = serde_json::from_slice(&output.stdout).map_err(said)?;
     if replays(&binaries.replay, &shrunk.repro) { Ok(shrunk) } else { Err("the shrunk run does not replay".into()) }
 }

@@ -54,19 +54,19 @@ impl Patch {
                 let to = to.ok_or_else(|| wrong("`---` without `+++`"))?;
                 files.push(FilePatch { from: path(from), to: path(to), hunks: Vec::new() });
             } else if let Some(head) = line.strip_prefix("@@ -") {
-                let file = files.last_mut().ok_or_else(|| wrong("a hunk before any file"))?;
-                let (at, before, after) = hunk_head(head).ok_or_else(|| wrong("not a hunk's head"))?;
+                let file = files.last_mut().ok_or_else(|| wrong("hunk before the first file header"))?;
+                let (at, before, after) = hunk_head(head).ok_or_else(|| wrong("malformed hunk header"))?;
                 let mut hunk = Hunk { at, ..Hunk::default() };
                 while hunk.before.len() < before || hunk.after.len() < after {
-                    let (number, line) = lines.next().ok_or_else(|| wrong("the hunk ends too early"))?;
-                    let wrong = || PatchError(format!("line {}: neither context nor change", number + 1));
+                    let (number, line) = lines.next().ok_or_else(|| wrong("truncated hunk"))?;
+                    let wrong = || PatchError(format!("line {}: expected ' ', '+' or '-'", number + 1));
                     hunk.take(line).ok_or_else(wrong)?;
                 }
                 file.hunks.push(hunk);
             }
         }
         if files.iter().all(|file| file.hunks.is_empty()) {
-            return Err(PatchError("it changes nothing".to_string()));
+            return Err(PatchError("the patch has no hunks".to_string()));
         }
         Ok(Patch { files })
     }
@@ -80,12 +80,13 @@ impl Patch {
         let mut changed = BTreeMap::new();
         for file in &self.files {
             let text = match &file.from {
-                Some(from) => read(from).ok_or_else(|| PatchError(format!("there is no {from}")))?,
+                Some(from) => read(from).ok_or_else(|| PatchError(format!("{from} does not exist")))?,
                 None => String::new(),
             };
             let name = file.to.as_ref().or(file.from.as_ref());
-            let name = name.ok_or_else(|| PatchError("a file from nowhere to nowhere".to_string()))?;
-            let text = file.patched(&text).map_err(|hunk| PatchError(format!("hunk {hunk} of {name} does not fit")))?;
+            let name = name.ok_or_else(|| PatchError("both paths of a file are /dev/null".to_string()))?;
+            let text =
+                file.patched(&text).map_err(|hunk| PatchError(format!("hunk {hunk} of {name} does not match")))?;
             if let Some(from) = &file.from {
                 changed.insert(from.clone(), None);
             }
@@ -204,14 +205,14 @@ index 1..2 100644
     #[test]
     fn what_does_not_fit_to_the_letter_is_refused() {
         let error = apply(DIFF, "one\ntwo!\nthree\n\nfour\nfive\n").expect_err("a line differs");
-        assert_eq!(error.to_string(), "hunk 1 of src/a.txt does not fit");
+        assert_eq!(error.to_string(), "hunk 1 of src/a.txt does not match");
         let error = apply(DIFF, "one\ntwo\nthree\n\nfour\n").expect_err("a line is missing");
-        assert_eq!(error.to_string(), "hunk 2 of src/a.txt does not fit");
+        assert_eq!(error.to_string(), "hunk 2 of src/a.txt does not match");
         let error = apply(DIFF, &apply(DIFF, TEXT).expect("it fits")).expect_err("it fits only once");
-        assert_eq!(error.to_string(), "hunk 1 of src/a.txt does not fit");
+        assert_eq!(error.to_string(), "hunk 1 of src/a.txt does not match");
         let nothing = |_: &str| None;
         let error = Patch::parse(DIFF).expect("a diff").apply(nothing).expect_err("there is no file");
-        assert_eq!(error.to_string(), "there is no src/a.txt");
+        assert_eq!(error.to_string(), "src/a.txt does not exist");
     }
 
     #[test]

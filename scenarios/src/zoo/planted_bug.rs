@@ -46,7 +46,7 @@ impl Plant {
         patches.sort();
         let known: Vec<String> = patches.iter().map(|patch| stem(patch)).collect();
         if let Some(unknown) = slugs.iter().find(|slug| !known.contains(slug)) {
-            return Err(UsageError(format!("no planted bug '{unknown}'; there are {}", known.join(", "))));
+            return Err(UsageError(format!("unknown planted bug '{unknown}'; expected one of: {}", known.join(", "))));
         }
         let wanted = patches.into_iter().filter(|patch| slugs.is_empty() || slugs.contains(&stem(patch)));
         wanted.map(Plant::described).collect()
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(slugs(&[]), ["a", "b"]);
         assert_eq!(slugs(&["b".to_string()]), ["b"]);
         let error = Plant::all(folder.path(), &["c".to_string()]).expect_err("there is no c");
-        assert_eq!(error.0, "no planted bug 'c'; there are a, b");
+        assert_eq!(error.0, "unknown planted bug 'c'; expected one of: a, b");
     }
 
     #[test]

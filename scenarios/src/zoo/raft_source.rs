@@ -20,16 +20,16 @@ const REPLACEMENT: &str = "raft = { path = \"../raft\" }\n";
 /// # Errors
 /// Fails if the lock file does not list raft-rs, or if its source has not been downloaded.
 pub fn source(lock: &str) -> Result<PathBuf, String> {
-    let version = entry(lock).and_then(|entry| value(entry, "version")).ok_or("Cargo.lock names no raft-rs")?;
+    let version = entry(lock).and_then(|entry| value(entry, "version")).ok_or("Cargo.lock does not list raft-rs")?;
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
-    let home = home.or_else(|| Some(env::home_dir()?.join(".cargo"))).ok_or("there is no home folder")?;
+    let home = home.or_else(|| Some(env::home_dir()?.join(".cargo"))).ok_or("cannot find Cargo's home directory")?;
     let registries = home.join("registry").join("src");
     let folders = fs::read_dir(&registries).map_err(|error| format!("{}: {error}", registries.display()))?;
     let folder = |registry: fs::DirEntry| registry.path().join(format!("raft-{version}"));
     let mut found: Vec<PathBuf> =
         folders.filter_map(|entry| Some(folder(entry.ok()?))).filter(|f| f.is_dir()).collect();
     found.sort();
-    let missing = || format!("raft-{version} is not in {}; `cargo fetch` brings it", registries.display());
+    let missing = || format!("raft-{version} is not in {}; run `cargo fetch` to download it", registries.display());
     found.into_iter().next().ok_or_else(missing)
 }
 

@@ -52,7 +52,7 @@ impl Line {
         let checker = catch.caught.as_ref().and_then(|row| row.checker.clone());
         let problem = match &checker {
             None => Some("not caught".to_string()),
-            Some(checker) if !plant.expects(checker) => Some("caught by another checker than expected".to_string()),
+            Some(checker) if !plant.expects(checker) => Some("caught by an unexpected checker".to_string()),
             Some(_) if !catch.replayed => Some("its failure file does not replay".to_string()),
             Some(_) => None,
         };
@@ -63,7 +63,7 @@ impl Line {
     pub fn of_clean(result: Result<Catch, String>) -> Line {
         match result {
             Ok(catch) => {
-                let problem = (catch.violations > 0).then(|| "the tree as it is must be silent".to_string());
+                let problem = (catch.violations > 0).then(|| "the unpatched code must not fail".to_string());
                 let line = Line::new(CLEAN, Vec::new(), &catch, problem);
                 Line { false_positives: Some(catch.violations), ..line }
             }
@@ -150,6 +150,6 @@ mod tests {
         assert!(Line::of_clean(Ok(Catch { seeds: 9, ..Catch::default() })).ok);
         let line = Line::of_clean(Ok(catch_by("a", true)));
         assert_eq!((line.ok, line.found, line.false_positives), (false, true, Some(1)));
-        assert!(line.text(5).ends_with("WRONG: 1 false positives: the tree as it is must be silent"));
+        assert!(line.text(5).ends_with("WRONG: 1 false positives: the unpatched code must not fail"));
     }
 }

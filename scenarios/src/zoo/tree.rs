@@ -156,7 +156,7 @@ impl Tree {
             Ok(kept)
         };
         let both = take("detcd-sim").and_then(|sim| Ok(Binaries { sim, replay: take("detcd-replay")? }));
-        both.map_err(|error: io::Error| format!("cannot keep the programs: {error}"))
+        both.map_err(|error: io::Error| format!("cannot save the built programs: {error}"))
     }
 }
 

@@ -54,9 +54,12 @@ fn a_seed_that_is_no_number_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     assert!(refused(folder.path(), &["run", "--seed", "seven"]).contains("'seven'"));
     let line = refused(folder.path(), &["run", "--seed", "-1"]);
-    assert!(line.contains("'-1' for '--seed <N>'") && line.contains("a seed is a number from 0 to "), "{line}");
+    assert!(line.contains("'-1' for '--seed <N>'") && line.contains("a seed must be a number from 0 to "), "{line}");
     let line = refused(folder.path(), &["run", "--for", "-5s"]);
-    assert!(line.contains("'-5s' for '--for <TIME>'") && line.contains("a time is a whole number"), "{line}");
+    assert!(
+        line.contains("'-5s' for '--for <TIME>'") && line.contains("expected a whole number with a unit"),
+        "{line}"
+    );
     assert!(refused(folder.path(), &["run", "--seeds", "1..x"]).contains("0..200"));
 }
 
@@ -116,7 +119,7 @@ fn a_folder_for_failures_that_cannot_be_written_is_refused_before_anything_runs(
     let (folder, path) = folder_with("occupied", "not a folder");
     let line = refused(folder.path(), &["run", "calm", "--seed", "1", "--out", "occupied"]);
     assert!(line.contains("--out occupied"), "{line}");
-    assert!(refused(folder.path(), &["run", "--out", "occupied/below"]).contains("no folder"));
+    assert!(refused(folder.path(), &["run", "--out", "occupied/below"]).contains("not a directory"));
     assert_eq!(fs::read_to_string(path).expect("it is still there"), "not a folder");
 }
 
@@ -283,14 +286,14 @@ fn an_interrupted_campaign_goes_on_where_it_was_and_comes_to_the_same() {
     };
     run(&["--seeds", "0..8", "--campaign", "whole"]);
     let said = run(&["--seeds", "0..8", "--campaign", "parts"]);
-    assert!(said.contains("the planted failure was reported"), "{said}");
+    assert!(said.contains("the canary failure was reported"), "{said}");
     // Somebody pulls the plug: three runs stay, and half of the next.
     let path = folder.path().join("parts/results.jsonl");
     let results = fs::read_to_string(&path).expect("it is there");
     let whole: usize = results.lines().take(5).map(|line| line.len() + 1).sum();
     fs::write(&path, &results[..whole + 40]).expect("written");
     let said = run(&["--campaign", "parts", "--jobs", "3"]);
-    assert!(!said.contains("planted"), "once is enough: {said}");
+    assert!(!said.contains("canary"), "once is enough: {said}");
     assert!(said.lines().any(|line| line.starts_with("brief") && line.contains(" 8 ")), "{said}");
     assert_eq!(kept(folder.path(), "parts"), kept(folder.path(), "whole"));
     run(&["--campaign", "parts"]);
@@ -321,7 +324,7 @@ fn a_campaign_does_not_go_on_with_a_scenario_that_was_changed() {
     assert_eq!(status(&detcd_sim(folder.path(), &args)), 0);
     fs::write(&path, format!("{BRIEF}\n[expect]\nops = 1\n")).expect("written");
     let line = refused(folder.path(), &args);
-    assert!(line.contains("the scenario brief has changed since it was begun, by the build "), "{line}");
+    assert!(line.contains("the scenario brief has changed since the campaign was started by build "), "{line}");
     // What an older build began has no checksums, and goes on.
     let results = folder.path().join("c/results.jsonl");
     let text = fs::read_to_string(&results).expect("it is there");
@@ -391,9 +394,9 @@ fn shards_are_merged_into_what_the_whole_would_have_been() {
     assert_eq!(parts["notes"], serde_json::json!([]));
     let twice = merge(&["one/results.jsonl", "two/results.jsonl", "one/results.jsonl"]);
     assert_eq!((&twice["runs"], &twice["failures"][0]["count"]), (&12.into(), &6.into()), "each run counts once");
-    assert_eq!(twice["notes"], serde_json::json!(["runs that were given more than once, and count once: 6"]));
+    assert_eq!(twice["notes"], serde_json::json!(["duplicate runs, counted only once: 6"]));
     let half = merge(&["two/results.jsonl"]);
-    let missing = "of the campaign on seeds 0..6 these shards are missing: 1/2";
+    let missing = "missing shards of the campaign on seeds 0..6: 1/2";
     assert_eq!(half["notes"], serde_json::json!([missing]));
     let failures = parts["failures"].as_array().expect("a list");
     assert_eq!(failures.len(), 1, "one mistake, however many seeds show it: {failures:?}");
@@ -433,7 +436,7 @@ fn a_campaign_that_did_too_little_or_lost_the_planted_failure_fails() {
     assert_eq!(status(&detcd_sim(folder.path(), &[&args[..], &["runs=2"]].concat())), 0);
     let output = detcd_sim(folder.path(), &[&args[..], &["mark:repair: over=1"]].concat());
     assert_eq!(status(&output), 4);
-    assert!(text(&output.stdout).contains("mark:repair: over is 0, not at least 1"));
+    assert!(text(&output.stdout).contains("mark:repair: over is 0, below the minimum of 1"));
     assert!(
         refused(folder.path(), &["merge", "c/results.jsonl", "--at-least", "luck=1"]).contains("sim-s or mark:NAME")
     );
@@ -443,7 +446,7 @@ fn a_campaign_that_did_too_little_or_lost_the_planted_failure_fails() {
     fs::write(&path, results.replace("\"planted\":true", "\"planted\":false")).expect("written");
     let output = detcd_sim(folder.path(), &["merge", "c/results.jsonl"]);
     assert_eq!(status(&output), 4);
-    assert!(text(&output.stdout).contains("does not report the planted failure"));
+    assert!(text(&output.stdout).contains("does not report the canary failure"));
     fs::write(&path, format!("{results}nonsense\n")).expect("written");
     let last = results.lines().count() + 1;
     assert!(refused(folder.path(), &["merge", "c/results.jsonl"]).contains(&format!("line {last}: ")));
@@ -453,9 +456,9 @@ fn a_campaign_that_did_too_little_or_lost_the_planted_failure_fails() {
 fn a_misspelt_mark_is_refused_before_anything_runs() {
     let (folder, _) = folder_with("x.toml", &format!("{BRIEF}\n[expect]\nmarks = [\"repair: ovr\"]\n"));
     let line = refused(folder.path(), &["run", "x.toml", "--seed", "1"]);
-    assert!(line.contains("x.toml:10: ") && line.contains("the nearest is 'repair: over'"), "{line}");
+    assert!(line.contains("x.toml:10: ") && line.contains("did you mean 'repair: over'"), "{line}");
     let line = refused(folder.path(), &["run", "--campaign", "c", "--at-least", "mark:repair: ovr=1"]);
-    assert!(line.contains("--at-least") && line.contains("the nearest is 'repair: over'"), "{line}");
+    assert!(line.contains("--at-least") && line.contains("did you mean 'repair: over'"), "{line}");
 }
 
 #[test]
@@ -474,7 +477,7 @@ fn a_run_that_does_not_count_says_why_once_and_a_mix_what_it_adds() {
         folder_with("brief.toml", &format!("\u{feff}{BRIEF}[workload.mix]\nput = 1\n[expect]\nfaults = 2\n"));
     let said = detcd_sim(folder.path(), &["run", "brief.toml", "--seeds", "0..3"]).stdout;
     let said = String::from_utf8(said).expect("text");
-    assert_eq!(said.matches("does not count: it has 0 of 2 faults").count(), 1, "{said}");
+    assert_eq!(said.matches("did not meet [expect]: it has 0 of 2 faults").count(), 1, "{said}");
     assert!(said.contains("brief: the mix also has get = 20, range = 8,"), "{said}");
 }
 

@@ -66,22 +66,26 @@ fn watcher(events: &[Value]) -> Vec<Value> {
 #[test]
 fn values_alone_are_judged_and_nothing_is_not() {
     let written = || [put(1, "a", json!({})), put(2, "b", json!({}))].concat();
-    expect(&[written(), get(3, "b")], 0, "key by key, since line 3 has no header");
+    expect(&[written(), get(3, "b")], 0, "checked key by key, because line 3 has no header");
     expect(&[written(), get(3, "a")], 1, "line 7: linearizability violated");
     expect(&[written(), put(3, "a", Value::Null), get(4, "b"), get(5, "a")], 0, "ok");
-    expect(&[written(), put(3, "c", "no route".into()), get(4, "c")], 1, "which nobody had written");
+    expect(&[written(), put(3, "c", "no route".into()), get(4, "c")], 1, "which no client had written");
     expect(&[put(1, "a", at(3)), put(2, "b", at(3))], 1, "3 was seen before it began");
-    expect(&[put(1, "a", at(2)), witness(event(2, "a")), put(2, "b", at(3))], 4, "the witness ends at revision 2");
+    expect(
+        &[put(1, "a", at(2)), witness(event(2, "a")), put(2, "b", at(3))],
+        4,
+        "the reference watcher ends at revision 2",
+    );
     let stray = call(3, "range", json!({"key": "j"}), json!({"kvs": [{"key": "k", "value": "b"}]}));
-    expect(&[written(), stray], 1, "without having asked for it");
-    expect(&[put(1, "a", Value::Null)], 4, "not judged: nothing was answered");
+    expect(&[written(), stray], 1, "outside the requested range");
+    expect(&[put(1, "a", Value::Null)], 4, "not judged: no request got a response");
 }
 
 #[test]
 fn a_watcher_is_judged_with_a_late_witness_and_with_none() {
     let (written, [a, b]) = ([put(1, "a", at(2)), put(2, "b", at(3))].concat(), [event(2, "a"), event(3, "b")]);
     for told in [[witness(a.clone()), witness(b.clone())].concat(), Vec::new()] {
-        expect(&[written.clone(), watcher(&[a.clone(), b.clone()]), told.clone()], 0, "passed over");
+        expect(&[written.clone(), watcher(&[a.clone(), b.clone()]), told.clone()], 0, "not checked");
         for wrong in [vec![b.clone()], vec![a.clone(), a.clone()], vec![a.clone(), event(3, "a")]] {
             expect(&[written.clone(), watcher(&wrong), told.clone()], 1, "watches violated");
         }
@@ -101,7 +105,7 @@ fn keys_that_go_before_their_lease_is_over_need_somebody_who_asked_for_that() {
     let revoke = |answer| call(3, "lease_revoke", json!({"ID": 7}), answer);
     let delete = |key: &str| call(3, "delete_range", json!({"key": key}), Value::Null);
     expect(&[leased(10), told.clone()], 1, "lease 7 ended 4990 ms too early");
-    expect(&[leased(10), delete("k"), told.clone()], 0, "passed over: ends of leases");
+    expect(&[leased(10), delete("k"), told.clone()], 0, "not checked: lease expiries");
     for gone in [told, get(4, "")] {
         expect(&[leased(5), gone.clone()], 0, "ok");
         for (other, status) in [(revoke(Value::Null), 0), (revoke("no route".into()), 1), (delete("j"), 1)] {

@@ -30,7 +30,7 @@ fn refused(folder: &Path, args: &[&str]) -> String {
 fn what_cannot_be_hunted_is_refused_before_anything_is_built() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path();
-    assert!(refused(here, &["no-such-bug"]).contains("no planted bug 'no-such-bug'; there are "));
+    assert!(refused(here, &["no-such-bug"]).contains("unknown planted bug 'no-such-bug'; expected one of: "));
     assert!(refused(here, &["--seconds", "0"]).contains("--seconds"));
     assert!(refused(here, &["--patch", "missing.patch"]).contains("missing.patch"));
     for file in ["core/src/lib.rs", "raft/src/lib.rs", "raft/src/none.rs"] {
