@@ -17,8 +17,8 @@ use serde::Serialize;
 use crate::format::{BadLine, Gaps, Header, Line, Reader, What};
 use crate::import::{Origin, jepsen, robustness};
 use crate::input;
-use crate::linearizability::{self, Proof, UNDECIDED, Unjudged};
-use crate::streaming::Judge;
+use crate::linearizability::{self, Counterexample, UNDECIDED, Unchecked};
+use crate::streaming::StreamingChecker;
 use crate::verdict::{Verdict, describe_violation};
 
 /// The exit status of an inconclusive check: no violation was found, but the history could not be checked properly. A
@@ -27,7 +27,7 @@ pub const EXIT_NOT_JUDGED: u8 = 4;
 
 /// The statistics and the verdict of a checked history, as `detcd-sim check --json` prints them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Checked {
+pub struct CheckReport {
     /// The number of lines read. If there is a violation, this is the number of the line that proves it.
     pub lines: u64,
     /// The number of operations that were invoked.
@@ -51,15 +51,15 @@ pub struct Checked {
     /// The reason why the history had to be checked key by key. `None` if it was complete.
     pub by_key: Option<String>,
     /// The parts of the history that could not be checked, with a count for each kind.
-    pub unjudged: Unjudged,
+    pub unjudged: Unchecked,
     #[serde(skip)]
     refused: u64,
     /// The violation, formatted for display.
     #[serde(skip)]
-    said: String,
+    violation_text: String,
 }
 
-impl Checked {
+impl CheckReport {
     /// Returns the exit status of `detcd-sim check` for this result.
     pub fn exit_status(&self) -> u8 {
         if self.verdict == Verdict::Ok && self.detail.is_some() { EXIT_NOT_JUDGED } else { self.verdict.exit_status() }
@@ -74,8 +74,8 @@ impl Checked {
                 self.acknowledged += 1;
                 match response {
                     Range(_) | Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_) => {}
-                    MemberList(_) | Status(_) => self.pass_over("member list and status responses"),
-                    _ if self.by_key.is_some() => self.pass_over("lease and maintenance responses"),
+                    MemberList(_) | Status(_) => self.skip("member list and status responses"),
+                    _ if self.by_key.is_some() => self.skip("lease and maintenance responses"),
                     _ => {}
                 }
             }
@@ -84,21 +84,21 @@ impl Checked {
             HistoryEvent::Revision { .. } => self.revisions += 1,
             HistoryEvent::WatchReceive { response, .. } => self.events += response.events.len() as u64,
             HistoryEvent::WatchOpen { .. } if self.by_key.is_some() => {
-                self.pass_over("watchers, for missed events that no other client saw");
+                self.skip("watchers, for missed events that no other client saw");
             }
             _ => {}
         }
     }
 
-    fn pass_over(&mut self, what: &'static str) {
+    fn skip(&mut self, what: &'static str) {
         *self.unjudged.entry(what).or_default() += 1;
     }
 
-    fn judged(mut self, violation: Option<Violation>) -> Checked {
+    fn with_verdict(mut self, violation: Option<Violation>) -> CheckReport {
         self.unjudged.retain(|_, count| *count > 0);
         if let Some(violation) = violation {
             self.verdict = Verdict::of(violation.kind);
-            self.said = describe_violation(violation.checker, violation.at, self.verdict, &violation.detail);
+            self.violation_text = describe_violation(violation.checker, violation.at, self.verdict, &violation.detail);
             (self.checker, self.detail) = (Some(violation.checker.to_string()), Some(violation.detail));
         } else if self.acknowledged + self.refused + self.events == 0 {
             self.detail = Some("no request got a response".into());
@@ -109,14 +109,14 @@ impl Checked {
     }
 }
 
-impl fmt::Display for Checked {
+impl fmt::Display for CheckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Checked { lines, ops, acknowledged, unknown, revisions, events, deaths, said, .. } = self;
+        let CheckReport { lines, ops, acknowledged, unknown, revisions, events, deaths, violation_text, .. } = self;
         match (self.verdict, &self.detail) {
             (Verdict::Ok, None) => f.write_str("ok: ")?,
             (Verdict::Ok, Some(why)) => write!(f, "not judged: {why}. ")?,
-            _ if *lines == 0 => return f.write_str(said),
-            _ => return write!(f, "line {lines}: {said}"),
+            _ if *lines == 0 => return f.write_str(violation_text),
+            _ => return write!(f, "line {lines}: {violation_text}"),
         }
         write!(f, "{ops} operations, {acknowledged} of them acknowledged and {unknown} of unknown outcome; ")?;
         write!(f, "{revisions} revisions, {events} watched events, {deaths} member crashes")?;
@@ -129,19 +129,19 @@ impl fmt::Display for Checked {
 ///
 /// # Errors
 /// Returns the first malformed line. A consistency violation is not an error; it is reported in the result.
-pub fn judge(mut from: impl BufRead) -> Result<Checked, BadLine> {
+pub fn check_history(mut from: impl BufRead) -> Result<CheckReport, BadLine> {
     let mut bytes = Vec::new();
     from.read_to_end(&mut bytes).map_err(unreadable)?;
-    judge_own(|| input::plain(&bytes[..]))
+    check_native(|| input::decoded(&bytes[..]))
 }
 
 fn unreadable(error: io::Error) -> BadLine {
     BadLine { line: 1, what: error.to_string() }
 }
 
-fn judge_own<R: BufRead>(anew: impl Fn() -> io::Result<R>) -> Result<Checked, BadLine> {
-    let begin = || Reader::begin(anew().map_err(unreadable)?);
-    let first = with_witness(begin()?)?;
+fn check_native<R: BufRead>(reopen: impl Fn() -> io::Result<R>) -> Result<CheckReport, BadLine> {
+    let begin = || Reader::begin(reopen().map_err(unreadable)?);
+    let first = check_in_one_pass(begin()?)?;
     if first.by_key.is_none() {
         return Ok(first);
     }
@@ -150,20 +150,22 @@ fn judge_own<R: BufRead>(anew: impl Fn() -> io::Result<R>) -> Result<Checked, Ba
         lines.push(line?);
         numbers.push(reader.lines());
     }
-    let checked = Checked { lines: reader.lines(), by_key: first.by_key, detail: first.detail, ..Checked::default() };
+    let checked =
+        CheckReport { lines: reader.lines(), by_key: first.by_key, detail: first.detail, ..CheckReport::default() };
     Ok(by_key(checked, reader.header(), &lines, &numbers))
 }
 
 /// Checks a history in one pass. If the history turns out to be incomplete, the result has `by_key` set.
-fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
-    let (mut judge, mut gaps, mut checked) = (Judge::new(reader.header()), Gaps::default(), Checked::default());
+fn check_in_one_pass(mut reader: Reader<impl BufRead>) -> Result<CheckReport, BadLine> {
+    let (mut checker, mut gaps, mut checked) =
+        (StreamingChecker::new(reader.header()), Gaps::default(), CheckReport::default());
     while let Some(line) = reader.next() {
         let (line, mut created) = (line?, None);
         checked.lines = reader.lines();
         checked.count(&line);
         if let What::History(event) = &line.what {
             if let Some(gap) = gaps.find(event) {
-                return Ok(Checked { by_key: Some(format!("line {} has {gap}", checked.lines)), ..checked });
+                return Ok(CheckReport { by_key: Some(format!("line {} has {gap}", checked.lines)), ..checked });
             }
             // No operation of this history can have led there.
             let reach = 2..=2 + checked.ops as i64;
@@ -176,69 +178,76 @@ fn with_witness(mut reader: Reader<impl BufRead>) -> Result<Checked, BadLine> {
             }
             created = gaps.created_before(event).map(|event| Line { at: line.at, what: What::History(event) });
         }
-        created.iter().for_each(|_| checked.pass_over("start revisions of watchers without a created response"));
-        if let Err(violation) = created.iter().chain([&line]).try_for_each(|line| judge.take(line)) {
-            let tells = |line: Line| matches!(line.what, What::History(HistoryEvent::Revision { .. }));
-            if checked.revisions > 0 || gaps.newest <= 1 || reader.by_ref().map_while(Result::ok).any(tells) {
-                return Ok(checked.judged(Some(violation)));
+        created.iter().for_each(|_| checked.skip("start revisions of watchers without a created response"));
+        if let Err(violation) = created.iter().chain([&line]).try_for_each(|line| checker.take(line)) {
+            let is_revision = |line: Line| matches!(line.what, What::History(HistoryEvent::Revision { .. }));
+            if checked.revisions > 0 || gaps.newest <= 1 || reader.by_ref().map_while(Result::ok).any(is_revision) {
+                return Ok(checked.with_verdict(Some(violation)));
             }
             break;
         }
     }
     checked.lines = reader.lines();
-    let (told, newest) = (checked.revisions as i64 + 1, gaps.newest);
-    if told == 1 && newest > 1 {
-        return Ok(Checked { by_key: Some("there is no reference watcher".into()), ..checked });
+    let (last_reported, newest) = (checked.revisions as i64 + 1, gaps.newest);
+    if last_reported == 1 && newest > 1 {
+        return Ok(CheckReport { by_key: Some("there is no reference watcher".into()), ..checked });
     }
-    let violation = judge.end().err();
-    if violation.is_some() && newest > told {
+    let violation = checker.end().err();
+    if violation.is_some() && newest > last_reported {
         let detail =
             Some(format!("no event for revision {newest}: it was lost, unrecorded, or another client's write"));
-        return Ok(Checked {
-            by_key: Some(format!("the reference watcher ends at revision {told}")),
+        return Ok(CheckReport {
+            by_key: Some(format!("the reference watcher ends at revision {last_reported}")),
             detail,
             ..checked
         });
     }
-    checked.unjudged.extend(judge.passed_over());
+    checked.unjudged.extend(checker.passed_over());
     checked.unjudged.extend(reader.header().has_users.then_some(("permissions of operations", checked.ops)));
-    Ok(checked.judged(violation))
+    Ok(checked.with_verdict(violation))
 }
 
-fn by_key(mut checked: Checked, header: &Header, lines: &[Line], numbers: &[u64]) -> Checked {
+fn by_key(mut checked: CheckReport, header: &Header, lines: &[Line], numbers: &[u64]) -> CheckReport {
     lines.iter().for_each(|line| checked.count(line));
     checked.unjudged.insert("versions, counts and key order in responses", checked.acknowledged);
     checked.unjudged.insert("error codes of rejected requests", checked.refused);
-    let proof = linearizability::contradiction(lines).err().or_else(|| {
+    let proof = linearizability::check_revisions(lines).err().or_else(|| {
         let operations = linearizability::of_history(header, lines, &mut checked.unjudged);
-        linearizability::disorder(&operations, None, &mut checked.unjudged)
+        linearizability::find_non_linearizable(&operations, None, &mut checked.unjudged)
     });
-    checked.lines = proof.as_ref().and_then(|proof| numbers.get(proof.place)).copied().unwrap_or(checked.lines);
-    checked.judged(proof.map(|Proof { place, checker, detail }| Violation::safety(checker, lines[place].at, detail)))
+    checked.lines = proof.as_ref().and_then(|proof| numbers.get(proof.index)).copied().unwrap_or(checked.lines);
+    checked.with_verdict(
+        proof.map(|Counterexample { index, checker, detail }| Violation::safety(checker, lines[index].at, detail)),
+    )
 }
 
-fn judge_report(mut lines: Vec<Line>) -> Checked {
+fn check_robustness_report(mut lines: Vec<Line>) -> CheckReport {
     // Operations that only touch may be in any order.
     let is_call = |line: &Line| matches!(line.what, What::History(HistoryEvent::Invoke { .. }));
     lines.sort_by_key(|line| (line.at, !is_call(line)));
-    let checked = Checked { by_key: Some("there is no reference watcher".into()), ..Checked::default() };
+    let checked = CheckReport { by_key: Some("there is no reference watcher".into()), ..CheckReport::default() };
     by_key(checked, &Header::of_real_cluster(Vec::new()), &lines, &[])
 }
 
-fn judge_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> Checked {
+fn check_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> CheckReport {
     let ([ops, acknowledged, refused, unknown], by_key) =
         (history.counts, Some("there is no reference watcher".into()));
     let lines = history.lines.last().copied().unwrap_or(0);
-    let mut checked = Checked { lines, ops, acknowledged, refused, unknown, by_key, ..Checked::default() };
-    if history.strange > 0 {
-        let why = format!("{} operations are not register, mutex or list operations", history.strange);
-        return Checked { detail: Some(why), ..checked };
+    let mut checked = CheckReport { lines, ops, acknowledged, refused, unknown, by_key, ..CheckReport::default() };
+    if history.unsupported > 0 {
+        let why = format!("{} operations are not register, mutex or list operations", history.unsupported);
+        return CheckReport { detail: Some(why), ..checked };
     }
-    let Some(proof) = linearizability::disorder(&history.operations, initial, &mut checked.unjudged) else {
-        return checked.judged(None);
+    let Some(proof) = linearizability::find_non_linearizable(&history.operations, initial, &mut checked.unjudged)
+    else {
+        return checked.with_verdict(None);
     };
-    let (lines, said) = (history.lines[proof.place], format!("{} violated: {}", proof.checker, proof.detail));
-    Checked { lines, said, ..checked.judged(Some(Violation::safety(proof.checker, 0, proof.detail))) }
+    let (lines, violation_text) = (history.lines[proof.index], format!("{} violated: {}", proof.checker, proof.detail));
+    CheckReport {
+        lines,
+        violation_text,
+        ..checked.with_verdict(Some(Violation::safety(proof.checker, 0, proof.detail)))
+    }
 }
 
 /// Reads a history in the format `origin` from `from`, and checks it. `initial` is the initial value of all registers
@@ -246,16 +255,16 @@ fn judge_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> Checked {
 ///
 /// # Errors
 /// Returns a one-line message if the history cannot be read or is malformed.
-pub fn judge_from(origin: Origin, from: impl Read, initial: Option<&Bytes>) -> Result<Checked, String> {
+pub fn check_from(origin: Origin, from: impl Read, initial: Option<&Bytes>) -> Result<CheckReport, String> {
     let text = input::text(from).map_err(|error| error.to_string())?;
     let dialect = jepsen::Dialect { is_porcupine: origin == Origin::Porcupine, has_initial: initial.is_some() };
     match origin {
-        Origin::Detcd => judge(text.as_bytes()),
-        Origin::Jepsen | Origin::Porcupine => jepsen::read(&text, dialect).map(|it| judge_jepsen(&it, initial)),
+        Origin::Detcd => check_history(text.as_bytes()),
+        Origin::Jepsen | Origin::Porcupine => jepsen::read(&text, dialect).map(|it| check_jepsen(&it, initial)),
         Origin::EtcdRobustness => {
             let mut lines = Vec::new();
             robustness::read(text.as_bytes(), &mut lines)?;
-            Ok(judge_report(lines))
+            Ok(check_robustness_report(lines))
         }
     }
     .map_err(|bad| bad.to_string())
@@ -266,20 +275,24 @@ pub fn judge_from(origin: Origin, from: impl Read, initial: Option<&Bytes>) -> R
 ///
 /// # Errors
 /// Returns a one-line message if the history cannot be read or is malformed.
-pub fn check_path(origin: Origin, path: &Path, initial: Option<&Bytes>) -> Result<Checked, String> {
+pub fn check_path(origin: Origin, path: &Path, initial: Option<&Bytes>) -> Result<CheckReport, String> {
     let open = || input::open(path).map_err(|error| error.to_string());
     match origin {
         Origin::Jepsen | Origin::Porcupine => {
             let file = open()?;
-            judge_from(origin, input::anew(&file).map_err(|error| error.to_string())?, initial)
+            check_from(origin, input::from_start(&file).map_err(|error| error.to_string())?, initial)
         }
-        Origin::EtcdRobustness => robustness::read_folder(path).map(judge_report),
+        Origin::EtcdRobustness => robustness::read_directory(path).map(check_robustness_report),
         Origin::Detcd => {
             let file = open()?;
-            judge_own(|| input::anew(&file)).map_err(|bad| match bad.line {
+            check_native(|| input::from_start(&file)).map_err(|bad| match bad.line {
                 1 => format!("{bad} (use --from for a history written by another tool)"),
                 _ => format!("{bad} (the history is malformed; this is not a fault of the cluster)"),
             })
         }
     }
 }
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::{CheckReport as Checked, check_from as judge_from, check_history as judge};

@@ -108,9 +108,9 @@ fn elle(operations: &[Operation]) -> Vec<Exported> {
             let said = |value: &str| format!("[:{f} {} {value}]", quoted(key));
             Some((said(if f == "r" { "nil" } else { &value }), said(&value)))
         };
-        let (asked, told): (Vec<_>, Vec<_>) = steps.iter().filter_map(micro).unzip();
+        let (asked, resp): (Vec<_>, Vec<_>) = steps.iter().filter_map(micro).unzip();
         let line = |kind: &str, all: &[String]| format!(":{kind}, :f :txn, :value [{}]", all.join(" "));
-        let end = returned.map_or((usize::MAX, line("info", &told)), |place| (place, line("ok", &told)));
+        let end = returned.map_or((usize::MAX, line("info", &resp)), |index| (index, line("ok", &resp)));
         (!asked.is_empty()).then(|| [(*invoked, line("invoke", &asked)), end])
     };
     operations.iter().filter_map(one).collect()

@@ -22,7 +22,7 @@ pub fn open(path: &Path) -> io::Result<File> {
         false if path.is_file() => return File::open(path),
         false => Box::new(File::open(path)?),
     };
-    let (mut from, mut copy, mut text) = (plain(from)?, io::BufWriter::new(tempfile::tempfile()?), Vec::new());
+    let (mut from, mut copy, mut text) = (decoded(from)?, io::BufWriter::new(tempfile::tempfile()?), Vec::new());
     while line(&mut from, &mut text)? {
         io::Write::write_all(&mut copy, &text)?;
     }
@@ -33,16 +33,16 @@ pub fn open(path: &Path) -> io::Result<File> {
 ///
 /// # Errors
 /// Fails if the file cannot be rewound, or if [`decoded`] fails.
-pub fn anew(mut file: &File) -> io::Result<impl BufRead> {
+pub fn from_start(mut file: &File) -> io::Result<impl BufRead> {
     file.rewind()?;
-    plain(file)
+    decoded(file)
 }
 
 /// Wraps `from` in a reader that decompresses it if necessary and converts it to UTF-8.
 ///
 /// # Errors
 /// Fails if the first bytes cannot be read, or if a zstd header is invalid.
-pub fn plain<'a>(from: impl Read + 'a) -> io::Result<impl BufRead + 'a> {
+pub fn decoded<'a>(from: impl Read + 'a) -> io::Result<impl BufRead + 'a> {
     let mut from = BufReader::new(from);
     let unpacked: Box<dyn Read> = match from.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(from)),
@@ -67,7 +67,7 @@ pub fn line(from: &mut impl BufRead, text: &mut Vec<u8>) -> io::Result<bool> {
 /// Fails on an I/O error, or if the input is not valid text or is 128 MiB or longer.
 pub fn text(from: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    bounded(plain(from)?.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?)?;
+    bounded(decoded(from)?.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?)?;
     String::from_utf8(bytes).map_err(|_| io::Error::other("the input is not UTF-8 or UTF-16 text"))
 }
 
@@ -100,6 +100,10 @@ impl<R: BufRead> Read for Frames<R> {
         Ok(0)
     }
 }
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::{decoded as plain, from_start as anew};
 
 #[cfg(test)]
 mod tests {

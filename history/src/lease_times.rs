@@ -34,7 +34,7 @@ pub(crate) struct LeaseTimes {
     unsettled: BTreeMap<OpId, (Nanos, Request)>,
     leases: BTreeMap<i64, Lease>,
     attached: BTreeMap<Bytes, i64>,
-    told: Revision,
+    last_reported: Revision,
     /// Revisions of acknowledged writes that the reference watcher has not reported yet.
     claimed: BTreeSet<Revision>,
     /// Revisions that deleted a key of a lease, and that nobody has claimed.
@@ -67,7 +67,7 @@ impl LeaseTimes {
             HistoryEvent::Return { op, outcome } if *outcome != Outcome::Unknown => self.settle(*op, outcome),
             HistoryEvent::Revision { revision, events } => {
                 let is_claimed = self.claimed.remove(revision);
-                self.told = *revision;
+                self.last_reported = *revision;
                 for (kind, kv) in events.iter().filter_map(|event| Some((event.r#type(), event.kv.as_ref()?))) {
                     match (kind, self.attached.remove(&kv.key)) {
                         (EventType::Put, _) if kv.lease != 0 => _ = self.attached.insert(kv.key.clone(), kv.lease),
@@ -91,12 +91,12 @@ impl LeaseTimes {
         match (request, outcome) {
             (Request::LeaseGrant(grant), Outcome::Failed(_)) => _ = self.lease(grant.id).grants.remove(&op),
             (Request::LeaseRevoke(revoke), Outcome::Failed(_)) => _ = self.lease(revoke.id).revocations.remove(&op),
-            (_, Outcome::Ok(Response::LeaseGrant(told))) => _ = self.promise(told.id, from, told.ttl).grants.insert(op),
-            (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(told))) if told.ttl > 0 => {
-                self.promise(keep.id, from, told.ttl);
+            (_, Outcome::Ok(Response::LeaseGrant(resp))) => _ = self.promise(resp.id, from, resp.ttl).grants.insert(op),
+            (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(resp))) if resp.ttl > 0 => {
+                self.promise(keep.id, from, resp.ttl);
             }
             (_, Outcome::Ok(response)) if has_effect(response) => match header_revision(response).unwrap_or(0) {
-                revision if revision > self.told => _ = self.claimed.insert(revision),
+                revision if revision > self.last_reported => _ = self.claimed.insert(revision),
                 revision => _ = self.ends.remove(&revision),
             },
             _ => {}

@@ -10,15 +10,15 @@ use crate::format::{Header, Line, What};
 use crate::lease_times::LeaseTimes;
 
 /// Checks the safety of a history line by line. Liveness is not checked, because the network faults are unknown.
-pub struct Judge {
+pub struct StreamingChecker {
     members: Members,
     checkers: Vec<Box<dyn Checker>>,
     now: Nanos,
 }
 
-impl Judge {
+impl StreamingChecker {
     /// Creates a checker for a history with this header. The cluster must have been empty when the history began.
-    pub fn new(header: &Header) -> Judge {
+    pub fn new(header: &Header) -> StreamingChecker {
         let members = Members::of_real_cluster(header.members.iter().copied());
         let mut config = CheckConfig::new(members.count());
         config.members = members.clone();
@@ -34,7 +34,7 @@ impl Judge {
         let mut checkers = check::all(&config);
         checkers.retain(|checker| checker.interest().needs_clients() && checker.name() != check::permissions::NAME);
         checkers.push(Box::new(LeaseTimes::new(header)));
-        Judge { members, checkers, now: 0 }
+        StreamingChecker { members, checkers, now: 0 }
     }
 
     /// Checks the next line of the history.
@@ -71,3 +71,7 @@ impl Judge {
         self.checkers.iter_mut().try_for_each(|checker| checker.finish(now))
     }
 }
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::StreamingChecker as Judge;

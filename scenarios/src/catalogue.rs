@@ -144,8 +144,8 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
 fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
     source.scenario.expect.marks.iter().try_for_each(|mark| {
         let line = source.toml.lines().position(|line| line.contains(mark.as_str()));
-        let place = line.map_or(String::new(), |line| format!(":{}", line + 1));
-        coverage_marks::check(mark).map_err(|what| format!("{file_name}{place}: expect.marks: {what}"))
+        let location = line.map_or(String::new(), |line| format!(":{}", line + 1));
+        coverage_marks::check(mark).map_err(|what| format!("{file_name}{location}: expect.marks: {what}"))
     })
 }
 

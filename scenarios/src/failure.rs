@@ -163,11 +163,11 @@ impl Failure {
     ///
     /// # Errors
     /// Fails if the directory or the file cannot be written.
-    pub fn write(&self, folder: &Path) -> Result<PathBuf, FailureError> {
-        let path = folder.join(self.file_name());
+    pub fn write(&self, directory: &Path) -> Result<PathBuf, FailureError> {
+        let path = directory.join(self.file_name());
         let written = (|| {
-            fs::create_dir_all(folder)?;
-            let half = folder.join(format!(".{}.{}", self.file_name(), std::process::id()));
+            fs::create_dir_all(directory)?;
+            let half = directory.join(format!(".{}.{}", self.file_name(), std::process::id()));
             let mut file = fs::File::create(&half)?;
             file.write_all(self.to_text().as_bytes())?;
             fs::rename(&half, &path)
@@ -252,8 +252,8 @@ mod tests {
 
     #[test]
     fn a_failure_comes_back_as_it_was_written() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = failure().write(&folder.path().join("new/folder")).expect("it is written");
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = failure().write(&directory.path().join("new/folder")).expect("it is written");
         assert_eq!(path.file_name().and_then(|name| name.to_str()), Some("swarm-18446744073709551615.json"));
         assert_eq!(Failure::read(&path).expect("it is whole"), failure());
     }

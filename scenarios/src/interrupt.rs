@@ -9,16 +9,20 @@ use signal_hook::flag;
 /// The conventional exit status of a process that was interrupted by SIGINT.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
-static HAS_COME: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+static IS_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Installs the SIGINT hook, so that the first Ctrl-C only sets the flag that [`is_requested`] returns. If the hook
 /// cannot be installed, Ctrl-C keeps terminating the process.
 pub fn catch() {
-    let second = flag::register_conditional_default(SIGINT, Arc::clone(&HAS_COME));
-    let _ = second.and_then(|_| flag::register(SIGINT, Arc::clone(&HAS_COME)));
+    let second = flag::register_conditional_default(SIGINT, Arc::clone(&IS_REQUESTED));
+    let _ = second.and_then(|_| flag::register(SIGINT, Arc::clone(&IS_REQUESTED)));
 }
 
 /// Returns whether Ctrl-C has been pressed since [`catch`] was called.
-pub fn has_come() -> bool {
-    HAS_COME.load(Ordering::Relaxed)
+pub fn is_requested() -> bool {
+    IS_REQUESTED.load(Ordering::Relaxed)
 }
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::is_requested as has_come;

@@ -22,9 +22,9 @@ impl<'a> Part<'a> {
     /// Returns the key-value pairs in the response.
     pub fn shown(self) -> &'a [KeyValue] {
         match self {
-            Part::Range(_, Some(told)) => &told.kvs,
-            Part::Put(_, Some(told)) => told.prev_kv.as_slice(),
-            Part::Delete(_, Some(told)) => &told.prev_kvs,
+            Part::Range(_, Some(resp)) => &resp.kvs,
+            Part::Put(_, Some(resp)) => resp.prev_kv.as_slice(),
+            Part::Delete(_, Some(resp)) => &resp.prev_kvs,
             _ => &[],
         }
     }
@@ -33,32 +33,32 @@ impl<'a> Part<'a> {
 /// Splits an operation into the reads and writes that it did or may have done, in order. The flag is true for those
 /// that certainly happened.
 pub(crate) fn parts<'a>(request: &'a Request, response: Option<&'a Response>) -> Vec<(Part<'a>, bool)> {
-    macro_rules! told {
+    macro_rules! resp {
         ($from:expr, $Variant:path) => {
-            if let Some($Variant(told)) = $from { Some(told) } else { None }
+            if let Some($Variant(resp)) = $from { Some(resp) } else { None }
         };
     }
-    fn of_txn<'a>(txn: &'a pb::TxnRequest, told: Option<&'a pb::TxnResponse>) -> Vec<(Part<'a>, bool)> {
+    fn of_txn<'a>(txn: &'a pb::TxnRequest, resp: Option<&'a pb::TxnResponse>) -> Vec<(Part<'a>, bool)> {
         let branches = [(true, &txn.success), (false, &txn.failure)].into_iter();
-        let taken = branches.filter(|(succeeds, _)| told.is_none_or(|told| told.succeeded == *succeeds));
-        let one = |(place, op): (usize, &'a pb::RequestOp)| {
-            let answer = told.and_then(|told| told.responses.get(place)?.response.as_ref());
+        let taken = branches.filter(|(succeeds, _)| resp.is_none_or(|resp| resp.succeeded == *succeeds));
+        let one = |(index, op): (usize, &'a pb::RequestOp)| {
+            let answer = resp.and_then(|resp| resp.responses.get(index)?.response.as_ref());
             let part = match &op.request {
-                Some(Op::RequestRange(it)) => Part::Range(it, told!(answer, Answer::ResponseRange)),
-                Some(Op::RequestPut(it)) => Part::Put(it, told!(answer, Answer::ResponsePut)),
-                Some(Op::RequestDeleteRange(it)) => Part::Delete(it, told!(answer, Answer::ResponseDeleteRange)),
-                Some(Op::RequestTxn(it)) => return of_txn(it, told!(answer, Answer::ResponseTxn)),
+                Some(Op::RequestRange(it)) => Part::Range(it, resp!(answer, Answer::ResponseRange)),
+                Some(Op::RequestPut(it)) => Part::Put(it, resp!(answer, Answer::ResponsePut)),
+                Some(Op::RequestDeleteRange(it)) => Part::Delete(it, resp!(answer, Answer::ResponseDeleteRange)),
+                Some(Op::RequestTxn(it)) => return of_txn(it, resp!(answer, Answer::ResponseTxn)),
                 None => return Vec::new(),
             };
-            vec![(part, told.is_some())]
+            vec![(part, resp.is_some())]
         };
         taken.flat_map(|(_, ops)| ops.iter().enumerate()).flat_map(one).collect()
     }
     let part = match request {
-        Request::Range(it) => Part::Range(it, told!(response, Response::Range)),
-        Request::Put(it) => Part::Put(it, told!(response, Response::Put)),
-        Request::DeleteRange(it) => Part::Delete(it, told!(response, Response::DeleteRange)),
-        Request::Txn(it) => return of_txn(it, told!(response, Response::Txn)),
+        Request::Range(it) => Part::Range(it, resp!(response, Response::Range)),
+        Request::Put(it) => Part::Put(it, resp!(response, Response::Put)),
+        Request::DeleteRange(it) => Part::Delete(it, resp!(response, Response::DeleteRange)),
+        Request::Txn(it) => return of_txn(it, resp!(response, Response::Txn)),
         _ => return Vec::new(),
     };
     vec![(part, response.is_some())]
@@ -96,7 +96,7 @@ impl Gaps {
                 let (request, Outcome::Ok(response)) = (self.open.remove(op)?, outcome) else { return None };
                 let gap = |(part, _): (Part<'_>, bool)| match part {
                     _ if part.shown().iter().any(lacks_numbers) => Some("a key without its revisions or version"),
-                    Part::Range(_, Some(told)) if told.count == 0 && !told.kvs.is_empty() => Some("no count"),
+                    Part::Range(_, Some(resp)) if resp.count == 0 && !resp.kvs.is_empty() => Some("no count"),
                     Part::Range(_, None) | Part::Put(_, None) | Part::Delete(_, None) => {
                         matches!(response, Response::Txn(txn) if txn.responses.is_empty()).then_some("no responses")
                     }
@@ -138,8 +138,8 @@ impl Gaps {
         let HistoryEvent::WatchReceive { watcher, response } = event else { return None };
         let (asked_id, _) = self.uncreated.remove(watcher).filter(|_| !response.created)?;
         let first = response.events.first().and_then(|event| event.kv.as_ref());
-        let told = response.header.filter(|_| !response.canceled).map_or(1, |header| header.revision);
-        let revision = first.map_or(told, |kv| kv.mod_revision.saturating_sub(1));
+        let resp = response.header.filter(|_| !response.canceled).map_or(1, |header| header.revision);
+        let revision = first.map_or(resp, |kv| kv.mod_revision.saturating_sub(1));
         let header = Some(pb::ResponseHeader { revision, ..Default::default() });
         let watch_id = if response.watch_id < 0 { asked_id } else { response.watch_id };
         let response = pb::WatchResponse { header, watch_id, created: true, ..Default::default() };

@@ -11,30 +11,30 @@ use serde_json::{Map, Value};
 
 /// An invalid JSON value: the path to it, and a description of the problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wrong {
+pub(super) struct JsonError {
     /// The way to the place from the outside in, dotted; empty for the value itself.
-    place: String,
+    path: String,
     what: String,
 }
 
-impl Wrong {
+impl JsonError {
     /// Creates an error about the top-level value.
-    pub(super) fn new(what: impl Into<String>) -> Wrong {
-        Wrong { place: String::new(), what: what.into() }
+    pub(super) fn new(what: impl Into<String>) -> JsonError {
+        JsonError { path: String::new(), what: what.into() }
     }
 
     /// Prepends `field` to the path of the error.
-    pub(super) fn inside(mut self, field: &str) -> Wrong {
-        let dot = if self.place.is_empty() || self.place.starts_with('[') { "" } else { "." };
-        self.place = format!("{field}{dot}{}", self.place);
+    pub(super) fn inside(mut self, field: &str) -> JsonError {
+        let dot = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
+        self.path = format!("{field}{dot}{}", self.path);
         self
     }
 }
 
-impl std::fmt::Display for Wrong {
+impl std::fmt::Display for JsonError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let colon = if self.place.is_empty() { "" } else { ": " };
-        write!(f, "{}{colon}{}", self.place, self.what)
+        let colon = if self.path.is_empty() { "" } else { ": " };
+        write!(f, "{}{colon}{}", self.path, self.what)
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) trait Json: Sized {
     fn to_json(&self) -> Value;
 
     /// From JSON.
-    fn from_json(value: &Value) -> Result<Self, Wrong>;
+    fn from_json(value: &Value) -> Result<Self, JsonError>;
 }
 
 /// What a value is, for those who expected something else.
@@ -63,22 +63,26 @@ fn kind(value: &Value) -> &'static str {
 }
 
 /// The fields of an object.
-pub(super) fn fields(value: &Value) -> Result<&Map<String, Value>, Wrong> {
-    value.as_object().ok_or_else(|| Wrong::new(format!("expected an object, found {}", kind(value))))
+pub(super) fn fields(value: &Value) -> Result<&Map<String, Value>, JsonError> {
+    value.as_object().ok_or_else(|| JsonError::new(format!("expected an object, found {}", kind(value))))
 }
 
 /// The complaint about a field that does not exist.
-pub(super) fn unknown_field(name: &str, allowed: &[&str]) -> Wrong {
-    Wrong::new(format!("unknown field '{name}'; expected one of: {}", allowed.join(", ")))
+pub(super) fn unknown_field(name: &str, allowed: &[&str]) -> JsonError {
+    JsonError::new(format!("unknown field '{name}'; expected one of: {}", allowed.join(", ")))
 }
 
 /// The only field of an object, of those that are told apart by which one there is.
-pub(super) fn only_field<'a>(value: &'a Value, allowed: &[&str]) -> Result<(&'a str, &'a Value), Wrong> {
+pub(super) fn only_field<'a>(value: &'a Value, allowed: &[&str]) -> Result<(&'a str, &'a Value), JsonError> {
     let fields = fields(value)?;
     let mut all = fields.iter();
     match (all.next(), all.next()) {
         (Some((name, value)), None) => Ok((name, value)),
-        _ => Err(Wrong::new(format!("found {} fields; expected exactly one of: {}", fields.len(), allowed.join(", ")))),
+        _ => Err(JsonError::new(format!(
+            "found {} fields; expected exactly one of: {}",
+            fields.len(),
+            allowed.join(", ")
+        ))),
     }
 }
 
@@ -94,14 +98,14 @@ impl Json for Bytes {
         }
     }
 
-    fn from_json(value: &Value) -> Result<Bytes, Wrong> {
-        let form = || Wrong::new("expected a string, or for binary data {\"base64\": \"...\"}");
+    fn from_json(value: &Value) -> Result<Bytes, JsonError> {
+        let form = || JsonError::new("expected a string, or for binary data {\"base64\": \"...\"}");
         if let Value::String(text) = value {
             return Ok(Bytes::copy_from_slice(text.as_bytes()));
         }
         let (name, coded) = only_field(value, &["base64"]).map_err(|_| form())?;
         let coded = coded.as_str().filter(|_| name == "base64").ok_or_else(form)?;
-        STANDARD.decode(coded).map(Bytes::from).map_err(|error| Wrong::new(error.to_string()).inside("base64"))
+        STANDARD.decode(coded).map(Bytes::from).map_err(|error| JsonError::new(error.to_string()).inside("base64"))
     }
 }
 
@@ -116,13 +120,13 @@ macro_rules! numbers {
                 Value::from(*self)
             }
 
-            fn from_json(value: &Value) -> Result<$type, Wrong> {
+            fn from_json(value: &Value) -> Result<$type, JsonError> {
                 let number = match value {
                     Value::Number(number) => number.$as().and_then(|number| number.try_into().ok()),
                     Value::String(digits) => digits.parse().ok(),
                     _ => None,
                 };
-                number.ok_or_else(|| Wrong::new(format!("expected {}, found {value}", $form)))
+                number.ok_or_else(|| JsonError::new(format!("expected {}, found {value}", $form)))
             }
         }
     )*};
@@ -143,8 +147,8 @@ impl Json for bool {
         Value::from(*self)
     }
 
-    fn from_json(value: &Value) -> Result<bool, Wrong> {
-        value.as_bool().ok_or_else(|| Wrong::new(format!("expected true or false, found {}", kind(value))))
+    fn from_json(value: &Value) -> Result<bool, JsonError> {
+        value.as_bool().ok_or_else(|| JsonError::new(format!("expected true or false, found {}", kind(value))))
     }
 }
 
@@ -157,11 +161,11 @@ impl Json for String {
         Value::from(self.as_str())
     }
 
-    fn from_json(value: &Value) -> Result<String, Wrong> {
+    fn from_json(value: &Value) -> Result<String, JsonError> {
         value
             .as_str()
             .map(str::to_string)
-            .ok_or_else(|| Wrong::new(format!("expected a string, found {}", kind(value))))
+            .ok_or_else(|| JsonError::new(format!("expected a string, found {}", kind(value))))
     }
 }
 
@@ -174,7 +178,7 @@ impl<T: Json> Json for Option<T> {
         self.as_ref().map_or(Value::Null, Json::to_json)
     }
 
-    fn from_json(value: &Value) -> Result<Option<T>, Wrong> {
+    fn from_json(value: &Value) -> Result<Option<T>, JsonError> {
         T::from_json(value).map(Some)
     }
 }
@@ -188,15 +192,15 @@ impl<T: Json> Json for Vec<T> {
         Value::Array(self.iter().map(Json::to_json).collect())
     }
 
-    fn from_json(value: &Value) -> Result<Vec<T>, Wrong> {
+    fn from_json(value: &Value) -> Result<Vec<T>, JsonError> {
         each(value, T::from_json)
     }
 }
 
 /// What `one` makes of each element of an array.
-pub(super) fn each<T>(value: &Value, one: impl Fn(&Value) -> Result<T, Wrong>) -> Result<Vec<T>, Wrong> {
-    let all = value.as_array().ok_or_else(|| Wrong::new(format!("expected an array, found {}", kind(value))))?;
-    let at = |(place, value)| one(value).map_err(|wrong| wrong.inside(&format!("[{place}]")));
+pub(super) fn each<T>(value: &Value, one: impl Fn(&Value) -> Result<T, JsonError>) -> Result<Vec<T>, JsonError> {
+    let all = value.as_array().ok_or_else(|| JsonError::new(format!("expected an array, found {}", kind(value))))?;
+    let at = |(index, value)| one(value).map_err(|wrong| wrong.inside(&format!("[{index}]")));
     all.iter().enumerate().map(at).collect()
 }
 
@@ -206,13 +210,13 @@ pub(super) fn enumeration(number: i32, name: Option<&'static str>) -> Value {
 }
 
 /// The number of an enumeration's value, from its name or the number itself.
-pub(super) fn enumerated(value: &Value, number_of: impl Fn(&str) -> Option<i32>) -> Result<i32, Wrong> {
+pub(super) fn enumerated(value: &Value, number_of: impl Fn(&str) -> Option<i32>) -> Result<i32, JsonError> {
     let number = match value {
         Value::String(name) => number_of(name),
         Value::Number(number) => number.as_i64().and_then(|number| i32::try_from(number).ok()),
         _ => None,
     };
-    number.ok_or_else(|| Wrong::new(format!("{value} is not a valid value of this enum")))
+    number.ok_or_else(|| JsonError::new(format!("{value} is not a valid value of this enum")))
 }
 
 /// How a message of these fields stands in a file: `field` under its own name, or under the one that is given after
@@ -235,7 +239,7 @@ macro_rules! message {
                 Value::Object(object)
             }
 
-            fn from_json(value: &Value) -> Result<Self, Wrong> {
+            fn from_json(value: &Value) -> Result<Self, JsonError> {
                 const NAMES: &[&str] = &[$(message!(@name $field $($name)?)),*];
                 #[allow(unused_mut, reason = "a message may have no fields")]
                 let mut message = Self::default();

@@ -7,7 +7,7 @@ use detcd_sim::check::Witness;
 use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId, says_nothing_was_done};
 use serde_json::{Map, Value, json};
 
-use super::json::{Json, Wrong, fields, unknown_field};
+use super::json::{Json, JsonError, fields, unknown_field};
 use super::messages::{request_from_json, request_to_json, response_from_json, response_to_json};
 use super::{FORMAT, Header, Line, VERSION, What};
 
@@ -28,38 +28,38 @@ pub(super) fn header_to_json(header: &Header) -> Value {
     json
 }
 
-pub(super) fn header_from_json(value: &Value) -> Result<Header, Wrong> {
+pub(super) fn header_from_json(value: &Value) -> Result<Header, JsonError> {
     let begin = || format!("expected a history header: {{\"format\": \"{FORMAT}\", \"version\": {VERSION}, ...}}");
     if value.get("format").and_then(Value::as_str) != Some(FORMAT) {
-        return Err(Wrong::new(begin()));
+        return Err(JsonError::new(begin()));
     }
     let version = value.get("version").unwrap_or(&Value::Null);
     if *version != VERSION {
         let what = format!("unsupported history format version {version}; this build reads version {VERSION}");
-        return Err(Wrong::new(what));
+        return Err(JsonError::new(what));
     }
     let mut taken = Fields::of(value)?;
     taken.skip("format");
     taken.skip("version");
     let members: Vec<u64> = taken.need("members")?;
     if members.is_empty() {
-        return Err(Wrong::new("expected at least one member ID").inside("members"));
+        return Err(JsonError::new("expected at least one member ID").inside("members"));
     }
     let witness = match taken.optional::<String>("witness")?.as_deref() {
         None | Some("recorded") => Witness::Recorded,
         Some("live") => Witness::Live,
-        Some(_) => return Err(Wrong::new("expected \"recorded\" or \"live\"").inside("witness")),
+        Some(_) => return Err(JsonError::new("expected \"recorded\" or \"live\"").inside("witness")),
     };
     let txn_ops_max = taken.optional::<u64>("max_txn_ops")?.unwrap_or(128);
     let clock_skew_ppm_max = taken.optional::<u64>("clock_skew_ppm")?.unwrap_or(1_000);
     if clock_skew_ppm_max >= 1_000_000 {
-        return Err(Wrong::new("must be less than 1000000").inside("clock_skew_ppm"));
+        return Err(JsonError::new("must be less than 1000000").inside("clock_skew_ppm"));
     }
     let clock_steps = taken.optional("clock_steps_ns")?.unwrap_or(0);
     let has_users = taken.optional("users")?.unwrap_or(false);
     taken.end()?;
     let txn_ops_max =
-        usize::try_from(txn_ops_max).map_err(|_| Wrong::new("the value is too large").inside("max_txn_ops"))?;
+        usize::try_from(txn_ops_max).map_err(|_| JsonError::new("the value is too large").inside("max_txn_ops"))?;
     Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users })
 }
 
@@ -107,7 +107,7 @@ pub fn event_to_json(event: &HistoryEvent) -> Option<Value> {
 /// The kinds of lines, as the field `event` names them.
 const EVENTS: &str = "invoke, return, watch, receive, watch-end, revision, compaction, died";
 
-pub(super) fn from_json(value: &Value) -> Result<Line, Wrong> {
+pub(super) fn from_json(value: &Value) -> Result<Line, JsonError> {
     let mut taken = Fields::of(value)?;
     let at = taken.need("at_ns")?;
     let event: String = taken.need("event")?;
@@ -134,7 +134,7 @@ pub(super) fn from_json(value: &Value) -> Result<Line, Wrong> {
             revision: taken.need("revision")?,
             events: taken.need::<Vec<mvccpb::Event>>("events")?.into(),
         }),
-        _ => return Err(Wrong::new(format!("unknown kind '{event}'; expected one of: {EVENTS}")).inside("event")),
+        _ => return Err(JsonError::new(format!("unknown kind '{event}'; expected one of: {EVENTS}")).inside("event")),
     };
     taken.end()?;
     Ok(Line { at, what })
@@ -147,7 +147,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(value: &'a Value) -> Result<Fields<'a>, Wrong> {
+    fn of(value: &'a Value) -> Result<Fields<'a>, JsonError> {
         Ok(Fields { fields: fields(value)?, taken: Vec::new() })
     }
 
@@ -156,27 +156,27 @@ impl<'a> Fields<'a> {
         self.fields.get(name)
     }
 
-    fn optional<T: Json>(&mut self, name: &'static str) -> Result<Option<T>, Wrong> {
+    fn optional<T: Json>(&mut self, name: &'static str) -> Result<Option<T>, JsonError> {
         self.skip(name).map(|value| T::from_json(value).map_err(|wrong| wrong.inside(name))).transpose()
     }
 
-    fn need<T: Json>(&mut self, name: &'static str) -> Result<T, Wrong> {
+    fn need<T: Json>(&mut self, name: &'static str) -> Result<T, JsonError> {
         self.with(name, T::from_json)
     }
 
-    fn with<T>(&mut self, name: &'static str, take: impl Fn(&Value) -> Result<T, Wrong>) -> Result<T, Wrong> {
-        let value = self.skip(name).ok_or_else(|| Wrong::new(format!("the field '{name}' is missing")))?;
+    fn with<T>(&mut self, name: &'static str, take: impl Fn(&Value) -> Result<T, JsonError>) -> Result<T, JsonError> {
+        let value = self.skip(name).ok_or_else(|| JsonError::new(format!("the field '{name}' is missing")))?;
         take(value).map_err(|wrong| wrong.inside(name))
     }
 
-    fn client(&mut self) -> Result<ClientId, Wrong> {
+    fn client(&mut self) -> Result<ClientId, JsonError> {
         let number: u64 = self.need("client")?;
-        let number =
-            u32::try_from(number).map_err(|_| Wrong::new("expected an unsigned 32-bit integer").inside("client"))?;
+        let number = u32::try_from(number)
+            .map_err(|_| JsonError::new("expected an unsigned 32-bit integer").inside("client"))?;
         Ok(ClientId(number))
     }
 
-    fn outcome(&mut self) -> Result<Outcome, Wrong> {
+    fn outcome(&mut self) -> Result<Outcome, JsonError> {
         let response = self.skip("response");
         let refused = self.optional::<String>("refused")?;
         let error = self.optional::<String>("error")?;
@@ -191,13 +191,13 @@ impl<'a> Fields<'a> {
             }
             (None, None, Some(text), None) => Ok(outcome_of_error(&text)),
             (None, None, None, Some(true)) => Ok(Outcome::Unknown),
-            _ => Err(Wrong::new(
+            _ => Err(JsonError::new(
                 "a return event needs exactly one of \"response\", \"refused\", \"error\" and \"unknown\": true",
             )),
         }
     }
 
-    fn end(self) -> Result<(), Wrong> {
+    fn end(self) -> Result<(), JsonError> {
         let more = self.fields.keys().find(|name| !self.taken.contains(&name.as_str()));
         more.map_or(Ok(()), |name| Err(unknown_field(name, &self.taken)))
     }

@@ -5,7 +5,7 @@ use detcd_core::proto::{etcdserverpb as pb, mvccpb};
 use pb::compare::TargetUnion;
 use serde_json::{Map, Value};
 
-use super::json::{Json, Wrong, each, enumerated, enumeration, fields, message, only_field, unknown_field};
+use super::json::{Json, JsonError, each, enumerated, enumeration, fields, message, only_field, unknown_field};
 
 message! {
     mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
@@ -84,7 +84,7 @@ macro_rules! one_of {
                 Value::Object(Map::from_iter([(name.to_string(), value)]))
             }
 
-            fn from_json(value: &Value) -> Result<Self, Wrong> {
+            fn from_json(value: &Value) -> Result<Self, JsonError> {
                 use $union as Union;
                 const NAMES: &[&str] = &[$($name),*];
                 // An operation without content is something that a client can send.
@@ -146,13 +146,13 @@ impl Json for pb::Compare {
         Value::Object(object)
     }
 
-    fn from_json(value: &Value) -> Result<pb::Compare, Wrong> {
+    fn from_json(value: &Value) -> Result<pb::Compare, JsonError> {
         use pb::compare::{CompareResult, CompareTarget};
         let mut compare = pb::Compare::default();
         for (name, value) in fields(value)? {
             let union = compare.target_union.clone();
-            let against = |taken: Result<TargetUnion, Wrong>| match union {
-                Some(_) => Err(Wrong::new("a comparison can have only one target value")),
+            let against = |taken: Result<TargetUnion, JsonError>| match union {
+                Some(_) => Err(JsonError::new("a comparison can have only one target value")),
                 None => taken.map(Some),
             };
             let taken =
@@ -202,7 +202,7 @@ macro_rules! calls {
             Some(Value::Object(Map::from_iter([(response.name().to_string(), message)])))
         }
 
-        pub(super) fn request_from_json(value: &Value) -> Result<Request, Wrong> {
+        pub(super) fn request_from_json(value: &Value) -> Result<Request, JsonError> {
             let (name, message) = only_field(value, CALLS)?;
             let taken = match name {
                 $($name => Json::from_json(message).map(Request::$variant),)*
@@ -211,7 +211,7 @@ macro_rules! calls {
             taken.map_err(|wrong| wrong.inside(name))
         }
 
-        pub(super) fn response_from_json(value: &Value) -> Result<Response, Wrong> {
+        pub(super) fn response_from_json(value: &Value) -> Result<Response, JsonError> {
             let (name, message) = only_field(value, CALLS)?;
             let taken = match name {
                 $($name => Json::from_json(message).map(Response::$variant),)*

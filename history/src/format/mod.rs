@@ -98,7 +98,7 @@ impl fmt::Display for BadLine {
 impl std::error::Error for BadLine {}
 
 /// Returns whether the history format supports this request's RPC. The unsupported RPCs change no key and no lease.
-pub fn holds(request: &Request) -> bool {
+pub fn supports(request: &Request) -> bool {
     messages::CALLS.contains(&request.name())
 }
 
@@ -138,3 +138,7 @@ impl<W: Write> Writer<W> {
         Ok(self.to)
     }
 }
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::supports as holds;

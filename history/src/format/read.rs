@@ -21,7 +21,7 @@ pub struct Reader<R> {
     /// How many lines were read.
     lines: u64,
     text: Vec<u8>,
-    order: Order,
+    validator: Validator,
 }
 
 impl<R: BufRead> Reader<R> {
@@ -35,7 +35,7 @@ impl<R: BufRead> Reader<R> {
         input::line(&mut from, &mut text).map_err(|error| bad(error.to_string()))?;
         let value = serde_json::from_slice(&text).map_err(|error| bad(no_json(&error)))?;
         let header = line::header_from_json(&value).map_err(|wrong| bad(wrong.to_string()))?;
-        Ok(Reader { from, header, lines: 1, text, order: Order::default() })
+        Ok(Reader { from, header, lines: 1, text, validator: Validator::default() })
     }
 
     /// Returns the history's header.
@@ -62,8 +62,8 @@ impl<R: BufRead> Reader<R> {
         }
         let value = serde_json::from_slice(&self.text).map_err(|error| no_json(&error))?;
         let line = line::from_json(&value).map_err(|wrong| wrong.to_string())?;
-        self.order.take(&line, &self.header)?;
-        Ok(Some(Line { at: self.order.now, ..line }))
+        self.validator.take(&line, &self.header)?;
+        Ok(Some(Line { at: self.validator.now, ..line }))
     }
 }
 
@@ -87,7 +87,7 @@ fn no_json(error: &serde_json::Error) -> String {
 
 /// Validates that a history is well-formed: it rejects sequences of lines that no recorder can have observed.
 #[derive(Debug, Default)]
-struct Order {
+struct Validator {
     now: Nanos,
     /// Who waits for which operation, and the call that it makes.
     open: BTreeMap<OpId, (ClientId, &'static str)>,
@@ -118,7 +118,7 @@ impl Numbers {
     }
 }
 
-impl Order {
+impl Validator {
     fn take(&mut self, line: &Line, header: &Header) -> Result<(), String> {
         if line.at < self.now.saturating_sub(STEP_BACK_MAX) {
             return Err(format!("at_ns: {} comes before {}, the time of an earlier line", line.at, self.now));

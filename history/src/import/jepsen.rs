@@ -17,7 +17,7 @@ pub(crate) struct History {
     /// How many there are of each type: `:invoke`, `:ok`, `:fail`, `:info`.
     pub counts: [u64; 4],
     /// Operations whose meaning is not known. Each may have written anything.
-    pub strange: u64,
+    pub unsupported: u64,
 }
 
 /// How it is to be read.
@@ -43,21 +43,21 @@ pub(crate) fn read(text: &str, dialect: Dialect) -> Result<History, BadLine> {
             .iter()
             .position(|kind| *kind == word(&entry[1]))
             .ok_or(":type must be :invoke, :ok, :fail or :info")?;
-        let (place, number) = (history.lines.len(), history.counts[0] + 1);
+        let (index, number) = (history.lines.len(), history.counts[0] + 1);
         history.lines.push(line);
         history.counts[kind] += 1;
         if kind == 0 {
-            let before = open.insert(process, (number, place, dialect.steps(&entry, false)));
+            let before = open.insert(process, (number, index, dialect.steps(&entry, false)));
             return before.map_or(Ok(()), |_| Err(format!("process {process} already has a pending operation")));
         }
         let (number, invoked, asked) =
             open.remove(&process).ok_or(format!("process {process} has no pending :invoke"))?;
         match (TYPES[kind], asked.as_deref()) {
-            ("ok", _) => history.add(number, invoked, Some(place), dialect.steps(&entry, true)),
+            ("ok", _) => history.add(number, invoked, Some(index), dialect.steps(&entry, true)),
             ("fail", Some([(key, Step::Finds(fact, is_so)), _]))
                 if dialect.is_porcupine && word(&entry[2]) == "cas" =>
             {
-                history.add(number, invoked, Some(place), Some(vec![(key.clone(), Step::Finds(fact.clone(), !is_so))]));
+                history.add(number, invoked, Some(index), Some(vec![(key.clone(), Step::Finds(fact.clone(), !is_so))]));
             }
             ("fail", _) => {}
             _ => unknown.push((number, invoked, asked)),
@@ -72,7 +72,7 @@ pub(crate) fn read(text: &str, dialect: Dialect) -> Result<History, BadLine> {
 
 impl History {
     fn add(&mut self, number: u64, invoked: usize, returned: Option<usize>, steps: Option<Steps>) {
-        self.strange += u64::from(steps.is_none());
+        self.unsupported += u64::from(steps.is_none());
         self.operations.extend(steps.map(|steps| Operation { number, invoked, returned, steps }));
     }
 }

@@ -18,13 +18,13 @@ use crate::format::{Line, What};
 use crate::input;
 
 /// Reads all files of a report, and returns their events unsorted.
-pub(crate) fn read_folder(folder: &Path) -> Result<Vec<Line>, String> {
-    let entries = fs::read_dir(folder).map_err(|error| error.to_string())?.flatten().map(|entry| entry.file_name());
+pub(crate) fn read_directory(directory: &Path) -> Result<Vec<Line>, String> {
+    let entries = fs::read_dir(directory).map_err(|error| error.to_string())?.flatten().map(|entry| entry.file_name());
     let mut clients: Vec<_> = entries.filter(|name| name.to_string_lossy().starts_with("client-")).collect();
     clients.sort();
     let mut lines = Vec::new();
     for name in clients.iter().flat_map(|it| ["operations.json", "watch.json"].map(|file| Path::new(it).join(file))) {
-        match File::open(folder.join(&name)).and_then(input::plain) {
+        match File::open(directory.join(&name)).and_then(input::decoded) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
             file => file.map_err(|error| error.to_string()).and_then(|file| read(file, &mut lines)),
         }
@@ -37,10 +37,10 @@ pub(crate) fn read_folder(folder: &Path) -> Result<Vec<Line>, String> {
 pub(crate) fn read(from: impl Read, lines: &mut Vec<Line>) -> Result<(), String> {
     for (count, object) in (1..).zip(serde_json::Deserializer::from_reader(from).into_iter::<Value>()) {
         let (object, number) = (object.map_err(|error| error.to_string())?, lines.len() as u64);
-        let told = if object["Request"].is_object() { watch(&object, number) } else { operation(&object, number) };
-        let told = told.filter(|told| told.is_sorted_by_key(|(at, _)| *at));
-        let told = told.ok_or(format!("object {count} is not a valid operation or watch with ordered timestamps"))?;
-        lines.extend(told.into_iter().map(|(at, event)| Line { at, what: What::History(event) }));
+        let resp = if object["Request"].is_object() { watch(&object, number) } else { operation(&object, number) };
+        let resp = resp.filter(|resp| resp.is_sorted_by_key(|(at, _)| *at));
+        let resp = resp.ok_or(format!("object {count} is not a valid operation or watch with ordered timestamps"))?;
+        lines.extend(resp.into_iter().map(|(at, event)| Line { at, what: What::History(event) }));
     }
     Ok(())
 }
@@ -57,8 +57,8 @@ fn all(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn header(told: &Value) -> Option<pb::ResponseHeader> {
-    Some(pb::ResponseHeader { revision: number(&told["Revision"]).max(0), ..Default::default() })
+fn header(resp: &Value) -> Option<pb::ResponseHeader> {
+    Some(pb::ResponseHeader { revision: number(&resp["Revision"]).max(0), ..Default::default() })
 }
 
 fn kv(it: &Value) -> KeyValue {
@@ -73,18 +73,18 @@ fn kv(it: &Value) -> KeyValue {
     KeyValue { key: text(&it["Key"]), value, mod_revision, ..Default::default() }
 }
 
-fn range(it: &Value, told: &Value) -> (pb::RangeRequest, pb::RangeResponse) {
+fn range(it: &Value, resp: &Value) -> (pb::RangeRequest, pb::RangeResponse) {
     let (key, range_end, limit) = (text(&it["Start"]), text(&it["End"]), number(&it["Limit"]));
     let (revision, keys_only) = (number(&it["Revision"]), it["KeysOnly"] == true);
-    let told = pb::RangeResponse { kvs: all(&told["KVs"]).map(kv).collect(), ..Default::default() };
-    (pb::RangeRequest { key, range_end, limit, revision, keys_only, ..Default::default() }, told)
+    let resp = pb::RangeResponse { kvs: all(&resp["KVs"]).map(kv).collect(), ..Default::default() };
+    (pb::RangeRequest { key, range_end, limit, revision, keys_only, ..Default::default() }, resp)
 }
 
-fn part(it: &Value, told: &Value) -> Option<(pb::RequestOp, pb::ResponseOp)> {
+fn part(it: &Value, resp: &Value) -> Option<(pb::RequestOp, pb::ResponseOp)> {
     let (request, response) = match it["Type"].as_str()? {
         "range-operation" => {
-            let (asked, told) = range(&it["Range"], told);
-            (Op::RequestRange(asked), Answer::ResponseRange(told))
+            let (asked, resp) = range(&it["Range"], resp);
+            (Op::RequestRange(asked), Answer::ResponseRange(resp))
         }
         "put-operation" => {
             let (KeyValue { key, value, .. }, lease) = (kv(&it["Put"]), number(&it["Put"]["LeaseID"]));
@@ -93,15 +93,15 @@ fn part(it: &Value, told: &Value) -> Option<(pb::RequestOp, pb::ResponseOp)> {
         }
         "delete-operation" => {
             let delete = pb::DeleteRangeRequest { key: text(&it["Delete"]["Key"]), ..Default::default() };
-            let told = pb::DeleteRangeResponse { deleted: number(&told["Deleted"]), ..Default::default() };
-            (Op::RequestDeleteRange(delete), Answer::ResponseDeleteRange(told))
+            let resp = pb::DeleteRangeResponse { deleted: number(&resp["Deleted"]), ..Default::default() };
+            (Op::RequestDeleteRange(delete), Answer::ResponseDeleteRange(resp))
         }
         _ => return None,
     };
     Some((pb::RequestOp { request: Some(request) }, pb::ResponseOp { response: Some(response) }))
 }
 
-fn txn(it: &Value, told: &Value) -> Option<(Request, Response)> {
+fn txn(it: &Value, resp: &Value) -> Option<(Request, Response)> {
     let condition = |it: &Value| {
         let (target, with) = match number(&it["ExpectedVersion"]) {
             0 => (CompareTarget::Mod, TargetUnion::ModRevision(number(&it["ExpectedRevision"]))),
@@ -110,22 +110,22 @@ fn txn(it: &Value, told: &Value) -> Option<(Request, Response)> {
         pb::Compare { key: text(&it["Key"]), target: target.into(), target_union: Some(with), ..Default::default() }
     };
     let branch = |name: &str| -> Option<(Vec<_>, Vec<_>)> {
-        all(&it[name]).enumerate().map(|(place, it)| part(it, &told["Results"][place])).collect()
+        all(&it[name]).enumerate().map(|(index, it)| part(it, &resp["Results"][index])).collect()
     };
     let ((success, if_so), (failure, if_not)) = (branch("OperationsOnSuccess")?, branch("OperationsOnFailure")?);
-    let (compare, succeeded) = (all(&it["Conditions"]).map(condition).collect(), told["Failure"] != true);
-    let told = pb::TxnResponse { header: None, succeeded, responses: if succeeded { if_so } else { if_not } };
-    Some((Request::Txn(pb::TxnRequest { compare, success, failure }), Response::Txn(told)))
+    let (compare, succeeded) = (all(&it["Conditions"]).map(condition).collect(), resp["Failure"] != true);
+    let resp = pb::TxnResponse { header: None, succeeded, responses: if succeeded { if_so } else { if_not } };
+    Some((Request::Txn(pb::TxnRequest { compare, success, failure }), Response::Txn(resp)))
 }
 
 fn operation(it: &Value, op: u64) -> Option<Vec<(u64, HistoryEvent)>> {
-    let (asked, told, op) = (&it["Input"], &it["Output"], OpId(op));
+    let (asked, resp, op) = (&it["Input"], &it["Output"], OpId(op));
     let (request, mut response) = match asked["Type"].as_str()? {
         "range" => {
-            let (asked, told) = range(&asked["Range"], &told["Range"]);
-            (Request::Range(asked), Response::Range(told))
+            let (asked, resp) = range(&asked["Range"], &resp["Range"]);
+            (Request::Range(asked), Response::Range(resp))
         }
-        "txn" => txn(&asked["Txn"], &told["Txn"])?,
+        "txn" => txn(&asked["Txn"], &resp["Txn"])?,
         "leaseRevoke" => {
             let revoke = pb::LeaseRevokeRequest { id: number(&asked["LeaseRevoke"]["LeaseID"]) };
             (Request::LeaseRevoke(revoke), Response::LeaseRevoke(Default::default()))
@@ -133,10 +133,10 @@ fn operation(it: &Value, op: u64) -> Option<Vec<(u64, HistoryEvent)>> {
         "leaseGrant" | "defragment" | "compact" => return Some(Vec::new()),
         _ => return None,
     };
-    *response.header_mut() = header(told);
+    *response.header_mut() = header(resp);
     let (call, back) = (it["Call"].as_u64()?, it["Return"].as_u64().unwrap_or(0));
-    let (back, outcome) = match [&told["Error"], &told["ClientError"]].map(|error| text(error).is_empty()) {
-        [true, true] if told.is_object() && told["Persisted"] != true => (back, Outcome::Ok(response)),
+    let (back, outcome) = match [&resp["Error"], &resp["ClientError"]].map(|error| text(error).is_empty()) {
+        [true, true] if resp.is_object() && resp["Persisted"] != true => (back, Outcome::Ok(response)),
         [true, false] => (back, Outcome::Failed(Status::NoLeader)),
         _ => (back.max(call), Outcome::Unknown),
     };
@@ -151,7 +151,7 @@ fn watch(it: &Value, watcher: u64) -> Option<Vec<(u64, HistoryEvent)>> {
     let behind = key.split_last().map_or(vec![0], |(last, first)| [first, &[last + 1]].concat());
     let range_end = if asked["WithPrefix"] == true { behind.into() } else { Bytes::new() };
     let request = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-    let mut told = vec![(0, HistoryEvent::WatchOpen { watcher, client: ClientId(0), request })];
+    let mut resp = vec![(0, HistoryEvent::WatchOpen { watcher, client: ClientId(0), request })];
     for it in all(&it["Responses"]).filter(|it| it["IsProgressNotify"] == true || it["Events"][0].is_object()) {
         let event = |it: &Value| {
             let prev_kv = Some(KeyValue { key: text(&it["Key"]), ..kv(&it["PrevValue"]) });
@@ -159,9 +159,9 @@ fn watch(it: &Value, watcher: u64) -> Option<Vec<(u64, HistoryEvent)>> {
         };
         let events = all(&it["Events"]).map(event).collect();
         let response = pb::WatchResponse { header: header(it), events, ..Default::default() };
-        told.push((it["Time"].as_u64()?, HistoryEvent::WatchReceive { watcher, response }));
+        resp.push((it["Time"].as_u64()?, HistoryEvent::WatchReceive { watcher, response }));
     }
-    Some(told)
+    Some(resp)
 }
 
 #[cfg(test)]

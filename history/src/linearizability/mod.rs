@@ -15,14 +15,14 @@ use bytes::Bytes;
 
 pub(crate) use self::operations::of_history;
 pub(crate) use self::register::{Fact, Step};
-pub(crate) use self::revisions::contradiction;
+pub(crate) use self::revisions::check_revisions;
 
 /// What is done to keys, in order.
 pub(crate) type Steps = Vec<(Bytes, Step)>;
 use self::search::{Call, Found};
 
 /// The parts of a history that could not be checked: a description of each kind, and how often it occurred.
-pub type Unjudged = BTreeMap<&'static str, u64>;
+pub type Unchecked = BTreeMap<&'static str, u64>;
 
 /// What an operation did and saw, key by key. One that did nothing is left out.
 #[derive(Clone, Debug)]
@@ -36,8 +36,8 @@ pub(crate) struct Operation {
 
 /// A violation, with the index of the history line that proves it.
 #[derive(Clone, Debug)]
-pub(crate) struct Proof {
-    pub place: usize,
+pub(crate) struct Counterexample {
+    pub index: usize,
     pub checker: &'static str,
     pub detail: String,
 }
@@ -47,7 +47,11 @@ pub(crate) const UNDECIDED: &str = "keys on which the search reached its work li
 
 /// Returns the earliest operation that cannot be linearized on one of its keys. All keys start with the value
 /// `initial`.
-pub(crate) fn disorder(operations: &[Operation], initial: Option<&Bytes>, unjudged: &mut Unjudged) -> Option<Proof> {
+pub(crate) fn find_non_linearizable(
+    operations: &[Operation],
+    initial: Option<&Bytes>,
+    unjudged: &mut Unchecked,
+) -> Option<Counterexample> {
     let mut by_key: BTreeMap<&Bytes, Vec<Call>> = BTreeMap::new();
     for &Operation { number, invoked, returned, ref steps } in operations {
         let mut calls = BTreeMap::new();
@@ -59,17 +63,21 @@ pub(crate) fn disorder(operations: &[Operation], initial: Option<&Bytes>, unjudg
         calls.into_iter().for_each(|(key, call)| by_key.entry(key).or_default().push(call));
     }
     let proofs = by_key.into_iter().filter_map(|(key, calls)| match search::search(calls, initial) {
-        Found::Order => None,
-        Found::Nothing => {
+        Found::Linearizable => None,
+        Found::GaveUp => {
             *unjudged.entry(UNDECIDED).or_default() += 1;
             None
         }
-        Found::Misfit(Call { number, returned, steps, .. }, could_be) => {
+        Found::NotLinearizable(Call { number, returned, steps, .. }, could_be) => {
             let (key, steps) = (key.escape_ascii(), steps.iter().map(Step::to_string).collect::<Vec<_>>().join(", "));
             let detail =
                 format!("operation {number} ({steps}) cannot be linearized on \"{key}\", which can only be {could_be}");
-            Some(Proof { place: returned?, checker: "linearizability", detail })
+            Some(Counterexample { index: returned?, checker: "linearizability", detail })
         }
     });
-    proofs.min_by_key(|proof| proof.place)
+    proofs.min_by_key(|proof| proof.index)
 }
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::Unchecked as Unjudged;

@@ -12,19 +12,19 @@ use detcd_core::types::Revision;
 use detcd_sim::check::{KeyRange, header_revision, is_linearizable};
 use detcd_sim::history::{HistoryEvent, Outcome};
 
-use super::{Fact, Operation, Step, Steps, Unjudged};
+use super::{Fact, Operation, Step, Steps, Unchecked};
 use crate::format::{Header, Line, Part, What, parts};
 use crate::lease_times::LeaseTimes;
 
 /// An operation that was not rejected, with the indexes of its invocation and response lines.
-pub(super) struct Asked<'a> {
+pub(super) struct Invocation<'a> {
     pub number: u64,
     pub invoked: usize,
     pub request: &'a Request,
     pub answer: Option<(usize, &'a Response)>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> Invocation<'a> {
     pub fn parts(&self) -> Vec<(Part<'a>, bool)> {
         parts(self.request, self.answer.map(|(_, response)| response))
     }
@@ -36,22 +36,22 @@ impl<'a> Asked<'a> {
 }
 
 pub(super) fn events(lines: &[Line]) -> impl Iterator<Item = (usize, &HistoryEvent)> {
-    lines.iter().enumerate().filter_map(|(place, line)| match &line.what {
-        What::History(event) => Some((place, event)),
+    lines.iter().enumerate().filter_map(|(index, line)| match &line.what {
+        What::History(event) => Some((index, event)),
         What::Died(_) => None,
     })
 }
 
-pub(super) fn asked(lines: &[Line]) -> BTreeMap<u64, Asked<'_>> {
+pub(super) fn invocations(lines: &[Line]) -> BTreeMap<u64, Invocation<'_>> {
     let mut all = BTreeMap::new();
-    for (place, event) in events(lines) {
+    for (index, event) in events(lines) {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {
-                all.insert(op.0, Asked { number: op.0, invoked: place, request, answer: None });
+                all.insert(op.0, Invocation { number: op.0, invoked: index, request, answer: None });
             }
             HistoryEvent::Return { op, outcome: Outcome::Failed(_) } => _ = all.remove(&op.0),
             HistoryEvent::Return { op, outcome: Outcome::Ok(response) } => {
-                all.entry(op.0).and_modify(|asked| asked.answer = Some((place, response)));
+                all.entry(op.0).and_modify(|invocations| invocations.answer = Some((index, response)));
             }
             _ => {}
         }
@@ -60,11 +60,11 @@ pub(super) fn asked(lines: &[Line]) -> BTreeMap<u64, Asked<'_>> {
 }
 
 /// Returns the operations of a history, plus an optional operation for each possible lease expiry.
-pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Unjudged) -> Vec<Operation> {
-    let (asked, mut times, mut all) = (asked(lines), LeaseTimes::new(header), Vec::new());
-    events(lines).for_each(|(place, event)| times.take(lines[place].at, event));
+pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Unchecked) -> Vec<Operation> {
+    let (invocations, mut times, mut all) = (invocations(lines), LeaseTimes::new(header), Vec::new());
+    events(lines).for_each(|(index, event)| times.take(lines[index].at, event));
     let (mut keys, mut leased) = (BTreeSet::new(), BTreeMap::<i64, Steps>::new());
-    for (call, (part, _)) in asked.values().flat_map(|call| std::iter::repeat(call).zip(call.parts())) {
+    for (call, (part, _)) in invocations.values().flat_map(|call| std::iter::repeat(call).zip(call.parts())) {
         let Part::Put(put, _) = part else { continue };
         keys.insert(put.key.clone());
         if put.lease != 0 {
@@ -74,12 +74,12 @@ pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Unjudge
             all.push(Operation { number: call.number, invoked, returned: None, steps: vec![end] });
         }
     }
-    for call in asked.values() {
+    for call in invocations.values() {
         let operation = |returned, steps| Operation { number: call.number, invoked: call.invoked, returned, steps };
         let mut certain = match (call.request, call.answer) {
             (Request::LeaseRevoke(revoke), _) => leased.get(&revoke.id).cloned().unwrap_or_default(),
-            (request @ Request::Txn(txn), Some((_, Response::Txn(told)))) if is_linearizable(request) => {
-                conditions(txn, told.succeeded)
+            (request @ Request::Txn(txn), Some((_, Response::Txn(resp)))) if is_linearizable(request) => {
+                conditions(txn, resp.succeeded)
             }
             _ => Vec::new(),
         };
@@ -94,13 +94,13 @@ pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Unjudge
                 all.push(operation(None, [guards(call), steps(part, 0, &keys)].concat()));
             }
         }
-        all.extend(call.answer.map(|(place, _)| operation(Some(place), certain)));
+        all.extend(call.answer.map(|(index, _)| operation(Some(index), certain)));
     }
     all
 }
 
 /// What was so if a transaction of unknown outcome wrote something.
-fn guards(call: &Asked<'_>) -> Steps {
+fn guards(call: &Invocation<'_>) -> Steps {
     use detcd_core::proto::etcdserverpb::request_op::Request::RequestRange;
     match (call.request, call.answer) {
         (Request::Txn(txn), None) if txn.failure.iter().all(|op| matches!(op.request, Some(RequestRange(_)))) => {
@@ -136,14 +136,14 @@ fn conditions(txn: &TxnRequest, hold: bool) -> Steps {
 
 fn steps(part: Part<'_>, revision: Revision, written: &BTreeSet<Bytes>) -> Steps {
     let (key, range_end, shows_all, then) = match part {
-        Part::Range(it, told) => (&it.key, &it.range_end, told.is_some_and(|told| shows_all(it, told)), None),
-        Part::Delete(it, told) => {
-            let shows_all = told.is_some_and(|told| told.deleted == told.prev_kvs.len() as i64);
+        Part::Range(it, resp) => (&it.key, &it.range_end, resp.is_some_and(|resp| shows_all(it, resp)), None),
+        Part::Delete(it, resp) => {
+            let shows_all = resp.is_some_and(|resp| resp.deleted == resp.prev_kvs.len() as i64);
             (&it.key, &it.range_end, shows_all, Some(Step::Delete))
         }
-        Part::Put(it, told) => {
+        Part::Put(it, resp) => {
             let (value, lease) = ((!it.ignore_value).then(|| it.value.clone()), (!it.ignore_lease).then_some(it.lease));
-            (&it.key, &Bytes::new(), it.prev_kv && told.is_some(), Some(Step::Put { value, lease, revision }))
+            (&it.key, &Bytes::new(), it.prev_kv && resp.is_some(), Some(Step::Put { value, lease, revision }))
         }
     };
     let key_of = |kv: &KeyValue| if kv.key.is_empty() { key.clone() } else { kv.key.clone() };
@@ -156,7 +156,7 @@ fn steps(part: Part<'_>, revision: Revision, written: &BTreeSet<Bytes>) -> Steps
             facts.into_iter().filter(|it| *it != Fact::Modified(0)).map(|it| (key_of(kv), Step::Finds(it, true))),
         );
     }
-    if range_end.is_empty() && matches!(part, Part::Delete(_, Some(told)) if told.deleted > 0) {
+    if range_end.is_empty() && matches!(part, Part::Delete(_, Some(resp)) if resp.deleted > 0) {
         steps.push((key.clone(), Step::Finds(Fact::There, true)));
     }
     let shown: BTreeSet<Bytes> = part.shown().iter().map(key_of).collect();
@@ -167,8 +167,8 @@ fn steps(part: Part<'_>, revision: Revision, written: &BTreeSet<Bytes>) -> Steps
     steps
 }
 
-fn shows_all(range: &RangeRequest, told: &RangeResponse) -> bool {
+fn shows_all(range: &RangeRequest, resp: &RangeResponse) -> bool {
     let filters =
         [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision];
-    filters == [0; 4] && (range.limit <= 0 || (told.kvs.len() as i64) < range.limit)
+    filters == [0; 4] && (range.limit <= 0 || (resp.kvs.len() as i64) < range.limit)
 }

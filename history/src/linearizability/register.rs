@@ -62,7 +62,7 @@ impl Values {
         next.map(|seen| seen.slice(..value.len()))
     }
 
-    pub fn standing_for(&self, value: &[u8]) -> Bytes {
+    pub fn representative(&self, value: &[u8]) -> Bytes {
         self.beginning(value).unwrap_or_else(|| self.unseen.clone())
     }
 }
@@ -105,7 +105,7 @@ impl Step {
             }),
             Step::Append(more) => {
                 let held = key.unwrap_or_default();
-                Some(Held { value: values.standing_for(&[&held.value[..], more].concat()), ..held })
+                Some(Held { value: values.representative(&[&held.value[..], more].concat()), ..held })
             }
             Step::Delete => None,
             Step::EndLease(lease) => key.filter(|held| held.lease != *lease),

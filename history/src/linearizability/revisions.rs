@@ -13,8 +13,8 @@ use detcd_core::types::Revision;
 use detcd_sim::check::{KeyRange, has_effect, is_linearizable, revisions, serializability, watches};
 use detcd_sim::history::HistoryEvent;
 
-use super::Proof;
-use super::operations::{Asked, asked, events};
+use super::Counterexample;
+use super::operations::{Invocation, events, invocations};
 use super::register::shown;
 use crate::format::{Line, Part};
 
@@ -33,25 +33,26 @@ struct Claims {
 }
 
 /// Checks the rules above. The error identifies the first line that contradicts other lines.
-pub(crate) fn contradiction(lines: &[Line]) -> Result<(), Proof> {
-    let (asked, mut claims) = (asked(lines), Claims::default());
-    let proof = |place, checker, who: String| move |what| Proof { place, checker, detail: format!("{who}: {what}") };
-    for (place, event) in events(lines) {
+pub(crate) fn check_revisions(lines: &[Line]) -> Result<(), Counterexample> {
+    let (invocations, mut claims) = (invocations(lines), Claims::default());
+    let proof =
+        |index, checker, who: String| move |what| Counterexample { index, checker, detail: format!("{who}: {what}") };
+    for (index, event) in events(lines) {
         match event {
-            HistoryEvent::Invoke { op, .. } if let Some(call) = asked.get(&op.0) => claims.invoked(call),
-            HistoryEvent::Return { op, .. } if let Some(call) = asked.get(&op.0) => {
-                claims.returned(call).map_err(proof(place, serializability::NAME, format!("operation {}", op.0)))?;
+            HistoryEvent::Invoke { op, .. } if let Some(call) = invocations.get(&op.0) => claims.invoked(call),
+            HistoryEvent::Return { op, .. } if let Some(call) = invocations.get(&op.0) => {
+                claims.returned(call).map_err(proof(index, serializability::NAME, format!("operation {}", op.0)))?;
             }
             HistoryEvent::WatchReceive { watcher, response } => {
                 claims.events(&response.events, 0).map_err(proof(
-                    place,
+                    index,
                     watches::NAME,
                     format!("watcher {}", watcher.0),
                 ))?;
             }
             HistoryEvent::Revision { revision, events } => {
                 claims.events(events, *revision).map_err(proof(
-                    place,
+                    index,
                     revisions::NAME,
                     "the reference watcher".into(),
                 ))?;
@@ -60,21 +61,21 @@ pub(crate) fn contradiction(lines: &[Line]) -> Result<(), Proof> {
         }
     }
     let mut watchers = BTreeMap::new();
-    for (place, event) in events(lines) {
+    for (index, event) in events(lines) {
         if let HistoryEvent::WatchOpen { watcher, request, .. } = event {
             watchers.insert(watcher, Watcher { request, next: request.start_revision, got: Vec::new() });
         }
         if let HistoryEvent::WatchReceive { watcher, response } = event
             && let Some(one) = watchers.get_mut(watcher)
         {
-            one.receive(response, &claims).map_err(proof(place, watches::NAME, format!("watcher {}", watcher.0)))?;
+            one.receive(response, &claims).map_err(proof(index, watches::NAME, format!("watcher {}", watcher.0)))?;
         }
     }
     Ok(())
 }
 
 impl Claims {
-    fn invoked(&mut self, call: &Asked<'_>) {
+    fn invoked(&mut self, call: &Invocation<'_>) {
         self.floors.insert(call.number, self.newest);
         for (part, _) in call.parts() {
             if let Part::Put(put, _) = part {
@@ -83,7 +84,7 @@ impl Claims {
         }
     }
 
-    fn returned(&mut self, call: &Asked<'_>) -> Result<(), String> {
+    fn returned(&mut self, call: &Invocation<'_>) -> Result<(), String> {
         let (Some(floor), Some((_, response))) = (self.floors.remove(&call.number), call.answer) else { return Ok(()) };
         let (revision, wrote) = (call.revision(), has_effect(response));
         if revision > 0 && is_linearizable(call.request) && revision - Revision::from(wrote) < floor {
@@ -95,11 +96,11 @@ impl Claims {
         self.newest = self.newest.max(revision);
         for (part, _) in call.parts().into_iter().filter(|(_, is_certain)| *is_certain) {
             is_possible(part, revision)?;
-            part.shown().iter().try_for_each(|kv| self.told(kv.mod_revision, EventType::Put, &kv.key, &kv.value))?;
+            part.shown().iter().try_for_each(|kv| self.observe(kv.mod_revision, EventType::Put, &kv.key, &kv.value))?;
             match part {
-                Part::Put(put, _) => self.told(revision, EventType::Put, &put.key, &put.value)?,
-                Part::Delete(it, Some(told)) if it.range_end.is_empty() && told.deleted > 0 => {
-                    self.told(revision, EventType::Delete, &it.key, &Bytes::new())?;
+                Part::Put(put, _) => self.observe(revision, EventType::Put, &put.key, &put.value)?,
+                Part::Delete(it, Some(resp)) if it.range_end.is_empty() && resp.deleted > 0 => {
+                    self.observe(revision, EventType::Delete, &it.key, &Bytes::new())?;
                 }
                 _ => {}
             }
@@ -111,13 +112,16 @@ impl Claims {
         for event in events {
             let KeyValue { key, value, mod_revision, .. } = event.kv.clone().unwrap_or_default();
             self.newest = self.newest.max(mod_revision);
-            self.told(revision.max(mod_revision), event.r#type(), &key, &value)?;
-            event.prev_kv.iter().try_for_each(|kv| self.told(kv.mod_revision, EventType::Put, &kv.key, &kv.value))?;
+            self.observe(revision.max(mod_revision), event.r#type(), &key, &value)?;
+            event
+                .prev_kv
+                .iter()
+                .try_for_each(|kv| self.observe(kv.mod_revision, EventType::Put, &kv.key, &kv.value))?;
         }
         Ok(())
     }
 
-    fn told(&mut self, revision: Revision, kind: EventType, key: &Bytes, value: &Bytes) -> Result<(), String> {
+    fn observe(&mut self, revision: Revision, kind: EventType, key: &Bytes, value: &Bytes) -> Result<(), String> {
         let has = || format!("it saw the value {} for {}", shown(value), shown(key));
         if !key.is_empty() && !value.is_empty() && !self.written.contains(&(key.clone(), value.clone())) {
             return Err(format!("{}, which no client had written", has()));

@@ -27,10 +27,10 @@ pub(super) struct Call {
 }
 
 pub(super) enum Found {
-    Order,
+    Linearizable,
     /// No order gets beyond this one; and what the key can be before it.
-    Misfit(Call, String),
-    Nothing,
+    NotLinearizable(Call, String),
+    GaveUp,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -61,7 +61,7 @@ pub(super) fn search(calls: Vec<Call>, initial: Option<&Bytes>) -> Found {
     let search = Search::new(calls);
     let key = initial.map(|value| Held { value: value.clone(), ..Held::default() });
     match search.go(key.clone(), false) {
-        Found::Order if !search.stocks.is_empty() => search.go(key, true),
+        Found::Linearizable if !search.stocks.is_empty() => search.go(key, true),
         found => found,
     }
 }
@@ -71,7 +71,7 @@ impl Search {
         let values = Values::of(calls.iter().flat_map(|call| &call.steps));
         for step in calls.iter_mut().flat_map(|call| &mut call.steps) {
             if let Step::Put { value: Some(value), .. } = step {
-                *value = values.standing_for(value);
+                *value = values.representative(value);
             }
         }
         calls.sort_by_key(|call| (call.returned, call.invoked));
@@ -83,9 +83,9 @@ impl Search {
         let mut stocks: Vec<_> = stocks.into_iter().filter(|(steps, _)| !steps.iter().all(Step::is_read)).collect();
         stocks.sort_by_key(|(steps, _)| steps[0].is_blind());
         let mut open = vec![Vec::new(); calls.len()];
-        for (place, call) in calls.iter().enumerate() {
+        for (index, call) in calls.iter().enumerate() {
             let first = calls.partition_point(|other| other.returned < Some(call.invoked));
-            open[first..=place].iter_mut().for_each(|open| open.push(place));
+            open[first..=index].iter_mut().for_each(|open| open.push(index));
         }
         Search { calls, open, stocks, values }
     }
@@ -163,7 +163,7 @@ impl Search {
                 continue;
             };
             if state.next == self.calls.len() {
-                return Found::Order;
+                return Found::Linearizable;
             }
             let before = visited.entry(state.clone()).or_default();
             work += 1 + (before.len() + self.open[state.next].len()) / 32;
@@ -176,7 +176,7 @@ impl Search {
                 }
             }
         }
-        Found::Nothing
+        Found::GaveUp
     }
 
     fn misfit<'a>(&self, visited: impl Iterator<Item = &'a State> + Clone) -> Found {
@@ -191,7 +191,7 @@ impl Search {
         let mut said = Vec::from_iter(said.collect::<BTreeSet<_>>());
         let more = said.drain(SHOWN_MAX.min(said.len())..).count();
         said.extend((more > 0).then(|| format!("{more} others")));
-        Found::Misfit(self.calls[furthest].clone(), said.join(" or "))
+        Found::NotLinearizable(self.calls[furthest].clone(), said.join(" or "))
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
         let with_order = (0..20_000).filter(|seed| {
             let calls: Vec<Call> = (0..8).map(|n| call(nth(*seed, n))).collect();
             let expected = has_order(&calls, None);
-            assert_eq!(matches!(search(calls.clone(), None), Found::Order), expected, "{calls:?}");
+            assert_eq!(matches!(search(calls.clone(), None), Found::Linearizable), expected, "{calls:?}");
             expected
         });
         assert!((4_000..16_000).contains(&with_order.count()));

@@ -17,7 +17,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use super::Options;
 
 /// The timeout for connecting and for each response.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The members' endpoints, and the credentials to authenticate with.
 pub(super) struct Cluster {
@@ -39,7 +39,7 @@ fn cause(error: impl Error) -> String {
 
 pub(super) async fn in_time<T>(work: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, String> {
     let said = |status: tonic::Status| if status.source().is_some() { cause(status) } else { status.message().into() };
-    tokio::time::timeout(PATIENCE, work).await.map_err(|_| "request timed out")?.map_err(said)
+    tokio::time::timeout(TIMEOUT, work).await.map_err(|_| "request timed out")?.map_err(said)
 }
 
 impl Cluster {
@@ -75,8 +75,8 @@ impl Cluster {
         let grpc = Grpc::new(channel.map_err(cause)?).max_decoding_message_size(usize::MAX);
         let mut connection = Connection { grpc, metadata: MetadataMap::new() };
         if let Some(login) = self.login.clone() {
-            let told: pb::AuthenticateResponse = connection.ask("Auth/Authenticate", login).await?;
-            connection.metadata.insert("token", told.token.parse().map_err(cause)?);
+            let resp: pb::AuthenticateResponse = connection.ask("Auth/Authenticate", login).await?;
+            connection.metadata.insert("token", resp.token.parse().map_err(cause)?);
         }
         Ok(connection)
     }

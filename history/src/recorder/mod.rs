@@ -24,7 +24,7 @@ use detcd_sim::weather::nth;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
-use self::connection::{Cluster, Connection, PATIENCE, in_time};
+use self::connection::{Cluster, Connection, TIMEOUT, in_time};
 use self::workload::{Load, Prefix};
 use crate::format::{Header, Line, What, Writer, outcome_of_error};
 
@@ -95,8 +95,8 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
     let (mut members, mut revision) = (Vec::new(), 1);
     for (turn, url) in options.endpoints.iter().enumerate() {
         // It finds nothing, and needs a leader and the permission to write.
-        let told = async { cluster.connect(turn).await?.call(prefix.deletion()).await }.await;
-        let header = told.map_err(|why| format!("{url}: {why}"))?.header().copied().unwrap_or_default();
+        let resp = async { cluster.connect(turn).await?.call(prefix.deletion()).await }.await;
+        let header = resp.map_err(|why| format!("{url}: {why}"))?.header().copied().unwrap_or_default();
         members.push(header.member_id);
         revision = revision.max(header.revision);
     }
@@ -120,7 +120,7 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
         clients.spawn_local(Rc::clone(&session).work(turn as usize, nth(options.seed, turn.into())));
     }
     clients.join_all().await;
-    if !session.tidy().await {
+    if !session.clean_up().await {
         let _ = writeln!(
             io::stderr(),
             "the cluster does not respond; the keys under {}/ were not deleted",
@@ -150,7 +150,7 @@ impl Session {
         }
     }
 
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.began.elapsed() < self.time && !(self.stop.is_requested)() && self.writer.borrow().is_ok()
     }
 
@@ -164,9 +164,9 @@ impl Session {
 
     async fn work(self: Rc<Self>, first_turn: usize, mut draw: u64) {
         let mut load = Load::default();
-        for turn in (first_turn..).take_while(|_| self.goes_on()) {
+        for turn in (first_turn..).take_while(|_| self.is_running()) {
             let (mut connection, client) = (self.cluster.connect(turn).await, self.number());
-            while let Some(connection) = connection.as_mut().ok().filter(|_| self.goes_on()) {
+            while let Some(connection) = connection.as_mut().ok().filter(|_| self.is_running()) {
                 draw = nth(draw, 7);
                 match self.call(connection, client, load.request(&self.prefix, draw)).await {
                     Outcome::Ok(response) => load.learn(&response),
@@ -180,16 +180,16 @@ impl Session {
     }
 
     /// Reads all once more and deletes it, and waits for the witness; whether the cluster answered.
-    async fn tidy(&self) -> bool {
-        let until = Instant::now() + 10 * PATIENCE;
+    async fn clean_up(&self) -> bool {
+        let until = Instant::now() + 10 * TIMEOUT;
         let may_try = |turn: &usize| *turn < self.cluster.endpoints.len() || !(self.stop.is_requested)();
         for turn in (0..).take_while(|turn| Instant::now() < until && may_try(turn)) {
             if let Ok(connection) = &mut self.cluster.connect(turn).await
                 && let Outcome::Ok(_) = self.call(connection, self.number(), Request::Range(self.prefix.range())).await
-                && let Outcome::Ok(Response::DeleteRange(told)) =
+                && let Outcome::Ok(Response::DeleteRange(resp)) =
                     self.call(connection, self.number(), self.prefix.deletion()).await
             {
-                let last = told.header.unwrap_or_default().revision;
+                let last = resp.header.unwrap_or_default().revision;
                 while self.witnessed.get().is_some_and(|next| next <= last) && Instant::now() < until {
                     sleep(PAUSE).await;
                 }
@@ -205,9 +205,9 @@ impl Session {
         for turn in (first_turn..).take_while(|_| !is_witness || self.witnessed.get().is_some()) {
             let (pb::RangeRequest { key, range_end, .. }, client) = (self.prefix.range(), ClientId(self.number()));
             let request = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-            let (watcher, tell) = (WatcherId(client.0.into()), |event| (!is_witness).then(|| self.line(event)));
+            let (watcher, record_event) = (WatcherId(client.0.into()), |event| (!is_witness).then(|| self.line(event)));
             if let Ok(mut connection) = self.cluster.connect(turn).await {
-                tell(HistoryEvent::WatchOpen { watcher, client, request: request.clone() });
+                record_event(HistoryEvent::WatchOpen { watcher, client, request: request.clone() });
                 let mut stream = connection.watch(request).await;
                 while let Ok(stream) = &mut stream
                     && let Ok(Some(response)) = in_time(stream.message()).await
@@ -219,9 +219,9 @@ impl Session {
                     }
                     start_revision = response.events.last().map_or(start_revision, |event| revision_of(event) + 1);
                     is_witness.then(|| self.witness(&response.events));
-                    tell(HistoryEvent::WatchReceive { watcher, response });
+                    record_event(HistoryEvent::WatchReceive { watcher, response });
                 }
-                tell(HistoryEvent::WatchEnd { watcher });
+                record_event(HistoryEvent::WatchEnd { watcher });
             }
             sleep(PAUSE_AFTER_ERROR).await;
         }

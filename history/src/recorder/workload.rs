@@ -75,8 +75,8 @@ impl Load {
 
     pub fn learn(&mut self, response: &Response) {
         match response {
-            Response::Range(told) => self.modified.extend(told.kvs.iter().map(|kv| (kv.key.clone(), kv.mod_revision))),
-            Response::LeaseGrant(told) => self.lease = told.id,
+            Response::Range(resp) => self.modified.extend(resp.kvs.iter().map(|kv| (kv.key.clone(), kv.mod_revision))),
+            Response::LeaseGrant(resp) => self.lease = resp.id,
             _ => {}
         }
     }

@@ -15,7 +15,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let cli: Cli = match usage::parse() {
         Ok(cli) => cli,
-        Err(told) => return told,
+        Err(status) => return status,
     };
     // A panic is a verdict here, told in one line; `detcd-replay run` shows where it came from.
     std::panic::set_hook(Box::new(|_| {}));
@@ -29,7 +29,8 @@ fn main() -> ExitCode {
         Command::Run(args) => {
             interrupt::catch();
             // What was cut short has not passed.
-            run::run(&args).map(|status| if status == 0 && interrupt::has_come() { EXIT_INTERRUPTED } else { status })
+            run::run(&args)
+                .map(|status| if status == 0 && interrupt::is_requested() { EXIT_INTERRUPTED } else { status })
         }
     };
     done.map_or_else(|error| usage::refuse::<Cli>(&error), ExitCode::from)

@@ -11,9 +11,9 @@ use detcd_core::digest::Digest;
 use detcd_scenarios::campaign::seeds::fresh_seed;
 use detcd_scenarios::size::{Shrunk, Size};
 use detcd_scenarios::usage::{self, UsageError};
-use detcd_scenarios::zoo::hunt::{Catch, Hunt, shrink};
-use detcd_scenarios::zoo::planted_bug::Plant;
-use detcd_scenarios::zoo::resume::{Done, key};
+use detcd_scenarios::zoo::hunt::{Hunt, HuntResult, shrink};
+use detcd_scenarios::zoo::planted_bug::PlantedBug;
+use detcd_scenarios::zoo::resume::{ResumeState, key};
 use detcd_scenarios::zoo::table::{CLEAN, Line, head};
 use detcd_scenarios::zoo::tree::Tree;
 
@@ -54,7 +54,7 @@ struct Cli {
 fn main() -> ExitCode {
     let cli: Cli = match usage::parse() {
         Ok(cli) => cli,
-        Err(told) => return told,
+        Err(status) => return status,
     };
     match zoo(&cli) {
         Ok(true) => ExitCode::SUCCESS,
@@ -67,14 +67,14 @@ fn main() -> ExitCode {
 fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     let workspace = workspace()?;
     let plants = match &cli.patch {
-        Some(patch) => vec![Plant::undescribed(patch)?],
-        None => Plant::all(&workspace.join("scenarios").join("bugs"), &cli.slugs)?,
+        Some(patch) => vec![PlantedBug::undescribed(patch)?],
+        None => PlantedBug::all(&workspace.join("scenarios").join("bugs"), &cli.slugs)?,
     };
     let tree = Tree::of(&workspace).map_err(UsageError)?;
     for plant in &plants {
         tree.patched(&plant.patch).map_err(|error| UsageError(format!("{}: {error}", plant.slug)))?;
     }
-    let done = Done::begin(&tree.state_file(), cli.resume).map_err(UsageError)?;
+    let done = ResumeState::begin(&tree.state_file(), cli.resume).map_err(UsageError)?;
     let digest = tree.digest().map_err(UsageError)?;
     let slug_width = plants.iter().map(|plant| plant.slug.len()).max().unwrap_or(0).max(CLEAN.len());
     let mut zoo = Zoo { cli, tree, digest, done, slug_width, all_ok: true, sizes: Default::default() };
@@ -98,7 +98,7 @@ struct Zoo<'a> {
     cli: &'a Cli,
     tree: Tree,
     digest: Digest,
-    done: Done,
+    done: ResumeState,
     slug_width: usize,
     all_ok: bool,
     /// Of the runs that were shrunk, before and after.
@@ -107,13 +107,13 @@ struct Zoo<'a> {
 
 impl Zoo<'_> {
     /// Tests one planted bug, or the unpatched code for `None`, and prints its row. A saved result is reused.
-    fn row(&mut self, plant: Option<&Plant>) -> Result<(), UsageError> {
+    fn row(&mut self, plant: Option<&PlantedBug>) -> Result<(), UsageError> {
         let slug = plant.map_or(CLEAN, |plant| &plant.slug);
         let patch = plant.map_or("", |plant| &plant.patch);
         let key = key(slug, self.digest, patch, &self.cli.scenario, self.cli.seconds);
         let suffices = |line: &&Line| !self.cli.shrink || !line.found || line.shrunk.is_some();
         if let Some(line) = self.done.get(&key).filter(suffices).cloned() {
-            return self.tell(&line);
+            return self.report(&line);
         }
         let what = plant.map_or("", |plant| &plant.what);
         eprintln!("{slug}: {}", if what.is_empty() { "building and simulating" } else { what });
@@ -129,10 +129,10 @@ impl Zoo<'_> {
         if is_made {
             self.done.add(key, line.clone()).map_err(UsageError)?;
         }
-        self.tell(&line)
+        self.report(&line)
     }
 
-    fn hunt(&self, slug: &str, plant: Option<&Plant>) -> Result<Catch, String> {
+    fn hunt(&self, slug: &str, plant: Option<&PlantedBug>) -> Result<HuntResult, String> {
         let binaries = self.tree.build(slug, plant.map(|plant| plant.patch.as_str()))?;
         let hunt = Hunt {
             scenario: self.cli.scenario.clone(),
@@ -150,7 +150,7 @@ impl Zoo<'_> {
         Ok(catch)
     }
 
-    fn tell(&mut self, line: &Line) -> Result<(), UsageError> {
+    fn report(&mut self, line: &Line) -> Result<(), UsageError> {
         self.all_ok &= line.ok;
         self.sizes.extend(line.shrunk.iter().map(|shrunk| (shrunk.before, shrunk.after)));
         if self.cli.json {
@@ -178,7 +178,7 @@ fn workspace() -> Result<PathBuf, UsageError> {
     let here = std::env::current_dir()
         .map_err(|error| UsageError(format!("cannot determine the working directory: {error}")))?;
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let found = here.ancestors().chain([built.as_path()]).find(|folder| folder.join("scenarios/bugs").is_dir());
+    let found = here.ancestors().chain([built.as_path()]).find(|directory| directory.join("scenarios/bugs").is_dir());
     let found =
         found.ok_or_else(|| UsageError("cannot find scenarios/bugs; run this in a detcd checkout".to_string()))?;
     found.canonicalize().map_err(|error| UsageError(format!("{}: {error}", found.display())))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::campaign::results::{Commit, Told};
+use crate::campaign::results::{Commit, RunRecord};
 use crate::campaign::run_result::Verdict;
 use crate::campaign::runner::replay_command;
 use crate::campaign::signature::grouped_by;
@@ -48,7 +48,7 @@ pub struct Group {
 
 /// The accumulated results of a campaign.
 #[derive(Debug, Default)]
-pub struct Fold {
+pub struct Aggregate {
     summary: Summary,
     marks: BTreeMap<String, u64>,
     groups: BTreeMap<String, Group>,
@@ -56,23 +56,23 @@ pub struct Fold {
     notes: Vec<String>,
 }
 
-impl Fold {
+impl Aggregate {
     /// Creates an empty aggregate whose table has a line for each of `scenarios`, even for those that are never run.
-    pub fn of(scenarios: impl IntoIterator<Item = String>) -> Fold {
-        Fold { summary: Summary::of(scenarios), ..Fold::default() }
+    pub fn of(scenarios: impl IntoIterator<Item = String>) -> Aggregate {
+        Aggregate { summary: Summary::of(scenarios), ..Aggregate::default() }
     }
 
     /// Adds a run that was executed by a build of `commit`. Returns true if it failed with a signature not seen before.
-    pub fn add(&mut self, told: &Told, commit: &Commit) -> bool {
-        self.summary.add(&told.row, told.shortfalls.is_empty());
-        for (mark, count) in &told.marks {
+    pub fn add(&mut self, record: &RunRecord, commit: &Commit) -> bool {
+        self.summary.add(&record.row, record.shortfalls.is_empty());
+        for (mark, count) in &record.marks {
             *self.marks.entry(mark.clone()).or_default() += count;
         }
-        told.signature().is_some_and(|signature| self.add_failure(signature, told, commit))
+        record.signature().is_some_and(|signature| self.add_failure(signature, record, commit))
     }
 
-    fn add_failure(&mut self, signature: String, told: &Told, commit: &Commit) -> bool {
-        let (row, key) = (&told.row, grouped_by(&signature));
+    fn add_failure(&mut self, signature: String, record: &RunRecord, commit: &Commit) -> bool {
+        let (row, key) = (&record.row, grouped_by(&signature));
         let group = Group {
             signature,
             count: 1,
@@ -100,7 +100,7 @@ impl Fold {
     }
 
     /// Records a reason why the campaign is inconclusive. Without failures, the exit status is then [`EXIT_LACKING`].
-    pub fn lacks(&mut self, what: String) {
+    pub fn mark_inconclusive(&mut self, what: String) {
         self.lacking.push(what);
     }
 
@@ -111,7 +111,7 @@ impl Fold {
 
     /// Marks the campaign as inconclusive if it has no runs, if a total is below its minimum in `wanted`, or if fewer
     /// than half of a scenario's runs met the scenario's `[expect]` section.
-    pub fn judge_work(&mut self, wanted: &[AtLeast]) {
+    pub fn check_minimums(&mut self, wanted: &[AtLeast]) {
         for (scenario, runs, counting) in self.summary.counting() {
             if counting * 100 < runs * COUNTING_PERCENT_MIN {
                 self.lacking.push(format!("only {counting} of {runs} runs of {scenario} met its [expect] section"));

@@ -7,7 +7,7 @@ use std::path::Path;
 use detcd_sim::check::serializability;
 
 use crate::campaign::run_result::Verdict;
-use crate::campaign::runner::{self, Trial};
+use crate::campaign::runner::{self, RunOutcome};
 use crate::catalogue::Source;
 use crate::failure::Failure;
 
@@ -19,8 +19,8 @@ pub const SEED: u64 = 1;
 ///
 /// # Errors
 /// Returns a one-line description of what was wrong.
-pub fn was_reported(source: &Source, trial: &Trial) -> Result<(), String> {
-    let row = &trial.row;
+pub fn was_reported(source: &Source, outcome: &RunOutcome) -> Result<(), String> {
+    let row = &outcome.row;
     if row.verdict != Verdict::Safety || row.checker.as_deref() != Some(serializability::NAME) {
         let said = row.checker.as_deref().unwrap_or("no checker");
         return Err(format!(
@@ -31,7 +31,7 @@ pub fn was_reported(source: &Source, trial: &Trial) -> Result<(), String> {
     }
     let path = row.repro.as_deref().ok_or("no failure file was written")?;
     let failure = Failure::read(Path::new(path)).map_err(|error| error.to_string())?;
-    let again = runner::play(source, failure.seed, &failure.options());
+    let again = runner::simulate(source, failure.seed, &failure.options());
     if again.digest.to_string() != failure.digest || runner::ending_of(&again) != Some(failure.verdict) {
         return Err("its failure file does not reproduce it".to_string());
     }

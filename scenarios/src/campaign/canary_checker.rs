@@ -8,18 +8,18 @@ use detcd_sim::history::{HistoryEvent, Outcome};
 use detcd_sim::observe::{Observation, Observed};
 
 /// The ordinal number of the acknowledged put whose response is falsified.
-const LIE_AT: u64 = 20;
+const FALSIFIED_PUT: u64 = 20;
 
 /// A serializability checker that sees one put response with its revision decremented by one.
-pub struct Deceived {
+pub struct CanaryChecker {
     checker: Serializability,
     puts: u64,
 }
 
-impl Deceived {
+impl CanaryChecker {
     /// Creates the checker for a run with this configuration.
-    pub fn new(config: &CheckConfig) -> Deceived {
-        Deceived { checker: Serializability::new(config), puts: 0 }
+    pub fn new(config: &CheckConfig) -> CanaryChecker {
+        CanaryChecker { checker: Serializability::new(config), puts: 0 }
     }
 
     /// If `event` is the put response to falsify, returns the falsified event and the true revision.
@@ -27,12 +27,12 @@ impl Deceived {
         let HistoryEvent::Return { op, outcome: Outcome::Ok(Response::Put(put)) } = event else { return None };
         self.puts += 1;
         let (revision, mut put) = (put.header?.revision, put.clone());
-        put.header.as_mut().filter(|_| self.puts == LIE_AT)?.revision -= 1;
+        put.header.as_mut().filter(|_| self.puts == FALSIFIED_PUT)?.revision -= 1;
         Some((HistoryEvent::Return { op: *op, outcome: Outcome::Ok(Response::Put(put)) }, revision))
     }
 }
 
-impl Checker for Deceived {
+impl Checker for CanaryChecker {
     fn name(&self) -> &'static str {
         serializability::NAME
     }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::digest::Digest;
 
-use crate::campaign::results::Head;
-use crate::campaign::run_result::Row;
+use crate::campaign::results::SessionHeader;
+use crate::campaign::run_result::RunResult;
 use crate::campaign::seeds::{Shard, parse_shard};
 
 /// How many missing shards of one campaign are named.
@@ -13,7 +13,7 @@ const NAMED_MAX: usize = 8;
 
 /// The runs and shards that `detcd-sim merge` has read so far.
 #[derive(Debug, Default)]
-pub struct Given {
+pub struct MergeInputs {
     /// Of each run a digest, since there may be millions.
     runs: BTreeSet<Digest>,
     repeated: u64,
@@ -29,10 +29,10 @@ struct Campaign {
     parts: u64,
 }
 
-impl Given {
+impl MergeInputs {
     /// Records a run. Returns true if it is new, and false if the same run was recorded before.
-    pub fn is_new(&mut self, row: &Row) -> bool {
-        let Row { scenario, seed, digest, verdict, .. } = row;
+    pub fn is_new(&mut self, row: &RunResult) -> bool {
+        let RunResult { scenario, seed, digest, verdict, .. } = row;
         // Builds and scenarios change, and with them what a seed means: the same run is one with the same events. A
         // verdict that only one of two has must not get lost.
         let run = format!("{scenario}\n{seed}\n{digest}\n{}", verdict.word());
@@ -45,7 +45,7 @@ impl Given {
     ///
     /// # Errors
     /// Fails if the header's `shard` field is not of the form `I/N`.
-    pub fn shard(&mut self, head: &Head) -> Result<(), String> {
+    pub fn shard(&mut self, head: &SessionHeader) -> Result<(), String> {
         let Shard { remainder, parts } = parse_shard(&head.shard)?;
         let seeds = head.end_seed.map(|end| (head.first_seed, end));
         let campaign = Campaign { scenarios: head.scenarios.clone(), seeds, parts };
@@ -57,20 +57,20 @@ impl Given {
     pub fn notes(&self) -> Vec<String> {
         let said = format!("duplicate runs, counted only once: {}", self.repeated);
         let repeated = (self.repeated > 0).then_some(said);
-        let missing = self.shards.iter().filter_map(|(campaign, given)| campaign.missing(given));
+        let missing = self.shards.iter().filter_map(|(campaign, present)| campaign.missing(present));
         repeated.into_iter().chain(missing).collect()
     }
 }
 
 impl Campaign {
-    /// Which shards are not among the `given` ones.
-    fn missing(&self, given: &BTreeSet<u64>) -> Option<String> {
+    /// Which shards are not among the `present` ones.
+    fn missing(&self, present: &BTreeSet<u64>) -> Option<String> {
         let Campaign { seeds, parts, .. } = self;
         // With fewer seeds than shards some shards are empty, and have no results.
         let (first, shards) = seeds.map_or((0, *parts), |(start, end)| (start, end.saturating_sub(start).min(*parts)));
-        let missing = shards.saturating_sub(given.len() as u64);
-        let all = (0..shards).map(|place| (first + place) % parts);
-        let mut named: Vec<u64> = all.filter(|remainder| !given.contains(remainder)).take(NAMED_MAX).collect();
+        let missing = shards.saturating_sub(present.len() as u64);
+        let all = (0..shards).map(|index| (first + index) % parts);
+        let mut named: Vec<u64> = all.filter(|remainder| !present.contains(remainder)).take(NAMED_MAX).collect();
         named.sort_unstable();
         if named.is_empty() {
             return None;
@@ -95,23 +95,23 @@ mod tests {
     use crate::campaign::seeds::Seeds;
 
     fn notes(seeds: Seeds, shards: &[&str]) -> Vec<String> {
-        let mut given = Given::default();
+        let mut inputs = MergeInputs::default();
         for shard in shards {
-            let head = Head::new(&Commit::default(), &[], seeds, shard.to_string());
-            given.shard(&head).expect("it names a shard");
+            let head = SessionHeader::new(&Commit::default(), &[], seeds, shard.to_string());
+            inputs.shard(&head).expect("it names a shard");
         }
-        given.notes()
+        inputs.notes()
     }
 
     #[test]
     fn a_run_is_new_once_for_each_digest_and_verdict() {
-        let mut given = Given::default();
-        let row = Row { scenario: "calm".into(), seed: 7, ..Row::default() };
-        assert!(given.is_new(&row) && given.is_new(&Row { digest: Digest(1).to_string(), ..row.clone() }));
-        assert!(given.is_new(&Row { verdict: Verdict::Safety, ..row.clone() }));
-        assert!(given.notes().is_empty());
-        assert!(!given.is_new(&Row { wall_ms: 9, ..row }));
-        assert_eq!(given.notes(), ["duplicate runs, counted only once: 1"]);
+        let mut inputs = MergeInputs::default();
+        let row = RunResult { scenario: "calm".into(), seed: 7, ..RunResult::default() };
+        assert!(inputs.is_new(&row) && inputs.is_new(&RunResult { digest: Digest(1).to_string(), ..row.clone() }));
+        assert!(inputs.is_new(&RunResult { verdict: Verdict::Safety, ..row.clone() }));
+        assert!(inputs.notes().is_empty());
+        assert!(!inputs.is_new(&RunResult { wall_ms: 9, ..row }));
+        assert_eq!(inputs.notes(), ["duplicate runs, counted only once: 1"]);
     }
 
     #[test]
@@ -130,11 +130,11 @@ mod tests {
 
     #[test]
     fn shards_on_fresh_seeds_belong_together_wherever_they_begin() {
-        let mut given = Given::default();
+        let mut inputs = MergeInputs::default();
         for (start, shard) in [(5, "1/2"), (900, "2/2")] {
-            let head = Head::new(&Commit::default(), &[], Seeds::From(start), shard.to_string());
-            given.shard(&head).expect("it names a shard");
+            let head = SessionHeader::new(&Commit::default(), &[], Seeds::From(start), shard.to_string());
+            inputs.shard(&head).expect("it names a shard");
         }
-        assert!(given.notes().is_empty());
+        assert!(inputs.notes().is_empty());
     }
 }

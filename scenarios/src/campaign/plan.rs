@@ -34,25 +34,25 @@ impl Plan {
     }
 
     /// Returns the scenario index and the seed of the run at `index`, counted from 0.
-    fn at(&self, place: u64) -> Option<(usize, u64)> {
+    fn at(&self, index: u64) -> Option<(usize, u64)> {
         let scenarios = self.scenarios as u64;
-        let seed = self.seeds.at(place / scenarios, self.shard)?;
-        Some(((place % scenarios) as usize, seed))
+        let seed = self.seeds.at(index / scenarios, self.shard)?;
+        Some(((index % scenarios) as usize, seed))
     }
 
     /// Calls `run(scenario, seed)` for each run, on `jobs` threads. Passes the results to `report` on the calling
     /// thread, in plan order. Stops starting runs when the time limit is reached or Ctrl-C is pressed.
-    pub fn go<T: Send>(&self, run: impl Fn(usize, u64) -> T + Sync, mut tell: impl FnMut(T)) {
+    pub fn execute<T: Send>(&self, run: impl Fn(usize, u64) -> T + Sync, mut report: impl FnMut(T)) {
         assert!(self.scenarios > 0, "a plan has a scenario");
         let began = Instant::now();
         let next = AtomicU64::new(self.begin);
         let (sender, results) = mpsc::channel();
         let work = |sender: mpsc::Sender<(u64, T)>| {
-            while self.for_time.is_none_or(|time| began.elapsed() < time) && !interrupt::has_come() {
-                let place = next.fetch_add(1, Ordering::Relaxed);
-                let Some((scenario, seed)) = self.at(place) else { break };
+            while self.for_time.is_none_or(|time| began.elapsed() < time) && !interrupt::is_requested() {
+                let index = next.fetch_add(1, Ordering::Relaxed);
+                let Some((scenario, seed)) = self.at(index) else { break };
                 let result = run(scenario, seed);
-                if sender.send((place, result)).is_err() {
+                if sender.send((index, result)).is_err() {
                     break;
                 }
             }
@@ -64,21 +64,21 @@ impl Plan {
                 thread.spawn_scoped(scope, move || work(sender)).expect("the system starts a thread");
             }
             drop(sender);
-            tell_in_order(self.begin, results, &mut tell);
+            report_in_order(self.begin, results, &mut report);
         });
     }
 }
 
-fn tell_in_order<T>(mut due: u64, results: mpsc::Receiver<(u64, T)>, tell: &mut impl FnMut(T)) {
-    let mut early = BTreeMap::new();
-    for (place, result) in results {
-        early.insert(place, result);
-        while let Some(result) = early.remove(&due) {
-            tell(result);
+fn report_in_order<T>(mut due: u64, results: mpsc::Receiver<(u64, T)>, report: &mut impl FnMut(T)) {
+    let mut pending = BTreeMap::new();
+    for (index, result) in results {
+        pending.insert(index, result);
+        while let Some(result) = pending.remove(&due) {
+            report(result);
             due += 1;
         }
     }
-    assert!(early.is_empty(), "every place that was taken was run");
+    assert!(pending.is_empty(), "every place that was taken was run");
 }
 
 #[cfg(test)]
@@ -86,33 +86,33 @@ mod tests {
     use super::*;
     use crate::campaign::seeds::SeedRange;
 
-    fn told(jobs: usize, shard: Shard) -> Vec<(usize, u64)> {
+    fn reported(jobs: usize, shard: Shard) -> Vec<(usize, u64)> {
         let seeds = Seeds::Range(SeedRange { start: 3, end: 20 });
         let plan = Plan { scenarios: 3, seeds, shard, for_time: None, jobs, begin: 0 };
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let run = |scenario, seed| {
             // Earlier places take longer, so that results arrive out of order.
             thread::sleep(Duration::from_micros(2_000 - 100 * seed));
             (scenario, seed)
         };
-        plan.go(run, |run| told.push(run));
-        assert_eq!(told.len() as u64, plan.runs().expect("a range has an end"));
-        told
+        plan.execute(run, |run| reported.push(run));
+        assert_eq!(reported.len() as u64, plan.runs().expect("a range has an end"));
+        reported
     }
 
     #[test]
     fn what_is_told_does_not_depend_on_how_many_run_at_once() {
-        let alone = told(1, Shard::WHOLE);
+        let alone = reported(1, Shard::WHOLE);
         assert_eq!(alone.len(), 51);
         assert_eq!(alone[..4], [(0, 3), (1, 3), (2, 3), (0, 4)]);
-        assert_eq!(told(7, Shard::WHOLE), alone);
+        assert_eq!(reported(7, Shard::WHOLE), alone);
     }
 
     #[test]
     fn shards_cut_the_seeds_without_gap_or_overlap() {
-        let mut parts: Vec<_> = (0..4).flat_map(|remainder| told(2, Shard { remainder, parts: 4 })).collect();
+        let mut parts: Vec<_> = (0..4).flat_map(|remainder| reported(2, Shard { remainder, parts: 4 })).collect();
         parts.sort_by_key(|(scenario, seed)| (*seed, *scenario));
-        assert_eq!(parts, told(1, Shard::WHOLE));
+        assert_eq!(parts, reported(1, Shard::WHOLE));
     }
 
     #[test]
@@ -120,8 +120,8 @@ mod tests {
         let seeds = Seeds::Range(SeedRange { start: 3, end: 20 });
         let plan = Plan { scenarios: 3, seeds, shard: Shard::WHOLE, for_time: None, jobs: 3, begin: 40 };
         let mut rest = Vec::new();
-        plan.go(|scenario, seed| (scenario, seed), |run| rest.push(run));
-        assert_eq!(rest, told(1, Shard::WHOLE)[40..]);
+        plan.execute(|scenario, seed| (scenario, seed), |run| rest.push(run));
+        assert_eq!(rest, reported(1, Shard::WHOLE)[40..]);
     }
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
             begin: 0,
         };
         let mut runs = 0;
-        plan.go(|_, _| thread::sleep(Duration::from_millis(1)), |()| runs += 1);
+        plan.execute(|_, _| thread::sleep(Duration::from_millis(1)), |()| runs += 1);
         assert!(runs > 0 && runs <= 60, "{runs} runs of a millisecond on two threads in 30 ms");
     }
 }

@@ -8,8 +8,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::campaign::run_result::{Row, Verdict};
-use crate::campaign::runner::Trial;
+use crate::campaign::run_result::{RunResult, Verdict};
+use crate::campaign::runner::RunOutcome;
 use crate::campaign::seeds::SeedRange;
 use crate::campaign::seeds::Seeds;
 use crate::campaign::signature::signature;
@@ -62,7 +62,7 @@ impl Commit {
 /// The line that starts each session of a campaign. It records the build, the scenarios and the seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Head {
+pub struct SessionHeader {
     format: String,
     version: u64,
     /// The commit of the build, in the text form of [`Commit`].
@@ -82,9 +82,9 @@ pub struct Head {
     pub shard: String,
 }
 
-impl Head {
+impl SessionHeader {
     /// Creates the header for a session of the running build.
-    pub fn new(commit: &Commit, sources: &[Source], seeds: Seeds, shard: String) -> Head {
+    pub fn new(commit: &Commit, sources: &[Source], seeds: Seeds, shard: String) -> SessionHeader {
         let scenarios = sources.iter().map(|source| source.scenario.name.clone()).collect();
         let texts = sources.iter().map(Source::checksum).collect();
         let (first_seed, end_seed) = match seeds {
@@ -92,12 +92,12 @@ impl Head {
             Seeds::From(start) => (start, None),
         };
         let (format, version, commit) = (FORMAT.to_string(), VERSION, commit.to_string());
-        Head { format, version, commit, build: Build::this(), scenarios, texts, first_seed, end_seed, shard }
+        SessionHeader { format, version, commit, build: Build::this(), scenarios, texts, first_seed, end_seed, shard }
     }
 
     /// Returns whether this session resumes the campaign that began with `first`: same seeds, scenarios and shard.
-    pub fn continues(&self, first: &Head) -> bool {
-        let campaign = |head: &Head| (head.first_seed, head.end_seed);
+    pub fn continues(&self, first: &SessionHeader) -> bool {
+        let campaign = |head: &SessionHeader| (head.first_seed, head.end_seed);
         campaign(self) == campaign(first) && self.scenarios == first.scenarios && self.shard == first.shard
     }
 
@@ -112,10 +112,10 @@ impl Head {
 
 /// The record of one run, as `run --json` prints it and a campaign stores it. It has all that a summary needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct RunRecord {
     /// The statistics and the verdict of the run.
     #[serde(flatten)]
-    pub row: Row,
+    pub row: RunResult,
     /// The requirements of the scenario's `[expect]` section that the run did not meet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shortfalls: Vec<String>,
@@ -130,13 +130,13 @@ pub struct Told {
     pub planted: Option<bool>,
 }
 
-impl Told {
+impl RunRecord {
     /// Creates the record of a finished run.
-    pub fn of(trial: &Trial) -> Told {
-        let row = trial.row.clone();
-        let shortfalls = trial.shortfalls.clone();
-        let marks = trial.marks.iter().map(|(mark, count)| (mark.to_string(), *count)).collect();
-        Told { signature: signature_of(&row), row, shortfalls, marks, planted: None }
+    pub fn of(outcome: &RunOutcome) -> RunRecord {
+        let row = outcome.row.clone();
+        let shortfalls = outcome.shortfalls.clone();
+        let marks = outcome.marks.iter().map(|(mark, count)| (mark.to_string(), *count)).collect();
+        RunRecord { signature: signature_of(&row), row, shortfalls, marks, planted: None }
     }
 
     /// Returns the failure signature, or `None` if the run passed. It is computed for older records that have none.
@@ -146,7 +146,7 @@ impl Told {
 }
 
 /// Returns the failure signature of a run, or `None` if the run passed.
-pub fn signature_of(row: &Row) -> Option<String> {
+pub fn signature_of(row: &RunResult) -> Option<String> {
     if row.verdict == Verdict::Ok {
         return None;
     }
@@ -158,9 +158,9 @@ pub fn signature_of(row: &Row) -> Option<String> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
     /// The start of a session.
-    Head(Box<Head>),
+    Head(Box<SessionHeader>),
     /// The record of one run.
-    Run(Box<Told>),
+    Run(Box<RunRecord>),
 }
 
 /// Returns whether `line` marks the end of a results file: it is empty, or a partial line left by a killed process.
@@ -177,7 +177,7 @@ impl Line {
         let neither = |error: serde_json::Error| format!("neither a session header nor a run record: {error}");
         let value: Value = serde_json::from_str(text).map_err(neither)?;
         if value.get("format").is_none() {
-            return serde_json::from_value(value).map(|told| Line::Run(Box::new(told))).map_err(neither);
+            return serde_json::from_value(value).map(|record| Line::Run(Box::new(record))).map_err(neither);
         }
         if value["format"] != FORMAT {
             return Err(format!("the format is {}, not \"{FORMAT}\"", value["format"]));
@@ -198,24 +198,24 @@ mod tests {
     #[test]
     fn lines_come_back_as_they_were_written() {
         let calm = catalogue::one("calm").expect("there is one");
-        let head = Head::new(&Commit::of_this_build(), &[calm], Seeds::From(u64::MAX), "1/1".into());
+        let head = SessionHeader::new(&Commit::of_this_build(), &[calm], Seeds::From(u64::MAX), "1/1".into());
         let line = serde_json::to_string(&head).expect("JSON");
         assert_eq!(Line::parse(&line), Ok(Line::Head(Box::new(head))));
-        let row = Row {
+        let row = RunResult {
             seed: u64::MAX,
             verdict: Verdict::Crash,
             checker: Some("no-panic".into()),
             detail: Some("m1 panicked".into()),
-            ..Row::default()
+            ..RunResult::default()
         };
         let marks = BTreeMap::from([("log: rotated".to_string(), 3)]);
-        let told = Told { signature: signature_of(&row), row: row.clone(), marks, ..Told::default() };
-        let line = serde_json::to_string(&told).expect("JSON");
-        assert_eq!(Line::parse(&line), Ok(Line::Run(Box::new(told))));
+        let record = RunRecord { signature: signature_of(&row), row: row.clone(), marks, ..RunRecord::default() };
+        let line = serde_json::to_string(&record).expect("JSON");
+        assert_eq!(Line::parse(&line), Ok(Line::Run(Box::new(record))));
         // Older output of `run --json` has only the row.
         let line = serde_json::to_string(&row).expect("JSON");
-        let Ok(Line::Run(told)) = Line::parse(&line) else { panic!("it is a run") };
-        assert_eq!(told.signature().as_deref(), Some("crash no-panic: m# panicked"));
+        let Ok(Line::Run(record)) = Line::parse(&line) else { panic!("it is a run") };
+        assert_eq!(record.signature().as_deref(), Some("crash no-panic: m# panicked"));
     }
 
     #[test]

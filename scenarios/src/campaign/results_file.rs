@@ -10,25 +10,25 @@ use std::path::Path;
 use detcd_history::input;
 use serde::Serialize;
 
-use crate::campaign::results::{Head, Line, Told, is_torn};
+use crate::campaign::results::{Line, RunRecord, SessionHeader, is_torn};
 use crate::usage::UsageError;
 
 /// A campaign's results file, open for appending and locked against other processes.
 #[derive(Debug)]
-pub struct Ledger {
+pub struct ResultsFile {
     results: File,
 }
 
 /// The results that earlier sessions of a campaign have stored. A session is one invocation of `detcd-sim run`.
 #[derive(Debug, Default)]
-pub struct Past {
+pub struct PastResults {
     /// The session headers and runs, in file order.
     pub lines: Vec<Line>,
 }
 
-impl Past {
+impl PastResults {
     /// Returns the header of the first session, which defines the campaign's scenarios and seeds.
-    pub fn head(&self) -> Option<&Head> {
+    pub fn head(&self) -> Option<&SessionHeader> {
         self.heads().next()
     }
 
@@ -38,7 +38,7 @@ impl Past {
         self.heads().map(|head| &head.texts[..]).find(|texts| !texts.is_empty()).unwrap_or_default()
     }
 
-    fn heads(&self) -> impl Iterator<Item = &Head> {
+    fn heads(&self) -> impl Iterator<Item = &SessionHeader> {
         self.lines.iter().filter_map(|line| match line {
             Line::Head(head) => Some(&**head),
             Line::Run(_) => None,
@@ -46,28 +46,28 @@ impl Past {
     }
 
     /// Returns the stored runs, excluding the canary run.
-    pub fn runs(&self) -> impl Iterator<Item = &Told> {
+    pub fn runs(&self) -> impl Iterator<Item = &RunRecord> {
         self.lines.iter().filter_map(|line| match line {
-            Line::Run(told) if told.planted.is_none() => Some(&**told),
+            Line::Run(record) if record.planted.is_none() => Some(&**record),
             _ => None,
         })
     }
 
     /// Returns whether an earlier session has reported the canary failure correctly.
     pub fn planted(&self) -> bool {
-        self.lines.iter().any(|line| matches!(line, Line::Run(told) if told.planted == Some(true)))
+        self.lines.iter().any(|line| matches!(line, Line::Run(record) if record.planted == Some(true)))
     }
 }
 
-impl Ledger {
+impl ResultsFile {
     /// Opens and locks the results file in `directory`, creating both if necessary, and reads the stored results.
     ///
     /// # Errors
     /// Fails on an I/O error, if another process holds the lock, or if a line of the file is invalid.
-    pub fn open(folder: &Path) -> Result<(Ledger, Past), UsageError> {
-        let path = folder.join("results.jsonl");
-        let wrong = |what: &dyn std::fmt::Display| UsageError(format!("--campaign {}: {what}", folder.display()));
-        let opened = fs::create_dir_all(folder)
+    pub fn open(directory: &Path) -> Result<(ResultsFile, PastResults), UsageError> {
+        let path = directory.join("results.jsonl");
+        let wrong = |what: &dyn std::fmt::Display| UsageError(format!("--campaign {}: {what}", directory.display()));
+        let opened = fs::create_dir_all(directory)
             .and_then(|()| File::options().create(true).read(true).write(true).truncate(false).open(&path));
         let mut results = opened.map_err(|error| wrong(&error))?;
         match results.try_lock() {
@@ -76,7 +76,7 @@ impl Ledger {
             Err(TryLockError::Error(error)) => return Err(wrong(&error)),
         }
         let lines = whole_lines(&mut results).map_err(|error| wrong(&error))?;
-        Ok((Ledger { results }, Past { lines }))
+        Ok((ResultsFile { results }, PastResults { lines }))
     }
 
     /// Appends `line` to the file as one line of JSON.
@@ -107,37 +107,37 @@ fn whole_lines(file: &mut File) -> io::Result<Vec<Line>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::campaign::run_result::Row;
+    use crate::campaign::run_result::RunResult;
 
-    fn told(seed: u64) -> Told {
-        Told { row: Row { seed, ..Row::default() }, ..Told::default() }
+    fn record(seed: u64) -> RunRecord {
+        RunRecord { row: RunResult { seed, ..RunResult::default() }, ..RunRecord::default() }
     }
 
     #[test]
     fn a_torn_line_is_cut_and_what_was_whole_stays() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let folder = folder.path().join("a/campaign");
-        let (mut ledger, past) = Ledger::open(&folder).expect("it is made");
+        let directory = tempfile::tempdir().expect("a folder");
+        let directory = directory.path().join("a/campaign");
+        let (mut results_file, past) = ResultsFile::open(&directory).expect("it is made");
         assert!(past.lines.is_empty() && past.head().is_none());
-        assert!(Ledger::open(&folder).expect_err("it is taken").0.contains("in use by another process"));
-        (1..4).try_for_each(|seed| ledger.keep(&told(seed))).expect("there is room");
-        drop(ledger);
-        let path = folder.join("results.jsonl");
+        assert!(ResultsFile::open(&directory).expect_err("it is taken").0.contains("in use by another process"));
+        (1..4).try_for_each(|seed| results_file.keep(&record(seed))).expect("there is room");
+        drop(results_file);
+        let path = directory.join("results.jsonl");
         let text = fs::read_to_string(&path).expect("it is there");
         fs::write(&path, &text[..text.len() - 5]).expect("written");
-        let (mut ledger, past) = Ledger::open(&folder).expect("it is whole enough");
-        assert_eq!(past.runs().map(|told| told.row.seed).collect::<Vec<_>>(), [1, 2]);
-        ledger.keep(&told(9)).expect("there is room");
-        drop(ledger);
-        let (_, past) = Ledger::open(&folder).expect("it is whole");
-        assert_eq!(past.runs().map(|told| told.row.seed).collect::<Vec<_>>(), [1, 2, 9]);
+        let (mut results_file, past) = ResultsFile::open(&directory).expect("it is whole enough");
+        assert_eq!(past.runs().map(|record| record.row.seed).collect::<Vec<_>>(), [1, 2]);
+        results_file.keep(&record(9)).expect("there is room");
+        drop(results_file);
+        let (_, past) = ResultsFile::open(&directory).expect("it is whole");
+        assert_eq!(past.runs().map(|record| record.row.seed).collect::<Vec<_>>(), [1, 2, 9]);
     }
 
     #[test]
     fn a_wrong_line_is_named() {
-        let folder = tempfile::tempdir().expect("a folder");
-        fs::write(folder.path().join("results.jsonl"), "{\"seed\":\"x\"}\n").expect("written");
-        let line = Ledger::open(folder.path()).expect_err("it is wrong").0;
+        let directory = tempfile::tempdir().expect("a folder");
+        fs::write(directory.path().join("results.jsonl"), "{\"seed\":\"x\"}\n").expect("written");
+        let line = ResultsFile::open(directory.path()).expect_err("it is wrong").0;
         assert!(line.contains("results.jsonl: line 1: neither a session header nor a run record"), "{line}");
     }
 }

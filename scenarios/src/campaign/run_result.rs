@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The result of one run: the first fields of its line in `run --json`. The field names and their order are stable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
+pub struct RunResult {
     /// The name of the scenario.
     pub scenario: String,
     /// The seed of the run.
@@ -35,13 +35,17 @@ pub struct Row {
     pub repro: Option<String>,
 }
 
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::RunResult as Row;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_row_has_the_documented_fields_in_the_documented_order() {
-        let line = serde_json::to_string(&Row::default()).expect("a row is JSON");
+        let line = serde_json::to_string(&RunResult::default()).expect("a row is JSON");
         let documented = [
             "scenario",
             "seed",

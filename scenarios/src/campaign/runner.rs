@@ -14,8 +14,8 @@ use detcd_sim::report::{self, RunReport, TraceLine};
 use detcd_sim::run::{self, RunOptions};
 use detcd_sim::trail::DigestTrail;
 
-use crate::campaign::canary_checker::Deceived;
-use crate::campaign::run_result::{Row, Verdict};
+use crate::campaign::canary_checker::CanaryChecker;
+use crate::campaign::run_result::{RunResult, Verdict};
 use crate::catalogue::Source;
 use crate::failure::{Build, Ending, Failure};
 
@@ -24,9 +24,9 @@ pub const DETERMINISM: &str = "determinism";
 
 /// The outcome of one run of a campaign.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct RunOutcome {
     /// The statistics and the verdict.
-    pub row: Row,
+    pub row: RunResult,
     /// The requirements of the scenario's `[expect]` section that the run did not meet.
     pub shortfalls: Vec<String>,
     /// The number of times that each coverage mark was hit.
@@ -37,41 +37,41 @@ pub struct Trial {
 
 /// Simulates `source` on `seed`, and writes a failure file into the directory `out` if the run fails. With `verify`,
 /// the run is repeated, and any difference is reported as a determinism violation.
-pub fn make(source: &Source, seed: u64, verify: bool, out: &Path) -> Trial {
+pub fn run_seed(source: &Source, seed: u64, verify: bool, out: &Path) -> RunOutcome {
     let options = RunOptions::default();
     let began = Instant::now();
-    let report = play(source, seed, &options);
+    let report = simulate(source, seed, &options);
     let difference = if verify { differs_when_repeated(source, seed, &report) } else { None };
-    put_on_file(source, &options, report, difference, began, out)
+    finish_run(source, &options, report, difference, began, out)
 }
 
 /// Simulates `source` on `seed` with `options`, and writes a failure file into the directory `out` if the run fails. If
 /// `differs` returns a message for the run's report, that is reported as a determinism violation.
-pub fn make_with(
+pub fn run_seed_with(
     source: &Source,
     seed: u64,
     options: &RunOptions,
     out: &Path,
     differs: impl Fn(&RunReport) -> Option<String>,
-) -> Trial {
+) -> RunOutcome {
     let began = Instant::now();
-    let report = play(source, seed, options);
+    let report = simulate(source, seed, options);
     let ending = |detail| Ending { kind: Verdict::Safety, checker: DETERMINISM.to_string(), detail, at_ns: 0 };
     let difference = differs(&report).map(ending);
-    put_on_file(source, options, report, difference, began, out)
+    finish_run(source, options, report, difference, began, out)
 }
 
-fn put_on_file(
+fn finish_run(
     source: &Source,
     options: &RunOptions,
     report: RunReport,
     difference: Option<Ending>,
     began: Instant,
     out: &Path,
-) -> Trial {
+) -> RunOutcome {
     let seed = report.seed;
     let ending = difference.or_else(|| ending_of(&report));
-    let mut row = Row {
+    let mut row = RunResult {
         scenario: report.scenario.clone(),
         seed,
         digest: report.digest.to_string(),
@@ -81,15 +81,15 @@ fn put_on_file(
         ops: report.ops,
         faults: report.fault_count(),
         leader_changes: report.leader_changes,
-        ..Row::default()
+        ..RunResult::default()
     };
     let (shortfalls, marks) = (report.shortfalls.clone(), report.marks.clone());
     row.detail = report.entitled.clone();
-    let Some(ending) = ending else { return Trial { row, shortfalls, marks, notice: None } };
+    let Some(ending) = ending else { return RunOutcome { row, shortfalls, marks, notice: None } };
     row.verdict = ending.kind;
     row.checker = Some(ending.checker.clone());
     row.detail = Some(ending.detail.clone());
-    let said = format!("{} (seed {seed}): {}", row.scenario, said(&ending));
+    let said = format!("{} (seed {seed}): {}", row.scenario, describe(&ending));
     let notice = match failure_of(source, &report, options, ending).write(out) {
         Ok(path) => {
             let path = path.to_string_lossy().into_owned();
@@ -99,49 +99,54 @@ fn put_on_file(
         }
         Err(error) => format!("{said}\n  its failure file could not be written: {error}"),
     };
-    Trial { row, shortfalls, marks, notice: Some(notice) }
+    RunOutcome { row, shortfalls, marks, notice: Some(notice) }
 }
 
 /// Simulates `source` on `seed` and returns the report. A panic in the simulator itself is reported as a crash verdict,
 /// like a panic in a node, so that it does not abort a campaign.
-pub fn play(source: &Source, seed: u64, options: &RunOptions) -> RunReport {
+pub fn simulate(source: &Source, seed: u64, options: &RunOptions) -> RunReport {
     let played = catch_unwind(AssertUnwindSafe(|| {
         if source.must_fail() {
-            return run::run_observed(&source.scenario, seed, options, |config| Box::new(Deceived::new(config)));
+            return run::run_observed(&source.scenario, seed, options, |config| Box::new(CanaryChecker::new(config)));
         }
         run::run(&source.scenario, seed, options)
     }));
-    played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
+    played.unwrap_or_else(|panic| report_of_panic(source, seed, &*panic))
 }
 
 /// Like [`simulate`] with default options, but the report also lists the crash points of `machine` within `window`, in
 /// nanoseconds of simulated time.
-pub fn play_scouting(source: &Source, seed: u64, machine: MachineId, window: Range<u64>) -> RunReport {
+pub fn simulate_listing_crash_points(source: &Source, seed: u64, machine: MachineId, window: Range<u64>) -> RunReport {
     let played = catch_unwind(AssertUnwindSafe(|| run::run_scouting(&source.scenario, seed, machine, window)));
-    played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
+    played.unwrap_or_else(|panic| report_of_panic(source, seed, &*panic))
 }
 
 /// Like [`simulate`] with default options, but with one additional checker, which `observer` creates.
-pub fn play_observed<'a>(
+pub fn simulate_observed<'a>(
     source: &Source,
     seed: u64,
     observer: impl FnOnce(&CheckConfig) -> Box<dyn Checker + 'a>,
 ) -> RunReport {
     let options = RunOptions::default();
     let played = catch_unwind(AssertUnwindSafe(|| run::run_observed(&source.scenario, seed, &options, observer)));
-    played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
+    played.unwrap_or_else(|panic| report_of_panic(source, seed, &*panic))
 }
 
 /// Like [`simulate`], but also calls `sink` with a trace line for every event.
-pub fn play_traced(source: &Source, seed: u64, options: &RunOptions, sink: &mut dyn FnMut(&TraceLine)) -> RunReport {
+pub fn simulate_traced(
+    source: &Source,
+    seed: u64,
+    options: &RunOptions,
+    sink: &mut dyn FnMut(&TraceLine),
+) -> RunReport {
     let played = catch_unwind(AssertUnwindSafe(|| {
         if source.must_fail() {
-            let deceived = |config: &CheckConfig| -> Box<dyn Checker> { Box::new(Deceived::new(config)) };
-            return run::run_observed_traced(&source.scenario, seed, options, deceived, sink);
+            let canary = |config: &CheckConfig| -> Box<dyn Checker> { Box::new(CanaryChecker::new(config)) };
+            return run::run_observed_traced(&source.scenario, seed, options, canary, sink);
         }
         run::run_traced(&source.scenario, seed, options, sink)
     }));
-    played.unwrap_or_else(|panic| broken_off(source, seed, &*panic))
+    played.unwrap_or_else(|panic| report_of_panic(source, seed, &*panic))
 }
 
 /// Returns the violation that ended the run, or `None` if the run passed.
@@ -155,12 +160,12 @@ fn ending(violation: &Violation) -> Ending {
 }
 
 /// Formats a checker's violation as one line, as [`describe`] does.
-pub fn said_of(violation: &Violation) -> String {
-    said(&ending(violation))
+pub fn describe_checker_violation(violation: &Violation) -> String {
+    describe(&ending(violation))
 }
 
 /// Formats the violation that ended a run as one line: checker, simulated time, verdict and detail.
-pub fn said(ending: &Ending) -> String {
+pub fn describe(ending: &Ending) -> String {
     describe_violation(&ending.checker, ending.at_ns, ending.kind, &ending.detail)
 }
 
@@ -192,7 +197,7 @@ pub fn failure_of(source: &Source, report: &RunReport, options: &RunOptions, ver
     }
 }
 
-fn broken_off(source: &Source, seed: u64, panic: &(dyn std::any::Any + Send)) -> RunReport {
+fn report_of_panic(source: &Source, seed: u64, panic: &(dyn std::any::Any + Send)) -> RunReport {
     let detail = detcd_sim::describe::panic(panic);
     let violation = Violation { kind: ViolationKind::Crash, checker: "simulator", at: 0, detail };
     RunReport {
@@ -220,7 +225,7 @@ fn broken_off(source: &Source, seed: u64, panic: &(dyn std::any::Any + Send)) ->
 /// Runs the seed again; if that gives anything else, says where the two part.
 fn differs_when_repeated(source: &Source, seed: u64, first: &RunReport) -> Option<Ending> {
     let options = RunOptions { expected: Some(first.trail.clone()), ..RunOptions::default() };
-    let second = play(source, seed, &options);
+    let second = simulate(source, seed, &options);
     if second.digest == first.digest && second.events == first.events && second.verdict == first.verdict {
         return None;
     }
@@ -239,7 +244,7 @@ fn differs_when_repeated(source: &Source, seed: u64, first: &RunReport) -> Optio
 fn first_difference(source: &Source, seed: u64, window: &std::ops::RangeInclusive<u64>) -> Option<(String, String)> {
     let record = || {
         let mut lines = Vec::new();
-        play_traced(source, seed, &RunOptions::default(), &mut |line| {
+        simulate_traced(source, seed, &RunOptions::default(), &mut |line| {
             if window.contains(&line.event) {
                 lines.push(line.clone());
             }
@@ -250,3 +255,9 @@ fn first_difference(source: &Source, seed: u64, window: &std::ops::RangeInclusiv
     let (a, b) = one.iter().zip(&other).find(|(a, b)| a.digest != b.digest)?;
     Some((format!("event {}: {}", a.event, a.text), format!("event {}: {}", b.event, b.text)))
 }
+
+// Former names, which keep working.
+#[doc(hidden)]
+pub use self::{
+    RunOutcome as Trial, describe as said, run_seed as make, simulate as play, simulate_traced as play_traced,
+};

@@ -42,13 +42,13 @@ pub enum Seeds {
 
 impl Seeds {
     /// Returns the seed at zero-based `index` among those in `shard`, or `None` past the end.
-    pub fn at(&self, place: u64, shard: Shard) -> Option<u64> {
+    pub fn at(&self, index: u64, shard: Shard) -> Option<u64> {
         let (start, last) = match self {
             Seeds::Range(range) => (range.start, range.end - 1),
             Seeds::From(start) => (*start, u64::MAX),
         };
         let gap = (shard.remainder + shard.parts - start % shard.parts) % shard.parts;
-        let seed = start.checked_add(gap)?.checked_add(place.checked_mul(shard.parts)?)?;
+        let seed = start.checked_add(gap)?.checked_add(index.checked_mul(shard.parts)?)?;
         (seed <= last).then_some(seed)
     }
 

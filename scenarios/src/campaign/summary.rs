@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::campaign::run_result::{Row, Verdict};
+use crate::campaign::run_result::{RunResult, Verdict};
 
 /// All runs of one scenario, added up.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -26,7 +26,7 @@ struct Sum {
 
 impl Sum {
     /// One run.
-    fn of(row: &Row, counts: bool) -> Sum {
+    fn of(row: &RunResult, counts: bool) -> Sum {
         let is = |verdict: Verdict| u64::from(row.verdict == verdict);
         Sum {
             scenario: String::new(),
@@ -86,9 +86,9 @@ impl Summary {
     }
 
     /// Adds a run to the totals. `counts` is whether the run met its scenario's `[expect]` section.
-    pub fn add(&mut self, row: &Row, counts: bool) {
+    pub fn add(&mut self, row: &RunResult, counts: bool) {
         let sum = match self.sums.iter_mut().position(|sum| sum.scenario == row.scenario) {
-            Some(place) => &mut self.sums[place],
+            Some(index) => &mut self.sums[index],
             None => {
                 self.sums.push(Sum { scenario: row.scenario.clone(), ..Sum::default() });
                 self.sums.last_mut().expect("it was just added")
@@ -197,14 +197,22 @@ fn verdicts(sum: &Sum) -> String {
 mod tests {
     use super::*;
 
-    fn row(verdict: Verdict) -> Row {
-        Row { ops: 500, faults: 3, leader_changes: 1, sim_ms: 30_000, wall_ms: 100, verdict, ..Row::default() }
+    fn row(verdict: Verdict) -> RunResult {
+        RunResult {
+            ops: 500,
+            faults: 3,
+            leader_changes: 1,
+            sim_ms: 30_000,
+            wall_ms: 100,
+            verdict,
+            ..RunResult::default()
+        }
     }
 
     #[test]
     fn the_table_adds_up_and_names_what_failed() {
         let mut summary = Summary::of(["calm", "swarm", "idle"].map(str::to_string));
-        let of = |scenario: &str, verdict| Row { scenario: scenario.to_string(), ..row(verdict) };
+        let of = |scenario: &str, verdict| RunResult { scenario: scenario.to_string(), ..row(verdict) };
         summary.add(&of("calm", Verdict::Ok), true);
         summary.add(&of("swarm", Verdict::Ok), true);
         summary.add(&of("swarm", Verdict::Liveness), false);

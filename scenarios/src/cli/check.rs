@@ -3,8 +3,9 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use detcd_history::check::check_path;
-pub use detcd_history::check::{Checked, EXIT_NOT_JUDGED, judge, judge_from};
+// Re-exported for code that uses the former path `detcd_scenarios::check`.
+#[doc(hidden)]
+pub use detcd_history::check::*;
 use detcd_history::import::Origin;
 
 use crate::cli::args::CheckArgs;

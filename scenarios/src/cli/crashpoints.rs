@@ -14,11 +14,11 @@ use detcd_sim::report::RunReport;
 use detcd_sim::run::{CrashPoint, Moment, RunOptions};
 use serde_json::json;
 
-use crate::campaign::aggregate::Fold;
+use crate::campaign::aggregate::Aggregate;
 use crate::campaign::plan::Plan;
-use crate::campaign::results::{Commit, Told};
+use crate::campaign::results::{Commit, RunRecord};
 use crate::campaign::run_result::Verdict;
-use crate::campaign::runner::{self, Trial};
+use crate::campaign::runner::{self, RunOutcome};
 use crate::campaign::seeds::{SeedRange, Seeds, Shard};
 use crate::catalogue::{self, Source};
 use crate::cli::args::{CrashPointsArgs, DEFAULT_OUT};
@@ -59,7 +59,7 @@ impl Sweep {
     }
 
     /// What was tried of what there is.
-    fn said(&self) -> String {
+    fn describe(&self) -> String {
         let Sweep { points, moments, moments_tried, outcomes } = self;
         let outcomes = if *outcomes > 1_000_000_000 { "more than a billion".to_string() } else { outcomes.to_string() };
         format!("tested {moments_tried} of {moments} crash points, {} of their {outcomes} disk states", points.len())
@@ -74,12 +74,12 @@ impl Sweep {
 pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
     let source = catalogue::one(&args.scenario)?;
     check_machine(args.node, &source)?;
-    let base = scout(&source, args)?;
+    let base = run_baseline(&source, args)?;
     let sweep = Sweep::choose(&base.moments, args.seed, args.max);
     let out = args.out.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_OUT));
-    let fold = strike_all(&source, args, &sweep, &out);
-    tell(args, &sweep, &fold);
-    Ok(fold.exit_status())
+    let aggregate = run_sweep(&source, args, &sweep, &out);
+    print_summary(args, &sweep, &aggregate);
+    Ok(aggregate.exit_status())
 }
 
 /// Checks that the machine given with `--node` can exist in a run of the scenario.
@@ -95,16 +95,16 @@ pub fn check_machine(machine: MachineId, source: &Source) -> Result<(), UsageErr
 }
 
 /// The run without the crash: it has to end well, and to have moments in the window.
-fn scout(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, UsageError> {
+fn run_baseline(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, UsageError> {
     let ns = |ms: u64| ms.saturating_mul(1_000_000);
     let window = ns(args.from_ms)..args.to_ms.map_or(u64::MAX, ns);
     if window.is_empty() {
         return Err(UsageError(format!("--from-ms {} is not before --to-ms", args.from_ms)));
     }
-    let base = runner::play_scouting(source, args.seed, args.node, window);
+    let base = runner::simulate_listing_crash_points(source, args.seed, args.node, window);
     if let Some(ending) = runner::ending_of(&base) {
-        let said = runner::said(&ending);
-        return Err(UsageError(format!("this seed fails without a crash injected (see detcd-sim run): {said}")));
+        let violation = runner::describe(&ending);
+        return Err(UsageError(format!("this seed fails without a crash injected (see detcd-sim run): {violation}")));
     }
     if base.moments.is_empty() {
         let (machine, sim_ms) = (args.node, base.sim_ms);
@@ -113,18 +113,18 @@ fn scout(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, UsageErro
     Ok(base)
 }
 
-fn strike_all(source: &Source, args: &CrashPointsArgs, sweep: &Sweep, out: &Path) -> Fold {
+fn run_sweep(source: &Source, args: &CrashPointsArgs, sweep: &Sweep, out: &Path) -> Aggregate {
     let strike = |_: usize, number: u64| {
         let (moment, image) = &sweep.points[usize::try_from(number).expect("a place in a list")];
         let crash = CrashPoint { machine: args.node, moment: moment.number, image: image.clone() };
         let options = RunOptions { crash: Some(crash), ..RunOptions::default() };
-        runner::make_with(source, args.seed, &options, out, |report| parts_before_the_crash(report, moment))
+        runner::run_seed_with(source, args.seed, &options, out, |report| diverges_before_the_crash(report, moment))
     };
-    let mut fold = Fold::of([source.scenario.name.clone()]);
+    let mut aggregate = Aggregate::of([source.scenario.name.clone()]);
     let commit = Commit::of_this_build();
-    let tell = |trial: Trial| {
-        if fold.add(&Told::of(&trial), &commit)
-            && let Some(notice) = trial.notice
+    let collect = |outcome: RunOutcome| {
+        if aggregate.add(&RunRecord::of(&outcome), &commit)
+            && let Some(notice) = outcome.notice
         {
             let _ = writeln!(io::stderr(), "{notice}");
         }
@@ -138,12 +138,12 @@ fn strike_all(source: &Source, args: &CrashPointsArgs, sweep: &Sweep, out: &Path
         jobs: args.jobs.unwrap_or_else(cores),
         begin: 0,
     };
-    plan.go(strike, tell);
-    fold
+    plan.execute(strike, collect);
+    aggregate
 }
 
 /// Up to the crash the run has to be the one without it, event for event.
-fn parts_before_the_crash(report: &RunReport, moment: &Moment) -> Option<String> {
+fn diverges_before_the_crash(report: &RunReport, moment: &Moment) -> Option<String> {
     match report.moments.first() {
         Some(struck) if struck == moment => None,
         // A run that breaks off has said why.
@@ -153,15 +153,15 @@ fn parts_before_the_crash(report: &RunReport, moment: &Moment) -> Option<String>
     }
 }
 
-fn tell(args: &CrashPointsArgs, sweep: &Sweep, fold: &Fold) {
+fn print_summary(args: &CrashPointsArgs, sweep: &Sweep, aggregate: &Aggregate) {
     let text = if args.json {
-        let mut value = fold.json();
+        let mut value = aggregate.json();
         value["moments"] = json!({ "all": sweep.moments, "tried": sweep.moments_tried });
         value["outcomes"] = json!({ "all": sweep.outcomes.to_string(), "tried": sweep.points.len() });
         format!("{value}\n")
     } else {
-        let verdict = if fold.worst() == Verdict::Ok { "all runs passed" } else { "some runs failed" };
-        format!("{}: {}; {verdict}\n{}", args.node, sweep.said(), fold.text(true))
+        let verdict = if aggregate.worst() == Verdict::Ok { "all runs passed" } else { "some runs failed" };
+        format!("{}: {}; {verdict}\n{}", args.node, sweep.describe(), aggregate.text(true))
     };
     // Without a reader the status has to do.
     let _ = io::stdout().write_all(text.as_bytes());
@@ -181,14 +181,14 @@ mod tests {
     fn a_sweep_that_fits_is_complete() {
         let sweep = Sweep::choose(&moments(10, &[1, 2]), 1, 1_000);
         assert_eq!((sweep.points.len(), sweep.moments_tried, sweep.outcomes), (80, 10, 80));
-        assert_eq!(sweep.said(), "tested 10 of 10 crash points, 80 of their 80 disk states");
+        assert_eq!(sweep.describe(), "tested 10 of 10 crash points, 80 of their 80 disk states");
     }
 
     #[test]
     fn a_sweep_that_does_not_fit_says_what_it_leaves_out() {
         let sweep = Sweep::choose(&moments(1_000, &[1, 30]), 1, 100);
         assert_eq!((sweep.points.len(), sweep.moments_tried, sweep.moments), (100, 25, 1_000));
-        assert!(sweep.said().starts_with("tested 25 of 1000 crash points, 100 of their more than a billion disk"));
+        assert!(sweep.describe().starts_with("tested 25 of 1000 crash points, 100 of their more than a billion disk"));
         assert_eq!(Sweep::choose(&moments(3, &[]), 1, 1).points.len(), 1);
     }
 }

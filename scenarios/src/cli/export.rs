@@ -15,7 +15,8 @@ use crate::usage::UsageError;
 pub fn export(args: &ExportArgs, to: impl Write) -> Result<(), UsageError> {
     let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", args.file.display()));
     let file = input::open(&args.file).map_err(|error| wrong(&error))?;
-    let mut reader = Reader::begin(input::anew(&file).map_err(|error| wrong(&error))?).map_err(|bad| wrong(&bad))?;
+    let mut reader =
+        Reader::begin(input::from_start(&file).map_err(|error| wrong(&error))?).map_err(|bad| wrong(&bad))?;
     let lines: Vec<Line> = reader.by_ref().collect::<Result<_, _>>().map_err(|bad| wrong(&bad))?;
     let text = detcd_history::export::export(args.tool, reader.header(), &lines);
     let mut to = BufWriter::new(to);

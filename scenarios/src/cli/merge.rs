@@ -6,9 +6,9 @@ use std::path::Path;
 
 use detcd_history::input;
 
-use crate::campaign::aggregate::Fold;
-use crate::campaign::merge_inputs::Given;
-use crate::campaign::results::{Commit, Head, Line, is_torn};
+use crate::campaign::aggregate::Aggregate;
+use crate::campaign::merge_inputs::MergeInputs;
+use crate::campaign::results::{Commit, Line, SessionHeader, is_torn};
 use crate::cli::args::MergeArgs;
 use crate::usage::UsageError;
 
@@ -17,24 +17,24 @@ use crate::usage::UsageError;
 /// # Errors
 /// Fails if a file cannot be read or contains an invalid line.
 pub fn merge(args: &MergeArgs, mut to: impl Write) -> Result<u8, UsageError> {
-    let (mut fold, mut given) = (Fold::default(), Given::default());
+    let (mut aggregate, mut inputs) = (Aggregate::default(), MergeInputs::default());
     for file in &args.files {
-        add_file(&mut fold, &mut given, file)?;
+        add_file(&mut aggregate, &mut inputs, file)?;
     }
-    given.notes().into_iter().for_each(|note| fold.note(note));
-    fold.judge_work(&args.at_least);
-    let text = if args.json { format!("{}\n", fold.json()) } else { fold.text(true) };
+    inputs.notes().into_iter().for_each(|note| aggregate.note(note));
+    aggregate.check_minimums(&args.at_least);
+    let text = if args.json { format!("{}\n", aggregate.json()) } else { aggregate.text(true) };
     // Without a reader the status has to do.
     let _ = to.write_all(text.as_bytes());
-    Ok(fold.exit_status())
+    Ok(aggregate.exit_status())
 }
 
 /// Adds the results in one file. The last line may be torn: the campaign may be running still, or was killed.
-fn add_file(fold: &mut Fold, given: &mut Given, path: &Path) -> Result<(), UsageError> {
+fn add_file(aggregate: &mut Aggregate, inputs: &mut MergeInputs, path: &Path) -> Result<(), UsageError> {
     let wrong = |what: &dyn std::fmt::Display| UsageError(format!("{}: {what}", path.display()));
-    let mut from = File::open(path).and_then(input::plain).map_err(|error| wrong(&error))?;
+    let mut from = File::open(path).and_then(input::decoded).map_err(|error| wrong(&error))?;
     let mut commit = Commit::default();
-    let (mut begun, mut planted): (Option<Box<Head>>, Option<bool>) = (None, None);
+    let (mut begun, mut planted): (Option<Box<SessionHeader>>, Option<bool>) = (None, None);
     let mut text = Vec::new();
     for number in 1_u64.. {
         input::line(&mut from, &mut text).map_err(|error| wrong(&error))?;
@@ -47,19 +47,19 @@ fn add_file(fold: &mut Fold, given: &mut Given, path: &Path) -> Result<(), Usage
             Line::Head(head) => {
                 commit = head.commit.parse().unwrap_or_default();
                 if !begun.as_ref().is_some_and(|begun| head.continues(begun)) {
-                    given.shard(&head).map_err(wrong_line)?;
+                    inputs.shard(&head).map_err(wrong_line)?;
                     begun = Some(head);
                 }
             }
-            Line::Run(told) => match told.planted {
+            Line::Run(record) => match record.planted {
                 Some(reported) => planted = Some(planted.unwrap_or(false) || reported),
-                None if given.is_new(&told.row) => drop(fold.add(&told, &commit)),
+                None if inputs.is_new(&record.row) => drop(aggregate.add(&record, &commit)),
                 None => {}
             },
         }
     }
     if begun.is_some() && planted != Some(true) {
-        fold.lacks(format!("{} does not report the canary failure", path.display()));
+        aggregate.mark_inconclusive(format!("{} does not report the canary failure", path.display()));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
-use detcd_history::format::{Header, Line, What, Writer, holds};
+use detcd_history::format::{Header, Line, What, Writer, supports};
 use detcd_sim::check::{CheckConfig, Checker, Interest, Violation};
 use detcd_sim::history::{HistoryEvent, OpId};
 use detcd_sim::members::Members;
@@ -59,7 +59,7 @@ impl<W: Write> Checker for Recorder<'_, W> {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let what = match &seen.what {
-            Observation::History(HistoryEvent::Invoke { op, request, .. }) if !holds(request) => {
+            Observation::History(HistoryEvent::Invoke { op, request, .. }) if !supports(request) => {
                 self.left_out.insert(*op);
                 return Ok(());
             }
@@ -110,7 +110,7 @@ pub fn record_cluster(args: &RecordArgs, to: impl Write) -> Result<u8, UsageErro
     let (seed, path) =
         (args.seed.unwrap_or(id), args.to.clone().unwrap_or_else(|| format!("history-{id}.jsonl").into()));
     let options = Options { endpoints, cacert, cert, key, user, clients, duration, id, seed, path };
-    recorder::record(&options, Stop { arm: interrupt::catch, is_requested: interrupt::has_come })
+    recorder::record(&options, Stop { arm: interrupt::catch, is_requested: interrupt::is_requested })
         .map_err(UsageError)?;
     super::check::check(&CheckArgs { file: options.path, from: Default::default(), initial: None, json: false }, to)
 }
@@ -125,7 +125,8 @@ fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, Us
     };
     let mut to = BufWriter::new(to);
     let mut failed = None;
-    let report = runner::play_observed(&source, seed, |config| Box::new(Recorder::new(&mut to, config, &mut failed)));
+    let report =
+        runner::simulate_observed(&source, seed, |config| Box::new(Recorder::new(&mut to, config, &mut failed)));
     match failed.map_or_else(|| to.flush(), Err) {
         Ok(()) => {}
         // Whoever reads it may have read enough.
@@ -133,7 +134,7 @@ fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, Us
         Err(error) => return Err(refused(error)),
     }
     let ending = runner::ending_of(&report);
-    let said = ending.as_ref().map_or("no invariant was violated".to_string(), runner::said);
+    let said = ending.as_ref().map_or("no invariant was violated".to_string(), runner::describe);
     let _ = writeln!(io::stderr(), "{said}");
     Ok(ending.map_or(Verdict::Ok, |ending| ending.kind))
 }

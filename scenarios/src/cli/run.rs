@@ -9,12 +9,12 @@ use std::time::Duration;
 use detcd_sim::scenario::Mix;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::campaign::aggregate::Fold;
+use crate::campaign::aggregate::Aggregate;
 use crate::campaign::canary;
 use crate::campaign::plan::Plan;
-use crate::campaign::results::{self, Commit, Head, Line};
-use crate::campaign::results_file::{Ledger, Past};
-use crate::campaign::runner::{self, Trial};
+use crate::campaign::results::{self, Commit, Line, SessionHeader};
+use crate::campaign::results_file::{PastResults, ResultsFile};
+use crate::campaign::runner::{self, RunOutcome};
 use crate::campaign::seeds::{SeedRange, Seeds, Shard, fresh_seed, parse_shard};
 use crate::campaign::summary::AtLeast;
 use crate::catalogue::{self, Source};
@@ -49,46 +49,47 @@ pub fn list(mut to: impl Write) -> Result<(), UsageError> {
 /// Fails before the first run if the arguments are invalid, conflict with the campaign being resumed, or name a
 /// directory that cannot be written.
 pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
-    let Some(folder) = &args.campaign else {
+    let Some(directory) = &args.campaign else {
         let sources = catalogue::select(&args.scenarios)?;
-        let plan = plan(args, sources.len(), &Past::default())?;
+        let plan = plan(args, sources.len(), &PastResults::default())?;
         let out = args.out.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_OUT));
-        make_room(&out)?;
-        return Ok(go(args, &sources, &plan, &out, Told::new(args, &sources, &plan)).exit_status());
+        check_writable(&out)?;
+        return Ok(execute(args, &sources, &plan, &out, Reporter::new(args, &sources, &plan)).exit_status());
     };
     // The scenarios and seeds are looked at before the folder is made.
-    let checked = plan(args, catalogue::select(&args.scenarios)?.len(), &Past::default())?;
-    let (mut ledger, past) = Ledger::open(folder)?;
+    let checked = plan(args, catalogue::select(&args.scenarios)?.len(), &PastResults::default())?;
+    let (mut results_file, past) = ResultsFile::open(directory)?;
     let sources = sources_of(args, &past)?;
     let plan = if past.head().is_some() { plan(args, sources.len(), &past)? } else { checked };
-    let out = args.out.clone().unwrap_or_else(|| folder.join("failures"));
-    make_room(&out)?;
+    let out = args.out.clone().unwrap_or_else(|| directory.join("failures"));
+    check_writable(&out)?;
     let commit = args.commit.as_ref().map_or_else(Commit::of_this_build, |name| name.parse().unwrap_or_default());
-    let kept = ledger.keep(&Head::new(&commit, &sources, plan.seeds, plan.shard.to_string()));
-    kept.map_err(|error| UsageError(format!("--campaign {}: {error}", folder.display())))?;
-    let mut told = Told::new(args, &sources, &plan);
-    told.remember(&past);
-    (told.ledger, told.commit) = (Some(ledger), commit);
-    told.plant(&past, &out)?;
-    Ok(go(args, &sources, &plan, &out, told).exit_status())
+    let kept = results_file.keep(&SessionHeader::new(&commit, &sources, plan.seeds, plan.shard.to_string()));
+    kept.map_err(|error| UsageError(format!("--campaign {}: {error}", directory.display())))?;
+    let mut reporter = Reporter::new(args, &sources, &plan);
+    reporter.load_past(&past);
+    (reporter.results_file, reporter.commit) = (Some(results_file), commit);
+    reporter.run_canary(&past, &out)?;
+    Ok(execute(args, &sources, &plan, &out, reporter).exit_status())
 }
 
 /// Goes through the plan; what came of it.
-fn go(args: &RunArgs, sources: &[Source], plan: &Plan, out: &Path, mut told: Told) -> Fold {
-    told.say(&opening(plan, sources));
+fn execute(args: &RunArgs, sources: &[Source], plan: &Plan, out: &Path, mut reporter: Reporter) -> Aggregate {
+    reporter.say(&opening_line(plan, sources));
     for Source { scenario, toml } in sources.iter().filter(|source| !source.is_of_catalogue()) {
         let added = Mix::added_to(toml).join(", ");
         if !added.is_empty() && scenario.only.is_none() {
-            told.say(&format!("{}: the mix also has {added} by default; `others = 0` disables them", scenario.name));
+            reporter
+                .say(&format!("{}: the mix also has {added} by default; `others = 0` disables them", scenario.name));
         }
     }
-    let make = |place: usize, seed| runner::make(&sources[place], seed, args.verify_determinism, out);
-    plan.go(make, |trial| told.add(&trial));
-    told.finish(&args.at_least)
+    let make = |index: usize, seed| runner::run_seed(&sources[index], seed, args.verify_determinism, out);
+    plan.execute(make, |outcome| reporter.add(&outcome));
+    reporter.finish(&args.at_least)
 }
 
 /// The scenarios of a campaign that may have begun already.
-fn sources_of(args: &RunArgs, past: &Past) -> Result<Vec<Source>, UsageError> {
+fn sources_of(args: &RunArgs, past: &PastResults) -> Result<Vec<Source>, UsageError> {
     let Some(head) = past.head() else { return catalogue::select(&args.scenarios) };
     let wanted = if args.scenarios.is_empty() { &head.scenarios } else { &args.scenarios };
     let sources = catalogue::select(wanted)?;
@@ -109,7 +110,7 @@ fn sources_of(args: &RunArgs, past: &Past) -> Result<Vec<Source>, UsageError> {
 }
 
 /// What is still to be done.
-fn plan(args: &RunArgs, scenarios: usize, past: &Past) -> Result<Plan, UsageError> {
+fn plan(args: &RunArgs, scenarios: usize, past: &PastResults) -> Result<Plan, UsageError> {
     let one = |seed: u64| match seed.checked_add(1) {
         Some(end) => Seeds::Range(SeedRange { start: seed, end }),
         None => Seeds::From(seed),
@@ -145,11 +146,11 @@ fn plan(args: &RunArgs, scenarios: usize, past: &Past) -> Result<Plan, UsageErro
 
 /// Sees to it that failure files can be written into `out`, before any time is spent. A folder that is not there yet
 /// is made with the first failure.
-fn make_room(out: &Path) -> Result<(), UsageError> {
+fn check_writable(out: &Path) -> Result<(), UsageError> {
     let refused = |error: io::Error| UsageError(format!("--out {}: {error}", out.display()));
     let here = Path::new(".");
-    let there = |folder: &&Path| folder.symlink_metadata().is_ok();
-    let nearest = out.ancestors().filter(|folder| !folder.as_os_str().is_empty()).find(there).unwrap_or(here);
+    let there = |directory: &&Path| directory.symlink_metadata().is_ok();
+    let nearest = out.ancestors().filter(|directory| !directory.as_os_str().is_empty()).find(there).unwrap_or(here);
     if !fs::metadata(nearest).map_err(refused)?.is_dir() {
         return Err(UsageError(format!("--out {}: {} is not a directory", out.display(), nearest.display())));
     }
@@ -157,7 +158,7 @@ fn make_room(out: &Path) -> Result<(), UsageError> {
     fs::File::create_new(&probe).and_then(|_| fs::remove_file(&probe)).map_err(refused)
 }
 
-fn opening(plan: &Plan, sources: &[Source]) -> String {
+fn opening_line(plan: &Plan, sources: &[Source]) -> String {
     let seeds = match plan.seeds {
         Seeds::Range(SeedRange { start, end }) if start + 1 == end => format!("seed {start}"),
         Seeds::Range(SeedRange { start, end }) => format!("seeds {start}..{end}"),
@@ -177,54 +178,61 @@ fn opening(plan: &Plan, sources: &[Source]) -> String {
 }
 
 /// Stores the results of a campaign as they arrive, and prints failures, progress and the summary.
-struct Told {
+struct Reporter {
     json: bool,
     bar: ProgressBar,
-    fold: Fold,
+    aggregate: Aggregate,
     commit: Commit,
-    ledger: Option<Ledger>,
+    results_file: Option<ResultsFile>,
     /// For want of what the runs of each scenario did not count.
-    wants: BTreeSet<String>,
+    reported_shortfalls: BTreeSet<String>,
 }
 
-impl Told {
-    fn new(args: &RunArgs, sources: &[Source], plan: &Plan) -> Told {
+impl Reporter {
+    fn new(args: &RunArgs, sources: &[Source], plan: &Plan) -> Reporter {
         let bar = if io::stderr().is_terminal() { progress(plan) } else { ProgressBar::hidden() };
-        let fold = Fold::of(sources.iter().map(|source| source.scenario.name.clone()));
-        Told { json: args.json, bar, fold, commit: Commit::of_this_build(), ledger: None, wants: BTreeSet::new() }
+        let aggregate = Aggregate::of(sources.iter().map(|source| source.scenario.name.clone()));
+        Reporter {
+            json: args.json,
+            bar,
+            aggregate,
+            commit: Commit::of_this_build(),
+            results_file: None,
+            reported_shortfalls: BTreeSet::new(),
+        }
     }
 
     /// Adds the results of earlier sessions to the aggregate.
-    fn remember(&mut self, past: &Past) {
+    fn load_past(&mut self, past: &PastResults) {
         let mut commit = Commit::default();
         for line in &past.lines {
             match line {
                 Line::Head(head) => commit = head.commit.parse().unwrap_or_default(),
-                Line::Run(told) if told.planted.is_none() => drop(self.fold.add(told, &commit)),
+                Line::Run(record) if record.planted.is_none() => drop(self.aggregate.add(record, &commit)),
                 Line::Run(_) => {}
             }
         }
     }
 
     /// Runs the canary, unless an earlier session has reported it.
-    fn plant(&mut self, past: &Past, out: &Path) -> Result<(), UsageError> {
+    fn run_canary(&mut self, past: &PastResults, out: &Path) -> Result<(), UsageError> {
         if past.planted() {
             return Ok(());
         }
         let source = catalogue::one(catalogue::MUST_FAIL)?;
-        let trial = runner::make(&source, canary::SEED, false, out);
-        let reported = canary::was_reported(&source, &trial);
-        self.keep(&results::Told { planted: Some(reported.is_ok()), ..results::Told::of(&trial) });
+        let outcome = runner::run_seed(&source, canary::SEED, false, out);
+        let reported = canary::was_reported(&source, &outcome);
+        self.keep(&results::RunRecord { planted: Some(reported.is_ok()), ..results::RunRecord::of(&outcome) });
         match reported {
             Ok(()) => self.say("self-test passed: the canary failure was reported"),
-            Err(what) => self.fold.lacks(format!("the canary failure was not reported: {what}")),
+            Err(what) => self.aggregate.mark_inconclusive(format!("the canary failure was not reported: {what}")),
         }
         Ok(())
     }
 
     /// Keeps a run in the campaign's folder. Without room for results there is no point in going on.
-    fn keep(&mut self, told: &results::Told) {
-        if let Some(Err(error)) = self.ledger.as_mut().map(|ledger| ledger.keep(told)) {
+    fn keep(&mut self, record: &results::RunRecord) {
+        if let Some(Err(error)) = self.results_file.as_mut().map(|results_file| results_file.keep(record)) {
             let _ = writeln!(io::stderr(), "detcd-sim: cannot write the campaign's results: {error}");
             std::process::exit(i32::from(EXIT_USAGE));
         }
@@ -241,7 +249,7 @@ impl Told {
         match writeln!(out, "{text}").and_then(|()| out.flush()) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                std::process::exit(i32::from(self.fold.worst().exit_status()));
+                std::process::exit(i32::from(self.aggregate.worst().exit_status()));
             }
             Err(error) => {
                 let _ = writeln!(io::stderr(), "detcd-sim: cannot write to standard output: {error}");
@@ -250,39 +258,42 @@ impl Told {
         }
     }
 
-    fn add(&mut self, trial: &Trial) {
-        let told = results::Told::of(trial);
-        self.keep(&told);
-        let is_new = self.fold.add(&told, &self.commit);
+    fn add(&mut self, outcome: &RunOutcome) {
+        let record = results::RunRecord::of(outcome);
+        self.keep(&record);
+        let is_new = self.aggregate.add(&record, &self.commit);
         if self.json {
-            let line = serde_json::to_string(&told).expect("a run is JSON");
+            let line = serde_json::to_string(&record).expect("a run is JSON");
             self.bar.suspend(|| self.print(&line));
         }
         // The same mistake on another seed is counted, and not told again.
-        if let Some(notice) = trial.notice.as_ref().filter(|_| is_new) {
+        if let Some(notice) = outcome.notice.as_ref().filter(|_| is_new) {
             self.say(notice);
         }
         // So is the same want.
-        let (name, seed) = (&trial.row.scenario, trial.row.seed);
-        let wants = trial.shortfalls.iter().map(|want| format!("{name}{}", want.trim_start_matches(char::is_numeric)));
-        if trial.notice.is_none() && wants.filter(|want| self.wants.insert(want.clone())).count() > 0 {
-            self.say(&format!("{name} (seed {seed}) did not meet [expect]: it has {}", trial.shortfalls.join(", ")));
+        let (name, seed) = (&outcome.row.scenario, outcome.row.seed);
+        let reported_shortfalls =
+            outcome.shortfalls.iter().map(|want| format!("{name}{}", want.trim_start_matches(char::is_numeric)));
+        if outcome.notice.is_none()
+            && reported_shortfalls.filter(|want| self.reported_shortfalls.insert(want.clone())).count() > 0
+        {
+            self.say(&format!("{name} (seed {seed}) did not meet [expect]: it has {}", outcome.shortfalls.join(", ")));
         }
-        let (runs, failures) = (self.fold.runs(), self.fold.failures());
+        let (runs, failures) = (self.aggregate.runs(), self.aggregate.failures());
         self.bar.set_message(format!("{runs} runs, {failures} failed"));
         if self.bar.length() != Some(0) {
             self.bar.inc(1);
         }
     }
 
-    fn finish(mut self, at_least: &[AtLeast]) -> Fold {
+    fn finish(mut self, at_least: &[AtLeast]) -> Aggregate {
         self.bar.finish_and_clear();
-        let is_campaign = self.ledger.is_some();
+        let is_campaign = self.results_file.is_some();
         if is_campaign {
-            self.fold.judge_work(at_least);
+            self.aggregate.check_minimums(at_least);
         }
-        self.say(self.fold.text(is_campaign).trim_end());
-        self.fold
+        self.say(self.aggregate.text(is_campaign).trim_end());
+        self.aggregate
     }
 }
 

@@ -8,13 +8,13 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::campaign::run_result::{Row, Verdict};
+use crate::campaign::run_result::{RunResult, Verdict};
 use crate::size::Shrunk;
 use crate::zoo::tree::Binaries;
 
 /// The result of a search for a planted bug.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Catch {
+pub struct HuntResult {
     /// The number of seeds that were run.
     pub seeds: u64,
     /// The number of events in the first failed run, or in all runs together if none failed.
@@ -22,7 +22,7 @@ pub struct Catch {
     /// The wall-clock time until the last counted run finished, in milliseconds.
     pub wall_ms: u64,
     /// The first failed run, if any.
-    pub caught: Option<Row>,
+    pub caught: Option<RunResult>,
     /// The number of failed runs. It can exceed 1 only if the search continues after the first.
     pub violations: u64,
     /// Whether replaying the failure file reproduced the same violation and digests.
@@ -54,7 +54,7 @@ impl Hunt {
     ///
     /// # Errors
     /// Fails if `detcd-sim` cannot be started, hangs, completes no run, or prints unexpected output.
-    pub fn go(&self, binaries: &Binaries, out: &Path) -> Result<Catch, String> {
+    pub fn go(&self, binaries: &Binaries, out: &Path) -> Result<HuntResult, String> {
         let mut sim = Command::new(&binaries.sim);
         sim.args(["run", &self.scenario, "--json", "--seeds", &format!("{}..{}", self.seed, u64::MAX)]);
         sim.args(["--for", &format!("{}s", self.seconds)]).arg("--out").arg(out);
@@ -72,18 +72,19 @@ impl Hunt {
     }
 
     /// Counts the runs that `sim` tells of, until one ends badly or the budget is used up.
-    fn listen(&self, sim: &mut Child) -> Result<Catch, String> {
+    fn listen(&self, sim: &mut Child) -> Result<HuntResult, String> {
         let began = Instant::now();
         let lines = lines_of(sim.stdout.take().expect("its output is piped"));
-        let mut catch = Catch::default();
-        let patience = Duration::from_secs(self.seconds) + GRACE;
+        let mut catch = HuntResult::default();
+        let timeout = Duration::from_secs(self.seconds) + GRACE;
         loop {
-            let line = match lines.recv_timeout(patience.saturating_sub(began.elapsed())) {
+            let line = match lines.recv_timeout(timeout.saturating_sub(began.elapsed())) {
                 Ok(line) => line,
                 Err(mpsc::RecvTimeoutError::Timeout) => return Err("timed out waiting for a run".to_string()),
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,
             };
-            let row: Row = serde_json::from_str(&line).map_err(|error| format!("unexpected output {line}: {error}"))?;
+            let row: RunResult =
+                serde_json::from_str(&line).map_err(|error| format!("unexpected output {line}: {error}"))?;
             catch.seeds += 1;
             catch.wall_ms = wall_ms(began);
             if row.verdict == Verdict::Ok {

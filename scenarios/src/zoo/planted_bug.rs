@@ -9,7 +9,7 @@ use crate::usage::UsageError;
 
 /// A planted bug: a patch that introduces a known defect, and the checkers that are expected to catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plant {
+pub struct PlantedBug {
     /// The name of the bug, which is also the stem of its file names.
     pub slug: String,
     /// The unified diff, relative to the workspace root. Paths under `raft/` refer to raft-rs.
@@ -34,13 +34,14 @@ struct Description {
     hard: Option<String>,
 }
 
-impl Plant {
+impl PlantedBug {
     /// Loads the planted bugs named in `slugs` from `directory`, sorted by name. Loads all of them if `slugs` is empty.
     ///
     /// # Errors
     /// Fails if a name is unknown, or if a patch or description is unreadable or invalid.
-    pub fn all(folder: &Path, slugs: &[String]) -> Result<Vec<Plant>, UsageError> {
-        let entries = fs::read_dir(folder).map_err(|error| UsageError(format!("{}: {error}", folder.display())))?;
+    pub fn all(directory: &Path, slugs: &[String]) -> Result<Vec<PlantedBug>, UsageError> {
+        let entries =
+            fs::read_dir(directory).map_err(|error| UsageError(format!("{}: {error}", directory.display())))?;
         let patches = entries.filter_map(|entry| Some(entry.ok()?.path()));
         let mut patches: Vec<PathBuf> = patches.filter(|path| path.extension().is_some_and(|e| e == "patch")).collect();
         patches.sort();
@@ -49,18 +50,18 @@ impl Plant {
             return Err(UsageError(format!("unknown planted bug '{unknown}'; expected one of: {}", known.join(", "))));
         }
         let wanted = patches.into_iter().filter(|patch| slugs.is_empty() || slugs.contains(&stem(patch)));
-        wanted.map(Plant::described).collect()
+        wanted.map(PlantedBug::described).collect()
     }
 
     /// Loads a patch file that has no description. Any checker is accepted as catching it.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn undescribed(patch: &Path) -> Result<Plant, UsageError> {
-        Ok(Plant { slug: stem(patch), patch: read(patch)?, what: String::new(), expect: Vec::new(), hard: None })
+    pub fn undescribed(patch: &Path) -> Result<PlantedBug, UsageError> {
+        Ok(PlantedBug { slug: stem(patch), patch: read(patch)?, what: String::new(), expect: Vec::new(), hard: None })
     }
 
-    fn described(patch: PathBuf) -> Result<Plant, UsageError> {
+    fn described(patch: PathBuf) -> Result<PlantedBug, UsageError> {
         let path = patch.with_extension("toml");
         let wrong = |why: String| UsageError(format!("{}: {}", path.display(), why.lines().next().unwrap_or_default()));
         let text = fs::read_to_string(&path).map_err(|error| wrong(error.to_string()))?;
@@ -69,7 +70,7 @@ impl Plant {
             return Err(wrong("`expect` names no checker".to_string()));
         }
         let Description { what, expect, hard, .. } = description;
-        Ok(Plant { slug: stem(&patch), patch: read(&patch)?, what, expect, hard })
+        Ok(PlantedBug { slug: stem(&patch), patch: read(&patch)?, what, expect, hard })
     }
 
     /// Returns whether `checker` is one of the checkers that are expected to catch this bug.
@@ -95,50 +96,54 @@ mod tests {
     const OF_THE_WORLD: [&str; 4] = ["no-panic", "no-halt", "progress", "convergence"];
 
     fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         for (name, text) in files {
-            fs::write(folder.path().join(name), text).expect("it is written");
+            fs::write(directory.path().join(name), text).expect("it is written");
         }
-        folder
+        directory
     }
 
     const GOOD: &str = "what = \"w\"\nsource = \"s\"\nexpect = [\"a\", \"b\"]\n";
 
     #[test]
     fn plants_are_found_by_name_in_order() {
-        let folder = folder_with(&[("b.patch", ""), ("b.toml", GOOD), ("a.patch", ""), ("a.toml", GOOD)]);
+        let directory = folder_with(&[("b.patch", ""), ("b.toml", GOOD), ("a.patch", ""), ("a.toml", GOOD)]);
         let slugs = |wanted: &[String]| -> Vec<String> {
-            Plant::all(folder.path(), wanted).expect("they are fine").into_iter().map(|plant| plant.slug).collect()
+            PlantedBug::all(directory.path(), wanted)
+                .expect("they are fine")
+                .into_iter()
+                .map(|plant| plant.slug)
+                .collect()
         };
         assert_eq!(slugs(&[]), ["a", "b"]);
         assert_eq!(slugs(&["b".to_string()]), ["b"]);
-        let error = Plant::all(folder.path(), &["c".to_string()]).expect_err("there is no c");
+        let error = PlantedBug::all(directory.path(), &["c".to_string()]).expect_err("there is no c");
         assert_eq!(error.0, "unknown planted bug 'c'; expected one of: a, b");
     }
 
     #[test]
     fn a_description_may_say_why_the_bug_is_hard_to_find() {
         let hard = format!("{GOOD}hard = \"h\"\n");
-        let folder = folder_with(&[("a.patch", ""), ("a.toml", &hard), ("b.patch", ""), ("b.toml", GOOD)]);
-        let plants = Plant::all(folder.path(), &[]).expect("they are fine");
+        let directory = folder_with(&[("a.patch", ""), ("a.toml", &hard), ("b.patch", ""), ("b.toml", GOOD)]);
+        let plants = PlantedBug::all(directory.path(), &[]).expect("they are fine");
         assert_eq!(plants.into_iter().map(|plant| plant.hard).collect::<Vec<_>>(), [Some("h".to_string()), None]);
     }
 
     #[test]
     fn a_description_needs_its_three_fields_and_no_unknown_one() {
         for wrong in ["what = \"w\"\nsource = \"s\"\nexpect = []\n", "what = \"w\"\n", &format!("{GOOD}more = 1\n")] {
-            let folder = folder_with(&[("a.patch", ""), ("a.toml", wrong)]);
-            let error = Plant::all(folder.path(), &[]).expect_err("it is wrong");
+            let directory = folder_with(&[("a.patch", ""), ("a.toml", wrong)]);
+            let error = PlantedBug::all(directory.path(), &[]).expect_err("it is wrong");
             assert!(error.0.contains("a.toml") && !error.0.contains('\n'), "{error}");
         }
     }
 
     #[test]
     fn every_planted_bug_of_the_project_is_described() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs");
-        let plants = Plant::all(&folder, &[]).expect("they are fine");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs");
+        let plants = PlantedBug::all(&directory, &[]).expect("they are fine");
         assert!(plants.iter().all(|plant| !plant.what.is_empty()));
-        let described = fs::read_dir(&folder).expect("the folder is there");
+        let described = fs::read_dir(&directory).expect("the folder is there");
         let described =
             described.filter(|e| e.as_ref().is_ok_and(|e| e.path().extension().is_some_and(|x| x == "toml")));
         assert_eq!(described.count(), plants.len(), "each description has a patch");
@@ -148,7 +153,7 @@ mod tests {
     fn every_planted_bug_of_the_project_still_fits_the_tree() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let tree = Tree::of(&root).expect("raft-rs is where cargo put it");
-        for plant in Plant::all(&root.join("scenarios/bugs"), &[]).expect("they are fine") {
+        for plant in PlantedBug::all(&root.join("scenarios/bugs"), &[]).expect("they are fine") {
             let fits = tree.patched(&plant.patch);
             assert!(fits.is_ok(), "{}: {}", plant.slug, fits.expect_err("looked at"));
         }
@@ -156,12 +161,12 @@ mod tests {
 
     #[test]
     fn every_expected_checker_of_the_project_exists() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs");
         let mut config = detcd_sim::check::CheckConfig::new(3);
         config.token_ttl = Some(1);
         let mut known: Vec<&str> = detcd_sim::check::all(&config).iter().map(|checker| checker.name()).collect();
         known.extend(OF_THE_WORLD);
-        for plant in Plant::all(&folder, &[]).expect("they are fine") {
+        for plant in PlantedBug::all(&directory, &[]).expect("they are fine") {
             let unknown = plant.expect.iter().find(|expected| !known.contains(&expected.as_str()));
             assert_eq!(unknown, None, "{}: there are {}", plant.slug, known.join(", "));
         }

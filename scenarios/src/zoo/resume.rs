@@ -12,13 +12,13 @@ use crate::zoo::table::Line;
 
 /// The results that are already finished, and the file that stores them.
 #[derive(Debug)]
-pub struct Done {
+pub struct ResumeState {
     file: PathBuf,
-    rows: Vec<Row>,
+    rows: Vec<SavedLine>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Row {
+struct SavedLine {
     key: String,
     line: Line,
 }
@@ -30,18 +30,18 @@ pub fn key(slug: &str, tree: Digest, patch: &str, scenario: &str, seconds: u64) 
     all.to_string()
 }
 
-impl Done {
+impl ResumeState {
     /// Opens the state file. Loads its results if `resumes` is set, and otherwise empties it.
     ///
     /// # Errors
     /// Fails if the file or its directory cannot be written.
-    pub fn begin(file: &Path, resumes: bool) -> Result<Done, String> {
+    pub fn begin(file: &Path, resumes: bool) -> Result<ResumeState, String> {
         let text = if resumes { fs::read_to_string(file).unwrap_or_default() } else { String::new() };
         // What is not a whole line was cut off when the run was.
         let rows = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let wrong = |error| format!("{}: {error}", file.display());
         fs::create_dir_all(file.parent().expect("a file is in a folder")).map_err(wrong)?;
-        let done = Done { file: file.to_path_buf(), rows };
+        let done = ResumeState { file: file.to_path_buf(), rows };
         done.rewrite().map_err(wrong)?;
         Ok(done)
     }
@@ -61,7 +61,7 @@ impl Done {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn add(&mut self, key: String, line: Line) -> Result<(), String> {
-        let row = Row { key, line };
+        let row = SavedLine { key, line };
         let text = serde_json::to_string(&row).expect("a row is JSON") + "\n";
         self.rows.push(row);
         let file = fs::File::options().append(true).open(&self.file);
@@ -73,28 +73,28 @@ impl Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::zoo::hunt::Catch;
+    use crate::zoo::hunt::HuntResult;
 
     fn line(seeds: u64) -> Line {
-        Line::of_clean(Ok(Catch { seeds, ..Catch::default() }))
+        Line::of_clean(Ok(HuntResult { seeds, ..HuntResult::default() }))
     }
 
     #[test]
     fn a_run_goes_on_behind_the_last_whole_row() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("zoo").join("done.jsonl");
-        let mut done = Done::begin(&file, true).expect("nothing is done yet");
+        let mut done = ResumeState::begin(&file, true).expect("nothing is done yet");
         done.add("a".to_string(), line(1)).expect("written");
         done.add("b".to_string(), line(2)).expect("written");
         let cut = fs::read_to_string(&file).expect("it is there");
         fs::write(&file, &cut[..cut.len() - 9]).expect("cut");
 
-        let mut done = Done::begin(&file, true).expect("it goes on");
+        let mut done = ResumeState::begin(&file, true).expect("it goes on");
         assert_eq!((done.get("a"), done.get("b")), (Some(&line(1)), None));
         done.add("b".to_string(), line(3)).expect("written");
-        let done = Done::begin(&file, true).expect("it goes on");
+        let done = ResumeState::begin(&file, true).expect("it goes on");
         assert_eq!(done.get("b"), Some(&line(3)), "behind a line that was cut");
-        let done = Done::begin(&file, false).expect("it begins anew");
+        let done = ResumeState::begin(&file, false).expect("it begins anew");
         assert_eq!(done.get("a"), None);
     }
 

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::size::Shrunk;
-use crate::zoo::hunt::Catch;
-use crate::zoo::planted_bug::Plant;
+use crate::zoo::hunt::HuntResult;
+use crate::zoo::planted_bug::PlantedBug;
 
 /// The name of the last row, which reports on the unpatched code.
 pub const CLEAN: &str = "clean";
@@ -43,7 +43,7 @@ pub struct Line {
 
 impl Line {
     /// Builds the line for a planted bug. It is `ok` if an expected checker caught the bug and the failure replays.
-    pub fn of_plant(plant: &Plant, result: Result<Catch, String>) -> Line {
+    pub fn of_plant(plant: &PlantedBug, result: Result<HuntResult, String>) -> Line {
         let expected = plant.expect.clone();
         let catch = match result {
             Ok(catch) => catch,
@@ -60,7 +60,7 @@ impl Line {
     }
 
     /// Builds the line for the unpatched code, where every violation is a false positive.
-    pub fn of_clean(result: Result<Catch, String>) -> Line {
+    pub fn of_clean(result: Result<HuntResult, String>) -> Line {
         match result {
             Ok(catch) => {
                 let problem = (catch.violations > 0).then(|| "the unpatched code must not fail".to_string());
@@ -71,7 +71,7 @@ impl Line {
         }
     }
 
-    fn new(slug: &str, expected: Vec<String>, catch: &Catch, problem: Option<String>) -> Line {
+    fn new(slug: &str, expected: Vec<String>, catch: &HuntResult, problem: Option<String>) -> Line {
         Line {
             slug: slug.to_string(),
             found: catch.caught.is_some(),
@@ -90,7 +90,7 @@ impl Line {
     }
 
     fn broken(slug: &str, expected: Vec<String>, problem: String) -> Line {
-        Line::new(slug, expected, &Catch::default(), Some(problem))
+        Line::new(slug, expected, &HuntResult::default(), Some(problem))
     }
 
     /// Formats the line as a table row. `slug_width` is the width of the first column.
@@ -124,16 +124,16 @@ pub fn head(slug_width: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::campaign::run_result::{Row, Verdict};
+    use crate::campaign::run_result::{RunResult, Verdict};
 
-    fn plant() -> Plant {
+    fn plant() -> PlantedBug {
         let expect = vec!["a".to_string(), "b".to_string()];
-        Plant { slug: "x".to_string(), patch: String::new(), what: "w".to_string(), expect, hard: None }
+        PlantedBug { slug: "x".to_string(), patch: String::new(), what: "w".to_string(), expect, hard: None }
     }
 
-    fn catch_by(checker: &str, replayed: bool) -> Catch {
-        let row = Row { verdict: Verdict::Safety, checker: Some(checker.to_string()), ..Row::default() };
-        Catch { seeds: 3, violations: 1, caught: Some(row), replayed, ..Catch::default() }
+    fn catch_by(checker: &str, replayed: bool) -> HuntResult {
+        let row = RunResult { verdict: Verdict::Safety, checker: Some(checker.to_string()), ..RunResult::default() };
+        HuntResult { seeds: 3, violations: 1, caught: Some(row), replayed, ..HuntResult::default() }
     }
 
     #[test]
@@ -141,13 +141,13 @@ mod tests {
         assert!(Line::of_plant(&plant(), Ok(catch_by("b", true))).ok);
         assert!(!Line::of_plant(&plant(), Ok(catch_by("b", false))).ok);
         assert!(!Line::of_plant(&plant(), Ok(catch_by("c", true))).ok);
-        assert!(!Line::of_plant(&plant(), Ok(Catch { seeds: 9, ..Catch::default() })).ok);
+        assert!(!Line::of_plant(&plant(), Ok(HuntResult { seeds: 9, ..HuntResult::default() })).ok);
         assert!(!Line::of_plant(&plant(), Err("the patch no longer applies".to_string())).ok);
     }
 
     #[test]
     fn the_clean_tree_must_be_silent() {
-        assert!(Line::of_clean(Ok(Catch { seeds: 9, ..Catch::default() })).ok);
+        assert!(Line::of_clean(Ok(HuntResult { seeds: 9, ..HuntResult::default() })).ok);
         let line = Line::of_clean(Ok(catch_by("a", true)));
         assert_eq!((line.ok, line.found, line.false_positives), (false, true, Some(1)));
         assert!(line.text(5).ends_with("WRONG: 1 false positives: the unpatched code must not fail"));

@@ -70,7 +70,7 @@ impl Tree {
         let mut digest = Digest::default();
         let files = files_below(&self.original).map_err(|error| format!("cannot read the workspace: {error}"))?;
         let counts = |name: &String| match name.split_once('/') {
-            Some((folder, _)) => BUILT_FROM.contains(&folder) && !name.starts_with("scenarios/bugs/"),
+            Some((directory, _)) => BUILT_FROM.contains(&directory) && !name.starts_with("scenarios/bugs/"),
             None => !name.ends_with(".md"),
         };
         for name in files.iter().filter(|name| counts(name)) {
@@ -146,12 +146,12 @@ impl Tree {
 
     /// Copies the programs away, since the next plant's build replaces them.
     fn keep(&self, slug: &str) -> Result<Binaries, String> {
-        let folder = self.home.join("bin").join(slug);
+        let directory = self.home.join("bin").join(slug);
         let built = self.home.join("target").join("zoo");
         let take = |name: &str| {
             let name = format!("{name}{}", env::consts::EXE_SUFFIX);
-            let kept = folder.join(&name);
-            fs::create_dir_all(&folder)?;
+            let kept = directory.join(&name);
+            fs::create_dir_all(&directory)?;
             fs::copy(built.join(&name), &kept)?;
             Ok(kept)
         };
@@ -161,11 +161,11 @@ impl Tree {
 }
 
 /// The paths of all files below a folder, relative to it, with `/` between their parts.
-fn files_below(folder: &Path) -> io::Result<BTreeSet<String>> {
+fn files_below(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mut files = BTreeSet::new();
-    let mut folders = vec![(folder.to_path_buf(), String::new())];
-    while let Some((folder, prefix)) = folders.pop() {
-        for entry in fs::read_dir(folder)? {
+    let mut folders = vec![(directory.to_path_buf(), String::new())];
+    while let Some((directory, prefix)) = folders.pop() {
+        for entry in fs::read_dir(directory)? {
             let entry = entry?;
             let (name, kind) = (entry.file_name().to_string_lossy().into_owned(), entry.file_type()?);
             if LEFT_OUT.contains(&name.as_str()) {
@@ -209,22 +209,22 @@ fn mirror(from: &Path, to: &Path, changes: &Changes) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn write(folder: &Path, files: &[(&str, &str)]) {
+    fn write(directory: &Path, files: &[(&str, &str)]) {
         for (name, text) in files {
-            let file = folder.join(name);
+            let file = directory.join(name);
             fs::create_dir_all(file.parent().expect("in a folder")).expect("made");
             fs::write(file, text).expect("written");
         }
     }
 
-    fn read(folder: &Path, name: &str) -> Option<String> {
-        fs::read_to_string(folder.join(name)).ok()
+    fn read(directory: &Path, name: &str) -> Option<String> {
+        fs::read_to_string(directory.join(name)).ok()
     }
 
     #[test]
     fn a_mirror_takes_over_changes_and_removals_and_leaves_the_rest_alone() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+        let directory = tempfile::tempdir().expect("a folder");
+        let (from, to) = (directory.path().join("from"), directory.path().join("to"));
         write(&from, &[("src/a.rs", "a"), ("src/b.rs", "b"), ("src/c.rs", "c"), ("target/d", "d")]);
         mirror(&from, &to, &Changes::new()).expect("copied");
         let before = fs::metadata(to.join("src/a.rs")).and_then(|m| m.modified()).expect("it has a time");
@@ -244,8 +244,9 @@ mod tests {
         assert_eq!(read(&to, "src/c.rs"), text("c"), "a change lasts as long as it is asked for");
     }
 
-    fn tree(folder: &Path) -> Tree {
-        let tree = Tree { original: folder.join("ws"), library: folder.join("lib"), home: folder.join("home") };
+    fn tree(directory: &Path) -> Tree {
+        let tree =
+            Tree { original: directory.join("ws"), library: directory.join("lib"), home: directory.join("home") };
         write(
             &tree.original,
             &[("Cargo.toml", "[workspace]\n"), ("core/a.rs", "one\ntwo\nthree\n"), ("README.md", "")],
@@ -256,8 +257,8 @@ mod tests {
 
     #[test]
     fn a_patch_that_does_not_fit_is_an_error() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let tree = tree(folder.path());
+        let directory = tempfile::tempdir().expect("a folder");
+        let tree = tree(directory.path());
         let patch = |file: &str, line: &str| {
             format!("--- a/{file}\n+++ b/{file}\n@@ -1,3 +1,3 @@\n one\n-{line}\n+2\n three\n")
         };
@@ -272,8 +273,8 @@ mod tests {
 
     #[test]
     fn the_digest_is_of_what_is_built() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let tree = tree(folder.path());
+        let directory = tempfile::tempdir().expect("a folder");
+        let tree = tree(directory.path());
         let before = tree.digest().expect("read");
         write(&tree.original, &[("README.md", "new"), ("scenarios/bugs/a.patch", "x"), ("tests/b.rs", "x")]);
         assert_eq!(tree.digest().expect("read"), before);

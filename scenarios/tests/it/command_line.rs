@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use detcd_scenarios::row::{Row, Verdict};
+use detcd_scenarios::campaign::run_result::{RunResult, Verdict};
 
 /// A run of a few simulated seconds without faults.
 const BRIEF: &str =
@@ -44,7 +44,7 @@ fn refused(folder: &Path, args: &[&str]) -> String {
     line
 }
 
-fn rows(output: &Output) -> Vec<Row> {
+fn rows(output: &Output) -> Vec<RunResult> {
     let text = String::from_utf8(output.stdout.clone()).expect("text");
     text.lines().map(|line| serde_json::from_str(line).expect("each line is a row")).collect()
 }
@@ -143,7 +143,7 @@ fn the_same_seeds_give_the_same_rows_whatever_runs_at_once() {
     let run = |jobs: &str| {
         let output = detcd_sim(folder.path(), &["run", "brief.toml", "--seeds", "0..6", "--jobs", jobs, "--json"]);
         assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-        rows(&output).into_iter().map(|row| Row { wall_ms: 0, ..row }).collect::<Vec<_>>()
+        rows(&output).into_iter().map(|row| RunResult { wall_ms: 0, ..row }).collect::<Vec<_>>()
     };
     let alone = run("1");
     assert_eq!(alone.iter().map(|row| row.seed).collect::<Vec<_>>(), [0, 1, 2, 3, 4, 5]);
@@ -270,10 +270,10 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// The runs in a campaign's results, without the planted one and without how long they took.
-fn kept(folder: &Path, campaign: &str) -> Vec<Row> {
+fn kept(folder: &Path, campaign: &str) -> Vec<RunResult> {
     let results = fs::read_to_string(folder.join(campaign).join("results.jsonl")).expect("it is there");
     let runs = results.lines().filter(|line| !line.contains("\"planted\"") && !line.contains("\"format\""));
-    runs.map(|line| Row { wall_ms: 0, ..serde_json::from_str(line).expect("each line is a row") }).collect()
+    runs.map(|line| RunResult { wall_ms: 0, ..serde_json::from_str(line).expect("each line is a row") }).collect()
 }
 
 #[test]

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use detcd_scenarios::campaign::runner;
 use detcd_scenarios::catalogue;
 use detcd_scenarios::failure::Failure;
-use detcd_scenarios::trial;
 use detcd_sim::machine::MachineId;
 use detcd_sim::run::RunOptions;
 use serde_json::Value;
@@ -71,24 +71,24 @@ fn a_crash_that_breaks_a_promise_is_told_and_reproduced_from_its_file() {
     for file in files {
         let failure = Failure::read(&file).expect("it is whole");
         let source = catalogue::parse("x.toml", &failure.scenario_toml).expect("it is right");
-        let again = trial::play(&source, failure.seed, &failure.options());
+        let again = runner::simulate(&source, failure.seed, &failure.options());
         assert_eq!(again.digest.to_string(), failure.digest);
         assert_eq!(again.parting, None);
-        assert_eq!(trial::ending_of(&again), Some(failure.verdict));
-        let without = trial::play(&source, failure.seed, &RunOptions::default());
-        assert_eq!(trial::ending_of(&without), None, "it is the crash that breaks the promise");
+        assert_eq!(runner::ending_of(&again), Some(failure.verdict));
+        let without = runner::simulate(&source, failure.seed, &RunOptions::default());
+        assert_eq!(runner::ending_of(&without), None, "it is the crash that breaks the promise");
     }
 }
 
 #[test]
 fn up_to_the_crash_the_run_is_the_one_without_it() {
     let source = catalogue::parse("x.toml", SMALL).expect("it is right");
-    let base = trial::play_scouting(&source, 7, MachineId::at(1), 1_500_000_000..1_600_000_000);
-    assert_eq!(base.digest, trial::play(&source, 7, &RunOptions::default()).digest, "looking changes nothing");
+    let base = runner::simulate_listing_crash_points(&source, 7, MachineId::at(1), 1_500_000_000..1_600_000_000);
+    assert_eq!(base.digest, runner::simulate(&source, 7, &RunOptions::default()).digest, "looking changes nothing");
     let moment = &base.moments[base.moments.len() / 2];
     let crash = detcd_sim::run::CrashPoint { machine: MachineId::at(1), moment: moment.number, image: Vec::new() };
     let options = RunOptions { crash: Some(crash), expected: Some(base.trail.clone()), ..RunOptions::default() };
-    let crashed = trial::play(&source, 7, &options);
+    let crashed = runner::simulate(&source, 7, &options);
     assert_eq!(crashed.moments, std::slice::from_ref(moment), "the same time, the same digest, the same disk");
     let parting = crashed.parting.expect("a crash changes what comes after it");
     assert!(parting.event > moment.events, "{parting:?} is not after {moment:?}");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Parser;
-use detcd_scenarios::args::Cli;
+use detcd_scenarios::cli::args::Cli;
 
 fn deploy(file: &str) -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(file);

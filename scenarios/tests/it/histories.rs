@@ -3,18 +3,18 @@
 
 use std::process::Command;
 
-use detcd_scenarios::check::{Checked, judge, judge_from};
-use detcd_scenarios::foreign::Origin;
+use detcd_history::check::{CheckReport, check_from, check_history};
+use detcd_history::import::Origin;
 use serde_json::{Value, json};
 
 /// A line is a second behind the one before it.
-fn judged(parts: &[Vec<Value>]) -> Checked {
+fn judged(parts: &[Vec<Value>]) -> CheckReport {
     let mut text = json!({"format": "detcd-history", "version": 1, "members": [1]}).to_string();
     for (second, mut line) in (0u64..).zip(parts.concat()) {
         line["at_ns"] = (second * 1_000_000_000).into();
         text += &format!("\n{line}");
     }
-    judge(text.as_bytes()).expect("a recorder can have seen that")
+    check_history(text.as_bytes()).expect("a recorder can have seen that")
 }
 
 #[track_caller]
@@ -134,11 +134,11 @@ fn jepsens_registers_mutexes_and_lists_are_judged() {
         (edn(&[appended, ":f :txn :value [[:r 1 [2]]]"]), [1, 1]),
         (edn(&[":f :add :value 1", ":f :read :value 1"]), [4, 4]),
     ] {
-        let status = |origin| judge_from(origin, text.as_bytes(), None).expect(&text).exit_status();
+        let status = |origin| check_from(origin, text.as_bytes(), None).expect(&text).exit_status();
         assert_eq!([Origin::Jepsen, Origin::Porcupine].map(status), statuses, "{text}");
     }
     for text in ["0 :ok :read 1", "[{:process 0 :type :invoke :f :read}", "a letter", &"{".repeat(100_000)] {
-        assert!(judge_from(Origin::Jepsen, text.as_bytes(), None).is_err());
+        assert!(check_from(Origin::Jepsen, text.as_bytes(), None).is_err());
     }
 }
 
@@ -152,7 +152,7 @@ fn a_lost_write_is_found_in_a_report_of_etcds_robustness_tests() {
     {
         let put = json!({"Input": put, "Call": 1, "Return": 2, "Output": told});
         let text = format!("{put:#}{}", json!({"Input": get, "Call": call, "Return": 4, "Output": {"Revision": 1}}));
-        assert_eq!(judge_from(Origin::EtcdRobustness, text.as_bytes(), None).map(|it| it.exit_status()), Ok(status));
+        assert_eq!(check_from(Origin::EtcdRobustness, text.as_bytes(), None).map(|it| it.exit_status()), Ok(status));
     }
 }
 
@@ -182,12 +182,12 @@ fn a_right_history_stays_right_without_witness_or_numbers_and_when_it_is_exporte
                 line.get_mut("response").into_iter().for_each(|response| strip(response, fields));
                 format!("{line}\n")
             });
-            let checked = judge(lines.collect::<String>().as_bytes()).expect("it can be read");
+            let checked = check_history(lines.collect::<String>().as_bytes()).expect("it can be read");
             assert!(checked.exit_status() == 0 && checked.by_key.is_some(), "seed {seed}: {checked}");
         }
         std::fs::write(folder.path().join("h"), whole).expect("written");
         for (tool, origin) in [("porcupine", Origin::Porcupine), ("elle", Origin::Jepsen)] {
-            let checked = judge_from(origin, said(&format!("export {tool} h")).as_bytes(), None).expect("it is EDN");
+            let checked = check_from(origin, said(&format!("export {tool} h")).as_bytes(), None).expect("it is EDN");
             assert!(checked.exit_status() == 0 && checked.acknowledged > 100, "seed {seed}, {tool}: {checked}");
         }
         let trace: Value = serde_json::from_str(&said("export perfetto h")).expect("JSON");

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use detcd_scenarios::zoo::hunt::{Catch, Hunt};
+use detcd_scenarios::zoo::hunt::{Hunt, HuntResult};
 use detcd_scenarios::zoo::tree::Binaries;
 
 /// A run of a few simulated seconds without faults.
@@ -41,7 +41,7 @@ fn what_cannot_be_hunted_is_refused_before_anything_is_built() {
     }
 }
 
-fn hunt(scenario: &str, until_first: bool) -> (tempfile::TempDir, Catch) {
+fn hunt(scenario: &str, until_first: bool) -> (tempfile::TempDir, HuntResult) {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("hunted.toml");
     fs::write(&file, scenario).expect("written");
