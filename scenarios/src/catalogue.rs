@@ -137,7 +137,7 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
     }
     let names: Vec<&str> = EMBEDDED.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
-    Err(UsageError(format!("unknown scenario '{argument}'; expected a .toml file or one of: {names}")))
+    Err(UsageError(format!("no scenario '{argument}' is built in; expected a .toml file or one of: {names}")))
 }
 
 /// Checks that every coverage mark that `source` expects exists. The error names the offending line of `file_name`.
@@ -203,7 +203,9 @@ mod tests {
     fn an_unknown_name_is_told_what_there_is() {
         let error = one("clam").expect_err("there is no such scenario");
         assert!(
-            error.0.starts_with("unknown scenario 'clam'; expected a .toml file or one of: calm, leader-partition, "),
+            error.0.starts_with(
+                "no scenario 'clam' is built in; expected a .toml file or one of: calm, leader-partition, "
+            ),
             "{error}"
         );
     }

@@ -71,7 +71,7 @@ pub fn fresh_seed() -> u64 {
 /// # Errors
 /// Returns a message that describes the expected format.
 pub fn parse_seed(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("a seed must be a number from 0 to {}", u64::MAX))
+    text.parse().map_err(|_| format!("a seed is a number from 0 to {}", u64::MAX))
 }
 
 /// Parses a half-open seed range such as `0..200`.

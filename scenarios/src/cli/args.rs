@@ -319,6 +319,6 @@ mod tests {
         let error = Cli::try_parse_from(["detcd-sim", "run", "--seed", "x"]).expect_err("x is no seed");
         let line = UsageError::from(error).to_string();
         assert!(!line.contains('\n'), "{line}");
-        assert!(line.contains("'x'") && line.contains("a seed must be a number"), "{line}");
+        assert!(line.contains("'x'") && line.contains("a seed is a number"), "{line}");
     }
 }

@@ -54,7 +54,7 @@ fn a_seed_that_is_no_number_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     assert!(refused(folder.path(), &["run", "--seed", "seven"]).contains("'seven'"));
     let line = refused(folder.path(), &["run", "--seed", "-1"]);
-    assert!(line.contains("'-1' for '--seed <N>'") && line.contains("a seed must be a number from 0 to "), "{line}");
+    assert!(line.contains("'-1' for '--seed <N>'") && line.contains("a seed is a number from 0 to "), "{line}");
     let line = refused(folder.path(), &["run", "--for", "-5s"]);
     assert!(
         line.contains("'-5s' for '--for <TIME>'") && line.contains("expected a whole number with a unit"),
