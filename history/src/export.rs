@@ -33,10 +33,10 @@ pub fn export(tool: Tool, header: &Header, lines: &[Line]) -> Vec<String> {
     }
 }
 
-/// An operation: the places of its two lines, and what each has behind `:type`.
+/// An exported operation: for its invocation and its completion, the line index and the EDN text after `:type`.
 type Exported = [(usize, String); 2];
 
-/// Processes are taken again when they are free. What has not returned ends last.
+/// Formats operations as EDN lines. Process IDs are reused when free. Operations that never returned complete last.
 fn edn(operations: Vec<Exported>) -> Vec<String> {
     let ends = operations.iter().enumerate().flat_map(|(op, it)| [0, 1].map(|end| (it[end].0, end, op)));
     let (mut free, mut busy) = (BTreeSet::new(), BTreeMap::new());
@@ -52,7 +52,8 @@ fn edn(operations: Vec<Exported>) -> Vec<String> {
     BTreeSet::from_iter(ends).into_iter().map(line).collect()
 }
 
-/// Bytes as a string that needs no escapes. A digest stands for many: Porcupine's tests read only short lines.
+/// Quotes bytes as a string without backslash escapes. Long values become a digest, because Porcupine's tests only read
+/// short lines.
 fn quoted(bytes: &[u8]) -> String {
     if bytes.len() > 256 {
         return format!("\"%%{}\"", Digest::of(bytes));
@@ -64,7 +65,7 @@ fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.iter().map(letter).collect::<String>())
 }
 
-/// Gets and puts of single keys, where an absent one is empty.
+/// Exports gets and puts of single keys. An absent key is represented by the empty value.
 fn porcupine(operations: &[Operation]) -> Vec<Exported> {
     let steps = operations.iter().flat_map(|operation| std::iter::repeat(operation).zip(&operation.steps));
     let one = |(Operation { invoked, returned, .. }, (key, step)): (&Operation, &(Bytes, Step))| {
@@ -83,7 +84,7 @@ fn porcupine(operations: &[Operation]) -> Vec<Exported> {
     steps.filter_map(one).collect()
 }
 
-/// Transactions on registers, with a number for each write. Elle knows no deletions, and no value twice.
+/// Exports transactions on registers, numbering the writes, since Elle supports neither deletes nor repeated values.
 fn elle(operations: &[Operation]) -> Vec<Exported> {
     let (mut numbers, mut deleted) = (BTreeMap::new(), BTreeSet::new());
     for (number, (key, step)) in (1..).zip(operations.iter().flat_map(|operation| &operation.steps)) {

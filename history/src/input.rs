@@ -8,7 +8,7 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
 
-/// No line is longer, and no file that is read as one text.
+/// The size limit for one line, and for a file that is read into one string.
 const TEXT_BYTES_MAX: u64 = 128 << 20;
 
 /// Opens a file, or standard input for `-`. Input that cannot seek is copied to a temporary file, so that the result
@@ -80,7 +80,7 @@ fn frame<R: Read>(from: R) -> io::Result<StreamingDecoder<R, FrameDecoder>> {
     StreamingDecoder::new(from).map_err(io::Error::other)
 }
 
-/// All frames of zstd, each against its checksum: the library reads one, and only tells the sums.
+/// Decodes concatenated zstd frames and verifies their checksums; the library reads one frame and verifies nothing.
 struct Frames<R: Read>(Option<StreamingDecoder<R, FrameDecoder>>);
 
 impl<R: BufRead> Read for Frames<R> {

@@ -112,7 +112,7 @@ impl fmt::Display for FailureError {
         match self {
             FailureError::Io(path, error) => write!(f, "{}: {error}", path.display()),
             FailureError::Unreadable(path, why) => {
-                write!(f, "{}: truncated or malformed failure file: {why}", path.display())
+                write!(f, "{}: not a whole failure file: {why}", path.display())
             }
             FailureError::Foreign(path) => write!(f, "{}: not a failure file of detcd-sim", path.display()),
             FailureError::Version(path, version) => {

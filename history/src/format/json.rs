@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 /// An invalid JSON value: the path to it, and a description of the problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct JsonError {
-    /// The way to the place from the outside in, dotted; empty for the value itself.
+    /// The dotted path to the invalid value; empty for the top-level value.
     path: String,
     what: String,
 }
@@ -40,17 +40,17 @@ impl std::fmt::Display for JsonError {
 
 /// A type that has a JSON representation in history files.
 pub(super) trait Json: Sized {
-    /// Whether it is what a reader takes it for when it is left out.
+    /// Returns whether this is the default value, which is omitted from files.
     fn is_default(&self) -> bool;
 
-    /// As JSON.
+    /// Converts the value to JSON.
     fn to_json(&self) -> Value;
 
-    /// From JSON.
+    /// Parses the value from JSON.
     fn from_json(value: &Value) -> Result<Self, JsonError>;
 }
 
-/// What a value is, for those who expected something else.
+/// Names the JSON type of `value`, for error messages.
 fn kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -62,17 +62,17 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// The fields of an object.
+/// Returns the fields of `value`, or an error if it is not an object.
 pub(super) fn fields(value: &Value) -> Result<&Map<String, Value>, JsonError> {
     value.as_object().ok_or_else(|| JsonError::new(format!("expected an object, found {}", kind(value))))
 }
 
-/// The complaint about a field that does not exist.
+/// Returns the error for an unknown field, which lists the allowed ones.
 pub(super) fn unknown_field(name: &str, allowed: &[&str]) -> JsonError {
     JsonError::new(format!("unknown field '{name}'; expected one of: {}", allowed.join(", ")))
 }
 
-/// The only field of an object, of those that are told apart by which one there is.
+/// Returns the name and value of an object's single field, which selects a variant. Fails if there are more or none.
 pub(super) fn only_field<'a>(value: &'a Value, allowed: &[&str]) -> Result<(&'a str, &'a Value), JsonError> {
     let fields = fields(value)?;
     let mut all = fields.iter();
@@ -197,19 +197,19 @@ impl<T: Json> Json for Vec<T> {
     }
 }
 
-/// What `one` makes of each element of an array.
+/// Parses each element of a JSON array with `one`.
 pub(super) fn each<T>(value: &Value, one: impl Fn(&Value) -> Result<T, JsonError>) -> Result<Vec<T>, JsonError> {
     let all = value.as_array().ok_or_else(|| JsonError::new(format!("expected an array, found {}", kind(value))))?;
     let at = |(index, value)| one(value).map_err(|wrong| wrong.inside(&format!("[{index}]")));
     all.iter().enumerate().map(at).collect()
 }
 
-/// An enumeration of protobuf's by its name. A number that has no name stays a number: a client may have sent it.
+/// Converts a protobuf enum value to its name. An unnamed value stays a number, because a client may have sent it.
 pub(super) fn enumeration(number: i32, name: Option<&'static str>) -> Value {
     name.map_or_else(|| Value::from(number), Value::from)
 }
 
-/// The number of an enumeration's value, from its name or the number itself.
+/// Parses a protobuf enum value from its name or its number.
 pub(super) fn enumerated(value: &Value, number_of: impl Fn(&str) -> Option<i32>) -> Result<i32, JsonError> {
     let number = match value {
         Value::String(name) => number_of(name),
@@ -219,8 +219,8 @@ pub(super) fn enumerated(value: &Value, number_of: impl Fn(&str) -> Option<i32>)
     number.ok_or_else(|| JsonError::new(format!("{value} is not a valid value of this enum")))
 }
 
-/// How a message of these fields stands in a file: `field` under its own name, or under the one that is given after
-/// `=`; `as` an enumeration, which prost keeps as a number, or `: [...]` many of them. The list has to be complete.
+/// Implements [`Json`] for protobuf messages. Each field is written under its own name, or under the name after `=`.
+/// `as TYPE` marks an enum, which prost stores as a number, and `: [TYPE]` a repeated enum. All fields must be listed.
 macro_rules! message {
     ($($type:path { $($field:ident $(= $name:literal)? $(as $enumeration:path)? $(: [$each:path])?),* $(,)? })*) => {$(
         impl Json for $type {

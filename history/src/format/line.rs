@@ -63,7 +63,7 @@ pub(super) fn header_from_json(value: &Value) -> Result<Header, JsonError> {
     Ok(Header { members, witness, txn_ops_max, clock_skew_ppm_max, clock_steps, has_users })
 }
 
-/// A line in JSON; `None` for a call that histories do not hold.
+/// Converts a line to JSON. Returns `None` if the format does not support its RPC.
 pub(super) fn to_json(line: &Line) -> Option<Value> {
     let mut value = match &line.what {
         What::Died(member) => json!({ "event": "died", "member": member }),

@@ -185,7 +185,7 @@ impl Json for pb::Compare {
 /// The calls that histories hold, with their messages in JSON. Others have a name, too, and no place in a file.
 macro_rules! calls {
     ($($variant:ident = $name:literal),* $(,)?) => {
-        /// The names of all calls.
+        /// The names of the RPCs that the history format supports.
         pub(super) const CALLS: &[&str] = &[$($name),*];
 
         /// The request in JSON, if histories hold its call.

@@ -10,7 +10,7 @@ use super::line;
 use super::{BadLine, Header, Line, What};
 use crate::input;
 
-/// The threads of a recorder read the clock a little before they write: the order of the lines counts.
+/// How far a timestamp may go backwards. A recorder's threads read the clock just before writing; line order decides.
 const STEP_BACK_MAX: Nanos = 1_000_000;
 
 /// An iterator over the event lines of a history file. It returns an error for a malformed line.
@@ -78,7 +78,7 @@ impl<R: BufRead> Iterator for Reader<R> {
     }
 }
 
-/// Where in the line, which is all that there is; that it is line 1 of what was given to the parser means nothing.
+/// Describes a JSON syntax error by its column only, since the parser sees one line at a time.
 fn no_json(error: &serde_json::Error) -> String {
     let what = error.to_string();
     let what = what.split(" at line ").next().unwrap_or_default();
@@ -89,7 +89,7 @@ fn no_json(error: &serde_json::Error) -> String {
 #[derive(Debug, Default)]
 struct Validator {
     now: Nanos,
-    /// Who waits for which operation, and the call that it makes.
+    /// The client and the RPC name of each pending operation.
     open: BTreeMap<OpId, (ClientId, &'static str)>,
     busy: BTreeMap<ClientId, OpId>,
     used_ops: Numbers,
@@ -105,7 +105,7 @@ struct Numbers {
 }
 
 impl Numbers {
-    /// Adds one; tells whether it is new.
+    /// Adds a number, and returns whether it is new.
     fn insert(&mut self, number: u64) -> bool {
         let before = self.runs.range(..=number).next_back().map(|(first, last)| (*first, *last));
         if before.is_some_and(|(_, last)| number <= last) {

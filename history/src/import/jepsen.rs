@@ -14,17 +14,17 @@ pub(crate) struct History {
     pub operations: Vec<Operation>,
     /// The line number of each entry.
     pub lines: Vec<u64>,
-    /// How many there are of each type: `:invoke`, `:ok`, `:fail`, `:info`.
+    /// The number of entries of each type: `:invoke`, `:ok`, `:fail`, `:info`.
     pub counts: [u64; 4],
-    /// Operations whose meaning is not known. Each may have written anything.
+    /// The number of operations of an unsupported kind. Each may have written anything.
     pub unsupported: u64,
 }
 
-/// How it is to be read.
+/// Options for interpreting a Jepsen history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Dialect {
     pub is_porcupine: bool,
-    /// Keys have a value from the start, so that a read of `nil` says nothing.
+    /// Whether keys have an initial value, in which case a read of `nil` gives no information.
     pub has_initial: bool,
 }
 
@@ -77,7 +77,7 @@ impl History {
     }
 }
 
-/// Behind white space and comments.
+/// Skips leading whitespace, commas and comments.
 fn skipped(mut text: &str) -> &str {
     loop {
         text = text.trim_start_matches(|c: char| c.is_whitespace() || c == ',');
@@ -112,7 +112,7 @@ fn entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), String
     Ok(())
 }
 
-/// Other lines of a log are about other things.
+/// Parses a Jepsen log, ignoring lines that are not operations.
 fn log_entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), String>) -> Result<(), BadLine> {
     let mut found =
         Err(BadLine { line: 1, what: "expected EDN, or a log with lines like `3 :invoke :read nil`".into() });
@@ -132,7 +132,7 @@ fn log_entries(text: &str, take: &mut dyn FnMut(u64, Entry<'_>) -> Result<(), St
     found
 }
 
-/// Copying and printing go as deep as a value does.
+/// Returns whether `value` is nested at most `depth` deep. This bounds the recursion of cloning and printing it.
 fn is_flat(value: &Edn<'_>, depth: u32) -> bool {
     let flat = |inner| depth > 0 && is_flat(inner, depth - 1);
     match value {
@@ -152,7 +152,7 @@ fn list<'a, 'e>(value: &'a Edn<'e>) -> Option<&'a [Edn<'e>]> {
     if let Edn::Vector(all) | Edn::List(all) = value { Some(all) } else { None }
 }
 
-/// Nothing for `nil`, and for what is empty. A list is what appending its elements gives.
+/// Converts a value to bytes, or to `None` if it is `nil` or empty. A list becomes the concatenation of its elements.
 fn bytes(value: &Edn<'_>) -> Option<Bytes> {
     let text = match value {
         Edn::Nil => String::new(),

@@ -17,7 +17,7 @@ pub(crate) use self::operations::of_history;
 pub(crate) use self::register::{Fact, Step};
 pub(crate) use self::revisions::check_revisions;
 
-/// What is done to keys, in order.
+/// The steps of an operation, in order, each with its key.
 pub(crate) type Steps = Vec<(Bytes, Step)>;
 use self::search::{Call, Found};
 
@@ -42,7 +42,7 @@ pub(crate) struct Counterexample {
     pub detail: String,
 }
 
-/// Keys on which the search has given up.
+/// The entry in [`Unchecked`] that counts the keys on which the search gave up.
 pub(crate) const UNDECIDED: &str = "keys on which the search reached its work limit";
 
 /// Returns the earliest operation that cannot be linearized on one of its keys. All keys start with the value

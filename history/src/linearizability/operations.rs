@@ -99,7 +99,7 @@ pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Uncheck
     all
 }
 
-/// What was so if a transaction of unknown outcome wrote something.
+/// Returns the conditions that must have held if a transaction of unknown outcome wrote anything.
 fn guards(call: &Invocation<'_>) -> Steps {
     use detcd_core::proto::etcdserverpb::request_op::Request::RequestRange;
     match (call.request, call.answer) {

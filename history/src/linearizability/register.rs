@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use detcd_core::types::Revision;
 
-/// What may be so of a key.
+/// A predicate on the state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fact {
     There,
@@ -14,12 +14,12 @@ pub(crate) enum Fact {
     Modified(Revision),
 }
 
-/// What an operation finds of a key, or does to it.
+/// One observation or modification of a key by an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Step {
-    /// Whether something is so.
+    /// Observes that the predicate is true or false.
     Finds(Fact, bool),
-    /// What is left out stays. The revision is 0 if nobody knows it.
+    /// A put. A `None` field keeps its previous value. The revision is 0 if it is unknown.
     Put {
         value: Option<Bytes>,
         lease: Option<i64>,
@@ -27,11 +27,11 @@ pub(crate) enum Step {
     },
     Append(Bytes),
     Delete,
-    /// The key goes if it has this lease.
+    /// Deletes the key if it is attached to this lease.
     EndLease(i64),
 }
 
-/// A key that is there.
+/// The state of a key that exists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Held {
     pub value: Bytes,
@@ -39,10 +39,11 @@ pub(super) struct Held {
     pub revision: Revision,
 }
 
-/// The values that anybody saw or asked about. All others are alike, which spares the search most of its states.
+/// The values that some operation read or compared. All other values are treated as equal, which removes most states
+/// from the search.
 pub(super) struct Values {
     seen: BTreeSet<Bytes>,
-    /// What stands for those others: no value that was seen begins with it.
+    /// The representative of all other values. No observed value starts with it.
     pub unseen: Bytes,
 }
 
@@ -72,7 +73,7 @@ impl Step {
         Step::Put { value: Some(value), lease: Some(0), revision: 0 }
     }
 
-    /// It reads a value, or finds none.
+    /// Returns the step that reads `value`, or that finds the key absent for `None`.
     pub fn reads(value: Option<Bytes>) -> Step {
         value.map_or(Step::Finds(Fact::There, false), |value| Step::Finds(Fact::Value(value), true))
     }
@@ -81,12 +82,12 @@ impl Step {
         matches!(self, Step::Finds(..))
     }
 
-    /// Whether what was there before is of no concern to it.
+    /// Returns whether this is a blind write, whose result does not depend on the previous state.
     pub(super) fn is_blind(&self) -> bool {
         matches!(self, Step::Delete | Step::Put { value: Some(_), lease: Some(_), .. })
     }
 
-    /// The key after it; nothing if it cannot happen.
+    /// Returns the state of the key after this step, or `None` if the step is impossible in the state `key`.
     pub(super) fn on(&self, key: Option<Held>, values: &Values) -> Option<Option<Held>> {
         Some(match self {
             Step::Finds(fact, is_so) => {
@@ -113,7 +114,7 @@ impl Step {
     }
 }
 
-/// A value in quotes; of a long one both ends.
+/// Quotes a value for a message. A long value is shortened to its start and its end.
 pub(super) fn shown(value: &[u8]) -> String {
     match value.len() {
         0..=48 => format!("\"{}\"", value.escape_ascii()),

@@ -139,7 +139,7 @@ impl Claims {
     }
 }
 
-/// Whether any store can give that answer at that revision.
+/// Checks that some store could have returned this response at `revision`.
 fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), String> {
     let (range, most) = match part {
         Part::Range(it, _) => (KeyRange::new(&it.key, &it.range_end), it.limit),

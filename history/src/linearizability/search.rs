@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::register::{Held, Step, Values, shown};
 
-/// How much work a search may take beside a hundred for each call; it bounds time and memory.
+/// The work limit of a search, in addition to 100 units per operation. It bounds time and memory.
 const WORK_MAX: usize = 3_000_000;
 
 /// An operation, as far as it concerns the key.
@@ -28,7 +28,7 @@ pub(super) struct Call {
 
 pub(super) enum Found {
     Linearizable,
-    /// No order gets beyond this one; and what the key can be before it.
+    /// No linearization gets past this operation. The string lists the possible states of the key before it.
     NotLinearizable(Call, String),
     GaveUp,
 }
@@ -94,7 +94,7 @@ impl Search {
         steps.iter().try_fold(key.clone(), |key, step| step.on(key, &self.values))
     }
 
-    /// Places the reads that fit, and goes on to the next call that has no place.
+    /// Linearizes all pending reads that match the state, and advances to the next operation that is not linearized.
     fn settled(&self, mut state: State) -> State {
         while let Some(open) = self.open.get(state.next) {
             for &call in open {
@@ -115,7 +115,7 @@ impl Search {
         state
     }
 
-    /// Where a state leads by one write, with the stock that it takes from: the most promising last.
+    /// Returns the states that one more write leads to, each with the stock that it uses. The most promising is last.
     fn moves(&self, state: &State, spent: &[usize], with_stocks: bool) -> Vec<(State, Option<usize>)> {
         let tried =
             |steps: &[Step]| self.after(steps, &state.key).filter(|_| !(state.is_unseen && steps[0].is_blind()));

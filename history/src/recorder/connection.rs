@@ -30,7 +30,7 @@ pub(super) struct Connection {
     metadata: MetadataMap,
 }
 
-/// The last cause says the most.
+/// Returns the message of the innermost source of `error`, which is the most specific.
 fn cause(error: impl Error) -> String {
     std::iter::successors(error.source(), |error| (*error).source())
         .last()

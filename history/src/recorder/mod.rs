@@ -73,7 +73,7 @@ struct Session {
     time: Duration,
     stop: Stop,
     writer: RefCell<io::Result<Writer<BufWriter<File>>>>,
-    /// The last that an operation, a client or a watcher got.
+    /// The last ID that was assigned to an operation, a client or a watcher.
     number: Cell<u32>,
     /// The next revision that the reference watcher must report, or `None` if there is no reference watcher (any more).
     witnessed: Cell<Option<Revision>>,
@@ -179,7 +179,8 @@ impl Session {
         }
     }
 
-    /// Reads all once more and deletes it, and waits for the witness; whether the cluster answered.
+    /// Reads and then deletes all keys, and waits for the reference watcher to catch up. Returns whether the cluster
+    /// responded.
     async fn clean_up(&self) -> bool {
         let until = Instant::now() + 10 * TIMEOUT;
         let may_try = |turn: &usize| *turn < self.cluster.endpoints.len() || !(self.stop.is_requested)();

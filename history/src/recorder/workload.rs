@@ -13,7 +13,7 @@ use detcd_sim::weather::{below, nth};
 const KEYS: u64 = 8;
 const TTL_S: i64 = 3;
 
-/// The keys of one recording: those from this name with a slash on, and before the name with a zero.
+/// The key prefix of one recording. Its range is from `NAME/` (inclusive) to `NAME0` (exclusive).
 #[derive(Clone, Debug)]
 pub(super) struct Prefix(pub String);
 

@@ -101,7 +101,7 @@ struct Zoo<'a> {
     done: ResumeState,
     slug_width: usize,
     all_ok: bool,
-    /// Of the runs that were shrunk, before and after.
+    /// The sizes of the runs that were shrunk: before shrinking, and after.
     sizes: (Vec<Size>, Vec<Size>),
 }
 
@@ -163,7 +163,7 @@ impl Zoo<'_> {
     }
 }
 
-/// Prints a line; whoever reads the lines may stop reading, and then nothing is left to do.
+/// Prints a line. Exits with success if the reader has closed the pipe.
 fn print(line: &str) -> Result<(), UsageError> {
     match writeln!(io::stdout(), "{line}") {
         Ok(()) => Ok(()),

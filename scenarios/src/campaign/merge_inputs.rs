@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 8;
 /// The runs and shards that `detcd-sim merge` has read so far.
 #[derive(Debug, Default)]
 pub struct MergeInputs {
-    /// Of each run a digest, since there may be millions.
+    /// A digest of each run; there may be millions of runs.
     runs: BTreeSet<Digest>,
     repeated: u64,
     shards: BTreeMap<Campaign, BTreeSet<u64>>,
@@ -24,7 +24,7 @@ pub struct MergeInputs {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Campaign {
     scenarios: Vec<String>,
-    /// None if each shard draws fresh ones.
+    /// The seed range, or `None` if each shard picks random seeds.
     seeds: Option<(u64, u64)>,
     parts: u64,
 }

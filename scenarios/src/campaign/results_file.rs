@@ -90,7 +90,7 @@ impl ResultsFile {
     }
 }
 
-/// The lines of a file. What follows the last is cut off, but only once all have proved to be results.
+/// Parses all complete lines of the file. Truncates a torn last line, but only after all others proved to be results.
 fn whole_lines(file: &mut File) -> io::Result<Vec<Line>> {
     let (mut from, mut text, mut lines, mut whole) = (io::BufReader::new(&*file), Vec::new(), Vec::new(), 0);
     while input::line(&mut from, &mut text)? && !is_torn(&text) {

@@ -222,7 +222,7 @@ fn report_of_panic(source: &Source, seed: u64, panic: &(dyn std::any::Any + Send
     }
 }
 
-/// Runs the seed again; if that gives anything else, says where the two part.
+/// Runs the seed again. If the two runs differ, returns a determinism violation that says where they diverge.
 fn differs_when_repeated(source: &Source, seed: u64, first: &RunReport) -> Option<Ending> {
     let options = RunOptions { expected: Some(first.trail.clone()), ..RunOptions::default() };
     let second = simulate(source, seed, &options);
@@ -240,7 +240,7 @@ fn differs_when_repeated(source: &Source, seed: u64, first: &RunReport) -> Optio
     Some(Ending { kind: Verdict::Safety, checker: DETERMINISM.to_string(), detail, at_ns })
 }
 
-/// Two more runs, fully recorded within `window`: the first event in which they differ, as each has it.
+/// Traces two more runs within `window`, and returns both versions of the first event in which they differ.
 fn first_difference(source: &Source, seed: u64, window: &std::ops::RangeInclusive<u64>) -> Option<(String, String)> {
     let record = || {
         let mut lines = Vec::new();

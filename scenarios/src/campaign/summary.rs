@@ -162,9 +162,9 @@ impl Summary {
     }
 }
 
-/// `count`: how many runs did what their scenario expects of a run.
+/// The column titles. `valid` is the number of runs that met their scenario's `[expect]` section.
 const HEAD: [&str; 10] =
-    ["scenario", "runs", "count", "ops", "faults", "leader changes", "events", "sim s", "sim/wall", "verdict"];
+    ["scenario", "runs", "valid", "ops", "faults", "leader changes", "events", "sim s", "sim/wall", "verdict"];
 
 fn cells(sum: &Sum) -> [String; HEAD.len()] {
     let speed = sum.sim_ms.checked_div(sum.wall_ms).map_or("-".to_string(), |times| format!("{times}x"));

@@ -24,21 +24,21 @@ use crate::catalogue::{self, Source};
 use crate::cli::args::{CrashPointsArgs, DEFAULT_OUT};
 use crate::usage::UsageError;
 
-/// How many outcomes of one moment are tried at most, however few moments there are.
+/// The maximum number of post-crash disk states that are tested for one crash point.
 const IMAGES_MAX: usize = 64;
 
-/// What is tried, and what is left out.
+/// The crash points and disk states that are selected for testing, and the totals that they were selected from.
 #[derive(Debug)]
 struct Sweep {
     points: Vec<(Moment, Image)>,
     moments: usize,
     moments_tried: usize,
-    /// Of the moments that are tried.
+    /// The number of possible disk states of the selected crash points.
     outcomes: u128,
 }
 
 impl Sweep {
-    /// At most `max` crashes: moments at even distances, each with as many outcomes as there is room for.
+    /// Selects at most `max` crashes: evenly spaced crash points, each with as many disk states as the budget allows.
     fn choose(moments: &[Moment], seed: u64, max: usize) -> Sweep {
         // Rather many moments with a few outcomes each than few moments with many.
         let each = (max / moments.len().max(1)).clamp(max.min(4), IMAGES_MAX);
@@ -58,7 +58,7 @@ impl Sweep {
         sweep
     }
 
-    /// What was tried of what there is.
+    /// Describes how much of the search space was tested.
     fn describe(&self) -> String {
         let Sweep { points, moments, moments_tried, outcomes } = self;
         let outcomes = if *outcomes > 1_000_000_000 { "more than a billion".to_string() } else { outcomes.to_string() };
@@ -94,7 +94,7 @@ pub fn check_machine(machine: MachineId, source: &Source) -> Result<(), UsageErr
     Ok(())
 }
 
-/// The run without the crash: it has to end well, and to have moments in the window.
+/// Simulates the run without an injected crash. It must pass, and must have crash points in the time window.
 fn run_baseline(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, UsageError> {
     let ns = |ms: u64| ms.saturating_mul(1_000_000);
     let window = ns(args.from_ms)..args.to_ms.map_or(u64::MAX, ns);
@@ -142,7 +142,7 @@ fn run_sweep(source: &Source, args: &CrashPointsArgs, sweep: &Sweep, out: &Path)
     aggregate
 }
 
-/// Up to the crash the run has to be the one without it, event for event.
+/// Checks that a run is identical to the baseline up to its crash point. Returns a message if it is not.
 fn diverges_before_the_crash(report: &RunReport, moment: &Moment) -> Option<String> {
     match report.moments.first() {
         Some(struck) if struck == moment => None,

@@ -73,7 +73,7 @@ pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
     Ok(execute(args, &sources, &plan, &out, reporter).exit_status())
 }
 
-/// Goes through the plan; what came of it.
+/// Executes the plan and returns the aggregated results.
 fn execute(args: &RunArgs, sources: &[Source], plan: &Plan, out: &Path, mut reporter: Reporter) -> Aggregate {
     reporter.say(&opening_line(plan, sources));
     for Source { scenario, toml } in sources.iter().filter(|source| !source.is_of_catalogue()) {
@@ -88,7 +88,7 @@ fn execute(args: &RunArgs, sources: &[Source], plan: &Plan, out: &Path, mut repo
     reporter.finish(&args.at_least)
 }
 
-/// The scenarios of a campaign that may have begun already.
+/// Loads the scenarios. When a campaign is resumed, checks that they are the ones it was started with.
 fn sources_of(args: &RunArgs, past: &PastResults) -> Result<Vec<Source>, UsageError> {
     let Some(head) = past.head() else { return catalogue::select(&args.scenarios) };
     let wanted = if args.scenarios.is_empty() { &head.scenarios } else { &args.scenarios };
@@ -109,7 +109,7 @@ fn sources_of(args: &RunArgs, past: &PastResults) -> Result<Vec<Source>, UsageEr
     Ok(sources)
 }
 
-/// What is still to be done.
+/// Builds the plan of the runs that remain after those in `past`.
 fn plan(args: &RunArgs, scenarios: usize, past: &PastResults) -> Result<Plan, UsageError> {
     let one = |seed: u64| match seed.checked_add(1) {
         Some(end) => Seeds::Range(SeedRange { start: seed, end }),
@@ -144,8 +144,8 @@ fn plan(args: &RunArgs, scenarios: usize, past: &PastResults) -> Result<Plan, Us
     Ok(plan)
 }
 
-/// Sees to it that failure files can be written into `out`, before any time is spent. A folder that is not there yet
-/// is made with the first failure.
+/// Checks that failure files can be written into `out`, before any run starts. A missing directory is only created at
+/// the first failure.
 fn check_writable(out: &Path) -> Result<(), UsageError> {
     let refused = |error: io::Error| UsageError(format!("--out {}: {error}", out.display()));
     let here = Path::new(".");
@@ -184,7 +184,7 @@ struct Reporter {
     aggregate: Aggregate,
     commit: Commit,
     results_file: Option<ResultsFile>,
-    /// For want of what the runs of each scenario did not count.
+    /// The unmet `[expect]` requirements that were already printed, per scenario.
     reported_shortfalls: BTreeSet<String>,
 }
 
@@ -230,7 +230,7 @@ impl Reporter {
         Ok(())
     }
 
-    /// Keeps a run in the campaign's folder. Without room for results there is no point in going on.
+    /// Appends a run to the campaign's results file. Exits the process if the file cannot be written.
     fn keep(&mut self, record: &results::RunRecord) {
         if let Some(Err(error)) = self.results_file.as_mut().map(|results_file| results_file.keep(record)) {
             let _ = writeln!(io::stderr(), "detcd-sim: cannot write the campaign's results: {error}");
@@ -238,12 +238,12 @@ impl Reporter {
         }
     }
 
-    /// Prints something for people; with `--json` the standard output belongs to programs.
+    /// Prints a message for the user: to stdout, or to stderr with `--json`.
     fn say(&self, text: &str) {
         self.bar.suspend(|| if self.json { drop(writeln!(io::stderr(), "{text}")) } else { self.print(text) });
     }
 
-    /// Prints to standard output; when that takes no more, the campaign is over: in peace if nobody reads any more.
+    /// Prints to stdout. Exits on an error; if the reader has closed the pipe, with the status of the verdict so far.
     fn print(&self, text: &str) {
         let mut out = io::stdout().lock();
         match writeln!(out, "{text}").and_then(|()| out.flush()) {
@@ -277,7 +277,10 @@ impl Reporter {
         if outcome.notice.is_none()
             && reported_shortfalls.filter(|want| self.reported_shortfalls.insert(want.clone())).count() > 0
         {
-            self.say(&format!("{name} (seed {seed}) did not meet [expect]: it has {}", outcome.shortfalls.join(", ")));
+            self.say(&format!(
+                "{name} (seed {seed}) is not valid, since it did not meet [expect]: it has {}",
+                outcome.shortfalls.join(", ")
+            ));
         }
         let (runs, failures) = (self.aggregate.runs(), self.aggregate.failures());
         self.bar.set_message(format!("{runs} runs, {failures} failed"));

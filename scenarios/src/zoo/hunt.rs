@@ -46,7 +46,7 @@ pub struct Hunt {
     pub jobs: Option<u64>,
 }
 
-/// How long a run that began within the budget may go on after it. A planted bug may make one go on for ever.
+/// How long a run may continue after the time limit. A planted bug can make a run loop forever.
 const GRACE: Duration = Duration::from_secs(60);
 
 impl Hunt {
@@ -71,7 +71,7 @@ impl Hunt {
         Ok(catch)
     }
 
-    /// Counts the runs that `sim` tells of, until one ends badly or the budget is used up.
+    /// Reads the results that `sim` prints, until it exits or, with `until_first`, until a run fails.
     fn listen(&self, sim: &mut Child) -> Result<HuntResult, String> {
         let began = Instant::now();
         let lines = lines_of(sim.stdout.take().expect("its output is piped"));
