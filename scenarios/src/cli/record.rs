@@ -134,7 +134,7 @@ fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, Us
         Err(error) => return Err(refused(error)),
     }
     let ending = runner::ending_of(&report);
-    let said = ending.as_ref().map_or("no invariant was violated".to_string(), runner::describe);
+    let said = ending.as_ref().map_or("all invariants held".to_string(), runner::describe);
     let _ = writeln!(io::stderr(), "{said}");
     Ok(ending.map_or(Verdict::Ok, |ending| ending.kind))
 }
