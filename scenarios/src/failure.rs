@@ -8,13 +8,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use detcd_core::digest::Digest;
-use detcd_history::input;
+use detcd_history::{Verdict, input};
 use detcd_sim::run::{CrashPoint, RunOptions};
 use detcd_sim::trail::DigestTrail;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::campaign::run_result::Verdict;
 
 /// The name of the format, the first thing in each file.
 const FORMAT: &str = "detcd-failure";
