@@ -1,4 +1,4 @@
-//! Certificates for tests, made when they run.
+//! Generates CAs, certificates and revocation lists at run time, for tests and benchmarks.
 
 use std::path::Path;
 
@@ -7,19 +7,19 @@ use rcgen::{
     KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 
-/// Who signs certificates.
+/// A self-signed certificate authority (CA).
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
-/// What somebody shows, and the key for it, in PEM.
+/// A certificate and its private key.
 pub struct Identity {
-    /// What is shown.
+    /// The certificate, in PEM format.
     pub certificate: String,
-    /// What proves it.
+    /// The private key, in PEM format.
     pub key: String,
 }
 
 impl Authority {
-    /// A new one.
+    /// Creates a CA with the common name `name` and a new key.
     pub fn new(name: &str) -> Authority {
         let mut own = CertificateParams::default();
         own.distinguished_name.push(DnType::CommonName, name);
@@ -28,7 +28,7 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(own, KeyPair::generate().expect("a key")).expect("a certificate"))
     }
 
-    /// A certificate for these hosts and addresses.
+    /// Issues a certificate for the given host names and IP addresses. `edit` can change its parameters before signing.
     pub fn sign(&self, names: &[&str], edit: impl FnOnce(&mut CertificateParams)) -> Identity {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let mut wanted = CertificateParams::new(names).expect("good names");
@@ -38,29 +38,31 @@ impl Authority {
         Identity { certificate, key: key.serialize_pem() }
     }
 
-    /// One with this common name, and no hosts.
+    /// Issues a certificate with the common name `name` and no subject alternative names.
     pub fn name(&self, name: &str) -> Identity {
         self.sign(&[], |wanted| wanted.distinguished_name.push(DnType::CommonName, name))
     }
 
-    /// Its own certificate.
+    /// Returns the CA certificate in PEM format.
     pub fn pem(&self) -> String {
         self.0.pem()
     }
 
-    /// Writes files, and gives the flags for mutual TLS with them: on the side `""` of clients, `"peer-"` of members.
-    pub fn flags(&self, folder: &Path, sides: &[&str], shown: &Identity) -> Vec<String> {
-        let mut flags: Vec<String> = sides.iter().map(|side| format!("--{side}client-cert-auth")).collect();
+    /// Writes the CA certificate and `identity` to `directory`, and returns the server flags that enable mutual TLS
+    /// with them. `prefixes` selects the listeners: `""` for clients, `"peer-"` for peers.
+    pub fn flags(&self, directory: &Path, prefixes: &[&str], identity: &Identity) -> Vec<String> {
+        let mut flags: Vec<String> = prefixes.iter().map(|prefix| format!("--{prefix}client-cert-auth")).collect();
         for (flag, text) in
-            [("trusted-ca-file", &self.pem()), ("cert-file", &shown.certificate), ("key-file", &shown.key)]
+            [("trusted-ca-file", &self.pem()), ("cert-file", &identity.certificate), ("key-file", &identity.key)]
         {
-            std::fs::write(folder.join(flag), text).expect("the folder can be written");
-            flags.extend(sides.iter().map(|side| format!("--{side}{flag}={}", folder.join(flag).display())));
+            std::fs::write(directory.join(flag), text).expect("the directory can be written");
+            flags.extend(prefixes.iter().map(|prefix| format!("--{prefix}{flag}={}", directory.join(flag).display())));
         }
         flags
     }
 
-    /// A list with this serial number.
+    /// Returns a certificate revocation list (CRL), in PEM format, that revokes the certificate with this serial
+    /// number.
     pub fn revoke(&self, serial: u64) -> String {
         let revoked = RevokedCertParams {
             serial_number: SerialNumber::from(serial),

@@ -1,4 +1,4 @@
-//! A cluster of real processes on this machine: of `detcd`, or of anything that takes etcd's flags.
+//! Runs a local cluster of real processes: `detcd`, or any program that accepts etcd's flags.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,43 +13,43 @@ use tempfile::TempDir;
 
 use crate::launch;
 
-/// What a member prints once it serves clients; etcd's own words.
+/// The log message with which a member reports that it is serving. It is the same as etcd's.
 pub const READY: &str = "ready to serve client requests";
 
 /// How long a member may take to become ready, generous because test machines are small.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// Why a member is not where it should be. The log of the member is part of the text.
+/// An error in starting or stopping a member. Where a member is at fault, the message includes the end of its log.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The operating system refused something.
+    /// An I/O operation failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// What it said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The process ended instead of serving.
-    #[error("{name} ended with {status} instead of serving:\n{log}")]
+    /// The process exited before it became ready.
+    #[error("{name} exited before becoming ready ({status}):\n{log}")]
     Ended {
-        /// Which member.
+        /// The member's name.
         name: String,
-        /// How it ended.
+        /// The exit status of the process.
         status: ExitStatus,
-        /// The end of its log.
+        /// The last lines of the member's log.
         log: String,
     },
-    /// The process lives but does not serve.
+    /// The process is running, but did not become ready or exit in time.
     #[error("{name} did not {what} within {within:?}:\n{log}")]
     Late {
-        /// Which member.
+        /// The member's name.
         name: String,
-        /// What was expected of it.
+        /// What the member was expected to do.
         what: &'static str,
-        /// How long it was given.
+        /// The timeout that expired.
         within: Duration,
-        /// The end of its log.
+        /// The last lines of the member's log.
         log: String,
     },
 }
@@ -59,24 +59,24 @@ fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> ClusterError {
     move |source| ClusterError::Io { what, source }
 }
 
-/// One member: its place in the world, and its process while it runs.
+/// One member of a [`Cluster`]: its name, ports and flags, and its process while it is running.
 #[derive(Debug)]
 pub struct MemberProcess {
     name: String,
     client_port: u16,
     peer_port: u16,
-    /// Of its URLs for clients and for members.
+    /// The schemes of the client URL and the peer URL.
     schemes: [&'static str; 2],
     folder: PathBuf,
     arguments: Vec<String>,
     child: Option<Child>,
-    /// Where in the log the present life begins.
+    /// The log file offset at which the output of the latest start begins.
     log_start: usize,
 }
 
 impl MemberProcess {
-    /// Number `number` of a cluster in `folder`, with ports of its own and without flags. They have TLS if the
-    /// cluster's `flags` have a certificate for them.
+    /// Creates member `number` of the cluster in `folder`, with free ports and no flags yet. Its URLs use https if
+    /// `flags` configure a certificate for them.
     fn new(number: usize, folder: &Path, flags: &[String]) -> MemberProcess {
         let has = |name: String| flags.iter().any(|flag| flag.starts_with(&name));
         let scheme =
@@ -93,7 +93,7 @@ impl MemberProcess {
         }
     }
 
-    /// Gives it its flags: `peers` are all members that it is told of, and `more` are flags like those of the others.
+    /// Sets the member's flags. `peers` is its `--initial-cluster`, and `more` is appended.
     fn configure(&mut self, peers: &str, more: &[String]) {
         let token = self.folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let flags = [
@@ -110,42 +110,42 @@ impl MemberProcess {
         self.arguments.extend(more.iter().cloned());
     }
 
-    /// Its name, `m1` for the first.
+    /// Returns the member's name: `m1`, `m2` and so on.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its data directory.
+    /// Returns the path of the member's data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.folder.join(format!("{}.etcd", self.name))
     }
 
-    /// Returns the loopback port on which it serves clients.
+    /// Returns the loopback port on which the member serves clients.
     pub fn client_port(&self) -> u16 {
         self.client_port
     }
 
-    /// Where clients reach it.
+    /// Returns the member's client URL.
     pub fn client_url(&self) -> String {
         format!("{}://127.0.0.1:{}", self.schemes[0], self.client_port)
     }
 
-    /// Where members reach it.
+    /// Returns the member's peer URL.
     pub fn peer_url(&self) -> String {
         format!("{}://127.0.0.1:{}", self.schemes[1], self.peer_port)
     }
 
-    /// All its flags.
+    /// Returns the member's command-line arguments.
     pub fn arguments(&self) -> &[String] {
         &self.arguments
     }
 
-    /// The number of its process, while it runs.
+    /// Returns the PID of the member's process, or `None` if it is not running.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// What it printed since it was started the last time.
+    /// Returns the member's stdout and stderr since its latest start.
     pub fn log(&self) -> String {
         let bytes = std::fs::read(self.log_path()).unwrap_or_default();
         String::from_utf8_lossy(&bytes[self.log_start.min(bytes.len())..]).into_owned()
@@ -162,17 +162,17 @@ impl MemberProcess {
     }
 
     fn start(&mut self, program: &Path) -> Result<(), ClusterError> {
-        assert!(self.child.is_none(), "{} runs already", self.name);
+        assert!(self.child.is_none(), "{} is already running", self.name);
         let log = OpenOptions::new()
             .create(true)
             .append(true)
             .open(self.log_path())
             .map_err(failed(format!("open {}", self.log_path().display())))?;
-        let length = log.metadata().map_err(failed("the log's length"))?.len();
+        let length = log.metadata().map_err(failed("read the size of the log file"))?.len();
         self.log_start = usize::try_from(length).expect("a log fits in memory");
         let mut command = launch::dying_with_us(program).map_err(failed("find the launcher"))?;
         command.args(&self.arguments).stdin(Stdio::null());
-        command.stdout(log.try_clone().map_err(failed("share the log"))?).stderr(log);
+        command.stdout(log.try_clone().map_err(failed("duplicate the log file descriptor"))?).stderr(log);
         self.child = Some(launch::spawn(command).map_err(failed(format!("start {}", program.display())))?);
         Ok(())
     }
@@ -189,7 +189,7 @@ impl MemberProcess {
                 return Err(ClusterError::Ended { name: self.name.clone(), status, log: self.log_end() });
             }
             if begin.elapsed() > READY_WITHIN {
-                return Err(self.late("serve", READY_WITHIN));
+                return Err(self.late("become ready", READY_WITHIN));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -215,53 +215,56 @@ impl MemberProcess {
     }
 }
 
-/// How a cluster is made.
+/// The configuration of a [`Cluster`].
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
-    /// The program of every member.
+    /// The server binary that every member runs.
     pub program: PathBuf,
-    /// How many members.
+    /// The number of members.
     pub members: usize,
-    /// Further flags, the same for all.
+    /// Extra flags passed to every member.
     pub flags: Vec<String>,
 }
 
 impl ClusterOptions {
-    /// Three members of `program`.
+    /// Returns the options for three members of `program` with no extra flags.
     pub fn three(program: PathBuf) -> ClusterOptions {
         ClusterOptions { program, members: 3, flags: Vec::new() }
     }
 }
 
-/// Members in a folder of their own, killed and swept away when this is dropped.
+/// A cluster of member processes in a temporary directory. Dropping it kills them and deletes the directory.
 ///
-/// With the environment variable `DETCD_KEEP` set, or in a test that fails, the folder stays and its path is printed.
+/// If `DETCD_KEEP` is set or the test panics, the directory is kept and its path is printed.
 #[derive(Debug)]
 pub struct Cluster {
     program: PathBuf,
     members: Vec<MemberProcess>,
-    /// What all members have beside their own flags.
+    /// Extra flags passed to every member.
     flags: Vec<String>,
     folder: Option<TempDir>,
 }
 
 impl Cluster {
-    /// Starts all members and waits until each serves.
+    /// Starts all members and waits until they are ready.
     ///
     /// # Errors
-    /// A member that does not come up.
+    /// Fails if a member does not become ready.
     pub fn start(options: &ClusterOptions) -> Result<Cluster, ClusterError> {
         let mut cluster = Cluster::prepare(options)?;
         cluster.start_all()?;
         Ok(cluster)
     }
 
-    /// Everything but the processes.
+    /// Creates the temporary directory and assigns ports and flags, without starting any process.
     ///
     /// # Errors
-    /// No folder, no ports.
+    /// Fails if the directory cannot be created.
     pub fn prepare(options: &ClusterOptions) -> Result<Cluster, ClusterError> {
-        let folder = tempfile::Builder::new().prefix("detcd-cluster-").tempdir().map_err(failed("make a folder"))?;
+        let folder = tempfile::Builder::new()
+            .prefix("detcd-cluster-")
+            .tempdir()
+            .map_err(failed("create a temporary directory"))?;
         let mut members: Vec<MemberProcess> =
             (1..=options.members).map(|number| MemberProcess::new(number, folder.path(), &options.flags)).collect();
         let peers = initial_cluster(&members);
@@ -271,137 +274,137 @@ impl Cluster {
         Ok(Cluster { program: options.program.clone(), members, flags: options.flags.clone(), folder: Some(folder) })
     }
 
-    /// One more, which is to join those at the places `present`. It gets the next place, and is not started: whoever
-    /// starts it has to add it to the cluster first.
+    /// Prepares a new member that will join the members with the indexes `present`, and returns its index. The caller
+    /// must add it to the cluster with MemberAdd, and then start it.
     pub fn prepare_joining(&mut self, present: &[usize]) -> usize {
-        let place = self.members.len();
-        self.members.push(MemberProcess::new(place + 1, self.folder(), &self.flags));
-        let told_of = present.iter().chain([&place]).map(|place| &self.members[*place]);
+        let index = self.members.len();
+        self.members.push(MemberProcess::new(index + 1, self.folder(), &self.flags));
+        let told_of = present.iter().chain([&index]).map(|index| &self.members[*index]);
         let peers = initial_cluster(told_of);
         let more = [&self.flags[..], &["--initial-cluster-state".into(), "existing".into()]].concat();
-        self.members[place].configure(&peers, &more);
-        place
+        self.members[index].configure(&peers, &more);
+        index
     }
 
-    /// Starts every member that does not run, all at once, and waits until each serves.
+    /// Starts all stopped members concurrently and waits until they are ready.
     ///
     /// # Errors
-    /// A member that does not come up.
+    /// Fails if a member does not become ready.
     pub fn start_all(&mut self) -> Result<(), ClusterError> {
-        let down: Vec<usize> = (0..self.members.len()).filter(|place| self.members[*place].child.is_none()).collect();
-        for place in &down {
-            self.members[*place].start(&self.program)?;
+        let down: Vec<usize> = (0..self.members.len()).filter(|index| self.members[*index].child.is_none()).collect();
+        for index in &down {
+            self.members[*index].start(&self.program)?;
         }
-        down.into_iter().try_for_each(|place| self.members[place].wait_ready())
+        down.into_iter().try_for_each(|index| self.members[index].wait_ready())
     }
 
-    /// Starts the member at `place` (from 0) without waiting for it.
+    /// Starts the member at the zero-based `index`, without waiting until it is ready.
     ///
     /// # Errors
-    /// What the operating system says.
-    pub fn launch(&mut self, place: usize) -> Result<(), ClusterError> {
-        self.members[place].start(&self.program)
+    /// Fails if the process cannot be spawned.
+    pub fn launch(&mut self, index: usize) -> Result<(), ClusterError> {
+        self.members[index].start(&self.program)
     }
 
-    /// Waits until the member at `place` serves.
+    /// Waits until the member at `index` is ready to serve clients.
     ///
     /// # Errors
-    /// It ended, or it takes too long.
-    pub fn wait_ready(&mut self, place: usize) -> Result<(), ClusterError> {
-        self.members[place].wait_ready()
+    /// Fails if the member exits or does not become ready in time.
+    pub fn wait_ready(&mut self, index: usize) -> Result<(), ClusterError> {
+        self.members[index].wait_ready()
     }
 
-    /// Starts the member at `place` and waits until it serves.
+    /// Starts the stopped member at `index` and waits until it is ready.
     ///
     /// # Errors
-    /// It ended, or it takes too long.
-    pub fn restart(&mut self, place: usize) -> Result<(), ClusterError> {
-        self.launch(place)?;
-        self.wait_ready(place)
+    /// Fails if the member exits or does not become ready in time.
+    pub fn restart(&mut self, index: usize) -> Result<(), ClusterError> {
+        self.launch(index)?;
+        self.wait_ready(index)
     }
 
-    /// Waits until the process of the member at `place` ends by itself.
+    /// Waits until the process of the member at `index` exits, and returns its exit status.
     ///
     /// # Errors
-    /// It does not, within `within`.
-    pub fn wait_exit(&mut self, place: usize, within: Duration) -> Result<ExitStatus, ClusterError> {
+    /// Fails if the process is still running after `within`.
+    pub fn wait_exit(&mut self, index: usize, within: Duration) -> Result<ExitStatus, ClusterError> {
         let begin = Instant::now();
         loop {
-            let child = self.members[place].child.as_mut().expect("a member that is waited for was started");
+            let child = self.members[index].child.as_mut().expect("a member that is waited for was started");
             if let Some(status) = child.try_wait().map_err(failed("wait for a member"))? {
-                self.members[place].child = None;
+                self.members[index].child = None;
                 return Ok(status);
             }
             if begin.elapsed() > within {
-                return Err(self.members[place].late("end", within));
+                return Err(self.members[index].late("exit", within));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// `kill -9`.
-    pub fn kill(&mut self, place: usize) {
-        self.members[place].kill();
+    /// Kills the member at `index` with SIGKILL, if it is running.
+    pub fn kill(&mut self, index: usize) {
+        self.members[index].kill();
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM to the member at `index` and waits until it exits.
     ///
     /// # Errors
-    /// It does not end within half a minute.
-    pub fn terminate(&mut self, place: usize) -> Result<ExitStatus, ClusterError> {
-        self.members[place].signal(Signal::TERM);
-        self.wait_exit(place, Duration::from_secs(30))
+    /// Fails if the member does not exit within 30 seconds.
+    pub fn terminate(&mut self, index: usize) -> Result<ExitStatus, ClusterError> {
+        self.members[index].signal(Signal::TERM);
+        self.wait_exit(index, Duration::from_secs(30))
     }
 
-    /// SIGSTOP: the member stands still but keeps its connections.
-    pub fn pause(&self, place: usize) {
-        self.members[place].signal(Signal::STOP);
+    /// Pauses the member at `index` with SIGSTOP. Its connections stay open.
+    pub fn pause(&self, index: usize) {
+        self.members[index].signal(Signal::STOP);
     }
 
-    /// SIGCONT.
-    pub fn resume(&self, place: usize) {
-        self.members[place].signal(Signal::CONT);
+    /// Resumes the paused member at `index` with SIGCONT.
+    pub fn resume(&self, index: usize) {
+        self.members[index].signal(Signal::CONT);
     }
 
-    /// From their next start on all members run `program`.
+    /// Sets the binary that members run from their next start.
     pub fn set_program(&mut self, program: PathBuf) {
         self.program = program;
     }
 
-    /// From its next start on the member at `place` has these flags.
-    pub fn set_arguments(&mut self, place: usize, arguments: Vec<String>) {
-        self.members[place].arguments = arguments;
+    /// Replaces the command-line arguments of the member at `index`, from its next start.
+    pub fn set_arguments(&mut self, index: usize, arguments: Vec<String>) {
+        self.members[index].arguments = arguments;
     }
 
-    /// Whether the members know each other, with their data directories. They tell that as soon as all have met: then
-    /// the cluster has a version after the first.
+    /// Returns whether every member has logged a cluster version above 1. That happens once all members have contacted
+    /// each other and recorded each other's data directory IDs.
     pub fn has_met(&self) -> bool {
         self.versions().all(|version| version > 1)
     }
 
-    /// The newest version of the cluster that each member has told of; 1 for those that tell of none.
+    /// Returns the highest cluster version that each member has logged since its latest start, or 1 if it logged none.
     pub fn versions(&self) -> impl Iterator<Item = u64> {
         let version = |line: &str| line.split_once("\"version\":")?.1.trim_end_matches('}').parse().ok();
         let tells = |line: &&str| line.contains("this member is listed in a cluster");
         self.members.iter().map(move |member| member.log().lines().filter(tells).filter_map(version).max().unwrap_or(1))
     }
 
-    /// The members, in order.
+    /// Returns the members, in index order.
     pub fn members(&self) -> &[MemberProcess] {
         &self.members
     }
 
-    /// Where clients reach the members, in order.
+    /// Returns the members' client URLs, in index order.
     pub fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(MemberProcess::client_url).collect()
     }
 
-    /// The numbers of the processes that run.
+    /// Returns the PIDs of the running members.
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(MemberProcess::pid).collect()
     }
 
-    /// The folder that holds data and logs.
+    /// Returns the temporary directory that holds the members' data directories and logs.
     pub fn folder(&self) -> &Path {
         self.folder.as_ref().expect("the folder goes last").path()
     }
@@ -415,22 +418,24 @@ impl Drop for Cluster {
         if let Some(folder) = self.folder.take()
             && (std::thread::panicking() || std::env::var_os("DETCD_KEEP").is_some())
         {
-            eprintln!("data and logs of the members stay in {}", folder.keep().display());
+            eprintln!("the members' data and logs are kept in {}", folder.keep().display());
         }
     }
 }
 
-/// The value of the flag of this name.
+/// Returns the value of `--initial-cluster` for these members.
 fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a MemberProcess>) -> String {
     let named = members.into_iter().map(|member| format!("{}={}", member.name, member.peer_url()));
     named.collect::<Vec<_>>().join(",")
 }
 
-/// A port on loopback that nobody uses, below those that the system gives to outgoing connections, so that nobody takes
-/// it while its member is down. Nor does another test: each keeps the port of the same number for UDP, as a sign.
+/// Reserves and returns a free loopback TCP port.
+///
+/// The port is below the ephemeral range, so no outgoing connection takes it while its member is down. To keep other
+/// test processes from choosing it, this process holds the UDP port with the same number until it exits.
 ///
 /// # Panics
-/// There is none, which no test could survive.
+/// Panics if no port is free.
 pub fn free_port() -> u16 {
     const FIRST: u16 = 20_000;
     const COUNT: u16 = 12_000;
@@ -451,10 +456,11 @@ pub fn free_port() -> u16 {
     panic!("no port is free between {FIRST} and {}", FIRST + COUNT);
 }
 
-/// The content of every file under `folder`, by path: what "byte-identical before and after" compares.
+/// Returns the contents of every file under `folder`, keyed by path. Tests compare two such maps to check that a
+/// directory was not modified.
 ///
 /// # Errors
-/// Something cannot be read.
+/// Fails if a file or directory cannot be read.
 pub fn image(folder: &Path) -> io::Result<std::collections::BTreeMap<PathBuf, Vec<u8>>> {
     let mut found = std::collections::BTreeMap::new();
     let mut open = vec![folder.to_owned()];

@@ -1,4 +1,4 @@
-//! The published programs of etcd that detcd is compared with, and the one rule by which they are found.
+//! Locates the upstream etcd binaries that tests and benchmarks compare detcd with.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -6,17 +6,18 @@ use std::process::Command;
 
 use detcd_core::api::VERSION;
 
-/// Where `.ci/run packages` puts them.
+/// The directory into which `.ci/run packages` builds the binaries.
 const BUILT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/ci/etcd");
 
-/// The first minor version of 3 whose etcdctl prints what tests read.
+/// The oldest etcdctl 3.x whose output the tests can parse.
 const ETCDCTL_MINOR_MIN: u32 = 4;
 
-/// `etcd`, `etcdctl` or `etcdutl`: the one that `DETCD_ETCD_BIN` names (or `DETCD_ETCDCTL_BIN`, `DETCD_ETCDUTL_BIN`),
-/// else the one that `.ci/run packages` has built, else the first in `PATH`.
+/// Returns the path of the binary `name`, such as `etcd`, `etcdctl` or `etcdutl`.
+///
+/// It tries `DETCD_<NAME>_BIN` (such as `DETCD_ETCD_BIN`), then the binary built by `.ci/run packages`, then `PATH`.
 ///
 /// # Panics
-/// The variable names no file: whoever sets it does not want another program.
+/// Panics if the variable is set but does not name a file, rather than falling back to another binary.
 pub fn program(name: &str) -> Option<PathBuf> {
     let variable = format!("DETCD_{}_BIN", name.to_uppercase());
     if let Some(named) = std::env::var_os(&variable).map(PathBuf::from) {
@@ -28,49 +29,51 @@ pub fn program(name: &str) -> Option<PathBuf> {
     folders.map(|folder| folder.join(name)).find(|candidate| candidate.is_file())
 }
 
-/// The etcd that has to answer as detcd does: one of the version that detcd says to be. If there is none, it says
-/// loudly that this is `untested`.
+/// Returns the path of a reference etcd server whose version equals the API version that detcd reports. If there is
+/// none, reports the test described by `untested` as skipped and returns `None`.
 pub fn peer(untested: &str) -> Option<PathBuf> {
     suitable("etcd", untested, |version| {
-        let only = format!("what may differ is known of {VERSION} alone");
+        let only = format!("the known differences apply only to {VERSION}");
         (version == VERSION).then_some(()).ok_or(only)
     })
 }
 
-/// An etcdctl that tests can read; if there is none, it says loudly that this is `untested`.
+/// Returns the path of an etcdctl whose output the tests can parse. If there is none, reports the test described by
+/// `untested` as skipped and returns `None`.
 pub fn etcdctl(untested: &str) -> Option<PathBuf> {
     suitable("etcdctl", untested, |version| {
-        let old = format!("what it prints is known from 3.{ETCDCTL_MINOR_MIN} on");
+        let old = format!("the tests require 3.{ETCDCTL_MINOR_MIN} or later");
         (minor(version) >= Some(ETCDCTL_MINOR_MIN)).then_some(()).ok_or(old)
     })
 }
 
-/// The client that `tests/etcd/steady` has; if there is none, it says loudly that this is `untested`.
+/// Returns the path of the Go client built from `tests/etcd/steady`. If there is none, reports the test described by
+/// `untested` as skipped and returns `None`.
 pub fn steady(untested: &str) -> Option<PathBuf> {
     let program = program("steady");
     if program.is_none() {
-        skipped(&format!("{untested}: there is no client of etcd's own library, and `.ci/run packages` builds one"));
+        skipped(&format!("{untested}: the Go client `steady` was not found; `.ci/run packages` builds it"));
     }
     program
 }
 
-/// The program of this name, if it is there and `judge` takes its version.
-fn suitable(name: &str, untested: &str, judge: impl Fn(&str) -> Result<(), String>) -> Option<PathBuf> {
+/// Returns the path of the binary `name` if it exists and `check` accepts its version.
+fn suitable(name: &str, untested: &str, check: impl Fn(&str) -> Result<(), String>) -> Option<PathBuf> {
     let Some(program) = program(name) else {
-        skipped(&format!("{untested}: there is no {name}, and `.ci/run packages` builds one"));
+        skipped(&format!("{untested}: {name} was not found; `.ci/run packages` builds it"));
         return None;
     };
-    let judged = version_of(name, &program).and_then(|version| {
-        judge(&version).map_err(|why| format!("has version {version}, and {why}; `.ci/run packages` builds another"))
+    let checked = version_of(name, &program).and_then(|version| {
+        check(&version).map_err(|why| format!("has version {version}, but {why}; `.ci/run packages` builds another"))
     });
-    if let Err(why) = judged {
+    if let Err(why) = checked {
         skipped(&format!("{untested}: {} {why}", program.display()));
         return None;
     }
     Some(program)
 }
 
-/// The version that the program called `name` says to have, or what it does instead, in a few words.
+/// Runs `program` to get its version, or returns a short description of the failure.
 fn version_of(name: &str, program: &Path) -> Result<String, String> {
     let argument = if name == "etcd" { "--version" } else { "version" };
     // Without the variable, tools before 3.4 speak the second version of the protocol.
@@ -78,16 +81,16 @@ fn version_of(name: &str, program: &Path) -> Result<String, String> {
     let output = output.map_err(|error| format!("does not start: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout).to_lowercase();
     let version = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" version: "));
-    version.map(|version| version.trim().to_owned()).ok_or_else(|| "does not say its version".to_owned())
+    version.map(|version| version.trim().to_owned()).ok_or_else(|| "does not report its version".to_owned())
 }
 
-/// The second number of a version.
+/// Returns the minor number of a version string: 7 for `3.7.0`.
 pub fn minor(version: &str) -> Option<u32> {
     version.split('.').nth(1)?.parse().ok()
 }
 
-/// Says that something was not tested, in a way that shows in every run: what a test that passes prints is kept back,
-/// but for what it writes to the process's own stderr.
+/// Prints `SKIPPED: what`. It writes directly to stderr, because the test runner hides the captured output of a test
+/// that passes.
 pub fn skipped(what: &str) {
     // Without a stderr nobody can be told.
     let _ = writeln!(std::io::stderr(), "SKIPPED: {what}");
@@ -109,7 +112,7 @@ mod tests {
 
     #[test]
     fn what_says_no_version_is_no_etcd() {
-        assert_eq!(version_of("etcd", Path::new("true")), Err("does not say its version".to_owned()));
+        assert_eq!(version_of("etcd", Path::new("true")), Err("does not report its version".to_owned()));
         assert!(version_of("etcd", Path::new("/nowhere/etcd")).is_err_and(|why| why.starts_with("does not start")));
     }
 

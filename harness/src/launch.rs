@@ -1,9 +1,9 @@
-//! Child processes that never outlive this one, and the binaries that tests start.
+//! Spawns child processes that are killed when this process exits, and locates the binaries that tests run.
 //!
-//! A member that outlives its test would hold ports and a core for ever. The kernel can prevent that: a process may
-//! ask for a signal at the death of its parent. It has to ask itself, and it must be the parent's *thread* that
-//! stays, so two detours are taken: every child begins as `detcd-load exec`, which asks and then becomes the program,
-//! and all children are started by one thread that lives as long as the process.
+//! A member that outlived its test would hold ports and CPU forever. Linux prevents this with `PR_SET_PDEATHSIG`, which
+//! has two constraints. The child must set it itself, so every child starts as `detcd-load exec`, which sets it and
+//! then executes the real program. And the signal fires when the parent *thread* exits, so all children are spawned by
+//! one thread that lives as long as the process.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,15 +12,15 @@ use std::process::{Child, Command};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Mutex, OnceLock};
 
-/// The sub-command of `detcd-load` that turns itself into another program; what follows is its path and arguments.
+/// The hidden `detcd-load` subcommand that calls [`exec`]. Its arguments are a program and that program's arguments.
 pub const EXEC: &str = "exec";
 
 type Job = (Command, Sender<io::Result<Child>>);
 
-/// Starts `command` from the one thread that outlives all tests.
+/// Spawns `command` from a dedicated thread that lives as long as this process.
 ///
 /// # Errors
-/// What the operating system says.
+/// Fails if the process cannot be spawned.
 pub fn spawn(command: Command) -> io::Result<Child> {
     static JOBS: OnceLock<Mutex<Sender<Job>>> = OnceLock::new();
     let jobs = JOBS.get_or_init(|| {
@@ -38,11 +38,11 @@ pub fn spawn(command: Command) -> io::Result<Child> {
     receiver.recv().expect("the launching thread always answers")
 }
 
-/// A command that runs `program` and dies with this process. What somebody has exported for an etcd or an etcdctl of
-/// theirs does not reach it.
+/// Returns a command that runs `program` and is killed when this process exits. The child does not inherit `ETCD*`
+/// environment variables.
 ///
 /// # Errors
-/// The path of the running executable is unknown.
+/// Fails if the path of the current executable is unknown.
 pub fn dying_with_us(program: &Path) -> io::Result<Command> {
     let mut command = Command::new(launcher()?);
     command.arg(EXEC).arg(program);
@@ -52,10 +52,10 @@ pub fn dying_with_us(program: &Path) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Becomes `program`, after having asked to be killed when the parent dies. Returns only if that fails.
+/// Requests SIGKILL on the parent's death (Linux only), then replaces this process with `program`.
 ///
 /// # Errors
-/// What the operating system says.
+/// Returns only on failure, with the operating system's error.
 pub fn exec(program: &OsString, arguments: &[OsString]) -> io::Error {
     use std::os::unix::process::CommandExt as _;
 
@@ -67,7 +67,7 @@ pub fn exec(program: &OsString, arguments: &[OsString]) -> io::Error {
         }
         // The parent may have died before we asked; then we belong to the init process by now.
         if getppid().is_none_or(rustix::process::Pid::is_init) {
-            return io::Error::other("the parent is gone");
+            return io::Error::other("the parent process has exited");
         }
     }
     Command::new(program).args(arguments).exec()
@@ -83,21 +83,21 @@ fn launcher() -> io::Result<PathBuf> {
     Ok(BUILT.get_or_init(|| programs("detcd-load", &["detcd-load"]).join("detcd-load")).clone())
 }
 
-/// The `detcd` to test: the one that the environment variable `DETCD_BIN` names, else the workspace's own.
+/// Returns the path of the `detcd` binary under test: `DETCD_BIN` if that is set, otherwise the workspace's build.
 ///
 /// # Panics
-/// As [`programs`].
+/// Panics if the binary cannot be built; see [`programs`].
 pub fn detcd() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let built = || programs("detcd", &["detcd"]).join("detcd");
     BUILT.get_or_init(|| std::env::var_os("DETCD_BIN").map_or_else(built, PathBuf::from)).clone()
 }
 
-/// The folder with these programs of a package of the workspace, with the profile of the running test.
-/// `cargo test --workspace` has built them already; otherwise they are built now.
+/// Returns the directory that contains the binaries `names` of the workspace package `package`, in the running test's
+/// profile. Builds them if they are missing or out of date; `cargo test --workspace` has already built them.
 ///
 /// # Panics
-/// There are none and they cannot be built: no test that asks for them could go on.
+/// Panics if the build fails.
 pub fn programs(package: &str, names: &[&str]) -> PathBuf {
     let own = std::env::current_exe().expect("a test knows its own path");
     let folder = own.ancestors().nth(2).expect("a test lies in target/PROFILE/deps").to_owned();

@@ -1,7 +1,7 @@
-//! Two servers side by side: some members of each on this machine, loaded in turn.
+//! `detcd-load bench`: benchmarks a local detcd cluster against a local etcd cluster.
 //!
-//! Both clusters stand all the time and the load goes to one after the other (A B B A A B …), so that whatever else
-//! the machine does falls on both, and neither is always the first. Medians over the rounds are compared.
+//! Both clusters run for the whole benchmark and are loaded alternately (A B B A A B …), so that background activity on
+//! the machine affects both and neither always goes first. The result compares the medians over all rounds.
 
 use std::path::{Path, PathBuf};
 
@@ -20,98 +20,99 @@ use detcd_harness::certificates::Authority;
 use detcd_harness::cluster::{Cluster, ClusterError, ClusterOptions};
 use detcd_harness::etcd;
 
-/// Keys are drawn from this many if nothing is said and fewer are preloaded.
+/// Key space size when neither `--key-space` nor `--preload` is given.
 const KEY_SPACE: u64 = 10_000;
 
-/// How long both are loaded before a round counts.
+/// Duration of the unmeasured warm-up run before the first round.
 const WARM_UP_SECONDS: f64 = 1.0;
 
-/// What to compare.
+/// The options of `detcd-load bench`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BenchOptions {
-    /// The `detcd` to measure.
+    /// Path of the `detcd` binary to measure.
     #[arg(long)]
     pub detcd: PathBuf,
-    /// The `etcd` to measure it against; without it the one of `.ci/run packages`, or that in PATH.
+    /// Path of the `etcd` binary to compare with. Defaults to `DETCD_ETCD_BIN`, then the binary built by `.ci/run
+    /// packages`, then `etcd` in PATH.
     #[arg(long)]
     pub etcd: Option<PathBuf>,
-    /// Operations to compare, comma separated.
+    /// Comma-separated list of operations to benchmark.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get")]
     pub op: Vec<Operation>,
-    /// Rounds; each loads both once.
+    /// Number of rounds. Each round loads each cluster once.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: u32,
-    /// Seconds of each turn.
+    /// Seconds of load on each cluster in each round.
     #[arg(long, default_value_t = 5.0, value_parser = positive_seconds)]
     pub seconds: f64,
-    /// HTTP/2 connections.
+    /// Number of HTTP/2 connections.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub connections: u32,
-    /// Clients; each has one operation open at a time.
+    /// Number of concurrent clients. Each has one operation in flight at a time.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: u32,
-    /// Keys are drawn from this many; without it from those that are preloaded, or from 10,000.
+    /// Number of distinct keys that operations choose from. Defaults to `--preload` if that is set, otherwise 10,000.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub key_space: Option<u64>,
-    /// Keys to write into both before anything is measured.
+    /// Number of keys to write to each cluster before measuring.
     #[arg(long, default_value_t = 0)]
     pub preload: u64,
-    /// What operations are like.
+    /// Sizes of values, ranges and preload batches.
     #[command(flatten)]
     pub shape: Shape,
-    /// Watchers that are told of each write, comma separated: `watch` is compared with each number. Without it each
-    /// client has one that is told of its own.
+    /// Comma-separated list of watcher counts. The `watch` operation is benchmarked once for each count, with every
+    /// watcher receiving every write. By default, each client watches only its own key.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub watchers: Vec<u32>,
-    /// Members of each cluster.
+    /// Number of members in each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..10))]
     pub members: u32,
-    /// Also two clusters with mutual TLS for clients and members, in the same rounds.
+    /// Also benchmark a second pair of clusters that use mutual TLS for client and peer traffic, in the same rounds.
     #[arg(long)]
     pub tls: bool,
 }
 
-/// Why there is no comparison.
+/// An error that prevents the benchmark from producing a result.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// Options that do not fit together.
-    #[error("--watchers: no operation has watchers, add watch to --op")]
+    /// `--watchers` was given, but `--op` does not include `watch`.
+    #[error("--watchers: requires watch in --op")]
     NothingWatched,
-    /// Ranges would be shorter than they are said to be.
+    /// `--limit` exceeds the key space.
     #[error(transparent)]
     TooFewKeys(#[from] TooFewKeys),
-    /// Nothing to compare with.
-    #[error("--etcd: there is no etcd in PATH; `.ci/run packages` builds one")]
+    /// No etcd binary was found.
+    #[error("--etcd: no etcd binary found in PATH; pass one, or build one with `.ci/run packages`")]
     NoEtcd,
-    /// A cluster does not come up.
+    /// A cluster failed to start.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A run could not begin.
+    /// A load run could not start.
     #[error("{server}: {source}")]
     Load {
-        /// Where.
+        /// The server under load: `detcd` or `etcd`.
         server: &'static str,
-        /// Why.
+        /// The underlying error.
         source: LoadError,
     },
-    /// The figures would lie.
-    #[error("{failed} of {operations} operations failed on {server}, first: {first}")]
+    /// So many operations failed that the measurements would be misleading.
+    #[error("{server}: {failed} operations failed and {operations} succeeded; first error: {first}")]
     Failures {
-        /// Where.
+        /// The server under load: `detcd` or `etcd`.
         server: &'static str,
-        /// How many did not.
+        /// The number of successful operations.
         operations: u64,
-        /// How many did.
+        /// The number of failed operations.
         failed: u64,
-        /// What the first said.
+        /// The message of the first error.
         first: String,
     },
 }
 
-/// Runs the comparison; `progress` is told what is going on.
+/// Runs the benchmark, and calls `progress` with a status line after each stage and round.
 ///
 /// # Errors
-/// A cluster or a run that does not begin, or one in which more than one of 1,000 operations fails.
+/// Fails if a cluster or a load run cannot start, or if more than 0.1% of the operations of a run fail.
 pub fn compare(options: &BenchOptions, progress: &mut dyn FnMut(&str)) -> Result<Comparison, BenchError> {
     if !options.watchers.is_empty() && !options.op.contains(&Operation::Watch) {
         return Err(BenchError::NothingWatched);
@@ -120,10 +121,10 @@ pub fn compare(options: &BenchOptions, progress: &mut dyn FnMut(&str)) -> Result
         options.shape.fits(key_space(options))?;
     }
     if !CpuMeter::AVAILABLE {
-        progress("processor time and memory of servers are measured on Linux only; the other figures follow");
+        progress("server CPU time and memory can only be measured on Linux and are omitted");
     }
     let etcd = options.etcd.clone().or_else(|| etcd::program("etcd")).ok_or(BenchError::NoEtcd)?;
-    progress(&format!("starting both clusters, that of etcd with {}", etcd.display()));
+    progress(&format!("starting the detcd and etcd clusters (etcd binary: {})", etcd.display()));
     let start = |has_tls| -> Result<Pair<Server>, BenchError> {
         Ok(Pair {
             detcd: Server::start("detcd", &options.detcd, options.members, has_tls)?,
@@ -149,7 +150,7 @@ pub fn compare(options: &BenchOptions, progress: &mut dyn FnMut(&str)) -> Result
     Ok(Comparison { preloaded, sizes, operations })
 }
 
-/// One of the two, as it stands.
+/// A running cluster under test.
 struct Server {
     name: &'static str,
     cluster: Cluster,
@@ -160,7 +161,8 @@ impl Server {
     fn start(name: &'static str, program: &Path, members: u32, has_tls: bool) -> Result<Server, BenchError> {
         let members = usize::try_from(members).expect("u32 fits");
         let certificates = has_tls.then(tempfile::tempdir).transpose();
-        let certificates = certificates.map_err(|source| ClusterError::Io { what: "make a folder".into(), source })?;
+        let certificates =
+            certificates.map_err(|source| ClusterError::Io { what: "create a temporary directory".into(), source })?;
         let flags = certificates.as_ref().map_or(Vec::new(), |folder| {
             let authority = Authority::new("bench");
             authority.flags(folder.path(), &["", "peer-"], &authority.sign(&["127.0.0.1"], |_| {}))
@@ -169,7 +171,7 @@ impl Server {
         Ok(Server { name, cluster: Cluster::start(&options)?, certificates })
     }
 
-    /// Clients show what members do.
+    /// Returns the clients' TLS files. Clients present the same certificate as the members.
     fn tls(&self) -> TlsFiles {
         let file = |name| self.certificates.as_ref().map(|folder| folder.path().join(name));
         TlsFiles { cacert: file("trusted-ca-file"), cert: file("cert-file"), key: file("key-file") }
@@ -180,7 +182,7 @@ impl Server {
     }
 }
 
-/// What the clients do for some rounds.
+/// One benchmark case: an operation, its watcher count and the duration of each round.
 #[derive(Clone, Copy, Debug)]
 struct Turn {
     operation: Operation,
@@ -233,7 +235,7 @@ fn preload_both(
         let load = LoadOptions { preload: Some(keys), ..load_options(options, &turn, server, 0) };
         let preloaded = preload(&load).map_err(|error| server.failed(error))?;
         let (seconds, rate) = (preloaded.elapsed.as_secs_f64(), preloaded.throughput());
-        progress(&format!("preload {:<6}{keys} keys in {seconds:.1} s, {rate:.0} a second", server.name));
+        progress(&format!("preload {:<6}{keys} keys in {seconds:.1} s, {rate:.0} keys/s", server.name));
         Ok(preloaded)
     };
     Ok(Some(Pair { detcd: write(&servers.detcd)?, etcd: write(&servers.etcd)? }))
@@ -294,7 +296,7 @@ fn compare_operation(
 fn take(options: &BenchOptions, turn: &Turn, server: &Server, round: u32) -> Result<Report, BenchError> {
     let report = run(&load_options(options, turn, server, round)).map_err(|error| server.failed(error))?;
     if report.operations == 0 || report.errors * 1000 > report.operations {
-        let first = report.first_error.unwrap_or_else(|| "nothing was answered".to_owned());
+        let first = report.first_error.unwrap_or_else(|| "no response received".to_owned());
         let (operations, failed) = (report.operations, report.errors);
         return Err(BenchError::Failures { server: server.name, operations, failed, first });
     }
@@ -367,14 +369,14 @@ mod tests {
     #[test]
     fn watchers_without_a_watch_are_refused_before_anything_starts() {
         let refusal = compare(&parse("--op put --watchers 3"), &mut |_| ()).expect_err("nothing watches");
-        assert_eq!(refusal.to_string(), "--watchers: no operation has watchers, add watch to --op");
+        assert_eq!(refusal.to_string(), "--watchers: requires watch in --op");
     }
 
     #[test]
     fn a_range_of_more_keys_than_there_are_is_refused_before_anything_starts() {
         let words = "--op get,range --preload 99";
         let refusal = compare(&parse(words), &mut |_| ()).expect_err("a hundred are read if nothing is said");
-        let expected = "--limit: a range of 100 keys cannot be read of 99, take at most that or a larger --key-space";
+        let expected = "--limit: 100 exceeds the key space of 99 keys; lower --limit or raise --key-space";
         assert_eq!(refusal.to_string(), expected);
     }
 }

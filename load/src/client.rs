@@ -1,4 +1,4 @@
-//! One client: it does its operation once, and says when that is over.
+//! A load client, which executes one operation at a time.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
@@ -12,22 +12,22 @@ use crate::watcher::Watcher;
 use detcd::rpc::kv_client::KvClient;
 use detcd::rpc::lease_client::LeaseClient;
 
-/// What the clients of a run have in common.
+/// The settings shared by all clients of a run.
 #[derive(Clone)]
 pub struct Task {
-    /// What they repeat.
+    /// The operation to repeat.
     pub operation: Operation,
-    /// What they write.
+    /// The value to write.
     pub value: Bytes,
-    /// How many keys a range has: no more than the key space.
+    /// The number of keys that a range reads; at most `key_space`.
     pub limit: u64,
-    /// Keys are drawn from this many.
+    /// The number of distinct keys to choose from.
     pub key_space: u64,
-    /// The watchers of all keys that are written; without, each client has one of its own.
+    /// The shared watchers, which receive every write. If `None`, each client watches its own key.
     pub fan_out: Option<FanOut>,
 }
 
-/// One client: its connection, and the streams that it needs.
+/// A client with its connection and any watch or keepalive stream that its operation needs.
 pub struct Client {
     task: Task,
     number: u64,
@@ -38,10 +38,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client on `channel`; `number` tells it from others.
+    /// Creates a client on `channel`. `number` is the client's unique index in the run.
     ///
     /// # Errors
-    /// Its watcher or its lease cannot be created.
+    /// Fails if the client's watcher or lease cannot be created.
     pub async fn open(task: Task, channel: Channel, number: u64) -> Result<Client, Status> {
         let watches_alone = task.operation == Operation::Watch && task.fan_out.is_none();
         let watcher =
@@ -52,10 +52,10 @@ impl Client {
         Ok(Client { task, number, kv, leases: LeaseClient::new(channel), watcher, kept_lease })
     }
 
-    /// Does the operation once, on the key with number `number`.
+    /// Executes the operation once, on the key with index `number`.
     ///
     /// # Errors
-    /// What the server or the connection says.
+    /// Returns the server's or the transport's error.
     pub async fn perform(&mut self, number: u64) -> Result<(), Status> {
         match self.task.operation {
             Operation::Put => {
@@ -69,7 +69,7 @@ impl Client {
             Operation::Txn => {
                 self.kv.txn(read_and_write(&key(number), &self.task.value)).await?;
             }
-            Operation::Watch => self.write_and_be_told().await?,
+            Operation::Watch => self.put_and_await_event().await?,
             Operation::LeaseGrant => {
                 grant(&mut self.leases).await?;
             }
@@ -87,7 +87,7 @@ impl Client {
         expect_keys(&self.kv.range(range(first, count)).await?.into_inner(), count)
     }
 
-    async fn write_and_be_told(&mut self) -> Result<(), Status> {
+    async fn put_and_await_event(&mut self) -> Result<(), Status> {
         let write = put(watched_key(self.number), self.task.value.clone());
         let response = self.kv.put(write).await?.into_inner();
         let revision = response.header.map_or(0, |header| header.revision);
@@ -104,5 +104,5 @@ fn expect_keys(response: &pb::RangeResponse, count: u64) -> Result<(), Status> {
     if response.kvs.len() as u64 == count {
         return Ok(());
     }
-    Err(Status::not_found(format!("{} of {count} keys that were written are there", response.kvs.len())))
+    Err(Status::not_found(format!("found only {} of {count} preloaded keys", response.kvs.len())))
 }

@@ -1,4 +1,4 @@
-//! What a comparison of two servers found, for people and as JSON.
+//! The result of `detcd-load bench`, formatted as a table or as JSON.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use crate::report::{Preloaded, Report};
 
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// The same of both servers.
+/// One value for each of the two servers being compared.
 #[derive(Clone, Debug)]
 pub struct Pair<T> {
-    /// Of `detcd`.
+    /// The value for detcd.
     pub detcd: T,
-    /// Of the etcd that it is measured against.
+    /// The value for etcd.
     pub etcd: T,
 }
 
@@ -37,10 +37,10 @@ impl<T> Pair<T> {
     }
 }
 
-/// The rounds of one operation on one server.
+/// The measurements of one operation on one server, over all rounds.
 #[derive(Clone, Debug, Default)]
 pub struct Series {
-    /// One report a round.
+    /// One report per round.
     pub rounds: Vec<Report>,
 }
 
@@ -62,17 +62,17 @@ impl Series {
     }
 }
 
-/// One operation on both servers.
+/// The measurements of one operation on both servers.
 #[derive(Clone, Debug)]
 pub struct OperationComparison {
-    /// Which, and how many keys or watchers it is about.
+    /// The operation's name, with its range size or watcher count, such as `range 100`.
     pub name: String,
-    /// What was measured.
+    /// The reports of each server.
     pub series: Pair<Series>,
 }
 
 impl OperationComparison {
-    /// Processor time of `detcd` for one operation, divided by that of etcd; `None` where the system tells none.
+    /// Returns detcd's median CPU time per operation divided by etcd's, or `None` if CPU time is unavailable.
     pub fn cpu_ratio(&self) -> Option<f64> {
         let cpu = |series: &Series| series.median(Report::server_cpu_us);
         let (ours, theirs) = (cpu(&self.series.detcd)?, cpu(&self.series.etcd)?);
@@ -92,20 +92,20 @@ impl fmt::Display for OperationComparison {
         };
         line("server CPU us per op", &Report::server_cpu_us)?;
         line("server CPU us per event", &Report::server_cpu_us_per_event)?;
-        line("operations a second", &|report| Some(report.throughput()))?;
+        line("operations per second", &|report| Some(report.throughput()))?;
         line("p50 us", &|report| Some(report.latency.p50_us as f64))?;
         line("p99 us", &|report| Some(report.latency.p99_us as f64))
     }
 }
 
-/// How large one member is.
+/// The memory usage and database size of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberSize {
-    /// What its process has in memory; `None` where the system does not tell.
+    /// The memory usage of the process, or `None` if the operating system does not report it.
     pub memory: Option<Memory>,
-    /// Its own `dbSize`.
+    /// The `dbSize` from the member's Status response.
     pub db_bytes: i64,
-    /// Its own `dbSizeInUse`.
+    /// The `dbSizeInUse` from the member's Status response.
     pub db_in_use_bytes: i64,
 }
 
@@ -120,12 +120,12 @@ impl MemberSize {
     }
 }
 
-/// How large all members are at some moment.
+/// The sizes of all members of both clusters at one point of the benchmark.
 #[derive(Clone, Debug)]
 pub struct SizeComparison {
-    /// Which moment.
+    /// When the sizes were sampled: `preloaded` or `at the end`.
     pub when: &'static str,
-    /// Each member, in order.
+    /// The size of each member, in member order.
     pub members: Pair<Vec<MemberSize>>,
 }
 
@@ -141,26 +141,26 @@ impl fmt::Display for SizeComparison {
         let mut line = |figure: &str, of: &dyn Fn(&MemberSize) -> Option<f64>| {
             self.members.line(f, self.when, figure, |members| mean(members.iter().map(of)))
         };
-        line("resident MiB a member", &|size| Some(size.memory?.resident_bytes as f64 / MIB))?;
-        line("peak MiB a member", &|size| Some(size.memory?.peak_bytes as f64 / MIB))?;
-        line("dbSize MiB a member", &|size| Some(size.db_bytes as f64 / MIB))?;
-        line("dbSizeInUse MiB a member", &|size| Some(size.db_in_use_bytes as f64 / MIB))
+        line("resident MiB/member", &|size| Some(size.memory?.resident_bytes as f64 / MIB))?;
+        line("peak MiB/member", &|size| Some(size.memory?.peak_bytes as f64 / MIB))?;
+        line("dbSize MiB/member", &|size| Some(size.db_bytes as f64 / MIB))?;
+        line("dbSizeInUse MiB/member", &|size| Some(size.db_in_use_bytes as f64 / MIB))
     }
 }
 
-/// All that a comparison found.
+/// The complete result of a benchmark.
 #[derive(Clone, Debug)]
 pub struct Comparison {
-    /// What it took to write the keys that come first, if there were any.
+    /// The measurements of the preload phase, if any keys were preloaded.
     pub preloaded: Option<Pair<Preloaded>>,
-    /// How large the members were.
+    /// The member sizes after the preload and at the end.
     pub sizes: Vec<SizeComparison>,
-    /// The operations, in the order in which they were asked for.
+    /// The results for each operation, in the order of `--op`.
     pub operations: Vec<OperationComparison>,
 }
 
 impl Comparison {
-    /// One object with the medians and all rounds; the names carry the units.
+    /// Returns a JSON object with the medians and every round. Field names include their units.
     pub fn json(&self) -> Value {
         json!({
             "preload": self.preloaded.as_ref().map(|pair| pair.json(Preloaded::json)),
@@ -175,7 +175,7 @@ impl fmt::Display for Comparison {
         writeln!(f, "{:<40}{:>10}{:>10}{:>8}", "medians", "detcd", "etcd", "ratio")?;
         if let Some(preloaded) = &self.preloaded {
             preloaded.line(f, "preload", "server CPU us per key", Preloaded::server_cpu_us)?;
-            preloaded.line(f, "preload", "keys a second", |preloaded| Some(preloaded.throughput()))?;
+            preloaded.line(f, "preload", "keys per second", |preloaded| Some(preloaded.throughput()))?;
         }
         self.sizes.iter().try_for_each(|sizes| sizes.fmt(f))?;
         self.operations.iter().try_for_each(|operation| operation.fmt(f))
@@ -249,7 +249,7 @@ mod tests {
     fn a_line_has_both_servers_and_their_ratio() {
         let text = comparison().to_string();
         for line in [
-            "at the end      resident MiB a member         20.0      40.0    0.50\n",
+            "at the end      resident MiB/member           20.0      40.0    0.50\n",
             "watch 10        server CPU us per op          20.0      40.0    0.50\n",
             "watch 10        server CPU us per event        2.0       4.0    0.50\n",
         ] {

@@ -1,25 +1,25 @@
-//! Processor time of processes, from the operating system.
+//! Reads the CPU time of processes from `/proc`.
 
 use std::time::Duration;
 
-/// Adds up the processor time (user and system) of some processes.
+/// Measures the total CPU time (user and system) of a set of processes.
 #[derive(Clone, Debug)]
 pub struct CpuMeter {
     pids: Vec<u32>,
 }
 
 impl CpuMeter {
-    /// A meter of the processes with these numbers.
+    /// Creates a meter for the processes with these PIDs.
     pub fn new(pids: Vec<u32>) -> CpuMeter {
         CpuMeter { pids }
     }
 
-    /// Whether this operating system tells; only Linux does.
+    /// Whether CPU time can be measured on this platform. Only Linux is supported.
     pub const AVAILABLE: bool = cfg!(target_os = "linux");
 
-    /// Processor time used so far; `None` where the system does not tell, or a process is gone.
+    /// Returns the CPU time used so far, or `None` if the platform is unsupported or a process has exited.
     ///
-    /// Linux counts in ticks of usually 10 ms and includes threads that have ended.
+    /// Linux counts in clock ticks, usually of 10 ms, and includes threads that have exited.
     pub fn read(&self) -> Option<Duration> {
         if !Self::AVAILABLE {
             return None;

@@ -1,8 +1,8 @@
-//! Many watchers of the same keys: every write is delivered once to each of them.
+//! Watch fan-out: many watchers of the same keys, each of which receives every write.
 //!
-//! The watchers are spread over some streams. Each stream is read by a task that counts which revision has come how
-//! often; when as many watchers as it has were told of one, writers that wait for it go on. So an operation is over
-//! when its event has been delivered everywhere, and no run ends with events on their way.
+//! The watchers are spread over several streams. One task per stream counts the deliveries of each revision, and wakes
+//! the waiting writers once all watchers on the stream have received it. An operation therefore completes only when its
+//! event has reached every watcher, and no run ends with events in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use tonic::transport::Channel;
 use crate::operation::watched_keys;
 use crate::watcher::WatchStream;
 
-/// How long all watchers together may take to be told of one write before it counts as failed.
+/// A write counts as failed if it has not reached all watchers within this time.
 const DELIVERED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Up to which revision all watchers of a stream have everything, or how the stream ended.
+/// The highest revision that all watchers of a stream have received, or the error that ended the stream.
 type Progress = Result<i64, Status>;
 
-/// Watchers of all keys that are written for watchers, and how far they are. A copy is about the same watchers.
+/// A set of watchers on all watched keys, and their delivery progress. Clones refer to the same watchers.
 #[derive(Clone)]
 pub struct FanOut {
     streams: Vec<watch::Receiver<Progress>>,
@@ -30,17 +30,18 @@ pub struct FanOut {
 }
 
 impl FanOut {
-    /// Creates `watchers` watchers on `streams` streams that go round the channels; no stream is without a watcher.
+    /// Creates `watchers` watchers on at most `streams` streams, assigned to `channels` round-robin. Every stream has
+    /// at least one watcher.
     ///
     /// # Errors
-    /// A watcher cannot be created.
+    /// Fails if a watcher cannot be created.
     pub async fn open(channels: &[Channel], watchers: u32, streams: u32) -> Result<FanOut, Status> {
         let streams = streams.min(watchers);
         let delivered = Arc::new(AtomicU64::new(0));
         let opening: Vec<_> = (0..streams)
             .zip(channels.iter().cycle())
-            .map(|(place, channel)| {
-                let share = watchers / streams + u32::from(place < watchers % streams);
+            .map(|(index, channel)| {
+                let share = watchers / streams + u32::from(index < watchers % streams);
                 let (key, range_end) = watched_keys();
                 let channel = channel.clone();
                 tokio::spawn(async move { (WatchStream::open(channel, key, range_end, share).await, share) })
@@ -56,24 +57,25 @@ impl FanOut {
         Ok(FanOut { streams: receivers, delivered })
     }
 
-    /// Waits until every watcher has the event of the write with this revision.
+    /// Waits until every watcher has received the event with this revision.
     ///
     /// # Errors
-    /// A stream has ended, a watcher was canceled, or it takes too long.
+    /// Fails if a stream ends, a watcher is canceled, or delivery times out.
     pub async fn wait(&mut self, revision: i64) -> Result<(), Status> {
         let all = async {
             for stream in &mut self.streams {
                 let there = |progress: &Progress| progress.as_ref().map_or(true, |complete| *complete >= revision);
-                let progress = stream.wait_for(there).await.map_err(|_| Status::unknown("a stream is not read"))?;
+                let progress =
+                    stream.wait_for(there).await.map_err(|_| Status::unknown("a watch stream reader stopped"))?;
                 progress.clone()?;
             }
             Ok(())
         };
-        let late = |_| Err(Status::deadline_exceeded("the watchers were not told of a write in time"));
+        let late = |_| Err(Status::deadline_exceeded("timed out waiting for the watch events of a write"));
         tokio::time::timeout(DELIVERED_WITHIN, all).await.unwrap_or_else(late)
     }
 
-    /// How many events have been delivered to all watchers together.
+    /// Returns the total number of events delivered to all watchers.
     pub fn delivered(&self) -> u64 {
         self.delivered.load(Ordering::Relaxed)
     }

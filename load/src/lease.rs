@@ -1,4 +1,4 @@
-//! Leases that outlive a run, and the stream that renews one.
+//! The lease operations: granting leases, and renewing them on a keepalive stream.
 
 use detcd_core::proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
@@ -11,16 +11,16 @@ use detcd::rpc::lease_client::LeaseClient;
 /// Long enough that none ends while it is measured: revokes would be paid for by other operations.
 const TTL_S: i64 = 24 * 3600;
 
-/// Grants a lease and gives its id.
+/// Grants a lease with a TTL of one day and returns its ID.
 ///
 /// # Errors
-/// What the server or the connection says.
+/// Returns the server's or the transport's error.
 pub async fn grant(leases: &mut LeaseClient<Channel>) -> Result<i64, Status> {
     let response = leases.lease_grant(pb::LeaseGrantRequest { ttl: TTL_S, id: 0 }).await?.into_inner();
     Ok(response.id)
 }
 
-/// One lease and the stream on which it is renewed.
+/// A lease and the keepalive stream that renews it.
 pub struct KeptLease {
     id: i64,
     requests: mpsc::Sender<pb::LeaseKeepAliveRequest>,
@@ -28,10 +28,10 @@ pub struct KeptLease {
 }
 
 impl KeptLease {
-    /// Grants a lease on `channel`, opens the stream and renews it once.
+    /// Grants a lease on `channel`, opens a keepalive stream and renews the lease once.
     ///
     /// # Errors
-    /// What the server or the connection says.
+    /// Returns the server's or the transport's error.
     pub async fn open(channel: Channel) -> Result<KeptLease, Status> {
         let mut leases = LeaseClient::new(channel);
         let id = grant(&mut leases).await?;
@@ -44,10 +44,10 @@ impl KeptLease {
         Ok(kept)
     }
 
-    /// Renews the lease and waits for the answer.
+    /// Sends a keepalive request and waits for the response.
     ///
     /// # Errors
-    /// The stream has ended, or the lease.
+    /// Fails if the stream has ended or the lease has expired.
     pub async fn renew(&mut self) -> Result<(), Status> {
         send(&self.requests, self.id).await?;
         self.receive().await
@@ -56,13 +56,13 @@ impl KeptLease {
     async fn receive(&mut self) -> Result<(), Status> {
         match self.responses.message().await? {
             Some(response) if response.ttl > 0 => Ok(()),
-            Some(_) => Err(Status::not_found("a lease that was granted is not there")),
+            Some(_) => Err(Status::not_found("the granted lease was not found")),
             None => Err(Status::unknown("the keepalive stream ended")),
         }
     }
 }
 
 async fn send(requests: &mpsc::Sender<pb::LeaseKeepAliveRequest>, id: i64) -> Result<(), Status> {
-    let closed = |_| Status::unknown("the keepalive stream takes no request");
+    let closed = |_| Status::unknown("the keepalive stream is closed");
     requests.send(pb::LeaseKeepAliveRequest { id }).await.map_err(closed)
 }

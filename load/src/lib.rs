@@ -1,8 +1,8 @@
-//! The load generator behind `detcd-load`: a closed loop of clients against any etcd-compatible cluster.
+//! The load generator behind `detcd-load`. It runs closed-loop clients against any etcd-compatible cluster.
 //!
-//! Closed loop means that each client sends its next operation when the last one is answered, so the load adapts to
-//! the servers and the latencies are those of a system that is busy but not drowned. Draws come from a seed; the keys
-//! of a run are the same every time.
+//! Each client sends its next request only after the previous one completes. The load therefore adapts to the servers,
+//! and the latencies are those of a busy but not overloaded system. Keys are chosen by a seeded PRNG, so the same seed
+//! gives the same key sequence.
 
 pub mod bench;
 mod client;

@@ -1,4 +1,4 @@
-//! `detcd-load`: drives any etcd-compatible cluster and says what an operation costs.
+//! The `detcd-load` command line: load one cluster, or benchmark detcd against etcd.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use detcd_harness::launch;
 use detcd_load::bench::{BenchOptions, compare};
 use detcd_load::{CpuMeter, LoadOptions, run};
 
-/// Drives an etcd-compatible cluster in a closed loop and measures throughput, latency and processor time.
+/// Generates closed-loop load on an etcd-compatible cluster and reports throughput, latency and CPU time.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 struct Command {
@@ -16,22 +16,22 @@ struct Command {
     action: Option<Action>,
     #[command(flatten)]
     load: LoadOptions,
-    /// Print one JSON object instead of lines for people.
+    /// Print the report as one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Start clusters of detcd and of etcd on this machine and load them in turn.
+    /// Start a detcd cluster and an etcd cluster on this machine and benchmark them in alternating rounds.
     Bench {
         #[command(flatten)]
         options: BenchOptions,
-        /// Print JSON instead of lines for people.
+        /// Print the comparison as JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
-    /// Become another program that dies with its parent; how members are started.
+    /// Internal: execute a program so that it is killed when its parent exits. `bench` starts members this way.
     #[command(name = launch::EXEC, hide = true)]
     Exec {
         program: OsString,
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
 
 fn load(options: &LoadOptions, json: bool) -> Result<(), String> {
     if !options.server_pids.is_empty() && !CpuMeter::AVAILABLE {
-        return Err("--server-pids: processor time of other processes is measured on Linux only".to_owned());
+        return Err("--server-pids: CPU time can only be measured on Linux".to_owned());
     }
     let report = run(options).map_err(|error| error.to_string())?;
     if json {
@@ -72,7 +72,7 @@ fn load(options: &LoadOptions, json: bool) -> Result<(), String> {
         return Err(format!("no operation succeeded: {}", report.first_error.unwrap_or_default()));
     }
     if !options.server_pids.is_empty() && report.server_cpu.is_none() {
-        return Err("--server-pids: one of these processes is gone, or not ours to look at".to_owned());
+        return Err("--server-pids: a process has exited, or its CPU time cannot be read".to_owned());
     }
     Ok(())
 }

@@ -1,16 +1,16 @@
-//! Memory of processes, from the operating system.
+//! Reads the memory usage of processes from `/proc`.
 
-/// What one process has in memory.
+/// The memory usage of one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Resident now.
+    /// The current resident set size (RSS).
     pub resident_bytes: u64,
-    /// The most that was ever resident.
+    /// The peak resident set size.
     pub peak_bytes: u64,
 }
 
 impl Memory {
-    /// What the process with this number has; `None` where the system does not tell (only Linux does), or it is gone.
+    /// Returns the memory usage of process `pid`, or `None` if it has exited or the platform is not Linux.
     pub fn of(pid: u32) -> Option<Memory> {
         parse(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
     }

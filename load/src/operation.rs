@@ -1,29 +1,29 @@
-//! What one client does again and again, and the requests that it takes.
+//! The operations that clients can repeat, and their gRPC requests.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
 
-/// Which operation the clients repeat.
+/// The operation that each client repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Operation {
-    /// Writes one key.
+    /// Write one key.
     Put,
-    /// Reads one key, linearizably.
+    /// Read one key (linearizable).
     Get,
-    /// Reads some keys in a row, linearizably.
+    /// Read `--limit` consecutive keys (linearizable).
     Range,
-    /// Reads and overwrites one key if it exists, else creates it.
+    /// Run a transaction that reads and overwrites a key if it exists, and otherwise creates it.
     Txn,
-    /// Writes one key and waits until its watchers are told.
+    /// Write one key and wait until its watchers receive the event.
     Watch,
-    /// Grants a lease that outlives the run.
+    /// Grant a lease with a TTL of one day.
     LeaseGrant,
-    /// Renews the client's lease, on a stream that stays open.
+    /// Renew the client's lease on a long-lived keepalive stream.
     LeaseKeepalive,
 }
 
 impl Operation {
-    /// As written on the command line.
+    /// Returns the operation's name as `--op` accepts it.
     pub fn name(self) -> &'static str {
         match self {
             Operation::Put => "put",
@@ -36,39 +36,39 @@ impl Operation {
         }
     }
 
-    /// Whether the keys have to exist before it makes sense.
+    /// Returns whether the operation reads keys, which must then be preloaded.
     pub fn reads(self) -> bool {
         matches!(self, Operation::Get | Operation::Range)
     }
 }
 
-/// The key with this number: 16 bytes, in order of the numbers.
+/// Returns the 16-byte key with index `number`. Keys sort in index order.
 pub fn key(number: u64) -> Bytes {
     Bytes::from(format!("load/{number:011}"))
 }
 
-/// The key that the client with this number writes for watchers.
+/// Returns the key that client `number` writes in the `watch` operation.
 pub fn watched_key(number: u64) -> Bytes {
     Bytes::from(format!("watched/{number:08}"))
 }
 
-/// All keys of [`watched_key`], as first key and end.
+/// Returns the `key` and `range_end` of the range that contains every [`watched_key`].
 pub fn watched_keys() -> (Bytes, Bytes) {
     (Bytes::from_static(b"watched/"), Bytes::from_static(b"watched0"))
 }
 
-/// A put of `value` at `key`.
+/// Builds a Put request.
 pub fn put(key: Bytes, value: Bytes) -> pb::PutRequest {
     pb::PutRequest { key, value, ..Default::default() }
 }
 
-/// A read of `count` keys from the one with number `first` on. It ends where they end: to a limit, etcd would count all
-/// keys up to the end of the range.
+/// Builds a Range request for `count` keys starting at index `first`. It sets an exact `range_end` instead of a
+/// `limit`, because with a limit etcd would still count all keys up to the end of the range.
 pub fn range(first: u64, count: u64) -> pb::RangeRequest {
     pb::RangeRequest { key: key(first), range_end: key(first + count), ..Default::default() }
 }
 
-/// A read and an overwrite of `key` if it exists, else its creation.
+/// Builds a transaction that reads and overwrites `key` if it exists, and otherwise creates it.
 pub fn read_and_write(key: &Bytes, value: &Bytes) -> pb::TxnRequest {
     use pb::request_op::Request;
     let operation = |request| pb::RequestOp { request: Some(request) };

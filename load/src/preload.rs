@@ -1,4 +1,4 @@
-//! Writing many keys before anything is measured: in transactions, many of them at once.
+//! Preloads keys before a measurement, using concurrent batched transactions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,24 +18,24 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// What a put takes in a request beside key and value, generously.
 const PUT_OVERHEAD_BYTES: usize = 64;
 
-/// The keys to write.
+/// The parameters of a preload.
 #[derive(Clone, Debug)]
 pub struct Preload {
-    /// The keys with numbers below this.
+    /// The number of keys to write, starting at index 0.
     pub keys: u64,
-    /// What is written.
+    /// The value of every key.
     pub value: Bytes,
-    /// One transaction writes this many keys, or fewer if values are long.
+    /// The number of keys per transaction. Fewer are used if the request would be too large.
     pub batch: u64,
-    /// How many transactions are on their way at once.
+    /// The number of concurrent transactions.
     pub in_flight: u32,
 }
 
 impl Preload {
-    /// Writes every key once, over all channels.
+    /// Writes every key once, spreading the transactions over `channels`.
     ///
     /// # Errors
-    /// What the server or the connection says to the first transaction that fails.
+    /// Returns the error of the first transaction that fails.
     pub async fn write(&self, channels: &[Channel]) -> Result<(), Status> {
         let next = Arc::new(AtomicU64::new(0));
         let mut writers = JoinSet::new();

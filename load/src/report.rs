@@ -1,4 +1,4 @@
-//! What a run measured.
+//! The measurements of one load run, formatted as text or as JSON.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,23 +8,23 @@ use serde_json::{Value, json};
 
 use crate::operation::Operation;
 
-/// Latencies of the operations that succeeded, in microseconds.
+/// Latency percentiles of the successful operations, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Latency {
-    /// Half of them took no longer.
+    /// The median.
     pub p50_us: u64,
-    /// Nine of ten took no longer.
+    /// The 90th percentile.
     pub p90_us: u64,
-    /// 99 of 100 took no longer.
+    /// The 99th percentile.
     pub p99_us: u64,
-    /// 999 of 1,000 took no longer.
+    /// The 99.9th percentile.
     pub p99_9_us: u64,
-    /// The longest.
+    /// The maximum.
     pub max_us: u64,
 }
 
 impl Latency {
-    /// Reads the quantiles of a histogram of microseconds.
+    /// Computes the percentiles from a histogram of latencies in microseconds.
     pub fn of(histogram: &Histogram<u64>) -> Latency {
         Latency {
             p50_us: histogram.value_at_quantile(0.5),
@@ -36,29 +36,29 @@ impl Latency {
     }
 }
 
-/// What it took to write the keys that come first.
+/// The measurements of the preload phase.
 #[derive(Clone, Debug)]
 pub struct Preloaded {
-    /// How many keys.
+    /// The number of keys written.
     pub keys: u64,
-    /// How long it took.
+    /// The wall-clock duration of the preload.
     pub elapsed: Duration,
-    /// Processor time of all servers together.
+    /// The total CPU time of all server processes, if measured.
     pub server_cpu: Option<Duration>,
 }
 
 impl Preloaded {
-    /// Keys in a second.
+    /// Returns the number of keys written per second.
     pub fn throughput(&self) -> f64 {
         per_operation(self.keys as f64, self.elapsed.as_secs_f64())
     }
 
-    /// Microseconds of processor time, of all servers together, for each key.
+    /// Returns the total server CPU time per key, in microseconds.
     pub fn server_cpu_us(&self) -> Option<f64> {
         self.server_cpu.map(|cpu| per_operation(cpu.as_secs_f64() * 1e6, self.keys as f64))
     }
 
-    /// One object with all figures; the names carry the units.
+    /// Returns the measurements as a JSON object. Field names include their units.
     pub fn json(&self) -> Value {
         json!({
             "keys": self.keys,
@@ -69,47 +69,47 @@ impl Preloaded {
     }
 }
 
-/// What a run measured.
+/// The measurements of one load run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What the clients did.
+    /// The operation that the clients repeated.
     pub operation: Operation,
-    /// How many watchers were told of each write, if not each client had its own.
+    /// The number of watchers that received every write (`--watchers`), if set.
     pub watchers: Option<u32>,
-    /// How many connections they shared.
+    /// The number of connections shared by the clients.
     pub connections: usize,
-    /// How many clients.
+    /// The number of concurrent clients.
     pub clients: usize,
-    /// How long it took.
+    /// The wall-clock duration of the run.
     pub elapsed: Duration,
-    /// Operations that succeeded.
+    /// The number of successful operations.
     pub operations: u64,
-    /// Events that watchers were told, all together, if there were watchers.
+    /// The total number of events delivered to watchers; `None` unless the operation is `watch`.
     pub events: Option<u64>,
-    /// Operations that failed.
+    /// The number of failed operations.
     pub errors: u64,
-    /// What the first failure said.
+    /// The message of the first error.
     pub first_error: Option<String>,
-    /// Latencies of those that succeeded.
+    /// The latencies of the successful operations.
     pub latency: Latency,
-    /// Processor time of all servers together during the run.
+    /// The total CPU time of all server processes during the run, if measured.
     pub server_cpu: Option<Duration>,
-    /// Processor time of the load generator itself.
+    /// The CPU time of the load generator itself.
     pub own_cpu: Option<Duration>,
 }
 
 impl Report {
-    /// Operations that succeeded, in a second.
+    /// Returns the number of successful operations per second.
     pub fn throughput(&self) -> f64 {
         per_operation(self.operations as f64, self.elapsed.as_secs_f64())
     }
 
-    /// Microseconds of processor time, of all servers together, for each operation that succeeded.
+    /// Returns the total server CPU time per successful operation, in microseconds.
     pub fn server_cpu_us(&self) -> Option<f64> {
         self.server_cpu.map(|cpu| per_operation(cpu.as_secs_f64() * 1e6, self.operations as f64))
     }
 
-    /// Microseconds of processor time, of all servers together, for each event that a watcher was told.
+    /// Returns the total server CPU time per delivered watch event, in microseconds.
     pub fn server_cpu_us_per_event(&self) -> Option<f64> {
         let (cpu, events) = self.server_cpu.zip(self.events)?;
         Some(per_operation(cpu.as_secs_f64() * 1e6, events as f64))
@@ -119,7 +119,7 @@ impl Report {
         self.own_cpu.map(|cpu| per_operation(cpu.as_secs_f64() * 1e6, self.operations as f64))
     }
 
-    /// One object with all figures; the names carry the units.
+    /// Returns the measurements as a JSON object. Field names include their units.
     pub fn json(&self) -> Value {
         json!({
             "op": self.operation.name(),
@@ -152,7 +152,7 @@ fn per_operation(amount: f64, operations: f64) -> f64 {
 
 fn microseconds(f: &mut fmt::Formatter<'_>, what: &str, value: Option<f64>, of: &str) -> fmt::Result {
     match value {
-        Some(value) => writeln!(f, "{what} {value:.1} us of processor time per {of}"),
+        Some(value) => writeln!(f, "{what} {value:.1} us of CPU time per {of}"),
         None => Ok(()),
     }
 }
@@ -169,7 +169,7 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "succeeded   {} in {:.2} s, {:.0} a second",
+            "succeeded   {} in {:.2} s, {:.0} per second",
             self.operations,
             self.elapsed.as_secs_f64(),
             self.throughput()
@@ -178,7 +178,7 @@ impl fmt::Display for Report {
             writeln!(f, "delivered   {} events to {watchers} watchers", self.events.unwrap_or(0))?;
         }
         if let Some(error) = &self.first_error {
-            writeln!(f, "failed      {}, first: {error}", self.errors)?;
+            writeln!(f, "failed      {}, first error: {error}", self.errors)?;
         }
         writeln!(
             f,
@@ -188,7 +188,7 @@ impl fmt::Display for Report {
         if self.watchers.is_some() {
             microseconds(f, "servers    ", self.server_cpu_us_per_event(), "delivered event")?;
         }
-        microseconds(f, "load itself", self.own_cpu_us(), "operation")
+        microseconds(f, "generator  ", self.own_cpu_us(), "operation")
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(report.json()["server_cpu_us_per_event"], 2.0);
         let text = report.to_string();
         assert!(text.contains("delivered   5000 events to 50 watchers\n"), "{text}");
-        assert!(text.contains("servers     2.0 us of processor time per delivered event\n"), "{text}");
+        assert!(text.contains("servers     2.0 us of CPU time per delivered event\n"), "{text}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! One run: connect, preload, drive, measure.
+//! Executes one load run: connects, preloads keys, runs the clients and collects the measurements.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -22,92 +22,93 @@ use crate::report::{Latency, Preloaded, Report};
 use crate::shape::{Shape, TooFewKeys};
 use crate::tls::TlsFiles;
 
-/// The longest latency that is told from longer ones.
+/// The upper bound of the latency histogram. Longer latencies are recorded as this value.
 const MAX_LATENCY_US: u64 = 60_000_000;
 
-/// How long an operation may take before it counts as failed.
+/// The timeout of a single gRPC request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long an operation may take that waits for what a stream tells, too.
+/// The timeout of a whole operation, including any wait for a watch event or keepalive response.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What to do.
+/// The options of a load run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LoadOptions {
-    /// Client URLs of the cluster, comma separated; connections go round them.
+    /// Comma-separated client URLs of the cluster. Connections are distributed over them round-robin.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// For endpoints with TLS.
+    /// The TLS files for https:// endpoints.
     #[command(flatten)]
     pub tls: TlsFiles,
-    /// HTTP/2 connections, each shared by clients / connections clients.
+    /// Number of HTTP/2 connections. The clients are distributed evenly over them.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     pub connections: u32,
-    /// Clients; each has one operation open at a time.
+    /// Number of concurrent clients. Each has one operation in flight at a time.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: u32,
-    /// What each client repeats.
+    /// Operation that each client repeats.
     #[arg(long, value_enum, default_value = "put")]
     pub op: Operation,
-    /// Keys are drawn from this many.
+    /// Number of distinct keys that operations choose from.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub key_space: u64,
-    /// Keys to write first; without it those that are drawn from, if the operation reads, else none.
+    /// Number of keys to write before measuring. Defaults to `--key-space` for `get` and `range`, and to 0 otherwise.
     #[arg(long)]
     pub preload: Option<u64>,
-    /// What they are like.
+    /// Sizes of values, ranges and preload batches.
     #[command(flatten)]
     pub shape: Shape,
-    /// Watchers that are told of each write (with `--op watch`); without it each client has one, told of its own.
+    /// With `--op watch`, the number of watchers that receive every write. By default, each client watches only its own
+    /// key.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub watchers: Option<u32>,
     /// Stop after this many seconds.
     #[arg(long, default_value_t = 10.0, value_parser = positive_seconds)]
     pub seconds: f64,
-    /// Stop after this many operations, if that comes first.
+    /// Stop after this many operations, if that happens before `--seconds` have elapsed.
     #[arg(long)]
     pub ops: Option<u64>,
-    /// Draws the keys.
+    /// Seed for the random choice of keys.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Process numbers of the servers, comma separated, to measure their processor time (Linux).
+    /// Comma-separated PIDs of the server processes whose CPU time to measure (Linux only).
     #[arg(long, value_delimiter = ',')]
     pub server_pids: Vec<u32>,
-    /// Threads of the load generator itself.
+    /// Number of worker threads of the load generator.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     pub threads: u32,
 }
 
-/// Reads a number of seconds.
+/// Parses a positive number of seconds.
 pub(crate) fn positive_seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(seconds) if seconds > 0.0 && seconds <= 1e6 => Ok(seconds),
-        _ => Err("seconds are a number above 0 and up to 1000000".to_owned()),
+        _ => Err("must be a number greater than 0 and at most 1000000".to_owned()),
     }
 }
 
-/// Why there is no report.
+/// An error that prevents a load run from producing a report.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Options that do not fit together.
-    #[error("--watchers: only --op watch has watchers, not --op {0}")]
+    /// `--watchers` was given with an operation other than `watch`.
+    #[error("--watchers: requires --op watch, not --op {0}")]
     NothingWatched(&'static str),
-    /// Ranges would be shorter than they are said to be.
+    /// `--limit` exceeds the key space.
     #[error(transparent)]
     TooFewKeys(#[from] TooFewKeys),
-    /// An endpoint is no URL.
-    #[error("--endpoints: {0:?} is no URL of a server")]
+    /// An endpoint is not a valid URL.
+    #[error("--endpoints: {0:?} is not a valid URL")]
     Endpoint(String),
-    /// An endpoint cannot be reached.
+    /// Connecting to an endpoint failed.
     #[error("cannot connect to {0}: {1}")]
     Connect(String, String),
-    /// The keys could not be written, or a watcher or a lease not created.
+    /// Preloading keys, or creating a watcher or lease, failed.
     #[error("cannot prepare the run: {0}")]
     Prepare(String),
-    /// The machine refuses threads.
-    #[error("cannot start: {0}")]
+    /// The async runtime or its signal listeners could not be created.
+    #[error("cannot start the async runtime: {0}")]
     Start(#[from] std::io::Error),
-    /// SIGINT or SIGTERM.
+    /// The run was interrupted by SIGINT or SIGTERM.
     #[error("interrupted")]
     Interrupted,
 }
@@ -116,10 +117,10 @@ fn cannot_prepare(status: Status) -> LoadError {
     LoadError::Prepare(status.message().to_owned())
 }
 
-/// Runs the load on threads of its own and gives what it measured.
+/// Runs the load on a new async runtime, blocks until it ends, and returns the measurements.
 ///
 /// # Errors
-/// The run could not begin. Operations that fail during the run are counted, not errors.
+/// Fails if the run cannot start or is interrupted. Operations that fail during the run are only counted in the report.
 pub fn run(options: &LoadOptions) -> Result<Report, LoadError> {
     if let (Some(_), true) = (options.watchers, options.op != Operation::Watch) {
         return Err(LoadError::NothingWatched(options.op.name()));
@@ -130,11 +131,10 @@ pub fn run(options: &LoadOptions) -> Result<Report, LoadError> {
     on_threads(options.threads, drive(options))
 }
 
-/// Writes the keys that come first, and says what that took. As many transactions are on their way as there are
-/// clients.
+/// Preloads the keys and returns the measurements of doing so. It keeps `options.clients` transactions in flight.
 ///
 /// # Errors
-/// The servers cannot be reached, or refuse a transaction.
+/// Fails if the servers are unreachable or reject a transaction.
 pub fn preload(options: &LoadOptions) -> Result<Preloaded, LoadError> {
     on_threads(options.threads, async {
         let channels = connect(&options.endpoints, &options.tls, connections(options)).await?;
@@ -145,8 +145,8 @@ pub fn preload(options: &LoadOptions) -> Result<Preloaded, LoadError> {
     })
 }
 
-/// Does something on threads of its own, until it is over or a signal asks to end: then what was started is taken
-/// back by whoever holds it, as after any other error.
+/// Runs `work` on a new runtime with `threads` workers. SIGINT or SIGTERM ends it with an error, so that callers clean
+/// up as they do after any other error.
 pub(crate) fn on_threads<T>(threads: u32, work: impl Future<Output = Result<T, LoadError>>) -> Result<T, LoadError> {
     let threads = usize::try_from(threads).expect("u32 fits");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
@@ -266,7 +266,7 @@ async fn preload_over(options: &LoadOptions, channels: &[Channel]) -> Result<u64
     Ok(keys)
 }
 
-/// Opens `count` connections that go round the endpoints.
+/// Opens `count` connections, distributed over `endpoints` round-robin.
 pub(crate) async fn connect(endpoints: &[String], tls: &TlsFiles, count: usize) -> Result<Vec<Channel>, LoadError> {
     let mut channels = Vec::new();
     for endpoint in endpoints.iter().cycle().take(count) {
@@ -312,7 +312,7 @@ async fn repeat(mut client: Client, draws: Draws, budget: Arc<AtomicU64>, until:
             break;
         }
         let operation = client.perform(draw_below(draws.seed, &[draws.client, number], draws.key_space));
-        let late = |_| Err(Status::deadline_exceeded("the operation was not over in time"));
+        let late = |_| Err(Status::deadline_exceeded("the operation timed out"));
         match tokio::time::timeout(OPERATION_TIMEOUT, operation).await.unwrap_or_else(late) {
             Ok(()) => tally.succeeded(begin.elapsed()),
             Err(status) => {
@@ -396,8 +396,8 @@ mod tests {
             ),
             (
                 "--value-bytes 2000000",
-                "error: invalid value '2000000' for '--value-bytes <VALUE_BYTES>': a value has 0 to 1500000 bytes, \
-                 since a request may have 1.5 MiB",
+                "error: invalid value '2000000' for '--value-bytes <VALUE_BYTES>': must be between 0 and 1500000, \
+                 because requests are limited to 1.5 MiB",
             ),
             ("--watchers 0", "error: invalid value '0' for '--watchers <WATCHERS>': 0 is not in 1..=1000000"),
             (
@@ -413,14 +413,14 @@ mod tests {
     fn watchers_of_an_operation_without_any_are_refused() {
         let options = parse("--op put --watchers 3").expect("each is right by itself");
         let refusal = run(&options).expect_err("together they are not").to_string();
-        assert_eq!(refusal, "--watchers: only --op watch has watchers, not --op put");
+        assert_eq!(refusal, "--watchers: requires --op watch, not --op put");
     }
 
     #[test]
     fn a_range_of_more_keys_than_there_are_is_refused() {
         let options = parse("--op range --limit 41 --key-space 40").expect("each is right by itself");
         let refusal = run(&options).expect_err("together they are not").to_string();
-        let expected = "--limit: a range of 41 keys cannot be read of 40, take at most that or a larger --key-space";
+        let expected = "--limit: 41 exceeds the key space of 40 keys; lower --limit or raise --key-space";
         assert_eq!(refusal, expected);
     }
 }

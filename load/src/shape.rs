@@ -1,18 +1,18 @@
-//! What an operation of a load is like, whoever asks for it.
+//! The request size options shared by `detcd-load` and `detcd-load bench`.
 
-/// What the operations of a run are like; the same for one cluster and for two that are compared.
+/// The sizes of values, ranges and preload batches, and the number of watch streams.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Shape {
-    /// Length of the values that are written.
+    /// Size of each written value, in bytes.
     #[arg(long, default_value_t = 256, value_parser = value_bytes)]
     pub value_bytes: usize,
-    /// Keys that one transaction writes before anything is measured.
+    /// Number of keys written per transaction during the preload.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=128))]
     pub preload_batch: u64,
-    /// Keys that a range reads; no more than keys are drawn from.
+    /// Number of keys that each `range` operation reads. Must not exceed `--key-space`.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub limit: u64,
-    /// Streams over which `--watchers` are spread.
+    /// Number of watch streams to spread `--watchers` over.
     #[arg(
         long,
         default_value_t = 10,
@@ -23,22 +23,22 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Whether a range of so many keys can be read where keys are drawn from `key_space`.
+    /// Checks that a range of `limit` keys fits into a key space of `key_space` keys.
     ///
     /// # Errors
-    /// There are fewer.
+    /// Fails if `limit` exceeds `key_space`.
     pub fn fits(&self, key_space: u64) -> Result<(), TooFewKeys> {
         if self.limit <= key_space { Ok(()) } else { Err(TooFewKeys { limit: self.limit, key_space }) }
     }
 }
 
-/// A range would read fewer keys than it is said to.
+/// The error when `--limit` exceeds the key space, so that ranges would return fewer keys than requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("--limit: a range of {limit} keys cannot be read of {key_space}, take at most that or a larger --key-space")]
+#[error("--limit: {limit} exceeds the key space of {key_space} keys; lower --limit or raise --key-space")]
 pub struct TooFewKeys {
-    /// What was asked for.
+    /// The requested number of keys per range.
     pub limit: u64,
-    /// How many keys there are to draw from.
+    /// The size of the key space.
     pub key_space: u64,
 }
 
@@ -46,6 +46,6 @@ pub struct TooFewKeys {
 fn value_bytes(text: &str) -> Result<usize, String> {
     match text.parse::<usize>() {
         Ok(bytes) if bytes <= 1_500_000 => Ok(bytes),
-        _ => Err("a value has 0 to 1500000 bytes, since a request may have 1.5 MiB".to_owned()),
+        _ => Err("must be between 0 and 1500000, because requests are limited to 1.5 MiB".to_owned()),
     }
 }

@@ -1,25 +1,25 @@
-//! What clients need for a cluster with TLS.
+//! Client TLS options.
 
 use std::path::PathBuf;
 
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-/// Files in PEM, with the flags of `etcdctl`.
+/// The client's PEM files. The flags have the same names as those of `etcdctl`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsFiles {
-    /// Who signs the certificates of servers at https:// endpoints.
+    /// CA certificate file (PEM) for verifying the servers of https:// endpoints.
     #[arg(long)]
     pub cacert: Option<PathBuf>,
-    /// The certificate that clients show.
+    /// Client certificate file (PEM).
     #[arg(long, requires = "key", requires = "cacert")]
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key file (PEM) for the client certificate.
     #[arg(long, requires = "cert")]
     pub key: Option<PathBuf>,
 }
 
 impl TlsFiles {
-    /// Reads them, if there are any.
+    /// Loads the files into a TLS configuration. Returns `None` if `--cacert` is not set.
     pub(crate) fn read(&self) -> Result<Option<ClientTlsConfig>, String> {
         let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
         let Some(authority) = &self.cacert else { return Ok(None) };

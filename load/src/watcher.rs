@@ -1,4 +1,4 @@
-//! Watch streams: how watchers are created, and one that waits for the event of a write.
+//! Client-side watch streams: creating watchers, and waiting for the event of a write.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
@@ -9,24 +9,24 @@ use tonic::{Status, Streaming};
 
 use detcd::rpc::watch_client::WatchClient;
 
-/// A watch stream of one client; it lives as long as this.
+/// A watch stream. Dropping it closes the stream.
 pub struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
 }
 
 impl WatchStream {
-    /// Opens a stream on `channel` with `count` watchers of the keys from `key` up to `range_end`, which is empty for
-    /// the one key. Events must not come before this is over.
+    /// Opens a stream on `channel` with `count` watchers of the range from `key` to `range_end`. An empty `range_end`
+    /// watches only `key`. The watched keys must not be written until this returns.
     ///
     /// # Errors
-    /// What the server or the connection says, or that a watcher was not created.
+    /// Fails on a server or transport error, or if a watcher is not created.
     pub async fn open(channel: Channel, key: Bytes, range_end: Bytes, count: u32) -> Result<WatchStream, Status> {
         let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
         let union = pb::watch_request::RequestUnion::CreateRequest(create);
         let request = pb::WatchRequest { request_union: Some(union) };
         let (requests, outgoing) = mpsc::channel(1);
-        let closed = |_| Status::internal("the watch stream takes no request");
+        let closed = |_| Status::internal("the watch stream is closed");
         // A server may answer the call itself only together with its first response.
         requests.send(request.clone()).await.map_err(closed)?;
         let mut watches = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
@@ -43,14 +43,14 @@ impl WatchStream {
     async fn expect_created(&mut self) -> Result<(), Status> {
         match self.responses.message().await? {
             Some(response) if response.created && !response.canceled => Ok(()),
-            other => Err(Status::unknown(format!("a watcher was not created: {other:?}"))),
+            other => Err(Status::unknown(format!("failed to create a watcher: {other:?}"))),
         }
     }
 
-    /// The next events of one watcher.
+    /// Returns the events of the next watch response.
     ///
     /// # Errors
-    /// The stream has ended, or the watcher was canceled.
+    /// Fails if the stream has ended or the watcher was canceled.
     pub async fn next(&mut self) -> Result<Vec<detcd_core::proto::mvccpb::Event>, Status> {
         let response = self.responses.message().await?.ok_or_else(|| Status::unknown("the watch stream ended"))?;
         if response.canceled {
@@ -60,24 +60,24 @@ impl WatchStream {
     }
 }
 
-/// The watcher of one key, alone on its stream.
+/// A watcher of a single key, with its own stream.
 pub struct Watcher {
     stream: WatchStream,
 }
 
 impl Watcher {
-    /// Watches `key`.
+    /// Opens a stream on `channel` and watches `key`.
     ///
     /// # Errors
-    /// The watcher cannot be created.
+    /// Fails if the watcher cannot be created.
     pub async fn open(channel: Channel, key: Bytes) -> Result<Watcher, Status> {
         Ok(Watcher { stream: WatchStream::open(channel, key, Bytes::new(), 1).await? })
     }
 
-    /// Waits for the event of the write with this revision.
+    /// Waits until the watcher has received the event with this revision.
     ///
     /// # Errors
-    /// The stream has ended, or the watcher was canceled.
+    /// Fails if the stream has ended or the watcher was canceled.
     pub async fn wait(&mut self, revision: i64) -> Result<(), Status> {
         loop {
             let events = self.stream.next().await?;

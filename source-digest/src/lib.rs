@@ -1,14 +1,15 @@
-//! For build scripts: a digest that tells whether two programs were made of the same sources.
+//! Computes a digest of source files in build scripts, to detect whether two binaries were built from the same sources.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Gives the crate that of some files and folders, as seen from it, in `DETCD_SOURCE`.
-pub fn export(places: &[&str]) {
+/// Hashes the files and directories in `paths`, relative to the crate root, and exports the digest to the crate being
+/// built as the compile-time environment variable `DETCD_SOURCE`.
+pub fn export(paths: &[&str]) {
     let mut digest = 0xcbf2_9ce4_8422_2325_u64;
-    for place in places {
-        println!("cargo::rerun-if-changed={place}");
-        roll_in(Path::new(place), &mut digest);
+    for path in paths {
+        println!("cargo::rerun-if-changed={path}");
+        roll_in(Path::new(path), &mut digest);
     }
     println!("cargo::rustc-env=DETCD_SOURCE={digest:016x}");
 }
