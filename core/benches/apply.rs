@@ -1,4 +1,4 @@
-//! What applying and reading cost, on a store of 10,000 keys with 256-byte values.
+//! Benchmarks applying writes and serving reads on a store of 10,000 keys with 256-byte values.
 
 mod measured;
 mod requests;

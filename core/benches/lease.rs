@@ -1,4 +1,4 @@
-//! What leases cost a member: one that is alone, with 100,000 of them.
+//! Benchmarks lease operations on a single-member cluster with 100,000 leases.
 
 mod measured;
 mod member;

@@ -1,5 +1,5 @@
-//! How benchmarks measure: CPU time of this thread, since the machine may be shared. Time of the clock would count what
-//! others do.
+//! Measures benchmarks by the current thread's CPU time. On a shared machine, wall-clock time would include the work of
+//! other processes.
 
 #![allow(clippy::disallowed_types, reason = "figures for people decide nothing")]
 

@@ -1,4 +1,4 @@
-//! A cluster of one member on a disk that says yes to everything, and keeps nothing.
+//! A single-member cluster for benchmarks, on a fake disk that completes every operation and stores nothing.
 
 use std::collections::VecDeque;
 

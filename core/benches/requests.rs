@@ -1,4 +1,4 @@
-//! What benchmarks of the store write and read, and a store that holds it.
+//! The requests that the store benchmarks use, and a store preloaded with their keys.
 
 #![allow(dead_code, reason = "not every benchmark needs all of it")]
 

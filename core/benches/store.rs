@@ -1,4 +1,4 @@
-//! What a large store costs: one million keys with 256-byte values, loaded once for all.
+//! Benchmarks a large store of one million keys with 256-byte values, loaded once for all cases.
 
 mod measured;
 mod requests;

@@ -1,6 +1,6 @@
-//! What the watch hub costs for each event that a watcher is told: 100 and 10,000 watchers of the same keys.
+//! Benchmarks the watch hub's cost per delivered event, with 100 and 10,000 watchers of the same keys.
 //!
-//! Throughput is in events that are delivered: one write counts once for each watcher.
+//! Throughput is in delivered events: a write counts once for each watcher.
 
 mod measured;
 mod requests;

@@ -1,7 +1,7 @@
-//! Three members in one loop: messages arrive in order, the disk is instant. Shows all that a driver has to do.
+//! A minimal driver: three members in one loop, with in-order message delivery and disks that complete immediately.
 //!
-//! A project of your own takes the core from this repository: `detcd-core = { git = "<its URL>" }`. To build it, have a
-//! `protoc`, or repeat the three lines of `[patch.crates-io]` in detcd's `Cargo.toml`, with `git` instead of `path`.
+//! To use the core in your own project, depend on this repository: `detcd-core = { git = "<its URL>" }`. Building it
+//! needs either `protoc`, or the three `[patch.crates-io]` lines of detcd's `Cargo.toml` with `git` instead of `path`.
 
 use std::collections::{BTreeMap, VecDeque};
 

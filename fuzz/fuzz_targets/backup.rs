@@ -1,4 +1,4 @@
-//! A backup, detcd's or etcd's.
+//! Fuzzes reading a backup file written by detcd or etcd.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A client's call.
+//! Fuzzes decoding and executing a client request.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A checkpoint of the store.
+//! Fuzzes loading a checkpoint of the store.
 
 #![no_main]
 

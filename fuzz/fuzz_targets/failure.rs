@@ -1,4 +1,4 @@
-//! A failure file, and its body behind the checksum.
+//! Fuzzes parsing a simulator failure file, both as is and as a body with a valid checksum.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A frame of another member.
+//! Fuzzes decoding a frame received from a peer.
 
 #![no_main]
 

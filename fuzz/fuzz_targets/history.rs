@@ -1,4 +1,4 @@
-//! A recorded history, also packed or in UTF-16.
+//! Fuzzes parsing a history file, including compressed and UTF-16 input.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Blocks of fields on one connection: each has its length before it.
+//! Fuzzes HPACK decoding. The input is a sequence of length-prefixed header blocks on one connection.
 
 #![no_main]
 

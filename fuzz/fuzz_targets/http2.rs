@@ -1,4 +1,4 @@
-//! What a client says on a connection, behind the preface.
+//! Fuzzes an HTTP/2 server connection with the bytes that a client sends after the preface.
 
 #![no_main]
 

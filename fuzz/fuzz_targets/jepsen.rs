@@ -1,4 +1,4 @@
-//! A history of Jepsen's or Porcupine's.
+//! Fuzzes importing a Jepsen or Porcupine history.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A stretch of a recording, or else the records of one behind their checksums.
+//! Fuzzes parsing a recording segment, either as is or as records with valid checksums.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! The results of a campaign.
+//! Fuzzes parsing the results file of a campaign.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A file of a report of etcd's robustness tests.
+//! Fuzzes importing a report file from etcd's robustness tests.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A scenario.
+//! Fuzzes parsing a scenario file.
 
 #![no_main]
 

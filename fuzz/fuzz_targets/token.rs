@@ -1,4 +1,4 @@
-//! A signed token, its claims behind a good signature, and the options of `--auth-token`.
+//! Fuzzes JWT verification, the parsing of validly signed claims, and the options of `--auth-token`.
 
 #![no_main]
 

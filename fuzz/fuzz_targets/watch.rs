@@ -1,4 +1,4 @@
-//! A client's requests on a watch stream.
+//! Fuzzes the requests that a client sends on a watch stream.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Clients for the services, as tonic makes them.
+//! Generates tonic gRPC clients for the services.
 
 use proc_macro2::TokenStream;
 use tonic_build::CodeGenBuilder;

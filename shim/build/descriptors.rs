@@ -1,5 +1,5 @@
-//! The messages as protobuf describes them, read from the code that `prost` has them in: numbers and kinds are in the
-//! attributes, names are those of the fields, or their alias where etcd's name is no Rust.
+//! Derives protobuf descriptors from the source code of the `prost` message types. Field numbers and types come from
+//! the attributes. Names come from the Rust fields, or from their alias where etcd's name is not valid in Rust.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Generates what follows from the messages of `detcd-core` and the table of services: their description, with which
-//! the JSON gateway translates, and the clients with which tests call a member.
+//! The build script. From the messages of `detcd-core` and the table of services, it generates the protobuf descriptors
+//! that the JSON gateway uses and the gRPC clients that tests use.
 
 #[cfg(feature = "rpc")]
 mod clients;

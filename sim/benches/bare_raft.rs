@@ -1,4 +1,4 @@
-//! The yardstick: raft-rs, its in-memory storage, one heap of messages with delays, nothing else.
+//! The baseline: plain raft-rs with its in-memory storage and a single heap of delayed messages.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,5 +1,5 @@
-//! What a simulated operation costs: as runs get longer, with and without the checkers, against real time, and in
-//! memory. One process measures all of it; the small world comes first, so that the peak of the process is its own.
+//! Measures the cost of a simulated operation: by run length, with and without checkers, relative to real time, and in
+//! memory. All cases run in one process; the small world runs first, so that the peak memory usage is its own.
 
 #![expect(clippy::disallowed_types, reason = "figures for people decide nothing")]
 

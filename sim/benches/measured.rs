@@ -1,4 +1,4 @@
-//! How benchmarks measure: CPU time of this thread, since the machine may be shared, and the memory of this process.
+//! Measures the current thread's CPU time, which other processes do not affect, and this process's memory usage.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "figures for people decide nothing")]
 

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Does with curl what probes and curious people do, at each endpoint, over HTTP/1.1 and HTTP/2:
+# Sends typical health-probe and ad hoc curl requests to each endpoint, over HTTP/1.1 and HTTP/2:
 #
 #     curl.sh ENDPOINT...
 set -euo pipefail

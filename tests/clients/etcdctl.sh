@@ -1,5 +1,5 @@
 #!/bin/bash
-# Does with the etcdctl in PATH what scripts do that were written for an etcd of long ago:
+# Runs commands typical of scripts written for old etcd versions, using the etcdctl in PATH:
 #
 #     etcdctl.sh ENDPOINT...
 set -euo pipefail

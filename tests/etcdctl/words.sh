@@ -1,4 +1,4 @@
-# What the lines of `commands` and `access` use beside etcdctl. Each section is one bash, in an empty folder of its own.
+# Shell functions for `commands` and `access`. Each section of those files runs in its own bash, in an empty directory.
 
 # Asks these members instead of the first one.
 at() { ETCDCTL_ENDPOINTS=$1 "${@:2}"; }

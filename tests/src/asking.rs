@@ -1,4 +1,4 @@
-//! The smallest questions to real members, and patience for what has to come true.
+//! Minimal put and get calls to real members, and polling for a condition with a timeout.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! A few members in one loop with disks that are instant, held or full, and a filter on their messages.
+//! An in-memory test cluster that steps a few members in one loop. Disks can be instant, stalled or full, and messages
+//! can be filtered.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,5 +1,5 @@
-//! What happens to bytes that a client sends, from their being decoded to their being applied or read: for whatever
-//! bytes, without a panic, and with a state that is what it says. Used by the tests beside it and by the fuzz targets.
+//! Runs arbitrary client bytes through decoding and execution, and checks that nothing panics and that the state stays
+//! consistent. The tests and the fuzz targets share it.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Bytes from outside: arbitrary ones, and valid ones that were damaged. The fuzz targets under `fuzz/` put the same
-//! questions for as long as one likes.
+//! Tests decoding of untrusted input: arbitrary bytes, and corrupted valid messages. The targets in `fuzz/` run the
+//! same checks for as long as desired.
 
 use bytes::Bytes;
 use detcd_core::api::Status;

@@ -1,5 +1,4 @@
-//! Members know each other by more than their names: by the version that they know, by the founding that their data
-//! goes back to, and by their data directories.
+//! Tests how members verify their peers' identity: by supported version, cluster incarnation ID and data directory ID.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::config::CLUSTER_VERSION;

@@ -1,5 +1,5 @@
-//! What is found in a data directory is what a member has that starts on it; and of a damaged one, what a member had
-//! at some time, as late as can be.
+//! Tests that inspecting a data directory yields the state that a member would recover from it. For a corrupt directory
+//! it must yield the latest recoverable state that the member once had.
 
 use std::collections::{BTreeMap, BTreeSet};
 

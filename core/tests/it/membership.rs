@@ -1,4 +1,4 @@
-//! Members come and go.
+//! Tests membership changes.
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::config::CLUSTER_VERSION;

@@ -1,6 +1,6 @@
-//! A disk that comes back as it was a while ago, as from a backup of a whole machine. What its member had acknowledged
-//! since is gone there, and it cannot tell. With it others may elect a leader who lacks it, too: then it is lost, which
-//! is to be told as soon as somebody is back who knows better.
+//! Tests a disk that was rolled back to an earlier state, for example by restoring a machine image. The member cannot
+//! detect that it lost acknowledged entries, and may help elect a leader that also lacks them. The loss must then be
+//! reported as soon as a member that has those entries returns.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};

@@ -1,4 +1,5 @@
-//! A member whose log has a rotten tail: it may have acknowledged what it lost, and must not help to forget it.
+//! Tests a member with a corrupt WAL tail. It may have acknowledged the lost entries, so it must not help elect a
+//! leader that lacks them.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};

@@ -1,4 +1,5 @@
-//! A cluster loses its quorum for good, and the member that is left goes on alone with all that it has.
+//! Tests forcing a new cluster: after a permanent loss of quorum, the surviving member continues alone with all its
+//! data.
 
 use std::cell::RefCell;
 

@@ -1,4 +1,4 @@
-//! The program as systemd runs it: from a configuration file, and with a place to tell how it stands.
+//! Runs `detcd` as systemd does: with a configuration file and a notification socket (`sd_notify`).
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command};

@@ -1,4 +1,4 @@
-//! Bad input ends with one clear line on stderr and a non-zero exit, and touches nothing.
+//! Checks that invalid input produces one clear line on stderr and a non-zero exit status, and modifies no files.
 
 use std::net::TcpListener;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! The hosts side by side: committed entries per second of CPU time.
+//! Compares the simulators by committed entries per second of CPU time.
 
 #![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "figures for people decide nothing")]
 

@@ -1,4 +1,4 @@
-//! The cluster on detcd's own kernel: its queue of events and its network.
+//! Runs the cluster on detcd's simulation kernel, with its event queue and network.
 
 use bytes::Bytes;
 use detcd_core::time::nanos;

@@ -1,6 +1,6 @@
-//! One raft-rs cluster on three hosts: detcd's own kernel, madsim and turmoil. The members, their load and the encoding
-//! of their messages are the same; messages take 3 to 4 ms, of which turmoil draws most as 3 ms, as it counts in whole
-//! milliseconds; each run has to commit as many entries on all members.
+//! Benchmarks the same raft-rs cluster on three simulators: detcd's kernel, madsim and turmoil. The members, load and
+//! message encoding are identical, and every run must commit the same number of entries on all members. Messages take 3
+//! to 4 ms; turmoil counts in whole milliseconds, so most of its delays are 3 ms.
 //!
 //! `RUSTFLAGS="--cfg madsim" cargo bench -p detcd-sim --bench hosts`
 

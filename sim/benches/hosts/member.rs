@@ -1,4 +1,4 @@
-//! What is the same on every host: a raft-rs member in memory, whose messages cross as bytes, and the load.
+//! The code shared by all simulators: an in-memory raft-rs member with serialized messages, and the load.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The cluster on madsim: a node a member, datagrams between them.
+//! Runs the cluster on madsim, with one node per member and datagrams between them.
 
 #![expect(clippy::disallowed_types, reason = "madsim's tasks want locks, and its clock has the type of the real one")]
 

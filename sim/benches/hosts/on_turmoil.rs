@@ -1,4 +1,4 @@
-//! The cluster on turmoil: a host a member, UDP between them.
+//! Runs the cluster on turmoil, with one host per member and UDP between them.
 
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,4 +1,4 @@
-//! Disks that do not keep what they promised: members are repaired, and the others go on if they can.
+//! Tests disks that lose or corrupt fsynced data: the member is repaired, and the others keep running if they can.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Each kind of fault does what it says, and ends when it says.
+//! Tests that each kind of fault has its documented effect and ends on time.
 
 use detcd_sim::machine::MachineId;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, run_traced};

@@ -1,4 +1,4 @@
-//! Workers that take locks: they get them, lose them, and come back to rest; and leaving out a session moves no other.
+//! Tests the lock workload: workers acquire locks, lose them and become idle, and removing a session affects no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

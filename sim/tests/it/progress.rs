@@ -1,4 +1,4 @@
-//! While a core of the cluster holds, something has to be committed; without one, nothing has to.
+//! Tests the liveness check: entries must commit while a connected majority exists, and need not commit otherwise.
 
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, run};
 

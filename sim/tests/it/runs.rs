@@ -1,4 +1,4 @@
-//! Whole runs: they repeat, they converge, and leaving something out changes nothing else.
+//! Tests whole runs: they are deterministic, they converge, and removing one element changes nothing else.
 
 use std::collections::BTreeMap;
 

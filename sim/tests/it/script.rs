@@ -1,4 +1,4 @@
-//! Scenarios say whom a fault strikes and after what, and how clients are; and a run may take another future.
+//! Tests scenario scripting: fault targets and triggers, client settings, and reseeding a run.
 
 use std::collections::BTreeSet;
 

@@ -31,12 +31,12 @@ import java.util.function.IntFunction;
 import java.util.logging.LogManager;
 
 /**
- * Does with jetcd what users' programs do, and says what failed. Its arguments are the endpoints of a cluster.
+ * Tests typical application usage of jetcd, and reports failures. The arguments are the endpoints of a cluster.
  *
- * <p>With {@code steady} before them it watches, writes and keeps a lease for half a minute, in which members may
- * restart one by one.
+ * <p>With {@code steady} as the first argument, it watches, writes and renews a lease for 30 seconds, during which
+ * members may restart one by one.
  *
- * <p>At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
+ * <p>For https endpoints, it uses a client certificate from the directory $CERTIFICATES and a restricted user.
  */
 public final class Client {
     private static final int LARGE = 10 << 20;

@@ -1,9 +1,9 @@
-// Does with etcd3, which is gRPC in JavaScript, what users' programs do, and says what failed:
+// Tests typical application usage of etcd3, a pure JavaScript gRPC client, and reports failures:
 //
 //     node client.js [steady] ENDPOINT...
 //
-// With `steady` it watches, writes and keeps a lease for half a minute, in which members may restart one by one.
-// At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
+// With `steady`, it watches, writes and renews a lease for 30 seconds, during which members may restart one by one.
+// For https endpoints, it uses a client certificate from the directory $CERTIFICATES and a restricted user.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

@@ -1,10 +1,10 @@
-"""Does with etcd3aio, which is gRPC's C core in Python, what users' programs do, and says what failed.
+"""Tests typical application usage of etcd3aio, a Python client on gRPC's C core, and reports failures.
 
     python client.py [steady] ENDPOINT...
 
-With `steady` it watches, writes and keeps a lease for half a minute, in which members may restart one by one.
-At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
-The library sends the list of all endpoints as each request's authority.
+With `steady`, it watches, writes and renews a lease for 30 seconds, during which members may restart one by one.
+For https endpoints, it uses a client certificate from the directory $CERTIFICATES and a restricted user.
+The library sends the list of all endpoints as the `:authority` of each request.
 """
 
 import asyncio

@@ -1,10 +1,10 @@
-// Command client does with etcd's own client library what users' programs do, and says what failed.
+// Command client tests typical application usage of etcd's Go client library, and reports failures.
 //
 //	client [steady] ENDPOINT...
 //
-// The endpoints are members of one cluster that take requests of 16 MiB. With steady it watches, writes and keeps a
-// lease for half a minute, in which members may restart one by one.
-// At https endpoints it shows a certificate from the folder in CERTIFICATES, and is a user with a limited role.
+// The endpoints must be members of one cluster that accepts 16 MiB requests. With steady, it watches, writes and renews
+// a lease for 30 seconds, during which members may restart one by one.
+// For https endpoints, it uses a client certificate from the directory $CERTIFICATES and a restricted user.
 package main
 
 import (

@@ -1,8 +1,8 @@
-// Command steady writes and watches with etcd's own client library until its input ends, and says what failed.
+// Command steady writes and watches with etcd's Go client library until stdin closes, and reports failures.
 //
 //	steady ENDPOINT...
 //
-// The first line that it prints has the endpoints that the cluster names; the last one is a report in JSON.
+// The first line of output lists the endpoints that the cluster advertises. The last line is a JSON report.
 package main
 
 import (

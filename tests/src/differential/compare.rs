@@ -1,4 +1,4 @@
-//! Whether two answers are equal, and if not, where.
+//! Compares two responses and reports where they differ.
 
 use std::fmt::{Debug, Write as _};
 

@@ -1,4 +1,5 @@
-//! How often each option was used, and how often with success: an option that never was is not compared at all.
+//! Counts how often each request option was used, and how often it succeeded. An option that never succeeded has not
+//! really been compared.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Draws of one request: a function of the seed and of the request's position, so that leaving a draw out of one
-//! request changes no other.
+//! The PRNG for generating one request. It depends only on the seed and the request's position, so removing a draw from
+//! one request does not change any other.
 
 use detcd_core::seed::draw_below;
 

@@ -1,4 +1,4 @@
-//! One run: asks both servers for the same, step by step, and compares everything that they say.
+//! Executes one differential run: sends each request to both servers and compares everything they return.
 
 use std::time::{Duration, Instant};
 

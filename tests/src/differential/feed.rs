@@ -1,4 +1,4 @@
-//! What one server tells on one watch stream, sorted by watcher.
+//! Collects the responses of one server on one watch stream, grouped by watcher.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,10 +1,10 @@
-//! detcd against a real etcd: the same requests to both, one after the other, and everything that they say compared.
+//! Differential testing against a real etcd: sends the same requests to both servers and compares all responses.
 //!
-//! The requests are drawn from a seed ([`generate`]); what they mean depends on revisions and leases, so they are also
-//! a function of what both servers have answered, which is the same as long as nothing differs. Every field of every
-//! answer, reply, event and error counts, but for what names the server itself. An observer watches everything on both,
-//! and each watcher is held against what it saw, so that an event that both withhold is missed too. What may differ is
-//! listed in [`known`], and an option that was never used with success is told ([`Counters::unused`]).
+//! [`generate`] derives the requests from a seed. Because they refer to revisions and leases, they also depend on
+//! earlier responses, which are identical until a difference occurs. Every field of every response, event and error is
+//! compared, except those that identify the server. A reference watcher watches all keys on both servers, and every
+//! other watcher is checked against it, which detects an event that both servers omit. [`known`] lists the allowed
+//! differences, and [`Counters::unused`] reports options that never succeeded.
 
 mod compare;
 mod counters;

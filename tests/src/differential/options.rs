@@ -1,4 +1,4 @@
-//! Which options a request uses, and whether its answer shows that they were understood.
+//! Determines which options a request uses, and whether the response shows that they took effect.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;

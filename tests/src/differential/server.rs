@@ -1,4 +1,4 @@
-//! One of the two servers: its processes, its clients, its watch streams.
+//! One of the two servers under comparison, with its processes, clients and watch streams.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What is asked of both servers, and what they answer.
+//! The requests sent to both servers, and their responses.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;

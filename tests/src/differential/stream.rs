@@ -1,4 +1,4 @@
-//! A watch stream that is open to both servers, with the watchers that both have created on it.
+//! A watch stream opened on both servers, and the watchers created on it.
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! What a run knows of the two stores: enough to ask for things that exist, and for things that just do not.
+//! Tracks enough of the stores' state to generate requests for things that exist, and for near misses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

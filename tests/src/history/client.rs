@@ -1,4 +1,5 @@
-//! One recorded client: the crate `etcd-client`, one operation at a time, on to the next member when one fails.
+//! A client based on the `etcd-client` crate that records its history. It runs one operation at a time, and fails over
+//! to the next member on an error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

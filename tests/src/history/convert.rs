@@ -1,4 +1,4 @@
-//! From the types of the crate `etcd-client` to those of detcd: same messages, two crates' structs.
+//! Converts the message types of the `etcd-client` crate to detcd's equivalent types.
 
 use bytes::Bytes;
 use detcd_core::proto::{etcdserverpb as pb, mvccpb};

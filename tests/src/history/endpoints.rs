@@ -1,4 +1,4 @@
-//! Where the clients of a run find members.
+//! The member endpoints that the clients of a run connect to.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

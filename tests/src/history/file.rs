@@ -1,4 +1,4 @@
-//! A recorded run as the file that `detcd-sim check` reads.
+//! Writes a recorded run as a history file for `detcd-sim check`.
 
 use std::io::{self, Write};
 

@@ -1,5 +1,5 @@
-//! Real clients against a real cluster, recorded as the same history that the simulator's clients leave, so that the
-//! same checkers judge it.
+//! Runs real clients against a real cluster and records their history in the simulator's format, so that the same
+//! checkers can verify it.
 
 mod client;
 mod convert;

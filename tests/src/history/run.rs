@@ -1,4 +1,4 @@
-//! One recorded run: clients, watchers and faults together, until enough has happened.
+//! Runs clients, watchers and faults concurrently and records the history, until the run reaches its targets.
 
 use std::path::PathBuf;
 use std::sync::Arc;

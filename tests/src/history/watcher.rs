@@ -1,4 +1,5 @@
-//! Watchers of a recorded run: the witness, who tells what each revision did, and ordinary ones, who are judged.
+//! The watchers of a recorded run: the reference watcher, which reports the changes of each revision, and ordinary
+//! watchers, which are checked against it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};

@@ -1,4 +1,4 @@
-//! What a recorded client does next: a function of the seed, the client and the number of the operation.
+//! Chooses a client's next operation from the seed, the client ID and the operation's sequence number.
 
 use std::collections::BTreeMap;
 

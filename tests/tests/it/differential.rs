@@ -1,9 +1,10 @@
-//! detcd against a real etcd: thousands of random requests over KV, Lease, Watch and Maintenance, and no difference
-//! that is not known.
+//! Sends thousands of random KV, Lease, Watch and Maintenance requests to detcd and to a real etcd, and fails on any
+//! difference that is not a known one.
 //!
-//! Needs an etcd of the version that detcd says to be. `DETCD_DIFFERENTIAL=100000` sends that many requests instead of
-//! a few thousand, `DETCD_DIFFERENTIAL_SEED=N` draws others, and `DETCD_DIFFERENTIAL_MEMBERS=3` asks members of two
-//! clusters in turn; a difference is told with its seed and position, and comes again with them.
+//! It needs an etcd of the version that detcd reports. `DETCD_DIFFERENTIAL=100000` sets the number of requests (by
+//! default a few thousand), `DETCD_DIFFERENTIAL_SEED=N` sets the seed, and `DETCD_DIFFERENTIAL_MEMBERS=3` uses two
+//! clusters of that size and rotates over their members. A difference is reported with the seed and position that
+//! reproduce it.
 
 use std::process::Command;
 

@@ -1,7 +1,7 @@
-//! The crate `etcd-client` against three real members: every call of KV, Lease, Watch and Maintenance that detcd
+//! Tests the `etcd-client` crate against three real members: every KV, Lease, Watch and Maintenance call that detcd
 //! serves, with each of its options.
 //!
-//! What a member answers from its own store is asked of the one that acknowledged it: the others may be behind.
+//! Reads that a member serves locally go to the member that acknowledged the write, because the others may lag.
 
 use std::time::Duration;
 

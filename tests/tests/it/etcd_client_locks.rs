@@ -1,4 +1,4 @@
-//! Locks and elections by the crate `etcd-client`, on three real members.
+//! Tests locks and elections through the `etcd-client` crate, on three real members.
 
 use std::time::Duration;
 

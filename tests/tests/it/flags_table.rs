@@ -1,4 +1,4 @@
-//! The page of flags says what the program knows.
+//! Checks that the tables in `docs/flags.md` match the flags that the server defines.
 
 use std::collections::BTreeMap;
 

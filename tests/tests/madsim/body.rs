@@ -1,4 +1,5 @@
-//! The body that madsim gives to the shim's loop: virtual time, tasks, datagrams, and the simulator's disk in memory.
+//! The madsim I/O backend for the shim's driver loop: virtual time, tasks, datagrams and the simulator's in-memory
+//! disk.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Clients under madsim: one operation at a time by datagrams that may be lost, and watchers on streams that may break.
-//! They draw and learn as the clients of a real run do.
+//! Clients under madsim. They send one operation at a time over lossy datagrams, and watch on streams that can break.
+//! They use the same workload as the clients of a real run.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Hosts that do not do what they say: each has to be noticed, or the checkers would notice nothing here.
+//! Deliberately faulty hosts. The checkers must detect each one, which shows that they are effective under madsim.
 
 use detcd::inbox::Answer;
 use detcd_core::api::{Request, Response, read};

@@ -1,8 +1,8 @@
-//! The second host: the shim's own loop around the core, under madsim instead of threads and a real machine. Three
-//! members are killed, restarted, paused and cut off, packets are lost, and the simulator's checkers judge what was
-//! seen.
+//! Runs the shim's driver loop and the core under madsim, a second deterministic simulator, instead of on real threads
+//! and I/O. Three members are killed, restarted, paused and partitioned, packets are dropped, and the checkers of
+//! detcd's simulator verify the history.
 //!
-//! madsim simulates only in a build with `--cfg madsim`: `.ci/run madsim`. `DETCD_MADSIM_SEEDS=N` makes it N seeds.
+//! This requires a build with `--cfg madsim`: run `.ci/run madsim`. `DETCD_MADSIM_SEEDS=N` runs N seeds.
 
 #![cfg(madsim)]
 

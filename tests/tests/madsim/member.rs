@@ -1,4 +1,4 @@
-//! A member under madsim: the shim's loop, and around it the tasks that bring it frames, calls and watch streams.
+//! A member under madsim: the shim's driver loop, and the tasks that feed it peer frames, calls and watch streams.
 
 use std::collections::BTreeMap;
 use std::io;

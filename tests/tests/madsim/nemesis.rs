@@ -1,4 +1,4 @@
-//! Faults under madsim: members that die, stand still or are cut off, and packets that are lost.
+//! Injects faults under madsim: crashes, pauses, partitions and packet loss.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What a run under madsim saw, in one order on one clock, and the simulator's own checkers on it: all of them, those
-//! of members too, since a body is told of every step.
+//! Records the events of a madsim run in one total order, and runs all of the simulator's checkers on them. That
+//! includes the checkers of member state, because the I/O backend observes every step.
 
 use std::sync::{Mutex, PoisonError};
 

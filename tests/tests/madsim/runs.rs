@@ -1,4 +1,4 @@
-//! What has to hold of runs under madsim.
+//! The tests that run clusters under madsim.
 
 use detcd_core::{Note, Role};
 use detcd_sim::check::{Interest, Violation, leases, revisions, serializability};

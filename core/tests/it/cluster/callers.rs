@@ -1,4 +1,4 @@
-//! Who asks travels with a write into the log, whichever member takes it.
+//! Tests that a write's log entry carries the caller's identity, whichever member receives the request.
 
 use detcd_core::api::Caller;
 use detcd_core::types::CallId;

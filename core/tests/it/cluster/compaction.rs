@@ -1,4 +1,4 @@
-//! What becomes of a compaction after it is decided, and compactions that nobody asks for.
+//! Tests how a committed compaction is carried out, and auto-compaction.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! So many leases that end in the same second that their ends, one entry each, take more than a minute.
+//! Tests so many leases expiring in the same second that revoking them, with one entry each, takes over a minute.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;

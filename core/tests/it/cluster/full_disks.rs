@@ -1,4 +1,4 @@
-//! Disks that others have filled: a member goes on with what it has, and always gets out of it by deleting.
+//! Tests disks filled by other programs: a member keeps running, and can always recover space through deletes.
 
 use detcd_core::Mark;
 use detcd_core::api::{Request, Response, Status};

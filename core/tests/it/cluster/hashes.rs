@@ -1,4 +1,4 @@
-//! What compactions leave behind: the hash of the history just before them (contract, section 1.5 HashKV).
+//! Tests the hash of the history that is stored with each compaction (contract, section 1.5 HashKV).
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! How long leases live across changes of leader (contract, section 1.3).
+//! Tests lease TTLs across leader changes (contract, section 1.3).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Members through their door: what no client may notice, and what an operator is told.
+//! Tests whole members through the `step` API: faults that clients must not notice, and what is reported to operators.
 
 mod callers;
 mod compaction;

@@ -1,4 +1,4 @@
-//! Members with quotas that differ: one is reached, and all of them take no more until somebody has looked.
+//! Tests members with different quotas: when one is exceeded, all reject writes until an operator intervenes.
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Disks that take two seconds for each sync: what clients ask for is done in time, and nobody is deposed over it.
+//! Tests disks with two-second fsyncs: requests complete in time, and no leader loses its leadership.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Users in whole clusters (contract, section 1.6). The simulator judges permissions; here is what it cannot see.
+//! Tests authentication in whole clusters (contract, section 1.6), for the cases that the simulator's permission
+//! checker cannot observe.
 
 use detcd_core::StreamOp;
 use detcd_core::api::Caller;

@@ -1,4 +1,4 @@
-//! Callers that go away, in each state of what they began.
+//! Tests callers that disconnect, at every stage of a lock or election call.
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::locks::{Ask, Conversation, Left};

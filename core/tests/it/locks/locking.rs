@@ -1,4 +1,4 @@
-//! Taking locks and giving them back (contract, section 1.7).
+//! Tests acquiring and releasing locks (contract, section 1.7).
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Status};

@@ -1,4 +1,4 @@
-//! The Lock and Election services as conversations with a store.
+//! Tests the state machines of the Lock and Election services against a store.
 
 mod elections;
 mod leaving;

@@ -1,4 +1,4 @@
-//! Following an election's leader (contract, section 1.7).
+//! Tests observing an election's leader (contract, section 1.7).
 
 use bytes::Bytes;
 use detcd_core::api::Status;

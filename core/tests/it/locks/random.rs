@@ -1,4 +1,4 @@
-//! Contenders in every order of steps that chance finds: one owner at a time, in order, and nothing left behind.
+//! Tests random interleavings of lock contenders: one holder at a time, FIFO order, and no leftover keys.
 
 use bytes::Bytes;
 use detcd_core::StoreView;

@@ -1,4 +1,4 @@
-//! A store, and conversations with it that go on when the test says so.
+//! The fixture of the lock tests: a store, and Lock and Election calls that the test advances step by step.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Random operations over few keys, so that they meet.
+//! Generates random operations on a small key space, so that they often conflict.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! The store against a plain, slow model of etcd, over random sequences of operations.
+//! Compares the store with a simple reference model of etcd, over random sequences of operations.
 
 mod generate;
 mod model;

@@ -1,6 +1,6 @@
-//! A plain, slow etcd: a list of everything that ever happened. Every question is answered by going through the list.
+//! A simple, slow reference model of etcd. It keeps a list of all changes and answers every read by scanning it.
 //!
-//! Written from the contract alone (sections 1.1 and 1.3); shares no code with the store.
+//! It was written from the contract alone (sections 1.1 and 1.3) and shares no code with the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The rule against writing a key twice, against trying every way that a transaction could go (contract, section 1.1).
+//! Compares the duplicate-key check of transactions with a brute-force search of all branches (contract, section 1.1).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Snapshots of random states: written, fed in slices of any length, damaged.
+//! Tests snapshots of random states: writing them, loading them in slices of any length, and detecting corruption.
 
 use detcd_core::log::{ConfState, SnapshotMeta};
 use detcd_core::snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter, read_header};

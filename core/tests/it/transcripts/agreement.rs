@@ -1,4 +1,4 @@
-//! What no script may bring about, checked while it runs: two leaders in one term, two states at one index.
+//! Checks two invariants while a transcript runs: at most one leader per term, and one state per log index.
 
 use std::collections::BTreeMap;
 

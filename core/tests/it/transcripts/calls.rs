@@ -1,4 +1,4 @@
-//! What clients ask, from the words of a command.
+//! Parses the arguments of a transcript command into a client request.
 
 use bytes::Bytes;
 use detcd_core::api::Request;

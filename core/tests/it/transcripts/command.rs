@@ -1,4 +1,4 @@
-//! The commands of a transcript: one a line. `GRAMMAR` is what an error shows.
+//! Parses transcript commands, one per line. Parse errors show `GRAMMAR`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A disk whose operations are issued in order, and end when the script says so. Only what a sync covered outlives a
-//! loss of power; names outlive it after a sync of their directory.
+//! A fake disk whose operations are issued in order and complete when the script says so. Only fsynced data survives a
+//! power loss, and a file name survives only after an fsync of its directory.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,7 @@
-//! The file of a transcript: what it is called and why it is there, then commands, each with what came of it.
+//! The transcript file format: a title and a rationale, followed by commands and their output.
 //!
-//! A line that begins with `#` is a comment, and the first two paragraphs of comments are the title and the reason. A
-//! line that is indented is output, of the command above it. Every other line that is not empty is a command.
+//! A line that begins with `#` is a comment, and the first two comment paragraphs are the title and the rationale. An
+//! indented line is output of the command above it. Every other non-empty line is a command.
 
 use std::fmt::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};

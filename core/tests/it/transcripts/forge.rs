@@ -1,5 +1,5 @@
-//! Messages that a script makes up: those of members that it does not play, and those that no member would send.
-//! They are written as they are printed: `MsgAppend t=2 prev=4/1 commit=4 [5/2 put k=v] [6/2 remove 3]`.
+//! Parses messages that a script injects: from members that it does not run, or that no correct member would send. The
+//! syntax is the same as in the output: `MsgAppend t=2 prev=4/1 commit=4 [5/2 put k=v] [6/2 remove 3]`.
 
 use bytes::Bytes;
 use detcd_core::peer::{self, Body, Speaker};

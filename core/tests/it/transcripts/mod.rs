@@ -1,6 +1,7 @@
-//! Exact choreographies of the protocol's corner cases, as texts that people read and review: who sends what, which
-//! disk operation ends when, and what comes of each step. `DETCD_TRANSCRIPTS=rewrite cargo test -p detcd-core --test
-//! transcripts` writes down what happens now; the diff says what changed.
+//! Data-driven tests of the protocol's corner cases. Each transcript is a text file that scripts every message delivery
+//! and disk completion, and records the output of each step.
+//!
+//! `DETCD_TRANSCRIPTS=rewrite cargo test -p detcd-core --test it transcripts` regenerates the output; review the diff.
 
 mod agreement;
 mod calls;

@@ -1,4 +1,4 @@
-//! Messages on their way: each has a name, and arrives, or not, when the script says so.
+//! Holds the messages in flight. Each has a name, and the script decides whether and when it is delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Carries out commands, one after the other, and says what came of each.
+//! Executes a transcript's commands in order and returns the output of each.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Compares transcripts with what happens, or rewrites them; and sees to it that neither can fall asleep.
+//! Compares transcripts with the actual output, or rewrites them. Also tests that both modes still work.
 
 use std::path::PathBuf;
 

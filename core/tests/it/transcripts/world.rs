@@ -1,4 +1,5 @@
-//! Members behind their one door, each with a clock, a disk and links of its own, all moved by the script alone.
+//! The members of a transcript, driven through the `step` API. Each has its own clock, disk and links, which only the
+//! script advances.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

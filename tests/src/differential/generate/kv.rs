@@ -1,4 +1,4 @@
-//! Requests of the service KV, without transactions.
+//! Generates KV requests other than transactions.
 
 use bytes::Bytes;
 use detcd_core::api::Request;

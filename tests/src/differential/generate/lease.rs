@@ -1,4 +1,4 @@
-//! Requests of the service Lease.
+//! Generates Lease requests.
 
 use bytes::Bytes;
 use detcd_core::api::Request;

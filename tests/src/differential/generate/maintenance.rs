@@ -1,4 +1,4 @@
-//! Requests of the service Maintenance.
+//! Generates Maintenance requests.
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! What is asked next: a function of the seed, the position, and what both servers have told so far.
+//! Generates the next request from the seed, the request's position, and the responses of both servers so far.
 
 mod kv;
 mod lease;

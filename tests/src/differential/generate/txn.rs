@@ -1,4 +1,4 @@
-//! Transactions: nested ones, compares that hold and that do not, and those that have to be refused.
+//! Generates transactions: nested ones, ones whose comparisons succeed or fail, and invalid ones.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Requests on watch streams.
+//! Generates requests on watch streams.
 
 use bytes::Bytes;
 use detcd_core::api::Request;

@@ -1,7 +1,7 @@
-//! What may differ, and why: everything else is a difference.
+//! The allowlist of known differences between detcd and etcd. Any other difference fails the test.
 //!
-//! An entry is no blanket. It says in code where exactly the two answers may differ, takes just that out of them, and
-//! is counted; what is left of the answers still has to be equal. The reasons are in `docs/differences.md`.
+//! Each entry specifies in code exactly which part of two responses may differ, removes only that part, and counts the
+//! occurrence. The rest of the responses must still be equal. `docs/differences.md` gives the reasons.
 
 mod overlaps;
 

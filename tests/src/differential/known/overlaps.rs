@@ -1,4 +1,4 @@
-//! Transactions that write a key twice without etcd noticing.
+//! Detects transactions that write a key twice in a way that etcd fails to reject.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;

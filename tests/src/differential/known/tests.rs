@@ -1,4 +1,4 @@
-//! What is known hides nothing else.
+//! Checks that the known differences do not mask other differences.
 
 use std::collections::BTreeSet;
 

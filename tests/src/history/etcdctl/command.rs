@@ -1,4 +1,4 @@
-//! The command lines of etcdctl.
+//! Builds etcdctl command lines.
 
 use std::path::Path;
 use std::process::Command;

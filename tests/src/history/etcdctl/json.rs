@@ -1,5 +1,5 @@
-//! What etcdctl prints with `--write-out=json`: the messages as Go's encoder writes them. Bytes are in base64, fields
-//! that are zero are left out, and those that are not messages begin with capitals.
+//! Parses the output of `etcdctl --write-out=json`, which Go's JSON encoder produces. Bytes are in base64, zero fields
+//! are omitted, and the fields of types that are not protobuf messages are capitalized.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

@@ -1,4 +1,4 @@
-//! Recorded clients that are the program etcdctl: a process for each operation, one that lives longer for watching.
+//! Clients that run etcdctl and record their history: one process per operation, and a longer-lived one for watches.
 
 mod command;
 mod json;

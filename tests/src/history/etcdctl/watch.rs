@@ -1,4 +1,4 @@
-//! An etcdctl that watches: it runs for some seconds, and then another one goes on where it stopped.
+//! A watcher that runs `etcdctl watch`. Each process runs for a few seconds, and the next resumes where it stopped.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Stdio};

@@ -1,4 +1,4 @@
-//! A member whose data is not that of the others: it was restored from another backup.
+//! Tests a member whose data differs from its peers' because it was restored from a different backup.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

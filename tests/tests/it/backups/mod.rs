@@ -1,4 +1,5 @@
-//! Backups of detcd are checked and restored by etcd's own tools, and a real etcd serves them; and the other way round.
+//! Tests backup compatibility in both directions: etcd's tools verify and restore detcd's backups and a real etcd
+//! serves them, and detcd does the same with etcd's.
 
 mod corrupt;
 mod stopped_etcd;

@@ -1,5 +1,5 @@
-//! What an etcd leaves that was killed while it was writing: all that it had acknowledged is in detcd, as etcd itself
-//! has it when it is started again.
+//! Tests importing the data directory of an etcd that was killed during writes. detcd must have every acknowledged
+//! write, and the same state as that etcd after a restart.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Users, roles and their revision go from etcd to detcd and back.
+//! Tests that users, roles and the auth revision survive a migration from etcd to detcd and back.
 
 use super::*;
 

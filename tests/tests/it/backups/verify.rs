@@ -1,4 +1,5 @@
-//! `detcd verify` says what a stopped member has, names what is damaged, saves what is intact, and touches nothing.
+//! Tests that `detcd verify` reports a stopped member's contents, identifies corruption, saves the intact data, and
+//! never modifies the data directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! What real members do with a data directory that they find.
+//! Tests how real members start on existing data directories.
 
 mod refused;
 mod released;

@@ -1,5 +1,5 @@
-//! Data directories that a member must not touch: whatever is wrong, it ends with one clear line on stderr, and every
-//! byte stays as it was. What needs no data is tested beside the program, in `shim/tests`.
+//! Tests data directories that a member must reject: it exits with one clear line on stderr and modifies nothing.
+//! Invalid input that needs no data directory is tested in `shim/tests`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};

@@ -1,4 +1,4 @@
-//! The data of released versions opens whole.
+//! Tests that data directories written by released versions open with all their data.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! A member whose disk lost the end of its log is repaired by the others: real processes, a real flipped bit.
+//! Tests that a member with a corrupt WAL tail is repaired from its peers, using real processes and a flipped bit.
 
 use std::fs::OpenOptions;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};

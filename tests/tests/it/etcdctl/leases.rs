@@ -1,4 +1,4 @@
-//! `lease`, with its subcommands.
+//! Tests `etcdctl lease` and its subcommands.
 
 use super::tool::{Etcdctl, wait_until, with_etcdctl};
 

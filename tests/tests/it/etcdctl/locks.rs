@@ -1,5 +1,5 @@
-//! `lock` and `elect`. They take locks by keys, leases and watches, without the services for that, and have to see what
-//! those see.
+//! Tests `etcdctl lock` and `etcdctl elect`. They use keys, leases and watches rather than the Lock and Election
+//! services, and must interoperate with those services.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
-//! `etcdctl`, the tool that operators have, against three real members: every command for keys, transactions, watches,
-//! leases, locks and elections, with its flags.
+//! Tests `etcdctl` against three real members: every command for keys, transactions, watches, leases, locks and
+//! elections, with its flags.
 //!
-//! Expected output is what etcdctl prints for etcd. Where there is no etcdctl, each test says so and proves nothing; an
-//! old one in `PATH` does, too, and is spared the flags that it does not know.
+//! The expected output is what etcdctl prints against etcd. Without an etcdctl, each test reports that it was skipped.
+//! An older etcdctl in `PATH` also works; the flags that it lacks are then not tested.
 
 mod keys;
 mod leases;

@@ -1,4 +1,4 @@
-//! An etcdctl, a cluster for it, and what it prints.
+//! Runs etcdctl against a test cluster and captures its output.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `txn`, from a pipe and with its questions.
+//! Tests `etcdctl txn`, with piped input and in interactive mode.
 
 use super::tool::{Etcdctl, with_etcdctl};
 

@@ -1,4 +1,4 @@
-//! `watch`, with its flags, a command for each event, and many watchers of one process.
+//! Tests `etcdctl watch`: its flags, running a command on each event, and multiple watchers in one process.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,7 @@
-//! The examples as people run them, with three real members of which one starts anew meanwhile.
+//! Runs the example programs against three real members, one of which restarts during the test.
 //!
-//! Who is to lose a lease has one of two seconds. The others have longer ones, which outlast a change of leader.
+//! A process that is meant to lose its lease gets a TTL of two seconds. The others get TTLs that outlast a leader
+//! change.
 
 mod program;
 

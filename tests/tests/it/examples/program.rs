@@ -1,4 +1,4 @@
-//! Three members, and the examples as processes beside them.
+//! Starts a three-member cluster and runs the example programs as child processes.
 
 use std::cell::Cell;
 use std::fs::File;

@@ -1,5 +1,5 @@
-//! The leases of calls to the Lock and Election services, and what becomes of odd ones (contract, section 1.7): what is
-//! expected of detcd is expected of a real etcd, too.
+//! Tests how the Lock and Election services treat leases, including edge cases (contract, section 1.7). The same
+//! expectations run against detcd and against a real etcd.
 
 use std::path::PathBuf;
 use std::time::Duration;

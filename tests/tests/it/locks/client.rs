@@ -1,4 +1,4 @@
-//! Three members, and clients of each.
+//! The fixture of the lock tests: three members, and clients connected to each.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Elections: one leader at a time, and observers that are told.
+//! Tests that an election has one leader at a time and that observers are notified.
 
 use bytes::Bytes;
 use detcd_core::proto::v3electionpb as pb;

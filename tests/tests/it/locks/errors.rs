@@ -1,4 +1,4 @@
-//! Every error of the Lock and Election services, with its code and its text to the letter.
+//! Tests the exact code and message of every error of the Lock and Election services.
 
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::{v3electionpb as election, v3lockpb as lock};

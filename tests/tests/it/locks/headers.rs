@@ -1,4 +1,4 @@
-//! Every field of the answers, with the revisions in their headers: what etcd says, word for word.
+//! Tests that every field of Lock and Election responses, including the header revision, matches etcd's.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Callers, leases and members that go away while somebody waits.
+//! Tests waiting for a lock while callers disconnect, leases end or members stop.
 
 use std::time::{Duration, Instant};
 

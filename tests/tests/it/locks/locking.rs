@@ -1,4 +1,4 @@
-//! Locks: one owner at a time, in the order in which they came.
+//! Tests that a lock has one holder at a time and is granted in FIFO order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

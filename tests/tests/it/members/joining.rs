@@ -1,4 +1,4 @@
-//! Members that join, and those that may not.
+//! Tests members joining a cluster, and joins that must be rejected.
 
 use std::time::Duration;
 

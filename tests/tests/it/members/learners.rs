@@ -1,4 +1,4 @@
-//! Learners, which get a vote later.
+//! Tests adding learners and promoting them to voters.
 
 use crate::members::{add_flags, block_on, members, operator, urls, wait_for, write_everywhere};
 

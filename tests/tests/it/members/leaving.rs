@@ -1,4 +1,4 @@
-//! Members that are removed.
+//! Tests removing members.
 
 use crate::members::{WITHIN, added, block_on, members, operator, urls, write_everywhere};
 

@@ -1,7 +1,7 @@
-//! Members come and go: with `etcdctl member`'s calls, real processes and clients that are at work meanwhile.
+//! Tests membership changes on real processes, through the calls behind `etcdctl member`, with clients active.
 //!
-//! `DETCD_MEMBERS=N` lets a cluster grow, be replaced and shrink N times. `DETCD_MEMBERS_HISTORY=FILE` keeps what its
-//! clients saw, for `detcd-sim check`.
+//! `DETCD_MEMBERS=N` repeats the cycle of growing, replacing and shrinking the cluster N times.
+//! `DETCD_MEMBERS_HISTORY=FILE` saves the client history for `detcd-sim check`.
 
 mod joining;
 mod learners;

@@ -1,4 +1,4 @@
-//! Members that listen for the others elsewhere from a time on.
+//! Tests changing a member's peer URLs.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What an operator asks of a cluster, and asks again if no answer comes: a change whose answer was lost is not made
-//! twice.
+//! Requests membership changes as an operator would, retrying when no response arrives. A change whose response was
+//! lost is not applied twice.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Members that are lost for good: a quorum of them, or one that never came.
+//! Tests recovery from permanently lost members: a lost quorum (`--force-new-cluster`), or a member that never started.
 
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::launch;

@@ -1,5 +1,5 @@
-//! A cluster grows from one member to five, gets five others in their place, and shrinks to one, while clients read,
-//! write and watch, and members are killed. The checkers of the simulator judge what the clients saw.
+//! Grows a cluster from one member to five, replaces all five, and shrinks it to one, while clients read, write and
+//! watch and members are killed. The simulator's checkers verify the client history.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
-//! Three real members under load from real clients, killed, paused and restarted; the history that the clients
-//! recorded is judged by the simulator's own checkers, and the checkers are shown that they can fail.
+//! Kills, pauses and restarts three real members under load from real clients. The simulator's checkers verify the
+//! recorded history, and must reject mutated copies of it.
 //!
-//! The clients are the crate `etcd-client` and, where there is one, `etcdctl`. `DETCD_REAL_CLUSTER=long`
-//! makes it a run of at least a minute, 10 kills and 50,000 acknowledged writes, which has to have both. With
-//! `DETCD_REAL_CLUSTER_HISTORY=FILE` the history stays in that file, for `detcd-sim check`.
+//! The clients are the `etcd-client` crate and, if available, `etcdctl`. `DETCD_REAL_CLUSTER=long` requires both, and
+//! runs for at least a minute, 10 kills and 50,000 acknowledged writes. `DETCD_REAL_CLUSTER_HISTORY=FILE` saves the
+//! history for `detcd-sim check`.
 
 mod recorded;
 mod spoil;

@@ -1,4 +1,4 @@
-//! Members that record while `detcd-sim record --endpoints` loads them, and each is killed once.
+//! Tests members that run with `--record` under load from `detcd-sim record --endpoints`. Each is killed once.
 
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Spoilt copies of a history that was real: each with one lie that the checkers have to find.
+//! Makes mutated copies of a real history, each with one anomaly that the checkers must detect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

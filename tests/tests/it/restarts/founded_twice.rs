@@ -1,5 +1,5 @@
-//! Data directories that are emptied: their members take no acknowledged write with them, and a cluster that is founded
-//! once more does not mix with the first one.
+//! Tests wiped data directories: no acknowledged write is lost with a wiped member, and a cluster that is bootstrapped
+//! a second time does not merge with the first.
 
 use std::time::Duration;
 

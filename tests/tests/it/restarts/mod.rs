@@ -1,7 +1,7 @@
-//! Real members are stopped, killed, emptied and started again, and clients notice as little as can be.
+//! Tests that stopping, killing, wiping and restarting real members disrupts clients as little as possible.
 //!
-//! `DETCD_RESTARTS=N` tries each sequence N times. `DETCD_RELEASED_BIN` names a `detcd` of an earlier version, from
-//! which a cluster is upgraded.
+//! `DETCD_RESTARTS=N` repeats each sequence N times. `DETCD_RELEASED_BIN` is the path of an earlier `detcd` release,
+//! from which the upgrade test starts.
 
 mod founded_twice;
 mod old_disk;

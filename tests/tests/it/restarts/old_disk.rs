@@ -1,4 +1,4 @@
-//! A data directory that comes back as it was a while ago, as from a backup of the whole machine.
+//! Tests a data directory that was rolled back to an earlier state, for example by restoring a machine image.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Members are stopped and started one after the other, while etcd's own client library writes and watches.
+//! Tests rolling restarts while etcd's Go client writes and watches.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! A sole member, which nobody could help.
+//! Tests restarts of a single-member cluster, which has no peer to recover from.
 
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::launch;

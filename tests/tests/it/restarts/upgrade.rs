@@ -1,4 +1,4 @@
-//! A cluster of an earlier version is upgraded one by one, under load.
+//! Tests a rolling upgrade from an earlier release, under load.
 
 use std::path::PathBuf;
 use std::time::Duration;

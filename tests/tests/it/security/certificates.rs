@@ -1,4 +1,4 @@
-//! Certificates of members, and certificates that name users (contract, section 4).
+//! Tests peer certificates, and client certificates that identify users (contract, section 4).
 
 use detcd_tests::certificates::{Authority, Identity};
 use rcgen::{CertificateParams, DnType, date_time_ymd};

@@ -1,4 +1,4 @@
-//! Real members with certificates and users: who gets in, who does not, and what is written down of it.
+//! Tests authentication, authorization and the audit log on real members with certificates and users.
 
 mod certificates;
 mod recordings;

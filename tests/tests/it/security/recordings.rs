@@ -1,4 +1,4 @@
-//! What `--record` gives away.
+//! Tests which sensitive data a `--record` recording exposes.
 
 use detcd_replay::args::Which;
 use detcd_replay::flight::Flight;

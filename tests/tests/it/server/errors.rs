@@ -1,5 +1,5 @@
-//! Every error of the contract that the key, lease, watch and maintenance services can give, through the port: code and
-//! text to the letter, since clients compare both (contract, section 2).
+//! Tests every error of the KV, Lease, Watch and Maintenance services over the client port. Code and message must be
+//! exact, because clients compare both (contract, section 2).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Clients that call with JSON.
+//! Tests the JSON gateway.
 
 use serde_json::{Value, json};
 

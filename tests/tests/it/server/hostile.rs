@@ -1,4 +1,4 @@
-//! Requests of clients that mean no good: none of them ends a member or holds it up.
+//! Tests that malicious or malformed requests neither crash nor stall a member.
 
 use bytes::{BufMut, BytesMut};
 use tokio_stream::StreamExt as _;

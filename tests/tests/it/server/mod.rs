@@ -1,4 +1,4 @@
-//! Whole members in one process, reached by gRPC and HTTP as clients reach them.
+//! Runs complete members inside the test process and tests them over gRPC and HTTP.
 
 use std::time::Duration;
 

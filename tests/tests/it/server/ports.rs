@@ -1,4 +1,4 @@
-//! Where clients and monitors reach a member.
+//! Tests the listeners for clients and for monitoring.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;

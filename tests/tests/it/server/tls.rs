@@ -1,4 +1,4 @@
-//! Clients that come with TLS: who is let in, and who is not.
+//! Tests which TLS clients are accepted and which are rejected.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The contract, `docs/contract.md`, has what the sources cite: each section, and each error in the row of its code.
+//! Checks that `docs/contract.md` has every section that the sources cite, and lists each error under its code.
 
 use std::collections::BTreeSet;
 

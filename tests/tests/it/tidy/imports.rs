@@ -1,4 +1,5 @@
-//! Who may use whom: crates among each other, and modules inside core, which no compiler separates.
+//! Enforces the allowed dependencies between crates, and between the modules of core, which the compiler does not
+//! check.
 
 use std::collections::{BTreeMap, BTreeSet};
 

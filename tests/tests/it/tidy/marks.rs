@@ -1,4 +1,4 @@
-//! A mark is of use only if some code makes it: no compiler notices a public one that nobody does.
+//! Checks that some code reaches every coverage mark. The compiler does not warn about an unused public enum variant.
 
 use crate::tidy::expect_none;
 use crate::tidy::source::{Source, tree};

@@ -1,7 +1,7 @@
-//! The house rules that a program can check: who may use whom, how large things may grow, which words are banned.
+//! Enforces the repository's conventions: allowed dependencies, size limits and banned words.
 //!
-//! Each rule is a function of the source tree that gives its offences, and a test that wants none. Beside it stands a
-//! test in which a small made-up tree offends, so that a rule cannot fall asleep.
+//! Each rule is a function that returns the violations in a source tree, and a test that expects none. A second test
+//! runs the rule on a small synthetic tree with violations, to show that it still detects them.
 
 mod contract;
 mod imports;

@@ -1,4 +1,4 @@
-//! Lines, functions and files stay small enough to be read.
+//! Enforces the length limits of lines, functions and files.
 
 use crate::tidy::expect_none;
 use crate::tidy::source::{Source, tree};

@@ -1,4 +1,4 @@
-//! What a log entry asks for.
+//! Formats the command in a log entry.
 
 use bytes::Bytes;
 use detcd_core::log::EntryKind;

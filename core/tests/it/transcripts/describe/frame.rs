@@ -1,4 +1,4 @@
-//! What members say to each other. A raft message is written as [`super::super::forge`] reads it.
+//! Formats peer frames. Raft messages use the syntax that [`super::super::forge`] parses.
 
 use bytes::Bytes;
 use detcd_core::log::EntryKind;

@@ -1,4 +1,4 @@
-//! What happens, in words: one line for each effect and note, in Raft's and etcd's terms, and no raw bytes.
+//! Formats transcript output: one line per effect and note, in Raft's and etcd's terms, without raw bytes.
 
 mod entry;
 mod frame;

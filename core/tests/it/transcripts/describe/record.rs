@@ -1,4 +1,4 @@
-//! What is written to which file.
+//! Formats disk writes: the file, and the records written to it.
 
 use bytes::{Buf, Bytes};
 use detcd_core::DiskAction;
