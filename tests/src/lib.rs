@@ -2,7 +2,7 @@
 //!
 //! It is not a stable API.
 
-pub mod asking;
+pub mod calls;
 pub mod differential;
 pub mod history;
 

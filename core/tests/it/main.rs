@@ -2,6 +2,7 @@
 
 mod cluster;
 mod decoding;
+mod force_new_cluster;
 mod identity;
 mod inspect;
 mod locks;
@@ -9,5 +10,4 @@ mod membership;
 mod old_disks;
 mod repair;
 mod store_model;
-mod survivors;
 mod transcripts;

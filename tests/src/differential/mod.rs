@@ -8,12 +8,12 @@
 
 mod compare;
 mod counters;
-mod dice;
 mod drive;
 mod feed;
 mod generate;
 mod known;
 mod options;
+mod prng;
 mod server;
 mod step;
 mod stream;

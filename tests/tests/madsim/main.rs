@@ -6,9 +6,9 @@
 
 #![cfg(madsim)]
 
-mod body;
+mod backend;
 mod client;
-mod lies;
+mod host_bugs;
 mod member;
 mod nemesis;
 mod record;

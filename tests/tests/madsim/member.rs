@@ -22,8 +22,8 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::body::{KeptDisk, MadsimBody, PEER_TAG, Queue};
-use crate::lies::Lie;
+use crate::backend::{KeptDisk, MadsimBody, PEER_TAG, Queue};
+use crate::host_bugs::Lie;
 use crate::record::{Recorder, Seen, now};
 
 /// How many members there are.

@@ -10,9 +10,9 @@ use detcd_tests::history::workload::everything;
 use madsim::runtime::{Handle, NodeHandle, Runtime};
 use madsim::time::{sleep, timeout};
 
-use crate::body::KeptDisk;
+use crate::backend::KeptDisk;
 use crate::client::{self, Client, Load, follow, revision_of};
-use crate::lies::Lie;
+use crate::host_bugs::Lie;
 use crate::member::{self, MEMBERS, Site, live};
 use crate::nemesis::{Done, Nemesis};
 use crate::record::{Record, Recorder, Seen};

@@ -4,7 +4,7 @@ use detcd_core::{Note, Role};
 use detcd_sim::check::{Interest, Violation, leases, revisions, serializability};
 use detcd_sim::history::HistoryEvent;
 
-use crate::lies::Lie;
+use crate::host_bugs::Lie;
 use crate::member::MEMBERS;
 use crate::record::{Seen, judge, parting};
 use crate::run::{Run, run};

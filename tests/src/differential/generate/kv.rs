@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::{few_keys, key, key_range, lease_of, value};
-use crate::differential::dice::Dice;
+use crate::differential::prng::Dice;
 use crate::differential::step::Step;
 use crate::differential::world::World;
 

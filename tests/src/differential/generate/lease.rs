@@ -5,7 +5,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
 
 use super::{key, lease_of, value};
-use crate::differential::dice::Dice;
+use crate::differential::prng::Dice;
 use crate::differential::step::Step;
 use crate::differential::world::World;
 

@@ -5,7 +5,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::kv;
-use crate::differential::dice::Dice;
+use crate::differential::prng::Dice;
 use crate::differential::world::World;
 
 /// Whose alarms are put on and off. No member has such an id, but nobody asks whose it is.

@@ -13,7 +13,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
 
 use self::maintenance::Alarms;
-use super::dice::Dice;
+use super::prng::Dice;
 use super::step::Step;
 use super::world::World;
 

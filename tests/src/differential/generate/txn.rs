@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::proto::mvccpb::KeyValue;
 
 use super::{key, key_range, kv, lease_of, value};
-use crate::differential::dice::Dice;
+use crate::differential::prng::Dice;
 use crate::differential::world::World;
 
 /// How deep transactions are nested.

@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb::watch_create_request::FilterType;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::{end_of_prefix, key_range};
-use crate::differential::dice::Dice;
+use crate::differential::prng::Dice;
 use crate::differential::step::Step;
 use crate::differential::world::{STREAMS, World};
 

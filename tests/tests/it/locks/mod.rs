@@ -1,6 +1,6 @@
 //! The Lock and Election services of three real members, over gRPC (contract, section 1.7).
 
-mod as_etcd;
+mod leases;
 mod client;
 mod elections;
 mod errors;

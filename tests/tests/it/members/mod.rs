@@ -5,13 +5,13 @@
 
 mod joining;
 mod learners;
-mod leaving;
-mod moving;
+mod removal;
+mod peer_urls;
 mod operator;
-mod surviving;
+mod lost_members;
 mod under_load;
 
-use detcd_tests::asking::{WITHIN, own_value, put, wait_for};
+use detcd_tests::calls::{WITHIN, own_value, put, wait_for};
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{block_on, launch};
 

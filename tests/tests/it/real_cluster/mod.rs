@@ -6,7 +6,7 @@
 //! history for `detcd-sim check`.
 
 mod recorded;
-mod spoil;
+mod mutations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -155,7 +155,7 @@ fn no_acknowledged_write_is_lost_by_members_that_are_killed_and_paused() {
     if std::env::var_os("DETCD_REAL_CLUSTER_HISTORY").is_some() {
         eprintln!("the history is in {}", keep(&file).display());
     }
-    for (what, judges, spoilt) in spoil::all(&run.history, with_etcdctl) {
+    for (what, judges, spoilt) in mutations::all(&run.history, with_etcdctl) {
         match judge(&run, &spoilt) {
             Ok(()) => panic!("the checkers do not notice {what}"),
             Err(violation) => {

@@ -8,7 +8,7 @@ use detcd_replay::args::{StateArgs, Which};
 use detcd_replay::flight::Flight;
 use detcd_replay::moments;
 use detcd_scenarios::args::{Cli, Command};
-use detcd_tests::asking::wait_for;
+use detcd_tests::calls::wait_for;
 use detcd_tests::cluster::{Cluster, ClusterOptions, image};
 use detcd_tests::launch;
 

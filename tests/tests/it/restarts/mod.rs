@@ -3,13 +3,13 @@
 //! `DETCD_RESTARTS=N` repeats each sequence N times. `DETCD_RELEASED_BIN` is the path of an earlier `detcd` release,
 //! from which the upgrade test starts.
 
-mod founded_twice;
+mod wiped_data_dir;
 mod old_disk;
 mod rolling;
-mod sole;
+mod single_member;
 mod upgrade;
 
-use detcd_tests::asking::{WITHIN, own_value, put, wait_for};
+use detcd_tests::calls::{WITHIN, own_value, put, wait_for};
 use detcd_tests::block_on;
 
 /// How often each sequence is tried.
