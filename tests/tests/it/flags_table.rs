@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use detcd::etcd_flags;
 use detcd::flags::FLAGS;
-
-#[path = "../../../scenarios/src/written.rs"]
-mod written;
+use detcd_scenarios::doc_tables;
 
 const PAGE: &str = "docs/flags.md";
 
@@ -16,7 +14,7 @@ fn every_flag_is_in_the_documents() {
         let default = if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
         format!("| `{}` | {default} | {} |\n", flag.name, flag.about)
     });
-    written::check(PAGE, "## Server flags", &rows.collect::<String>());
+    doc_tables::check(PAGE, "## Server flags", &rows.collect::<String>());
 
     let mut reasons: BTreeMap<(bool, &str), Vec<String>> = BTreeMap::new();
     for flag in etcd_flags::all() {
@@ -26,5 +24,5 @@ fn every_flag_is_in_the_documents() {
         let what = if *is_harmless { "Ignored, with a warning" } else { "Startup fails" };
         format!("| {} | {what} | {why} |\n", names.join(", "))
     });
-    written::check(PAGE, "## Unsupported etcd flags", &rows.collect::<String>());
+    doc_tables::check(PAGE, "## Unsupported etcd flags", &rows.collect::<String>());
 }
