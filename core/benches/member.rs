@@ -7,7 +7,7 @@ use detcd_core::types::{CallId, ClusterId, NodeId};
 use detcd_core::{DiskReply, Effect, Input, Instant, Listing, Member, Node, NodeConfig, Outputs, Role};
 
 /// Calls wait for an answer at most this long, by the member's clock.
-const PATIENCE_MS: u64 = 60_000;
+const TIMEOUT_MS: u64 = 60_000;
 
 /// The member, and what is on its way to it.
 pub struct Single {
@@ -31,7 +31,7 @@ impl Single {
         single.perform();
         single.settle();
         while single.node.status().role != Role::Leader {
-            assert!(single.now_ms < PATIENCE_MS, "a member that is alone leads soon");
+            assert!(single.now_ms < TIMEOUT_MS, "a member that is alone leads soon");
             single.pass_ms(10);
         }
         // What a leader writes first.
@@ -43,10 +43,10 @@ impl Single {
     pub fn ask(&mut self, request: Request) -> Response {
         self.calls += 1;
         let call = CallId(self.calls);
-        let deadline = Instant::from_millis(self.now_ms + PATIENCE_MS);
+        let deadline = Instant::from_millis(self.now_ms + TIMEOUT_MS);
         self.inbox.push_back(Input::Call { call, deadline, request });
         self.settle();
-        for _ in 0..PATIENCE_MS {
+        for _ in 0..TIMEOUT_MS {
             if let Some((answered, answer)) = self.answer.take() {
                 assert_eq!(answered, call, "one call at a time");
                 return answer.expect("nothing refuses it");

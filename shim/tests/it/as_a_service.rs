@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long anything may take that does happen, on a machine that does much else.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ends by itself, whatever a test finds.
 struct Running(Child);
@@ -32,7 +32,7 @@ fn systemd_learns_that_a_member_serves_that_it_lives_and_that_it_stops() {
     );
     std::fs::write(path("etcd.yaml"), text).expect("written");
     let told = UnixDatagram::bind(path("notify")).expect("a socket");
-    told.set_read_timeout(Some(PATIENCE)).expect("a time limit");
+    told.set_read_timeout(Some(TIMEOUT)).expect("a time limit");
     let child = Command::new(env!("CARGO_BIN_EXE_detcd"))
         .args(["--config-file", path("etcd.yaml").to_str().expect("a text"), "--name", "does-not-count"])
         .env("NOTIFY_SOCKET", path("notify"))
@@ -71,7 +71,7 @@ async fn idle_connections_leave_files_for_the_disk() {
     let _running = Running(child);
     let begun = std::time::Instant::now();
     while !std::fs::read_to_string(&log).expect("a log").contains("ready to serve") {
-        assert!(begun.elapsed() < PATIENCE, "it does not serve");
+        assert!(begun.elapsed() < TIMEOUT, "it does not serve");
         std::thread::sleep(Duration::from_millis(20));
     }
     let channel = tonic::transport::Channel::from_shared(format!("http://127.0.0.1:{port}")).expect("a URL");

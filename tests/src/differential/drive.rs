@@ -14,7 +14,7 @@ use super::counters::Counters;
 use super::generate::Generator;
 use super::known::{self, Counts, Known};
 use super::options;
-use super::prng::Dice;
+use super::prng::Prng;
 use super::server::Server;
 use super::step::{Answer, Step};
 use super::stream::{Stream, Watcher};
@@ -142,7 +142,7 @@ impl Run {
 
     /// Which member is asked at a position, the same of both.
     fn draw_place(&self, position: u64) -> usize {
-        let place = Dice::new(!self.seed, position).below(self.members as u64);
+        let place = Prng::new(!self.seed, position).below(self.members as u64);
         usize::try_from(place).expect("few members")
     }
 

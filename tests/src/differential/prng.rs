@@ -5,16 +5,16 @@ use detcd_core::seed::draw_below;
 
 /// The draws of one position of a run.
 #[derive(Debug)]
-pub(super) struct Dice {
+pub(super) struct Prng {
     seed: u64,
     position: u64,
     drawn: u64,
 }
 
-impl Dice {
+impl Prng {
     /// The draws of request number `position` of the run of `seed`.
-    pub fn new(seed: u64, position: u64) -> Dice {
-        Dice { seed, position, drawn: 0 }
+    pub fn new(seed: u64, position: u64) -> Prng {
+        Prng { seed, position, drawn: 0 }
     }
 
     /// A number below `bound`; 0 if `bound` is 0.
@@ -60,8 +60,8 @@ mod tests {
     #[test]
     fn a_position_has_draws_of_its_own() {
         let draws = |seed, position| {
-            let mut dice = Dice::new(seed, position);
-            (0..4).map(|_| dice.below(1 << 40)).collect::<Vec<u64>>()
+            let mut prng = Prng::new(seed, position);
+            (0..4).map(|_| prng.below(1 << 40)).collect::<Vec<u64>>()
         };
         assert_eq!(draws(1, 1), draws(1, 1));
         assert_ne!(draws(1, 1), draws(1, 2));
@@ -70,10 +70,10 @@ mod tests {
 
     #[test]
     fn draws_stay_within_their_bounds_and_reach_them() {
-        let mut dice = Dice::new(1, 1);
-        let numbers: Vec<i64> = (0..100).map(|_| dice.between(-1, 1)).collect();
+        let mut prng = Prng::new(1, 1);
+        let numbers: Vec<i64> = (0..100).map(|_| prng.between(-1, 1)).collect();
         assert_eq!((numbers.iter().min(), numbers.iter().max()), (Some(&-1), Some(&1)));
-        assert_eq!(dice.between(5, 3), 5);
-        assert!((0..100).all(|_| dice.weighted(&[(1, true), (0, false)])));
+        assert_eq!(prng.between(5, 3), 5);
+        assert!((0..100).all(|_| prng.weighted(&[(1, true), (0, false)])));
     }
 }

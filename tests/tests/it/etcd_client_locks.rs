@@ -7,7 +7,7 @@ use detcd_tests::launch;
 use etcd_client::{Client, Error, LeaderKey, LockOptions, ProclaimOptions, ResignOptions};
 
 /// How long anything may take that does happen.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long is waited for what must not happen.
 const QUIET: Duration = Duration::from_millis(300);
 
@@ -41,7 +41,7 @@ async fn a_lock_is_taken_waited_for_and_given_back() {
     let mut second = tokio::spawn(async move { other.lock("n", options(leases[1])).await });
     assert!(tokio::time::timeout(QUIET, &mut second).await.is_err(), "somebody is before it");
     let unlocked = client.unlock(first.key()).await.expect("unlocked");
-    let second = tokio::time::timeout(PATIENCE, second).await.expect("in time").expect("no panic").expect("its turn");
+    let second = tokio::time::timeout(TIMEOUT, second).await.expect("in time").expect("no panic").expect("its turn");
     assert!(second.header().expect("a header").revision() >= unlocked.header().expect("a header").revision());
     client.unlock(second.key()).await.expect("unlocked");
     let own = client.lock("n", None).await.expect("nobody is before it");
@@ -77,9 +77,9 @@ async fn an_election_is_won_proclaimed_observed_and_resigned() {
     assert_eq!(told.kv().expect("a key").value(), b"uno");
 
     client.resign(Some(ResignOptions::new().with_leader(leader.clone()))).await.expect("resigned");
-    let second = tokio::time::timeout(PATIENCE, second).await.expect("in time").expect("no panic").expect("its turn");
+    let second = tokio::time::timeout(TIMEOUT, second).await.expect("in time").expect("no panic").expect("its turn");
     assert_eq!(second.leader().expect("a leader").lease(), leases[1]);
-    let told = tokio::time::timeout(PATIENCE, observer.message()).await.expect("in time");
+    let told = tokio::time::timeout(TIMEOUT, observer.message()).await.expect("in time");
     let told = told.expect("no error").expect("somebody leads");
     assert_eq!(told.kv().expect("a key").key(), second.leader().expect("a leader").key());
     assert_eq!(refusal(client.proclaim("eins", as_leader()).await), "election: not leader");

@@ -105,7 +105,7 @@ impl KeptDisk {
 }
 
 /// What one life of a member works with.
-pub struct MadsimBody {
+pub struct MadsimBackend {
     /// The member's place.
     pub place: usize,
     /// Where inputs come from.
@@ -120,18 +120,18 @@ pub struct MadsimBody {
     pub recorder: Arc<Recorder>,
 }
 
-impl Body for MadsimBody {
+impl Body for MadsimBackend {
     fn now(&self) -> Instant {
         Instant::from_nanos(now())
     }
 
-    async fn take(&mut self, patience: Duration, into: &mut Vec<Item>) {
-        if patience.is_zero() {
+    async fn take(&mut self, wait_max: Duration, into: &mut Vec<Item>) {
+        if wait_max.is_zero() {
             // Time goes on only between tasks.
             task::yield_now().await;
         } else if self.queue.is_empty() {
             // Nothing has come, or something: both are seen below.
-            let _ = timeout(patience, self.queue.filled.notified()).await;
+            let _ = timeout(wait_max, self.queue.filled.notified()).await;
         }
         if let Some(items) = lock(&self.queue.items).as_mut() {
             into.append(items);

@@ -145,7 +145,7 @@ impl Client {
     /// The answer, if one comes in time.
     async fn ask(&mut self, step: &Step) -> Option<Answered> {
         self.next_tag += 1;
-        let asked = Asked { reply_tag: self.next_tag, patience: ANSWER_WITHIN, request: step.request() };
+        let asked = Asked { reply_tag: self.next_tag, timeout: ANSWER_WITHIN, request: step.request() };
         let member = datagrams_of(self.turn % MEMBERS);
         self.endpoint.send_to_raw(member, CALL_TAG, Box::new(asked)).await.ok()?;
         let (answered, _) = timeout(ANSWER_WITHIN, self.endpoint.recv_from_raw(self.next_tag)).await.ok()?.ok()?;

@@ -8,7 +8,7 @@ use crate::member::{Answered, Asked, Door};
 
 /// What a host does wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lie {
+pub enum HostBug {
     /// Its disk says that a sync is done, and forgets at a loss of power what it never wrote.
     SyncForgotten,
     /// Some puts are acknowledged and never handed to the node.
@@ -17,11 +17,11 @@ pub enum Lie {
     ViewTooEarly,
 }
 
-impl Lie {
+impl HostBug {
     /// Answers a client as a host with this fault does.
     pub async fn answer(self, door: &Door, asked: Asked) -> Answered {
         match (self, &asked.request) {
-            (Lie::PutDropped, Request::Put(put)) if put.lease == 0 && put.value.ends_with(b"7") => {
+            (HostBug::PutDropped, Request::Put(put)) if put.lease == 0 && put.value.ends_with(b"7") => {
                 let (status, view) = (*door.published.status().borrow(), door.published.view());
                 let header = pb::ResponseHeader {
                     cluster_id: view.cluster_id().0,
@@ -31,7 +31,7 @@ impl Lie {
                 };
                 Ok(Response::Put(pb::PutResponse { header: Some(header), prev_kv: None }))
             }
-            (Lie::ViewTooEarly, _) => {
+            (HostBug::ViewTooEarly, _) => {
                 let early = door.published.view();
                 match door.ask(asked).await? {
                     Answer::Reply(result) => result,

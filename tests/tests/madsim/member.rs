@@ -22,8 +22,8 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::backend::{KeptDisk, MadsimBody, PEER_TAG, Queue};
-use crate::host_bugs::Lie;
+use crate::backend::{KeptDisk, MadsimBackend, PEER_TAG, Queue};
+use crate::host_bugs::HostBug;
 use crate::record::{Recorder, Seen, now};
 
 /// How many members there are.
@@ -48,7 +48,7 @@ pub struct Asked {
     /// The tag of the datagram that answers.
     pub reply_tag: u64,
     /// How long the client waits.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// What is asked.
     pub request: Request,
 }
@@ -69,7 +69,7 @@ pub struct Site {
     /// Who observes.
     pub recorder: Arc<Recorder>,
     /// How the member spoils what it is asked for.
-    pub lie: Option<Lie>,
+    pub lie: Option<HostBug>,
 }
 
 /// Where a member takes datagrams.
@@ -116,7 +116,7 @@ pub async fn live(site: Arc<Site>) -> End {
     let listener = TcpListener::bind(streams_of(site.place)).await.expect("the address is the member's own");
     let queue = Queue::new();
     let peers: BTreeMap<NodeId, SocketAddr> = (0..MEMBERS).map(|place| (id(place), datagrams_of(place))).collect();
-    let body = MadsimBody {
+    let body = MadsimBackend {
         place: site.place,
         queue: Arc::clone(&queue),
         disk: site.disk.clone(),
@@ -153,7 +153,7 @@ pub struct Door {
     next_call: AtomicU64,
     next_stream: AtomicU64,
     places: Arc<Semaphore>,
-    lie: Option<Lie>,
+    lie: Option<HostBug>,
 }
 
 /// Hands over what other members send.
@@ -202,7 +202,7 @@ impl Door {
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
         let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let (waiting, answered) = Waiting::new(place);
-        let deadline = Instant::from_nanos(now()) + asked.patience;
+        let deadline = Instant::from_nanos(now()) + asked.timeout;
         self.queue.put(Item::Call { call, caller: Default::default(), deadline, request: asked.request, waiting });
         answered.await.map(|(answer, _place)| answer).map_err(|_| Status::Stopped)
     }

@@ -12,7 +12,7 @@ use madsim::time::{sleep, timeout};
 
 use crate::backend::KeptDisk;
 use crate::client::{self, Client, Load, follow, revision_of};
-use crate::host_bugs::Lie;
+use crate::host_bugs::HostBug;
 use crate::member::{self, MEMBERS, Site, live};
 use crate::nemesis::{Done, Nemesis};
 use crate::record::{Record, Recorder, Seen};
@@ -61,7 +61,7 @@ impl Run {
 ///
 /// # Panics
 /// A member panics.
-pub fn run(seed: u64, lie: Option<Lie>) -> Run {
+pub fn run(seed: u64, lie: Option<HostBug>) -> Run {
     // madsim seeds the keys of hashed maps once for each thread.
     let thread = std::thread::spawn(move || {
         let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
@@ -73,10 +73,10 @@ pub fn run(seed: u64, lie: Option<Lie>) -> Run {
 
 type Ends = Arc<Mutex<Vec<(usize, End)>>>;
 
-async fn drive(seed: u64, lie: Option<Lie>) -> Run {
+async fn drive(seed: u64, lie: Option<HostBug>) -> Run {
     let (recorder, ends) = (Arc::new(Recorder::default()), Ends::default());
     let members = (0..MEMBERS).map(|place| {
-        let (disk, recorder) = (KeptDisk::new(lie == Some(Lie::SyncForgotten)), Arc::clone(&recorder));
+        let (disk, recorder) = (KeptDisk::new(lie == Some(HostBug::SyncForgotten)), Arc::clone(&recorder));
         let site = Arc::new(Site { place, disk, boots: AtomicU64::new(0), seed, recorder, lie });
         let node = start(&site, &ends).id();
         (site, node)

@@ -4,7 +4,7 @@ use detcd_core::{Note, Role};
 use detcd_sim::check::{Interest, Violation, leases, revisions, serializability};
 use detcd_sim::history::HistoryEvent;
 
-use crate::host_bugs::Lie;
+use crate::host_bugs::HostBug;
 use crate::member::MEMBERS;
 use crate::record::{Seen, judge, parting};
 use crate::run::{Run, run};
@@ -84,7 +84,7 @@ fn a_seed_gives_the_same_run_again() {
 }
 
 /// The violation that clients see in the first seed that shows one; what members show has one then, too.
-fn noticed(lie: Lie) -> Violation {
+fn noticed(lie: HostBug) -> Violation {
     let judged = (0..SEEDS).find_map(|seed| {
         let record = run(seed, Some(lie)).record;
         let by_clients = judge(&record, MEMBERS, Interest::CLIENTS).err()?;
@@ -97,7 +97,7 @@ fn noticed(lie: Lie) -> Violation {
 
 #[test]
 fn a_host_that_acknowledges_a_sync_and_loses_it_is_noticed() {
-    let violation = noticed(Lie::SyncForgotten);
+    let violation = noticed(HostBug::SyncForgotten);
     // What is lost may be a write, a lease, or a revision that somebody was told of: whoever sees it first says so.
     let losses = [serializability::NAME, leases::NAME, revisions::NAME];
     assert!(losses.contains(&violation.checker), "{violation}");
@@ -105,12 +105,12 @@ fn a_host_that_acknowledges_a_sync_and_loses_it_is_noticed() {
 
 #[test]
 fn a_host_that_drops_an_acknowledged_put_is_noticed() {
-    let violation = noticed(Lie::PutDropped);
+    let violation = noticed(HostBug::PutDropped);
     assert_eq!(violation.checker, serializability::NAME, "{violation}");
 }
 
 #[test]
 fn a_host_that_reads_on_a_view_of_its_own_choice_is_noticed() {
-    let violation = noticed(Lie::ViewTooEarly);
+    let violation = noticed(HostBug::ViewTooEarly);
     assert_eq!(violation.checker, serializability::NAME, "{violation}");
 }

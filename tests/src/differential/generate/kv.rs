@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::{few_keys, key, key_range, lease_of, value};
-use crate::differential::prng::Dice;
+use crate::differential::prng::Prng;
 use crate::differential::step::Step;
 use crate::differential::world::World;
 
@@ -18,104 +18,104 @@ const TARGETS: [SortTarget; 5] =
     [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value];
 
 /// A range request; each option is on in a part of them, so that they meet each other.
-pub(super) fn range(dice: &mut Dice, world: &World) -> pb::RangeRequest {
-    let (key, range_end) = key_range(dice);
+pub(super) fn range(prng: &mut Prng, world: &World) -> pb::RangeRequest {
+    let (key, range_end) = key_range(prng);
     let mut request = pb::RangeRequest { key, range_end, ..Default::default() };
-    if dice.chance(1) {
+    if prng.chance(1) {
         request.key = Bytes::new();
     }
-    if dice.chance(30) {
-        request.limit = dice.pick(&[1, 2, 3, 5, 10, 1_000, i64::MAX, -1]);
+    if prng.chance(30) {
+        request.limit = prng.pick(&[1, 2, 3, 5, 10, 1_000, i64::MAX, -1]);
     }
-    if dice.chance(30) {
-        request.revision = revision(dice, world);
+    if prng.chance(30) {
+        request.revision = revision(prng, world);
     }
-    if dice.chance(45) {
-        request.sort_order = dice.pick(&ORDERS) as i32;
-        request.sort_target = dice.pick(&TARGETS) as i32;
-        if dice.chance(2) {
-            request.sort_order = dice.pick(&[3, -1, 0]);
-            request.sort_target = dice.pick(&[5, -1]);
+    if prng.chance(45) {
+        request.sort_order = prng.pick(&ORDERS) as i32;
+        request.sort_target = prng.pick(&TARGETS) as i32;
+        if prng.chance(2) {
+            request.sort_order = prng.pick(&[3, -1, 0]);
+            request.sort_target = prng.pick(&[5, -1]);
         }
     }
-    request.serializable = dice.chance(40);
-    request.keys_only = dice.chance(15);
-    request.count_only = dice.chance(10);
+    request.serializable = prng.chance(40);
+    request.keys_only = prng.chance(15);
+    request.count_only = prng.chance(10);
     if request.keys_only && request.sort_target == SortTarget::Value as i32 {
         // What is sorted by values that are not told is compared where ties have an order: among few keys.
         (request.key, request.range_end) = few_keys();
     }
-    if dice.chance(20) {
-        let bound = |dice: &mut Dice| {
-            let odd = dice.chance(5);
-            if odd { dice.pick(&[-1, i64::MAX]) } else { dice.between(world.head - 60, world.head + 2) }
+    if prng.chance(20) {
+        let bound = |prng: &mut Prng| {
+            let odd = prng.chance(5);
+            if odd { prng.pick(&[-1, i64::MAX]) } else { prng.between(world.head - 60, world.head + 2) }
         };
-        match dice.below(4) {
-            0 => request.min_mod_revision = bound(dice),
-            1 => request.max_mod_revision = bound(dice),
-            2 => request.min_create_revision = bound(dice),
-            _ => request.max_create_revision = bound(dice),
+        match prng.below(4) {
+            0 => request.min_mod_revision = bound(prng),
+            1 => request.max_mod_revision = bound(prng),
+            2 => request.min_create_revision = bound(prng),
+            _ => request.max_create_revision = bound(prng),
         }
-        if dice.chance(30) {
-            request.max_mod_revision = bound(dice);
-            request.min_create_revision = bound(dice).saturating_sub(50);
+        if prng.chance(30) {
+            request.max_mod_revision = bound(prng);
+            request.min_create_revision = bound(prng).saturating_sub(50);
         }
     }
     request
 }
 
 /// A range that is told in chunks. Of what is not told so, the orders and filters, only a part is left.
-pub(super) fn chunks(dice: &mut Dice, world: &World) -> pb::RangeRequest {
-    let mut request = range(dice, world);
+pub(super) fn chunks(prng: &mut Prng, world: &World) -> pb::RangeRequest {
+    let mut request = range(prng, world);
     // A negative one is none, but makes etcd tell everything in one chunk.
     request.limit = request.limit.max(0);
     // Sorted by something else, etcd loses keys between two chunks.
-    if request.sort_order == SortOrder::None as i32 || dice.chance(80) {
+    if request.sort_order == SortOrder::None as i32 || prng.chance(80) {
         (request.sort_order, request.sort_target) = (SortOrder::None as i32, SortTarget::Key as i32);
     }
-    if dice.chance(80) {
+    if prng.chance(80) {
         (request.min_mod_revision, request.max_mod_revision) = (0, 0);
         (request.min_create_revision, request.max_create_revision) = (0, 0);
     }
-    if dice.chance(50) {
+    if prng.chance(50) {
         (request.key, request.range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
     }
     request
 }
 
 /// A revision of any standing: now, past, compacted, the compacted one itself, future, none at all.
-pub(super) fn revision(dice: &mut Dice, world: &World) -> i64 {
+pub(super) fn revision(prng: &mut Prng, world: &World) -> i64 {
     let first = world.compacted.max(1);
-    match dice.below(20) {
-        0 => world.head + dice.between(1, 3),
-        1 => -dice.between(1, 3),
-        2 => dice.between(1, first),
+    match prng.below(20) {
+        0 => world.head + prng.between(1, 3),
+        1 => -prng.between(1, 3),
+        2 => prng.between(1, first),
         3..=4 => first,
         5..=6 => world.head,
-        7..=13 => dice.between(first.max(world.head - 60), world.head),
-        _ => dice.between(first, world.head),
+        7..=13 => prng.between(first.max(world.head - 60), world.head),
+        _ => prng.between(first, world.head),
     }
 }
 
 /// A put.
-pub(super) fn put(dice: &mut Dice, world: &World) -> pb::PutRequest {
-    let mut request = pb::PutRequest { key: key(dice), value: value(dice), ..Default::default() };
-    if dice.chance(1) {
+pub(super) fn put(prng: &mut Prng, world: &World) -> pb::PutRequest {
+    let mut request = pb::PutRequest { key: key(prng), value: value(prng), ..Default::default() };
+    if prng.chance(1) {
         request.key = Bytes::new();
     }
-    if dice.chance(25) {
-        request.lease = lease_of(dice, world);
+    if prng.chance(25) {
+        request.lease = lease_of(prng, world);
     }
-    request.prev_kv = dice.chance(30);
-    if dice.chance(12) {
+    request.prev_kv = prng.chance(30);
+    if prng.chance(12) {
         request.ignore_value = true;
-        if dice.chance(90) {
+        if prng.chance(90) {
             request.value = Bytes::new();
         }
     }
-    if dice.chance(12) {
+    if prng.chance(12) {
         request.ignore_lease = true;
-        if dice.chance(90) {
+        if prng.chance(90) {
             request.lease = 0;
         }
     }
@@ -123,28 +123,28 @@ pub(super) fn put(dice: &mut Dice, world: &World) -> pb::PutRequest {
 }
 
 /// A deletion. Those of everything are rare, since most requests want to find something.
-pub(super) fn delete_range(dice: &mut Dice) -> pb::DeleteRangeRequest {
-    let (mut key, mut range_end) = key_range(dice);
-    if !range_end.is_empty() && dice.chance(60) {
+pub(super) fn delete_range(prng: &mut Prng) -> pb::DeleteRangeRequest {
+    let (mut key, mut range_end) = key_range(prng);
+    if !range_end.is_empty() && prng.chance(60) {
         range_end = Bytes::new();
     }
-    if dice.chance(1) {
+    if prng.chance(1) {
         key = Bytes::new();
     }
-    pb::DeleteRangeRequest { key, range_end, prev_kv: dice.chance(40) }
+    pb::DeleteRangeRequest { key, range_end, prev_kv: prng.chance(40) }
 }
 
 /// A compaction, usually of a part of the history.
-pub(super) fn compaction(dice: &mut Dice, world: &World) -> pb::CompactionRequest {
-    let revision = match dice.below(20) {
-        0 => dice.between(-2, 0),
-        1 => world.head + dice.between(1, 5),
+pub(super) fn compaction(prng: &mut Prng, world: &World) -> pb::CompactionRequest {
+    let revision = match prng.below(20) {
+        0 => prng.between(-2, 0),
+        1 => world.head + prng.between(1, 5),
         2 => world.compacted,
-        3 => dice.between(0, world.compacted),
+        3 => prng.between(0, world.compacted),
         4 => world.head,
-        _ => dice.between(world.compacted + 1, world.head - (world.head - world.compacted) / 3),
+        _ => prng.between(world.compacted + 1, world.head - (world.head - world.compacted) / 3),
     };
-    pb::CompactionRequest { revision, physical: dice.chance(40) }
+    pb::CompactionRequest { revision, physical: prng.chance(40) }
 }
 
 /// Puts that are just not too long for a proposal, too long for it, and too long for a message (contract, section 1).

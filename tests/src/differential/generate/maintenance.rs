@@ -5,7 +5,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::kv;
-use crate::differential::prng::Dice;
+use crate::differential::prng::Prng;
 use crate::differential::world::World;
 
 /// Whose alarms are put on and off. No member has such an id, but nobody asks whose it is.
@@ -27,22 +27,22 @@ pub(super) struct Alarms {
 
 impl Alarms {
     /// Alarms of the kind that refuses what needs space, of one or two members; sometimes with one of the other kind.
-    pub fn of_space(dice: &mut Dice) -> Alarms {
-        let first = dice.pick(&MEMBER_IDS);
-        let second = dice.pick(&MEMBER_IDS);
+    pub fn of_space(prng: &mut Prng) -> Alarms {
+        let first = prng.pick(&MEMBER_IDS);
+        let second = prng.pick(&MEMBER_IDS);
         let mut on = vec![(pb::AlarmType::Nospace, first)];
-        if first != second && dice.chance(40) {
+        if first != second && prng.chance(40) {
             on.push((pb::AlarmType::Nospace, second));
         }
-        if dice.chance(20) {
+        if prng.chance(20) {
             on.push((pb::AlarmType::Corrupt, second));
         }
-        Alarms { on, steps_left: 4 + dice.below(12) }
+        Alarms { on, steps_left: 4 + prng.below(12) }
     }
 
     /// An alarm of the kind that refuses nearly everything.
-    pub fn of_corruption(dice: &mut Dice) -> Alarms {
-        Alarms { on: vec![(pb::AlarmType::Corrupt, dice.pick(&MEMBER_IDS))], steps_left: 2 + dice.below(5) }
+    pub fn of_corruption(prng: &mut Prng) -> Alarms {
+        Alarms { on: vec![(pb::AlarmType::Corrupt, prng.pick(&MEMBER_IDS))], steps_left: 2 + prng.below(5) }
     }
 
     /// Puts them on, and lists them.
@@ -78,25 +78,25 @@ fn get(kind: i32, member_id: u64) -> Request {
 
 /// A list of alarms, of one kind or of all, with or without a member, who does not matter (contract, section 1.5); or
 /// what changes nothing: an alarm of no kind that goes on, and one that is off and goes off.
-pub(super) fn harmless_alarm(dice: &mut Dice) -> Request {
-    let member_id = if dice.chance(50) { 0 } else { dice.pick(&MEMBER_IDS) };
+pub(super) fn harmless_alarm(prng: &mut Prng) -> Request {
+    let member_id = if prng.chance(50) { 0 } else { prng.pick(&MEMBER_IDS) };
     let none = pb::AlarmType::None as i32;
-    match dice.below(10) {
+    match prng.below(10) {
         0 => alarm(AlarmAction::Activate, none, member_id),
         // No member of these ids ever has an alarm.
-        1 => alarm(AlarmAction::Deactivate, dice.pick(&[none, 1, 2, UNKNOWN_KIND]), 7),
+        1 => alarm(AlarmAction::Deactivate, prng.pick(&[none, 1, 2, UNKNOWN_KIND]), 7),
         2..=5 => get(none, member_id),
-        _ => get(dice.pick(&[1, 1, 2, UNKNOWN_KIND]), member_id),
+        _ => get(prng.pick(&[1, 1, 2, UNKNOWN_KIND]), member_id),
     }
 }
 
 /// A hash of the history up to a revision of any standing; 0 is now.
-pub(super) fn hash_kv(dice: &mut Dice, world: &World) -> Request {
+pub(super) fn hash_kv(prng: &mut Prng, world: &World) -> Request {
     let compactions = &world.compactions;
-    let revision = match dice.below(4) {
+    let revision = match prng.below(4) {
         0 => 0,
-        1 if !compactions.is_empty() => dice.pick(compactions),
-        _ => kv::revision(dice, world),
+        1 if !compactions.is_empty() => prng.pick(compactions),
+        _ => kv::revision(prng, world),
     };
     Request::HashKv(pb::HashKvRequest { revision })
 }

@@ -13,7 +13,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
 
 use self::maintenance::Alarms;
-use super::prng::Dice;
+use super::prng::Prng;
 use super::step::Step;
 use super::world::World;
 
@@ -107,7 +107,7 @@ impl Generator {
         if let Some(step) = self.planned.pop_front() {
             return step;
         }
-        let dice = &mut Dice::new(self.seed, self.position);
+        let prng = &mut Prng::new(self.seed, self.position);
         let kind = match self.alarms.take() {
             Some(mut alarms) if alarms.steps_left == 0 => {
                 let calls = alarms.deactivate_one();
@@ -117,11 +117,11 @@ impl Generator {
             Some(mut alarms) => {
                 alarms.steps_left -= 1;
                 self.alarms = Some(alarms);
-                dice.weighted(&ALARMED_KINDS)
+                prng.weighted(&ALARMED_KINDS)
             }
-            None => self.due().unwrap_or_else(|| dice.weighted(&KINDS)),
+            None => self.due().unwrap_or_else(|| prng.weighted(&KINDS)),
         };
-        self.draw(kind, dice, world)
+        self.draw(kind, prng, world)
     }
 
     /// What is due by now.
@@ -130,23 +130,23 @@ impl Generator {
         Some(kind)
     }
 
-    fn draw(&mut self, kind: Kind, dice: &mut Dice, world: &World) -> Step {
+    fn draw(&mut self, kind: Kind, prng: &mut Prng, world: &World) -> Step {
         match kind {
-            Kind::Range => Step::Call(Request::Range(kv::range(dice, world))),
-            Kind::Chunks => Step::Chunks(kv::chunks(dice, world)),
-            Kind::Put => Step::Call(Request::Put(kv::put(dice, world))),
-            Kind::DeleteRange => Step::Call(Request::DeleteRange(kv::delete_range(dice))),
-            Kind::Txn => Step::Call(Request::Txn(txn::txn(dice, world))),
-            Kind::Compact => Step::Call(Request::Compact(kv::compaction(dice, world))),
-            Kind::Lease => self.plan(lease::lease(dice, world)),
-            Kind::Watch => watch::watch(dice, world),
-            Kind::Expiry => self.plan(lease::expiry(dice, world)),
+            Kind::Range => Step::Call(Request::Range(kv::range(prng, world))),
+            Kind::Chunks => Step::Chunks(kv::chunks(prng, world)),
+            Kind::Put => Step::Call(Request::Put(kv::put(prng, world))),
+            Kind::DeleteRange => Step::Call(Request::DeleteRange(kv::delete_range(prng))),
+            Kind::Txn => Step::Call(Request::Txn(txn::txn(prng, world))),
+            Kind::Compact => Step::Call(Request::Compact(kv::compaction(prng, world))),
+            Kind::Lease => self.plan(lease::lease(prng, world)),
+            Kind::Watch => watch::watch(prng, world),
+            Kind::Expiry => self.plan(lease::expiry(prng, world)),
             Kind::Fragments => self.plan(watch::fragments()),
             Kind::Oversize => self.plan(kv::oversize()),
-            Kind::HashKv => Step::Call(maintenance::hash_kv(dice, world)),
-            Kind::Alarm => Step::Call(maintenance::harmless_alarm(dice)),
-            Kind::SpaceAlarms => self.alarm(Alarms::of_space(dice)),
-            Kind::CorruptionAlarm => self.alarm(Alarms::of_corruption(dice)),
+            Kind::HashKv => Step::Call(maintenance::hash_kv(prng, world)),
+            Kind::Alarm => Step::Call(maintenance::harmless_alarm(prng)),
+            Kind::SpaceAlarms => self.alarm(Alarms::of_space(prng)),
+            Kind::CorruptionAlarm => self.alarm(Alarms::of_corruption(prng)),
             Kind::Defragment => Step::Call(Request::Defragment(pb::DefragmentRequest {})),
             Kind::Downgrade => self.plan_calls(maintenance::downgrades()),
         }
@@ -171,13 +171,13 @@ impl Generator {
 }
 
 /// A key: few enough that most requests meet one that exists, with the smallest and the greatest among them.
-fn key(dice: &mut Dice) -> Bytes {
+fn key(prng: &mut Prng) -> Bytes {
     const ODD: [&[u8]; 6] = [b"\0", b"a", b"b/\0", b"z\xff", b"\xff", b"\xff\xff"];
-    if dice.chance(15) {
-        return Bytes::from_static(dice.pick(&ODD));
+    if prng.chance(15) {
+        return Bytes::from_static(prng.pick(&ODD));
     }
-    let folder = dice.pick(b"abc");
-    Bytes::from(vec![folder, b'/', b'0' + u8::try_from(dice.below(7)).expect("a digit")])
+    let folder = prng.pick(b"abc");
+    Bytes::from(vec![folder, b'/', b'0' + u8::try_from(prng.below(7)).expect("a digit")])
 }
 
 /// A range of so few keys that etcd, too, leaves ties in their order.
@@ -186,23 +186,23 @@ fn few_keys() -> (Bytes, Bytes) {
 }
 
 /// A key and the end of a range of one of all forms that the contract knows (section 1.1).
-fn key_range(dice: &mut Dice) -> (Bytes, Bytes) {
-    let start = key(dice);
+fn key_range(prng: &mut Prng) -> (Bytes, Bytes) {
+    let start = key(prng);
     let open = Bytes::from_static(b"\0");
-    match dice.below(10) {
+    match prng.below(10) {
         0..=2 => (start, Bytes::new()),
         3..=4 => {
-            let other = key(dice);
+            let other = key(prng);
             if start <= other { (start, other) } else { (other, start) }
         }
         5..=6 => {
-            let prefix = dice.pick(&[&b"a"[..], b"b/", b"c", b"\xff", b"z"]);
+            let prefix = prng.pick(&[&b"a"[..], b"b/", b"c", b"\xff", b"z"]);
             (Bytes::from_static(prefix), end_of_prefix(prefix))
         }
         7 => (start, open),
         8 => (open.clone(), open),
         // Empty, more often than not.
-        _ => (start, key(dice)),
+        _ => (start, key(prng)),
     }
 }
 
@@ -218,18 +218,18 @@ fn end_of_prefix(prefix: &[u8]) -> Bytes {
 }
 
 /// A value; equal ones are common, so that sorts have ties.
-fn value(dice: &mut Dice) -> Bytes {
-    match dice.below(10) {
+fn value(prng: &mut Prng) -> Bytes {
+    match prng.below(10) {
         0 => Bytes::new(),
-        1..=6 => Bytes::from(vec![b'v', b'0' + u8::try_from(dice.below(10)).expect("a digit")]),
-        _ => Bytes::from(vec![b'w'; usize::try_from(dice.below(200)).expect("small")]),
+        1..=6 => Bytes::from(vec![b'v', b'0' + u8::try_from(prng.below(10)).expect("a digit")]),
+        _ => Bytes::from(vec![b'w'; usize::try_from(prng.below(200)).expect("small")]),
     }
 }
 
 /// A lease that exists, usually; 0 stands for none.
-fn lease_of(dice: &mut Dice, world: &World) -> i64 {
+fn lease_of(prng: &mut Prng, world: &World) -> i64 {
     let ids: Vec<i64> = world.leases.keys().copied().collect();
-    if ids.is_empty() || dice.chance(5) { dice.pick(&[7_777, -7_777]) } else { dice.pick(&ids) }
+    if ids.is_empty() || prng.chance(5) { prng.pick(&[7_777, -7_777]) } else { prng.pick(&ids) }
 }
 
 #[cfg(test)]

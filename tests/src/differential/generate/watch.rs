@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb::watch_create_request::FilterType;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::{end_of_prefix, key_range};
-use crate::differential::prng::Dice;
+use crate::differential::prng::Prng;
 use crate::differential::step::Step;
 use crate::differential::world::{STREAMS, World};
 
@@ -25,14 +25,14 @@ const FRAGMENTS_STREAM: usize = 0;
 const FRAGMENTS_ID: i64 = 7_000_000;
 
 /// A request on one of the streams.
-pub(super) fn watch(dice: &mut Dice, world: &World) -> Step {
-    let stream = usize::try_from(dice.below(STREAMS as u64)).expect("few streams");
+pub(super) fn watch(prng: &mut Prng, world: &World) -> Step {
+    let stream = usize::try_from(prng.below(STREAMS as u64)).expect("few streams");
     let ids: Vec<i64> = world.watchers[stream].iter().copied().collect();
     let full = ids.len() >= WATCHERS_MAX;
-    let union = match dice.below(100) {
-        0..=64 if !full => RequestUnion::CreateRequest(create(dice, world, &ids)),
+    let union = match prng.below(100) {
+        0..=64 if !full => RequestUnion::CreateRequest(create(prng, world, &ids)),
         0..=84 => {
-            let watch_id = if ids.is_empty() || dice.chance(10) { 4_321 } else { dice.pick(&ids) };
+            let watch_id = if ids.is_empty() || prng.chance(10) { 4_321 } else { prng.pick(&ids) };
             RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })
         }
         85..=95 => RequestUnion::ProgressRequest(pb::WatchProgressRequest {}),
@@ -42,12 +42,12 @@ pub(super) fn watch(dice: &mut Dice, world: &World) -> Step {
     Step::Watch { stream, request: pb::WatchRequest { request_union: Some(union) } }
 }
 
-fn create(dice: &mut Dice, world: &World, taken: &[i64]) -> pb::WatchCreateRequest {
-    let (mut key, range_end) = key_range(dice);
-    if dice.chance(5) {
+fn create(prng: &mut Prng, world: &World, taken: &[i64]) -> pb::WatchCreateRequest {
+    let (mut key, range_end) = key_range(prng);
+    if prng.chance(5) {
         key = Bytes::new();
     }
-    let filters = match dice.below(10) {
+    let filters = match prng.below(10) {
         0 => vec![FilterType::Noput as i32],
         1 => vec![FilterType::Nodelete as i32],
         2 => vec![FilterType::Nodelete as i32, FilterType::Noput as i32],
@@ -55,34 +55,34 @@ fn create(dice: &mut Dice, world: &World, taken: &[i64]) -> pb::WatchCreateReque
         3 => vec![9],
         _ => Vec::new(),
     };
-    let watch_id = match dice.below(10) {
-        0 if !taken.is_empty() => dice.pick(taken),
-        1..=2 => dice.pick(&[1, 2, 3, 100, -3, i64::MAX]),
+    let watch_id = match prng.below(10) {
+        0 if !taken.is_empty() => prng.pick(taken),
+        1..=2 => prng.pick(&[1, 2, 3, 100, -3, i64::MAX]),
         _ => 0,
     };
     pb::WatchCreateRequest {
         key,
         range_end,
-        start_revision: start_revision(dice, world),
-        progress_notify: dice.chance(20),
+        start_revision: start_revision(prng, world),
+        progress_notify: prng.chance(20),
         filters,
-        prev_kv: dice.chance(50),
+        prev_kv: prng.chance(50),
         watch_id,
-        fragment: dice.chance(20),
+        fragment: prng.chance(20),
     }
 }
 
 /// Where a watcher begins: now, in the future, in the past that can be read, at its edge, or before it.
-fn start_revision(dice: &mut Dice, world: &World) -> i64 {
+fn start_revision(prng: &mut Prng, world: &World) -> i64 {
     let first = world.compacted.max(1);
-    match dice.below(20) {
+    match prng.below(20) {
         0 => -1,
         1..=7 => 0,
-        8..=10 => world.head + dice.between(1, 20),
+        8..=10 => world.head + prng.between(1, 20),
         11..=12 => first,
-        13 => dice.between(1, first),
-        14..=17 => dice.between(first.max(world.head - 100), world.head),
-        _ => dice.between(first, world.head),
+        13 => prng.between(1, first),
+        14..=17 => prng.between(first.max(world.head - 100), world.head),
+        _ => prng.between(first, world.head),
     }
 }
 

@@ -23,7 +23,7 @@ use crate::launch;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// `etcdctl txn` ignores `--command-timeout`: it would wait for ever for a member that has left.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One client: a loop on a thread of its own.
 pub(super) struct Etcdctl {
@@ -76,7 +76,7 @@ impl Etcdctl {
         // One that ended before it read says why at its end.
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
-        match printed(child, PATIENCE) {
+        match printed(child, TIMEOUT) {
             Ok(text) => {
                 Outcome::Ok(response(step, &text).unwrap_or_else(|| panic!("{step:?} was answered with {text:?}")))
             }
@@ -127,8 +127,8 @@ mod tests {
             command.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped());
             printed(launch::spawn(command).expect("there is a shell"), patience)
         };
-        assert_eq!(of("echo yes; echo no >&2", PATIENCE), Ok("yes\n".into()));
-        assert_eq!(of("echo yes; echo no >&2; exit 1", PATIENCE), Err("no\n".into()));
+        assert_eq!(of("echo yes; echo no >&2", TIMEOUT), Ok("yes\n".into()));
+        assert_eq!(of("echo yes; echo no >&2; exit 1", TIMEOUT), Err("no\n".into()));
         assert_eq!(of("exec sleep 60", PAUSE), Err(String::new()));
     }
 }

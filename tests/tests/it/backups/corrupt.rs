@@ -10,7 +10,7 @@ use etcd_client::{AlarmAction, AlarmType, Client};
 use super::{restore, sole};
 
 /// How long it may take to find out.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A backup of a cluster in which `key` has this value, and nothing else ever was.
 fn backup(folder: &Path, value: &str) -> PathBuf {
@@ -57,7 +57,7 @@ fn the_others_find_a_member_with_other_data_and_it_finds_itself_when_it_starts()
     });
     let begin = Instant::now();
     while corrupt(cluster).is_empty() {
-        assert!(begin.elapsed() < PATIENCE, "nobody finds out");
+        assert!(begin.elapsed() < TIMEOUT, "nobody finds out");
         std::thread::sleep(Duration::from_millis(100));
     }
     assert_eq!(corrupt(cluster), [member]);
@@ -72,7 +72,7 @@ fn the_others_find_a_member_with_other_data_and_it_finds_itself_when_it_starts()
     let arguments = [cluster.members()[2].arguments(), &[checks]].concat();
     cluster.set_arguments(2, arguments);
     cluster.launch(2).expect("it is started");
-    assert!(!cluster.wait_exit(2, PATIENCE).expect("it ends").success());
+    assert!(!cluster.wait_exit(2, TIMEOUT).expect("it ends").success());
     let log = cluster.members()[2].log();
     assert!(log.contains("found data inconsistency with peers"), "{log}");
 }

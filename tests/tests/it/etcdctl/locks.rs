@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::tool::{Etcdctl, PATIENCE, with_etcdctl};
+use super::tool::{Etcdctl, TIMEOUT, with_etcdctl};
 
 /// The name of the lock or election of each test: its cluster is its own.
 const NAME: &str = "n";
@@ -18,7 +18,7 @@ fn keys(etcdctl: &Etcdctl) -> Vec<String> {
 fn wait_for(etcdctl: &Etcdctl, count: usize) {
     let begin = Instant::now();
     while keys(etcdctl).len() != count {
-        assert!(begin.elapsed() < PATIENCE, "not {count} keys in time: {:?}", keys(etcdctl));
+        assert!(begin.elapsed() < TIMEOUT, "not {count} keys in time: {:?}", keys(etcdctl));
         std::thread::sleep(Duration::from_millis(50));
     }
 }

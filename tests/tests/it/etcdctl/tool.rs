@@ -11,7 +11,7 @@ use detcd_tests::{etcd, launch};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long anything may take that does happen.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long is waited for what must not happen.
 const QUIET: Duration = Duration::from_millis(500);
 
@@ -126,7 +126,7 @@ impl Running {
 
     /// The next line that it prints, without its end.
     pub fn line(&self) -> String {
-        self.line_within(PATIENCE).expect("a line in time")
+        self.line_within(TIMEOUT).expect("a line in time")
     }
 
     /// The next line, if it comes in this time.
@@ -168,7 +168,7 @@ impl Running {
             if let Some(status) = self.child.try_wait().expect("our own child") {
                 return status;
             }
-            assert!(begin.elapsed() < PATIENCE, "it does not end");
+            assert!(begin.elapsed() < TIMEOUT, "it does not end");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -194,7 +194,7 @@ impl Drop for Running {
 pub fn wait_until(what: &str, ask: impl Fn() -> Result<(), String>) {
     let begin = Instant::now();
     while let Err(said) = ask() {
-        assert!(begin.elapsed() < PATIENCE, "not in time: {what}\n{said}");
+        assert!(begin.elapsed() < TIMEOUT, "not in time: {what}\n{said}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }

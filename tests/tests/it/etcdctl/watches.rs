@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use detcd_tests::etcd::skipped;
 
-use super::tool::{Etcdctl, PATIENCE, Running, with_etcdctl, with_etcdctl_and_flags};
+use super::tool::{Etcdctl, Running, TIMEOUT, with_etcdctl, with_etcdctl_and_flags};
 
 #[test]
 fn a_watcher_is_told_of_old_and_new_events() {
@@ -65,7 +65,7 @@ fn put_until_heard(etcdctl: &Etcdctl, running: &Running, key: &str) {
         if let Some(line) = running.line_within(Duration::from_millis(100)) {
             break line;
         }
-        assert!(begin.elapsed() < PATIENCE, "it hears of nothing");
+        assert!(begin.elapsed() < TIMEOUT, "it hears of nothing");
     };
     assert_eq!(first, "PUT");
     running.prints(&[key, "v"]);
@@ -87,7 +87,7 @@ fn many_watchers_and_progress_are_asked_for_in_words() {
             if let Some(revision) = line.strip_prefix("progress notify: ") {
                 break revision.parse::<i64>().expect("a revision");
             }
-            assert!(begin.elapsed() < PATIENCE, "no progress is told");
+            assert!(begin.elapsed() < TIMEOUT, "no progress is told");
         };
         let fields = etcdctl.says(&["get", "two", "--write-out=fields"]);
         assert!(fields.contains(&format!("\"Revision\" : {progress}\n")), "{progress}: {fields}");

@@ -12,7 +12,7 @@ use detcd_tests::launch;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long anything may take that does happen, on a machine that does much else.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three members, and a folder for what the examples say.
 pub struct Stage {
@@ -98,7 +98,7 @@ impl Program {
             if let Some(found) = look(self) {
                 return found;
             }
-            assert!(begin.elapsed() < PATIENCE, "no {what} of {}:\n{}", self.line, self.output());
+            assert!(begin.elapsed() < TIMEOUT, "no {what} of {}:\n{}", self.line, self.output());
             std::thread::sleep(Duration::from_millis(10));
         }
     }

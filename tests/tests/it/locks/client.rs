@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// How long anything may take that does happen.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long is waited for what must not happen.
 pub const QUIET: Duration = Duration::from_millis(300);
 
@@ -44,7 +44,7 @@ macro_rules! insist {
                 Ok(answer) => break answer,
                 Err(why) => assert!(matches!(why.code(), Code::Unavailable | Code::Unknown), "{}: {why:?}", $what),
             }
-            assert!(begin.elapsed() < PATIENCE, "no answer in time: {}", $what);
+            assert!(begin.elapsed() < TIMEOUT, "no answer in time: {}", $what);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }};
@@ -97,7 +97,7 @@ impl Client {
             if kvs.len() == count {
                 return kvs;
             }
-            assert!(begin.elapsed() < PATIENCE, "not {count} keys below {prefix} in time but {}", kvs.len());
+            assert!(begin.elapsed() < TIMEOUT, "not {count} keys below {prefix} in time but {}", kvs.len());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -143,7 +143,7 @@ pub struct Waiting<T>(tokio::task::JoinHandle<Result<T, Status>>);
 impl<T> Waiting<T> {
     /// Its end, which comes in time.
     pub async fn end(self) -> Result<T, Status> {
-        tokio::time::timeout(PATIENCE, self.0).await.expect("it ends in time").expect("no panic")
+        tokio::time::timeout(TIMEOUT, self.0).await.expect("it ends in time").expect("no panic")
     }
 
     /// It does not end.

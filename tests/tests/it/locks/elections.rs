@@ -4,11 +4,11 @@ use bytes::Bytes;
 use detcd_core::proto::v3electionpb as pb;
 use tonic::{Code, Streaming};
 
-use super::client::{PATIENCE, QUIET, three_members};
+use super::client::{QUIET, TIMEOUT, three_members};
 
 /// Key and value of the next leader that an observer is told of.
 async fn next(observer: &mut Streaming<pb::LeaderResponse>) -> (Bytes, Bytes) {
-    let told = tokio::time::timeout(PATIENCE, observer.message()).await.expect("in time");
+    let told = tokio::time::timeout(TIMEOUT, observer.message()).await.expect("in time");
     let told = told.expect("no error").expect("no end");
     assert!(told.header.expect("a header").revision > 1);
     let kv = told.kv.expect("a key");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use detcd_core::proto::{v3electionpb as election, v3lockpb as lock};
 use tonic::Code;
 
-use super::client::{PATIENCE, three_members};
+use super::client::{TIMEOUT, three_members};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_goes_away_while_it_waits_leaves_no_key() {
@@ -91,7 +91,7 @@ async fn a_member_that_stops_says_so_to_all_who_wait_there_and_others_wait_on() 
     observer.message().await.expect("no error").expect("somebody leads");
     let begin = Instant::now();
     cluster.terminate(1).expect("it stops");
-    assert!(begin.elapsed() < PATIENCE);
+    assert!(begin.elapsed() < TIMEOUT);
     let stopped = (Code::Unavailable, "etcdserver: server stopped");
     let error = waiting.end().await.expect_err("the member has stopped");
     assert_eq!((error.code(), error.message()), stopped);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
 
-use super::client::{PATIENCE, three_members};
+use super::client::{TIMEOUT, three_members};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn contenders_on_different_members_get_the_lock_one_after_the_other() {
@@ -75,7 +75,7 @@ async fn what_owners_do_is_never_mixed() {
         }));
     }
     for worker in workers {
-        tokio::time::timeout(3 * PATIENCE, worker).await.expect("in time").expect("no panic");
+        tokio::time::timeout(3 * TIMEOUT, worker).await.expect("in time").expect("no panic");
     }
     let found = clients[0].below("number").await;
     assert_eq!(found[0].value, (WORKERS * ROUNDS).to_string());

@@ -5,10 +5,10 @@
 
 mod joining;
 mod learners;
-mod removal;
-mod peer_urls;
-mod operator;
 mod lost_members;
+mod operator;
+mod peer_urls;
+mod removal;
 mod under_load;
 
 use detcd_tests::calls::{WITHIN, own_value, put, wait_for};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use etcd_client::{Client, ConnectOptions, Error, Member, MemberAddOptions};
 
 /// How long a change may take, with all attempts.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a member may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 /// Between two attempts.
@@ -81,7 +81,7 @@ async fn ask<T>(urls: &[String], what: &str, attempt: impl AsyncFn(&mut Client) 
         };
         match answer {
             Ok(answer) => return answer,
-            Err(error) => assert!(begin.elapsed() < PATIENCE, "cannot {what}: {error}"),
+            Err(error) => assert!(begin.elapsed() < TIMEOUT, "cannot {what}: {error}"),
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -5,8 +5,8 @@
 //! runs for at least a minute, 10 kills and 50,000 acknowledged writes. `DETCD_REAL_CLUSTER_HISTORY=FILE` saves the
 //! history for `detcd-sim check`.
 
-mod recorded;
 mod mutations;
+mod recorded;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -3,14 +3,14 @@
 //! `DETCD_RESTARTS=N` repeats each sequence N times. `DETCD_RELEASED_BIN` is the path of an earlier `detcd` release,
 //! from which the upgrade test starts.
 
-mod wiped_data_dir;
 mod old_disk;
 mod rolling;
 mod single_member;
 mod upgrade;
+mod wiped_data_dir;
 
-use detcd_tests::calls::{WITHIN, own_value, put, wait_for};
 use detcd_tests::block_on;
+use detcd_tests::calls::{WITHIN, own_value, put, wait_for};
 
 /// How often each sequence is tried.
 fn tries(usual: usize) -> usize {

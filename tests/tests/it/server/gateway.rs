@@ -48,7 +48,7 @@ impl Watching {
                 }
             }
             let mut bytes = [0; 4096];
-            let read = tokio::time::timeout(PATIENCE, self.stream.read(&mut bytes)).await.expect("in time");
+            let read = tokio::time::timeout(TIMEOUT, self.stream.read(&mut bytes)).await.expect("in time");
             let length = read.expect("read");
             assert!(length > 0, "it has ended: {}", self.read);
             self.read += std::str::from_utf8(&bytes[..length]).expect("a text");

@@ -184,7 +184,7 @@ async fn a_flood_of_watchers_on_one_stream_holds_up_nobody() {
     for n in 0..20 {
         still_serves(&channel, &format!("beside the flood {n}")).await;
     }
-    let stream = tokio::time::timeout(PATIENCE, counted).await.expect("in time").expect("all are created");
+    let stream = tokio::time::timeout(TIMEOUT, counted).await.expect("in time").expect("all are created");
     drop(stream);
     still_serves(&channel, "after the flood").await;
     stop(member).await;

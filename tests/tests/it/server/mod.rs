@@ -30,7 +30,7 @@ mod ports;
 mod tls;
 
 /// How long anything may take that does happen, on a machine that does much else.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster laid out by the harness, whose members run in this process.
 struct Plan {
@@ -65,7 +65,7 @@ impl Plan {
         // Before that it takes no calls.
         let mut status = member.published().status();
         let begins = status.wait_for(|status| status.phase.takes_part());
-        drop(tokio::time::timeout(PATIENCE, begins).await.expect("in time").expect("it lives"));
+        drop(tokio::time::timeout(TIMEOUT, begins).await.expect("in time").expect("it lives"));
         member
     }
 
@@ -76,7 +76,7 @@ impl Plan {
 }
 
 async fn ready(member: &Member) {
-    tokio::time::timeout(PATIENCE, member.ready()).await.expect("ready in time").expect("it lives");
+    tokio::time::timeout(TIMEOUT, member.ready()).await.expect("ready in time").expect("it lives");
 }
 
 async fn stop(member: Member) {
@@ -93,7 +93,7 @@ fn get(key: &str) -> pb::RangeRequest {
 
 /// Asks until the cluster is able to answer: on a busy machine a leader may lose its office at any time.
 async fn insist<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, tonic::Status>) -> T {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let refusal = match ask().await {
             Ok(answer) => return answer,
@@ -283,7 +283,7 @@ async fn grpcs_health_service_says_that_a_member_serves() {
     let mut watch = health.watch(ask("")).await.expect("a stream").into_inner();
     assert_eq!(watch.message().await.expect("no error"), Some(serving));
     stop(member).await;
-    let end = tokio::time::timeout(PATIENCE, watch.message()).await.expect("in time");
+    let end = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("in time");
     assert_eq!(end.expect_err("the stream ends").message(), "etcdserver: server stopped");
 }
 
@@ -325,7 +325,7 @@ async fn a_watch_stream_brings_every_event_in_order_and_ends_with_the_member() {
     }
     let mut seen = 0;
     while seen < EVENTS {
-        let response = tokio::time::timeout(PATIENCE, watch.message()).await.expect("in time");
+        let response = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("in time");
         for event in response.expect("no error").expect("a response").events {
             let kv = event.kv.as_ref().expect("a key");
             assert_eq!(usize::from(kv.value[0]), seen);
@@ -334,7 +334,7 @@ async fn a_watch_stream_brings_every_event_in_order_and_ends_with_the_member() {
         }
     }
     stop(member).await;
-    let end = tokio::time::timeout(PATIENCE, watch.message()).await.expect("in time");
+    let end = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("in time");
     assert_eq!(end.expect_err("the stream ends").message(), "etcdserver: server stopped");
 }
 
@@ -489,8 +489,7 @@ async fn a_member_without_a_quorum_says_so_in_every_way() {
     // It has all that it had shown, and answers who asks for no more than that.
     let member = plan.start(0).await;
     let channel = plan.channel(0).await;
-    let (code, body) =
-        tokio::time::timeout(PATIENCE, http(plan.client_ports[0], "GET", "/health")).await.expect("soon");
+    let (code, body) = tokio::time::timeout(TIMEOUT, http(plan.client_ports[0], "GET", "/health")).await.expect("soon");
     assert_eq!((code, body.trim_end()), (503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#));
     assert_eq!(http(plan.client_ports[0], "GET", "/health?serializable=true").await.0, 200);
     let mut request = tonic::Request::new(get("k"));
@@ -609,7 +608,7 @@ async fn streams_end_with_the_reason_when_a_request_cannot_be_read() {
     let requests = tokio_stream::StreamExt::chain(requests, tokio_stream::pending());
     let mut watch = WatchClient::new(channel.clone()).watch(requests).await.expect("a stream").into_inner();
     let error = loop {
-        match tokio::time::timeout(PATIENCE, watch.message()).await.expect("in time") {
+        match tokio::time::timeout(TIMEOUT, watch.message()).await.expect("in time") {
             Ok(response) => assert!(response.expect("no end without a reason").created),
             Err(error) => break error,
         }
@@ -622,7 +621,7 @@ async fn streams_end_with_the_reason_when_a_request_cannot_be_read() {
     let codec = tonic_prost::ProstCodec::<pb::WatchRequest, pb::LeaseKeepAliveResponse>::default();
     let requests = tokio_stream::StreamExt::chain(tokio_stream::iter([create(b"k".into())]), tokio_stream::pending());
     let mut alive = raw.streaming(tonic::Request::new(requests), path, codec).await.expect("a stream").into_inner();
-    let end = tokio::time::timeout(PATIENCE, alive.message()).await.expect("in time");
+    let end = tokio::time::timeout(TIMEOUT, alive.message()).await.expect("in time");
     assert_eq!(end.expect_err("no keepalive").code(), Code::Internal);
     stop(member).await;
 }
@@ -650,9 +649,9 @@ async fn open_streams_do_not_hold_up_a_stop() {
         let begin = std::time::Instant::now();
         stop(member).await;
         took.push(begin.elapsed());
-        let end = tokio::time::timeout(PATIENCE, alive.message()).await.expect("in time");
+        let end = tokio::time::timeout(TIMEOUT, alive.message()).await.expect("in time");
         assert_eq!(end.expect_err("the stream ends").message(), "etcdserver: server stopped");
-        let end = tokio::time::timeout(PATIENCE, watch.message()).await.expect("in time");
+        let end = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("in time");
         assert_eq!(end.expect_err("the stream ends").message(), "etcdserver: server stopped");
         if took.last() < Some(&Duration::from_millis(900)) {
             return;

@@ -58,7 +58,7 @@ async fn etcds_dashboard_finds_what_it_reads_and_it_moves() {
         if sum(&after, round_trips) > 0.0 {
             break after;
         }
-        assert!(begun.elapsed() < PATIENCE, "nobody asks the other member");
+        assert!(begun.elapsed() < TIMEOUT, "nobody asks the other member");
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
     let moved = |name: &str| sum(&after, name) - sum(&before, name);

@@ -108,7 +108,7 @@ async fn only_clients_with_a_certificate_that_counts_are_let_in() {
     write(folder, "server.crt", &next.certificate);
     let begun = std::time::Instant::now();
     while ask(port, &foreign, Some(&good)).await.is_none() {
-        assert!(begun.elapsed() < PATIENCE, "the new certificate does not count");
+        assert!(begun.elapsed() < TIMEOUT, "the new certificate does not count");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     stop(member).await;
