@@ -229,30 +229,33 @@ impl fmt::Display for HaltReason {
             HaltReason::Damaged { file, offset, what } => {
                 write!(f, "data is damaged: {file} at offset {offset}: {what}; nothing was written")
             }
-            HaltReason::Foreign { what } => write!(f, "data directory does not fit: {what}; nothing was written"),
+            HaltReason::Foreign { what } => write!(f, "data directory mismatch: {what}; nothing was written"),
             HaltReason::Bootstrapped { by } => {
                 write!(
                     f,
-                    "this member has already been bootstrapped, as member {by} knows, and its data directory is not \
-                     that one: bring its data back, or remove it and add it anew"
+                    "this member has already been bootstrapped with a different data directory, according to member \
+                     {by}: restore that directory, or remove the member and add it again"
                 )
             }
             HaltReason::Unknown { index } => {
-                write!(f, "entry {index} of the log is of a later version: start that one; nothing of it was done")
+                write!(
+                    f,
+                    "log entry {index} requires a newer version of detcd and was not applied; upgrade this member"
+                )
             }
             HaltReason::Removed => f.write_str(
-                "this member was removed from the cluster for good; to add it anew, begin with an empty data directory",
+                "this member was removed from the cluster permanently; to add it again, use an empty data directory",
             ),
             HaltReason::Inconsistent { revision, is_outvoted } => {
                 let advice = if *is_outvoted {
-                    "remove this member and add it anew"
+                    "remove this member and add it again"
                 } else {
-                    "nobody can tell who is right, so compare what `detcd verify` says of each"
+                    "no quorum agrees on the data; run `detcd verify` on each member and compare the results"
                 };
                 write!(f, "found data inconsistency with peers up to revision {revision}: {advice}")
             }
             HaltReason::LostAcknowledged { what } => {
-                write!(f, "this member lost data that it had acknowledged: {what}; remove it and add it anew")
+                write!(f, "this member lost data that it had acknowledged: {what}; remove it and add it again")
             }
         }
     }

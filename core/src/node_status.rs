@@ -79,11 +79,11 @@ pub enum Unheard {
 impl fmt::Display for Unheard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Unheard::OlderVersion => "it is older than the version of the cluster",
-            Unheard::OtherFounding => "it has the data of another cluster with the same members",
-            Unheard::OtherHistory => "it knows this member with other data",
-            Unheard::LostHistory => "it lacks what this member knows to be committed",
-            Unheard::OtherDirectory => "it has another data directory than before",
+            Unheard::OlderVersion => "the peer does not support the cluster version",
+            Unheard::OtherFounding => "the peer has data from another incarnation of this cluster",
+            Unheard::OtherHistory => "the peer has a different data directory on record for this member",
+            Unheard::LostHistory => "the peer lacks entries that this member knows to be committed",
+            Unheard::OtherDirectory => "the peer's data directory is not the one on record",
         })
     }
 }

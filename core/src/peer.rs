@@ -141,16 +141,16 @@ pub fn kind(body: &Body) -> &'static str {
 /// # Errors
 /// What is wrong with it; such a frame is dropped.
 pub fn decode(cluster: ClusterId, from: NodeId, to: NodeId, frame: Bytes) -> Result<(Speaker, Body), &'static str> {
-    let frame = decode_frame(frame).map_err(|_| "not a frame")?;
+    let frame = decode_frame(frame).map_err(|_| "malformed frame")?;
     if frame.cluster_id != cluster.0 {
-        return Err("a frame of another cluster");
+        return Err("frame is from another cluster");
     }
     if frame.from != from.0 || frame.to != to.0 {
-        return Err("a frame between other members");
+        return Err("frame has the wrong sender or recipient");
     }
     let pb::Frame { version, founding, directory, .. } = frame;
     let speaker = Speaker { cluster, member: from, version: version.max(1), founding, directory };
-    frame.body.map(|body| (speaker, body)).ok_or("an empty frame")
+    frame.body.map(|body| (speaker, body)).ok_or("frame has no body")
 }
 
 #[cfg(test)]

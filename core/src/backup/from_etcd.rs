@@ -69,7 +69,7 @@ impl fmt::Display for StoppedEtcdError {
             StoppedEtcdError::Log(reason) => reason.fmt(f),
             StoppedEtcdError::Unknown(index) => write!(
                 f,
-                "entry {index} of its log asks for what detcd does not know: start that etcd once more, and stop it"
+                "WAL entry {index} has a request that detcd does not support: start that etcd again, then stop it"
             ),
         }
     }
@@ -138,7 +138,7 @@ impl Known {
         let mut known = Known::default();
         each(&file, "meta", &mut |key, value| {
             let number = || {
-                let bytes = value.try_into().map_err(|_| RestoreError::Damaged("an index cannot be read"))?;
+                let bytes = value.try_into().map_err(|_| RestoreError::Damaged("invalid consistent index or term"))?;
                 Ok(u64::from_be_bytes(bytes)).map(|number| number.min(i64::MAX as u64))
             };
             match key {
@@ -149,7 +149,7 @@ impl Known {
             Ok(())
         })?;
         each(&file, "alarm", &mut |key, _| {
-            let alarm = pb::AlarmMember::decode(key).map_err(|_| RestoreError::Damaged("an alarm cannot be read"))?;
+            let alarm = pb::AlarmMember::decode(key).map_err(|_| RestoreError::Damaged("cannot decode an alarm"))?;
             known.alarms.push((alarm.alarm, NodeId(alarm.member_id)));
             Ok(())
         })?;
@@ -239,7 +239,7 @@ fn go_on_higher(store: &mut Store, revisions: Revisions) -> Result<(), RestoreEr
     let Revisions { bump, mark_compacted } = revisions;
     let before = &store.mvcc;
     if !(0..=Revision::MAX / 4).contains(&bump) || before.revision() > Revision::MAX / 4 {
-        return Err(RestoreError::Damaged("its revisions make no sense"));
+        return Err(RestoreError::Damaged("revision out of range"));
     }
     if bump == 0 && !mark_compacted {
         return Ok(());

@@ -88,7 +88,13 @@ pub fn inspect(listing: &Listing, read: ReadFile<'_>) -> Inspected {
 pub(super) fn lost(cut: Option<&CutTail>, lost_until: Option<Term>) -> Option<HaltReason> {
     let lost_until = lost_until?;
     let now = cut.and_then(|CutTail { file, offset, rot, .. }| Some((file.to_string(), *offset, (*rot)?.to_string())));
-    let before = || (WAL_DIR.to_string(), 0, format!("it lost its end before, in term {lost_until} or earlier"));
+    let before = || {
+        (
+            WAL_DIR.to_string(),
+            0,
+            format!("the WAL lost its tail in term {lost_until} or earlier and is not repaired yet"),
+        )
+    };
     let (file, offset, what) = now.unwrap_or_else(before);
     Some(HaltReason::Damaged { file, offset, what })
 }

@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
         let mut found = None;
         self.each(&Place::Page(self.root), &mut |flags, key, value| {
             if key == name.as_bytes() && flags == u64::from(IS_BUCKET) {
-                let root = number::<8>(value, 0).ok_or(RestoreError::Damaged("a bucket has no place"))?;
+                let root = number::<8>(value, 0).ok_or(RestoreError::Damaged("a bucket has no root page"))?;
                 let inline = || value.get(HEAD_BYTES..).unwrap_or_default().to_vec();
                 found = Some(if root == 0 { Place::Inline(inline()) } else { Place::Page(root) });
             }
@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
         let mut last = None;
         let mut in_order = |flags: u64, key: &[u8], value: &[u8]| {
             if last.as_deref().is_some_and(|last| last >= key) {
-                return Err(RestoreError::Damaged("its keys are not in order"));
+                return Err(RestoreError::Damaged("keys are out of order"));
             }
             last = Some(key.to_vec());
             take(flags, key, value)
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
     }
 
     fn below(&self, page: u64, depth: usize, take: Take<'_>) -> Result<(), RestoreError> {
-        let damaged = || RestoreError::Damaged("a page is not where it has to be");
+        let damaged = || RestoreError::Damaged("invalid page reference");
         let unseen = self.unseen.get();
         if page >= self.pages || depth > DEPTH_MAX || unseen == 0 {
             return Err(damaged());
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
     }
 
     fn page(&self, page: &[u8], depth: usize, take: Take<'_>) -> Result<(), RestoreError> {
-        let damaged = || RestoreError::Damaged("an element is not where it has to be");
+        let damaged = || RestoreError::Damaged("invalid page element");
         let (kind, elements) = number::<2>(page, 8).zip(number::<2>(page, 10)).ok_or_else(damaged)?;
         for element in 0..usize::try_from(elements).expect("two bytes") {
             let at = HEAD_BYTES + element * ELEMENT_BYTES;

@@ -26,7 +26,7 @@ pub enum RestoreError {
 impl std::fmt::Display for RestoreError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            RestoreError::NoBackup => f.write_str("this is no backup of an etcd"),
+            RestoreError::NoBackup => f.write_str("not an etcd backup file"),
             RestoreError::Damaged(what) => write!(f, "the backup is damaged: {what}"),
         }
     }
@@ -74,7 +74,7 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
     let mut compacted = finished.max(scheduled);
     let mut revision = newest.max(compacted);
     if !(1..Revision::MAX / 4).contains(&revision) || revisions.bump > Revision::MAX / 4 {
-        return Err(RestoreError::Damaged("its revisions make no sense"));
+        return Err(RestoreError::Damaged("revision out of range"));
     }
     revision += revisions.bump;
     if revisions.mark_compacted {
@@ -87,13 +87,13 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
 
     let mut assembly = Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, users(&file)?);
     each(&file, "lease", &mut |_, value| {
-        let lease = leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("a lease cannot be read"))?;
+        let lease = leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a lease"))?;
         let taken = assembly.lease(lease.id, lease.ttl, lease.remaining_ttl);
-        taken.ok_or(RestoreError::Damaged("a lease makes no sense"))
+        taken.ok_or(RestoreError::Damaged("invalid lease"))
     })?;
     file.each(&keys, &mut |_, key, value| {
         let (at, is_tombstone) = position(key)?;
-        let stored = mvccpb::KeyValue::decode(value).map_err(|_| RestoreError::Damaged("a key cannot be read"))?;
+        let stored = mvccpb::KeyValue::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a key"))?;
         if stored.key.is_empty() {
             // etcd's own tool marks a bumped revision so.
             return Ok(());
@@ -104,14 +104,14 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
         } else {
             Contents { key, value, at, create_revision: *create_revision, version: *version, lease: *lease }
         };
-        assembly.record(&record).ok_or(RestoreError::Damaged("a version of a key makes no sense"))
+        assembly.record(&record).ok_or(RestoreError::Damaged("invalid key version"))
     })?;
-    assembly.finish().ok_or(RestoreError::Damaged("a key hangs on a lease that does not exist"))
+    assembly.finish().ok_or(RestoreError::Damaged("a key is attached to a lease that does not exist"))
 }
 
 /// Users and roles. Tokens are in no backup: clients log in again.
 fn users(file: &Reader<'_>) -> Result<Auth, RestoreError> {
-    let damaged = || RestoreError::Damaged("its users and roles make no sense");
+    let damaged = || RestoreError::Damaged("invalid users or roles");
     let (mut is_enabled, mut revision) = (false, 1);
     each(file, "auth", &mut |key, value| {
         match (key, value) {
@@ -145,7 +145,7 @@ pub(super) fn each(file: &Reader<'_>, name: &str, take: Take<'_>) -> Result<(), 
 
 /// Where a record stands by its key, and whether that is a deletion's.
 fn position(key: &[u8]) -> Result<(Position, bool), RestoreError> {
-    let wrong = || RestoreError::Damaged("a revision cannot be read");
+    let wrong = || RestoreError::Damaged("cannot decode a revision");
     let number =
         |from: usize| key.get(from..from + 8).map(|bytes| i64::from_be_bytes(bytes.try_into().expect("eight")));
     let is_tombstone = key.len() == 18 && key[17] == b't';

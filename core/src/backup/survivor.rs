@@ -44,7 +44,7 @@ impl Survivor {
             return Err(damage);
         }
         if log.fresh || log.hard_state.commit == LogIndex(0) {
-            return Err(HaltReason::Foreign { what: "it holds no data of a cluster".to_string() });
+            return Err(HaltReason::Foreign { what: "it contains no cluster data".to_string() });
         }
         let state = newest_state(&log, listing, read)?;
         let own = state.as_view().members().find(|member| member.id == log.node_id.0).cloned();
@@ -98,7 +98,7 @@ fn newest_state(log: &Recovered, listing: &Listing, read: ReadFile<'_>) -> Resul
         Some((file, size_bytes)) => load(file, *size_bytes, read)?.1,
         None if log.first_index > LogIndex(1) => {
             let newest = log.marks.last().cloned().unwrap_or_default();
-            let what = "the log goes on from this checkpoint, and the file is missing".to_string();
+            let what = "the WAL continues from this checkpoint, but the file is missing".to_string();
             return Err(HaltReason::Damaged { file: checkpoint_name(newest.term, newest.index), offset: 0, what });
         }
         None => StateMachine::genesis(log.cluster_id, &[]),

@@ -38,7 +38,7 @@ pub(super) fn write_state(
     perform: Perform<'_>,
 ) -> Result<(), HaltReason> {
     write_checkpoint(config, view, &meta, perform)
-        .map_err(|error| HaltReason::of_disk("write the state".to_string(), &error))?;
+        .map_err(|error| HaltReason::of_disk("write the checkpoint".to_string(), &error))?;
     let mut queue = DiskQueue::default();
     let mut writer = Writer::open(WalConfig::of(config), log.start, &mut queue);
     let hard_state = HardState { term: meta.term, vote: NodeId(0), commit: meta.index };
@@ -53,7 +53,7 @@ pub(super) fn write_state(
         let mut out = Outputs::default();
         queue.drain(&mut out);
         if writer.lacks_room() && out.effects.is_empty() {
-            return Err(HaltReason::of_disk("write the log".to_string(), &DiskError::NoSpace));
+            return Err(HaltReason::of_disk("write the WAL".to_string(), &DiskError::NoSpace));
         }
         assert!(!out.effects.is_empty() || writer.is_stopped(), "the log waits for nothing");
         for effect in out.effects {

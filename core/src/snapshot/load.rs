@@ -103,7 +103,7 @@ impl SnapshotLoader {
 
     fn take(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         if self.is_complete() && !bytes.is_empty() {
-            return Err(self.damaged("there is more after the trailer"));
+            return Err(self.damaged("unexpected data after the trailer"));
         }
         self.pending.extend_from_slice(bytes);
         let pending = std::mem::take(&mut self.pending);
@@ -114,7 +114,7 @@ impl SnapshotLoader {
             self.offset += chunk.len as u64;
             used += chunk.len;
             if self.is_complete() && used < pending.len() {
-                return Err(self.damaged("there is more after the trailer"));
+                return Err(self.damaged("unexpected data after the trailer"));
             }
         }
         self.pending = pending;
@@ -146,7 +146,7 @@ impl SnapshotLoader {
         let mut decoder = Decoder::new(payload);
         let section = decoder.u8().and_then(section_of);
         let Some(section) = section.filter(|section| progress.may_follow(*section)) else {
-            return Err(self.damaged("it is not the section that has to come here"));
+            return Err(self.damaged("unexpected section type"));
         };
         progress.section = section;
         let loaded = match section {
@@ -156,7 +156,7 @@ impl SnapshotLoader {
             ChunkKind::Trailer => return progress.trailer(decoder),
             ChunkKind::Header => unreachable!("nothing follows into the header"),
         };
-        loaded.ok_or_else(|| self.damaged("its contents make no sense"))
+        loaded.ok_or_else(|| self.damaged("invalid chunk contents"))
     }
 
     /// Ends the snapshot: its position in the log and its state, whose digest is the one that was written.
@@ -311,13 +311,13 @@ impl Progress {
             return Err(inconsistent("the trailer is too long"));
         }
         if totals != [self.store.leases.len() as u64, self.store.mvcc.len() as u64] {
-            return Err(inconsistent("the totals differ"));
+            return Err(inconsistent("the lease or record count does not match the trailer"));
         }
         if self.dangling > 0 {
-            return Err(inconsistent("a key hangs on a lease that does not exist"));
+            return Err(inconsistent("a key is attached to a lease that does not exist"));
         }
         if digest != self.store.digest() {
-            return Err(inconsistent("the digest of the state differs"));
+            return Err(inconsistent("state digest mismatch"));
         }
         Ok(())
     }
@@ -343,17 +343,17 @@ fn split_chunk(bytes: &[u8], number: u64, offset: u64) -> Result<Option<Chunk<'_
     let Some(length) = decoder.u32() else { return Ok(None) };
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length == 0 || length > PAYLOAD_BYTES_MAX {
-        return Err(if number == 0 { SnapshotError::NotASnapshot } else { damaged("its length is impossible") });
+        return Err(if number == 0 { SnapshotError::NotASnapshot } else { damaged("invalid chunk length") });
     }
     let Some(found) = decoder.u64() else { return Ok(None) };
     if found != number {
-        return Err(if number == 0 { SnapshotError::NotASnapshot } else { damaged("it has another number") });
+        return Err(if number == 0 { SnapshotError::NotASnapshot } else { damaged("unexpected chunk number") });
     }
     let Some(payload) = decoder.take(length) else { return Ok(None) };
     let Some(crc) = decoder.u32() else { return Ok(None) };
     let covered = CHUNK_HEAD_BYTES + length;
     if crc32c::crc32c(&bytes[..covered]) != crc {
-        return Err(damaged("its checksum does not fit"));
+        return Err(damaged("checksum mismatch"));
     }
     Ok(Some(Chunk { payload, len: covered + CHUNK_TAIL_BYTES }))
 }
@@ -533,7 +533,7 @@ mod tests {
         former.extend_from_slice(&crc32c::crc32c(&former).to_le_bytes());
         assert!(read_header(&header).is_ok());
         let refusal = SnapshotLoader::new().feed(&former).expect_err("it has no remaining times");
-        assert_eq!(refusal.to_string(), "this is no snapshot of a version that is known here");
+        assert_eq!(refusal.to_string(), "not a snapshot, or an unsupported snapshot version");
         assert_eq!(read_header(&former), Err(refusal));
     }
 

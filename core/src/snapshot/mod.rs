@@ -92,11 +92,11 @@ impl fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SnapshotError::Incomplete => f.write_str("the snapshot is incomplete"),
-            SnapshotError::NotASnapshot => f.write_str("this is no snapshot of a version that is known here"),
+            SnapshotError::NotASnapshot => f.write_str("not a snapshot, or an unsupported snapshot version"),
             SnapshotError::Damaged { chunk, offset, what } => {
                 write!(f, "the snapshot is damaged in chunk {chunk} at offset {offset}: {what}")
             }
-            SnapshotError::Inconsistent { what } => write!(f, "the snapshot contradicts itself: {what}"),
+            SnapshotError::Inconsistent { what } => write!(f, "the snapshot is inconsistent: {what}"),
         }
     }
 }

@@ -126,7 +126,7 @@ impl<'a> Command<'a> {
                 None => pb::InternalRaftRequest::decode(data.clone()).map(Command::from).map_err(unreadable),
             },
             EntryKind::ConfChange => MemberChange::decode(data).map(Command::ConfChange),
-            EntryKind::ConfChangeV2 => Err(unreadable("members change by simple conf changes only")),
+            EntryKind::ConfChangeV2 => Err(unreadable("ConfChangeV2 is not supported")),
         }
     }
 
@@ -324,7 +324,7 @@ impl MemberChange {
         let change = raftpb::ConfChange::decode(data.clone()).map_err(unreadable)?;
         let node_id = NodeId(change.node_id());
         if node_id == NodeId(0) {
-            return Err(unreadable("conf change of nobody"));
+            return Err(unreadable("conf change has member ID 0"));
         }
         let removes = change.r#type() == CHANGE_REMOVE;
         let member: MemberJson = match change.context() {
@@ -332,7 +332,10 @@ impl MemberChange {
             context => serde_json::from_slice(context).map_err(unreadable)?,
         };
         if member.id != node_id.0 {
-            return Err(unreadable(format_args!("conf change of {node_id} speaks of {:x}", member.id)));
+            return Err(unreadable(format_args!(
+                "conf change for member {node_id} has the context of member {:x}",
+                member.id
+            )));
         }
         let proposer = NodeId(member.proposer.unwrap_or(0));
         let caller = member.caller.as_ref().map_or(Caller::Nobody, |(name, revision)| Caller::of(name, *revision));
@@ -344,7 +347,7 @@ impl MemberChange {
                 CHANGE_ADD_VOTER => MemberAction::AddVoter(member.into_attributes()),
                 CHANGE_ADD_LEARNER => MemberAction::AddLearner(member.into_attributes()),
                 CHANGE_UPDATE => MemberAction::Update { peer_urls: member.into_attributes().peer_urls },
-                other => return Err(unreadable(format_args!("unknown conf change {other}"))),
+                other => return Err(unreadable(format_args!("unknown conf change type {other}"))),
             }
         };
         Ok(MemberChange { proposer, id: change.id(), node_id, action, caller })

@@ -58,9 +58,9 @@ pub(crate) fn read_etcds_log(
     let Some(first) = begins_by(after.0).or_else(|| begins_by(after.0.next())) else {
         let what = match segments.first() {
             Some((name, _)) => {
-                format!("the database ends with entry {}, and the log begins with {}", after.0, name.index)
+                format!("the database ends at entry {}, but the WAL starts at entry {}", after.0, name.index)
             }
-            None => format!("there is no log in {WAL_DIR}"),
+            None => format!("no WAL found in {WAL_DIR}"),
         };
         return Err(HaltReason::Foreign { what });
     };
@@ -78,7 +78,7 @@ pub(crate) fn read_etcds_log(
     for (at, (name, size_bytes)) in segments.iter().enumerate() {
         let (file, expected) = (name.file(), begin.seq + at as u64);
         if name.seq != expected {
-            return Err(damaged(&file, 0, &format!("segment {expected:x} before it is missing")));
+            return Err(damaged(&file, 0, &format!("preceding segment {expected:x} is missing")));
         }
         let bytes = read(&file, 0, *size_bytes).map_err(|error| read_failed(&file, error))?;
         log.segment(&file, &bytes, at + 1 == segments.len())?;
@@ -95,7 +95,7 @@ impl Reader {
             let what = match parse_frame(rest) {
                 Frame::End => return Ok(()),
                 Frame::Needs(_) if rest.is_empty() => return Ok(()),
-                Frame::Needs(_) => "a record that the end of the file cuts off",
+                Frame::Needs(_) => "record extends past the end of the file",
                 Frame::Broken(what) => what,
                 Frame::Record { kind, crc, data, frame_bytes } => {
                     let data = bytes.slice(at + data.start..at + data.end);
@@ -104,7 +104,7 @@ impl Reader {
                         at += frame_bytes;
                         continue;
                     }
-                    "a record whose checksum is wrong"
+                    "record checksum mismatch"
                 }
             };
             // A file that etcd once cut has no zeros behind its records, so that a torn one may end with it.
@@ -126,7 +126,7 @@ impl Reader {
 
     /// Takes a record whose checksum is right; or says what is wrong with it.
     fn take(&mut self, kind: RecordKind, data: Bytes) -> Result<(), String> {
-        let malformed = || "a record with a right checksum does not hold what its type says".to_string();
+        let malformed = || "record has a valid checksum but an invalid payload".to_string();
         match kind {
             RecordKind::Crc | RecordKind::Metadata => {}
             RecordKind::Entry => self.take_entry(decode_entry(data).ok_or_else(malformed)?)?,
@@ -162,7 +162,7 @@ impl Reader {
             return Ok(());
         }
         if entry.index > next {
-            return Err(format!("entry {} where {next} has to follow", entry.index));
+            return Err(format!("found entry {}, expected entry {next}", entry.index));
         }
         self.entries.truncate((entry.index.0 - after.0 - 1) as usize);
         self.entries.push(entry);
@@ -172,13 +172,13 @@ impl Reader {
     fn finish(self) -> Result<EtcdsLog, HaltReason> {
         let Reader { after: (after, term), entries, commit, last, mark, term_here, .. } = self;
         let what = if mark > after && mark <= commit {
-            format!("the log goes on from a snapshot at entry {mark}, and the database ends with {after}")
+            format!("the WAL continues from a snapshot at entry {mark}, but the database ends at entry {after}")
         } else if last < after {
-            format!("the log ends with entry {last}, and the database with {after}")
+            format!("the WAL ends at entry {last}, but the database ends at entry {after}")
         } else if let Some(here) = term_here.filter(|here| term > Term(0) && *here != term) {
-            format!("entry {after} is of term {here} in the log, and of term {term} in the database")
+            format!("entry {after} has term {here} in the WAL, but term {term} in the database")
         } else if commit > last {
-            format!("entry {commit} is committed, and the log ends with {last}")
+            format!("entry {commit} is committed, but the WAL ends at entry {last}")
         } else {
             let last_term = entries.last().map_or(term_here.unwrap_or(term), |entry| entry.term);
             return Ok(EtcdsLog { entries, last_term });

@@ -131,7 +131,7 @@ pub(super) fn parse_frame(bytes: &[u8]) -> Frame {
     }
     let record_bytes = field & ((1 << 56) - 1);
     if record_bytes == 0 || length_field(record_bytes) != field {
-        return Frame::Broken("a length field that is none");
+        return Frame::Broken("invalid record length");
     }
     let padded_bytes = record_bytes.next_multiple_of(8);
     if (rest.len() as u64) < padded_bytes {
@@ -140,10 +140,10 @@ pub(super) fn parse_frame(bytes: &[u8]) -> Frame {
     // Both fit, as they are no longer than a slice.
     let (record_bytes, padded_bytes) = (record_bytes as usize, padded_bytes as usize);
     if rest[record_bytes..padded_bytes].iter().any(|&byte| byte != 0) {
-        return Frame::Broken("padding that is not zero");
+        return Frame::Broken("non-zero record padding");
     }
     let Ok((kind, crc, data)) = parse_fields(&rest[..record_bytes], record_bytes) else {
-        return Frame::Broken("a record that is malformed");
+        return Frame::Broken("malformed record");
     };
     let start = FRAME_BYTES as usize + data.start;
     let end = FRAME_BYTES as usize + data.end;
@@ -191,15 +191,15 @@ pub(super) fn what_no_crash_leaves(tail: &[u8], offset: u64, room_bytes: u64) ->
     if field == 0 {
         // The shortest record takes sixteen bytes: those that its length shares a sector with are lost with it.
         let lost = &tail[..tail.len().min(first_piece_bytes).min(16)];
-        return (!is_zero(lost)).then_some("a record without its length");
+        return (!is_zero(lost)).then_some("record has data but a zero length field");
     }
     let record_bytes = field & ((1 << 56) - 1);
     if record_bytes == 0 || length_field(record_bytes) != field {
-        return Some("a length field that is none");
+        return Some("invalid record length");
     }
     let frame_bytes = FRAME_BYTES + record_bytes.next_multiple_of(8);
     if frame_bytes > room_bytes {
-        return Some("a record that the end of the file cuts off");
+        return Some("record extends past the end of the file");
     }
     // It fits into a file that was read, so into memory.
     let (frame_bytes, record_bytes) = (frame_bytes as usize, record_bytes as usize);
@@ -207,17 +207,17 @@ pub(super) fn what_no_crash_leaves(tail: &[u8], offset: u64, room_bytes: u64) ->
     let lost_piece = (first_piece_bytes..frame_bytes)
         .step_by(SECTOR_BYTES as usize)
         .find(|&at| is_zero(&frame[at.min(frame.len())..(at + SECTOR_BYTES as usize).min(frame.len())]));
-    let Some(lost_at) = lost_piece else { return Some("a record that is all there, with a wrong checksum") };
+    let Some(lost_at) = lost_piece else { return Some("checksum mismatch in a fully written record") };
     let record = frame.get(FRAME_BYTES as usize..).unwrap_or_default();
     // What is before the lost piece is all known, also the zeros behind the last byte of the tail.
     let mut head = [0; FIELDS_BYTES_MAX];
     let head = &mut head[..FIELDS_BYTES_MAX.min(lost_at - FRAME_BYTES as usize)];
     head.iter_mut().zip(record).for_each(|(known, byte)| *known = *byte);
     if !begins_a_record(head, record_bytes) {
-        return Some("a record that is malformed");
+        return Some("malformed record");
     }
     let padding = record.get(record_bytes..).unwrap_or_default();
-    (!is_zero(padding)).then_some("padding that is not zero")
+    (!is_zero(padding)).then_some("non-zero record padding")
 }
 
 /// Whether a record of this length may begin so.

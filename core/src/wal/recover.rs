@@ -222,7 +222,7 @@ impl Recovery {
 
     fn take_marks(&mut self, bytes: &Bytes) -> Result<(), HaltReason> {
         let Some(marks) = read_marks(bytes) else {
-            return Err(damaged(&marks_file(), 0, "neither of the two durable marks is whole"));
+            return Err(damaged(&marks_file(), 0, "both durability watermark slots are corrupt"));
         };
         self.marks = Some(marks);
         self.drop_released(marks.newest.first_segment);
@@ -245,14 +245,14 @@ impl Recovery {
         for (at, (name, _)) in self.segments.iter().enumerate() {
             let expected = mark.first_segment + at as u64;
             if name.seq > expected {
-                return Err(damaged(&name.file(), 0, &format!("segment {expected:x} before it is missing")));
+                return Err(damaged(&name.file(), 0, &format!("preceding segment {expected:x} is missing")));
             }
             if name.seq < expected {
-                return Err(damaged(&name.file(), 0, "there are two segments with this number"));
+                return Err(damaged(&name.file(), 0, "two segments have the same sequence number"));
             }
         }
         if self.segments.last().is_none_or(|(name, _)| name.seq < mark.durable.segment) {
-            let what = format!("segment {:x}, which was durable, is missing", mark.durable.segment);
+            let what = format!("durable segment {:x} is missing", mark.durable.segment);
             return Err(damaged(&marks_file(), mark.slot_offset(), &what));
         }
         Ok(())
@@ -282,7 +282,7 @@ impl Recovery {
         // Of a log that was never served from nothing can be lost.
         let rot = rot.filter(|_| self.marks.is_some());
         if let (Some(rot), Some(MarksRead { is_one_lost: true, .. })) = (rot, self.marks) {
-            let what = format!("{rot}, and one of the two durable marks that could tell more is damaged too");
+            let what = format!("{rot}, and one of the two durability watermark slots is also corrupt");
             let file = self.segments.last().expect("its end was read").0.file();
             return Err(damaged(&file, tail.offset, &what));
         }
@@ -299,7 +299,7 @@ impl Recovery {
         if is_first && self.log.is_untouched() && tail.offset.max(tail.torn.end) <= header.len() as u64 {
             return Ok(());
         }
-        Err(damaged(&marks_file(), 0, "the file with the durable marks is missing"))
+        Err(damaged(&marks_file(), 0, "the durability watermark file is missing"))
     }
 
     /// What was read. Call it when no read is left; it fails if the parts do not fit together.

@@ -89,7 +89,7 @@ impl LogBuilder {
 
     /// Takes a record whose checksum is right and which may stand where it stands.
     pub(super) fn take(&mut self, kind: RecordKind, data: Bytes, place: Place<'_>) -> Result<(), HaltReason> {
-        let malformed = || place.damaged("a record with a right checksum does not hold what its type says");
+        let malformed = || place.damaged("record has a valid checksum but an invalid payload");
         match kind {
             RecordKind::Crc if data.is_empty() => Ok(()),
             RecordKind::Crc => Err(malformed()),
@@ -110,8 +110,8 @@ impl LogBuilder {
         }
         let (node, cluster) = owner;
         let what = format!(
-            "{} belongs to member {node} of cluster {cluster}, what is before it to member {before} of cluster \
-             {cluster_before}",
+            "{} belongs to member {node} of cluster {cluster}, but earlier segments belong to member {before} of \
+             cluster {cluster_before}",
             place.file
         );
         Err(HaltReason::Foreign { what })
@@ -121,7 +121,7 @@ impl LogBuilder {
     fn take_entry(&mut self, entry: Entry, place: Place<'_>) -> Result<(), HaltReason> {
         let next = self.last_index().next();
         if entry.index > next || entry.index == LogIndex(0) {
-            let what = format!("entry {} where {next} has to follow", entry.index);
+            let what = format!("found entry {}, expected entry {next}", entry.index);
             return Err(place.damaged(&what));
         }
         match entry.index.0.checked_sub(self.first_index.0) {
@@ -139,7 +139,7 @@ impl LogBuilder {
 
     fn take_hard_state(&mut self, state: HardState, place: Place<'_>) -> Result<(), HaltReason> {
         if state.term < self.hard_state.term {
-            let what = format!("term {} after term {}", state.term, self.hard_state.term);
+            let what = format!("hard state term {} follows higher term {}", state.term, self.hard_state.term);
             return Err(place.damaged(&what));
         }
         self.hard_state = state;
@@ -178,7 +178,7 @@ impl LogBuilder {
         let (commit, last) = (state.commit, self.last_index());
         match file {
             Some(file) if commit > last => {
-                let what = format!("entry {commit} is committed, but the log ends with {last}");
+                let what = format!("entry {commit} is committed, but the WAL ends at entry {last}");
                 Err(damaged(&file, offset, &what))
             }
             _ => Ok(self),

@@ -111,7 +111,7 @@ impl SegmentReader {
             self.check_mark(log)?;
             let rest_bytes = self.size_bytes - self.offset;
             let stop = if self.needs_bytes > rest_bytes {
-                if rest_bytes == 0 { Stop::End } else { Stop::Broken("a record that the end of the file cuts off") }
+                if rest_bytes == 0 { Stop::End } else { Stop::Broken("record extends past the end of the file") }
             } else if (self.unread.len() as u64) < self.needs_bytes {
                 return Ok(None);
             } else {
@@ -126,7 +126,7 @@ impl SegmentReader {
                         if self.take_record(kind, crc, data, frame_bytes, log)? {
                             continue;
                         }
-                        Stop::Broken("a record whose checksum is wrong")
+                        Stop::Broken("record checksum mismatch")
                     }
                 }
             };
@@ -156,7 +156,7 @@ impl SegmentReader {
             _ => !matches!(kind, RecordKind::Crc | RecordKind::Metadata),
         };
         if !fits {
-            return Err(self.place().damaged("a record of a type that may not stand here"));
+            return Err(self.place().damaged("unexpected record type"));
         }
         let frame = self.unread.split_to(frame_bytes).freeze();
         log.crc = crc;
@@ -180,9 +180,10 @@ impl SegmentReader {
         match log.last_entry {
             _ if self.offset > durable.offset && !self.is_mark_passed => Err(self
                 .place()
-                .damaged(&format!("the log was durable up to offset {}, within a record", durable.offset))),
+                .damaged(&format!("durability watermark at offset {} points inside a record", durable.offset))),
             Some(entry) if self.offset == durable.offset && entry != known => {
-                let what = format!("entry {} of term {} ends here, not the durable {}", entry.0, entry.1, known.0);
+                let what =
+                    format!("found entry {} of term {}, but the watermark expects entry {}", entry.0, entry.1, known.0);
                 Err(self.place().damaged(&what))
             }
             _ => {
@@ -195,11 +196,11 @@ impl SegmentReader {
     /// Says whether an end of the log may be here. A break may be only where a crash can have torn something.
     fn judge_stop(&self, stop: Stop) -> Result<&'static str, HaltReason> {
         let what = match stop {
-            Stop::End => "the end of the log",
+            Stop::End => "end of the log",
             Stop::Broken(what) => what,
         };
         if self.records < 2 && self.mark.is_some() {
-            return Err(self.place().damaged(&format!("{what} within the header of the segment")));
+            return Err(self.place().damaged(&format!("{what} in the segment header")));
         }
         if let Some(Mark { durable, .. }) = self.mark
             && durable.segment == self.seq

@@ -106,7 +106,7 @@ fn a_log_without_its_marks_is_refused() {
     let (mut disk, _) = stopped(&config, 3);
     disk.remove(MARKS);
     let (file, _, what) = refusal(&config, &mut disk);
-    assert_eq!((&*file, &*what), (MARKS, "the file with the durable marks is missing"));
+    assert_eq!((&*file, &*what), (MARKS, "the durability watermark file is missing"));
 }
 
 #[test]

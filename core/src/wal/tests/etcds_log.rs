@@ -103,22 +103,22 @@ fn what_the_log_has_behind_the_database_is_read_across_segments_and_without_what
 fn a_log_that_does_not_go_on_from_the_database_is_refused_with_the_reason() {
     let refusal = |etcd: &Etcd, index, term| etcd.read(index, term).expect_err("they do not meet").to_string();
     let mut etcd = two_segments();
-    assert!(refusal(&etcd, 12, 2).contains("the log ends with entry 9, and the database with 12"));
-    assert!(refusal(&etcd, 9, 1).contains("entry 9 is of term 2 in the log, and of term 1 in the database"));
+    assert!(refusal(&etcd, 12, 2).contains("the WAL ends at entry 9, but the database ends at entry 12"));
+    assert!(refusal(&etcd, 9, 1).contains("entry 9 has term 2 in the WAL, but term 1 in the database"));
     let mut later = etcd.clone();
     later.files.remove(0);
-    assert!(refusal(&later, 3, 1).contains("the database ends with entry 3, and the log begins with 7"));
+    assert!(refusal(&later, 3, 1).contains("the database ends at entry 3, but the WAL starts at entry 7"));
     let mut torn_apart = etcd.clone();
     torn_apart.commit(11);
-    assert!(refusal(&torn_apart, 5, 1).contains("entry 11 is committed, and the log ends with 9"));
+    assert!(refusal(&torn_apart, 5, 1).contains("entry 11 is committed, but the WAL ends at entry 9"));
     etcd.snapshot(20);
     assert_eq!(indexes(&etcd.read(5, 1).expect("a snapshot that never counted")).len(), 4);
     etcd.entry(2, 21);
-    assert!(refusal(&etcd, 5, 1).contains("goes on from a snapshot at entry 20, and the database ends with 5"));
+    assert!(refusal(&etcd, 5, 1).contains("from a snapshot at entry 20, but the database ends at entry 5"));
     assert_eq!(indexes(&etcd.read(20, 2).expect("the database has the snapshot")), [(21, 2)]);
     let mut gap = two_segments();
     gap.entry(2, 11);
-    assert!(refusal(&gap, 5, 1).contains("entry 11 where 10 has to follow"));
+    assert!(refusal(&gap, 5, 1).contains("found entry 11, expected entry 10"));
 }
 
 #[test]

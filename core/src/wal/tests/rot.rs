@@ -113,7 +113,7 @@ fn a_record_that_would_go_beyond_its_file_is_rot() {
     let config = never_marking();
     let (mut life, ends) = life_with(&config, &[100, 100]);
     life.disk.rot(FIRST, ends[0] + 4, 1);
-    assert_eq!(rot_of(&config, &mut life.disk), Some("a record that the end of the file cuts off"));
+    assert_eq!(rot_of(&config, &mut life.disk), Some("record extends past the end of the file"));
 }
 
 #[test]
