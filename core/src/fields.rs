@@ -113,13 +113,13 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
         return Some((value, behind));
     }
     let mut value = 0;
-    for place in 0..VARINT_BYTES_MAX {
-        let byte = *bytes.get(place)?;
-        value |= u64::from(byte & 0x7f) << (7 * place);
+    for index in 0..VARINT_BYTES_MAX {
+        let byte = *bytes.get(index)?;
+        value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
             // Of the tenth byte, only the lowest bit has room.
-            let fits = place + 1 < VARINT_BYTES_MAX || byte < 2;
-            return fits.then(|| (value, &bytes[place + 1..]));
+            let fits = index + 1 < VARINT_BYTES_MAX || byte < 2;
+            return fits.then(|| (value, &bytes[index + 1..]));
         }
     }
     None

@@ -35,27 +35,27 @@ impl<A: Copy + Ord, B: Copy + Ord> Number for (A, B) {
 #[derive(Debug)]
 pub struct InOrder<T, N = u64> {
     /// By ascending number. What was taken out leaves its place empty; neither the first nor more than half are.
-    places: VecDeque<(N, Option<T>)>,
+    slots: VecDeque<(N, Option<T>)>,
     len: usize,
 }
 
 impl<T, N> Default for InOrder<T, N> {
     fn default() -> InOrder<T, N> {
-        InOrder { places: VecDeque::new(), len: 0 }
+        InOrder { slots: VecDeque::new(), len: 0 }
     }
 }
 
 impl<T, N: Number> InOrder<T, N> {
     /// Puts `item` in under a number; gives back what was there.
     pub fn insert(&mut self, number: N, item: T) -> Option<T> {
-        let place = match self.places.back() {
+        let slot = match self.slots.back() {
             Some((last, _)) if *last >= number => self.find(number),
-            _ => Err(self.places.len()),
+            _ => Err(self.slots.len()),
         };
-        let before = match place {
-            Ok(place) => self.places[place].1.replace(item),
-            Err(place) => {
-                self.places.insert(place, (number, Some(item)));
+        let before = match slot {
+            Ok(slot) => self.slots[slot].1.replace(item),
+            Err(slot) => {
+                self.slots.insert(slot, (number, Some(item)));
                 None
             }
         };
@@ -65,32 +65,32 @@ impl<T, N: Number> InOrder<T, N> {
 
     /// What stands under a number.
     pub fn get(&self, number: N) -> Option<&T> {
-        self.places[self.find(number).ok()?].1.as_ref()
+        self.slots[self.find(number).ok()?].1.as_ref()
     }
 
     /// The same, to be changed.
     pub fn get_mut(&mut self, number: N) -> Option<&mut T> {
-        let place = self.find(number).ok()?;
-        self.places[place].1.as_mut()
+        let slot = self.find(number).ok()?;
+        self.slots[slot].1.as_mut()
     }
 
     /// Takes out what stands under a number.
     pub fn remove(&mut self, number: N) -> Option<T> {
-        let place = self.find(number).ok()?;
-        let item = self.places[place].1.take()?;
+        let slot = self.find(number).ok()?;
+        let item = self.slots[slot].1.take()?;
         self.len -= 1;
-        while let Some((_, None)) = self.places.front() {
-            self.places.pop_front();
+        while let Some((_, None)) = self.slots.front() {
+            self.slots.pop_front();
         }
-        if self.places.len() > 2 * self.len {
-            self.places.retain(|(_, item)| item.is_some());
+        if self.slots.len() > 2 * self.len {
+            self.slots.retain(|(_, item)| item.is_some());
         }
         Some(item)
     }
 
     /// The lowest number.
     pub fn first(&self) -> Option<N> {
-        self.places.front().map(|(number, _)| *number)
+        self.slots.front().map(|(number, _)| *number)
     }
 
     /// How many there are.
@@ -105,28 +105,28 @@ impl<T, N: Number> InOrder<T, N> {
 
     /// All of them, by ascending number.
     pub fn iter(&self) -> impl Iterator<Item = (N, &T)> {
-        self.places.iter().filter_map(|(number, item)| Some((*number, item.as_ref()?)))
+        self.slots.iter().filter_map(|(number, item)| Some((*number, item.as_ref()?)))
     }
 
     /// Takes all out.
     pub fn clear(&mut self) {
-        self.places.clear();
+        self.slots.clear();
         self.len = 0;
     }
 
     /// All of them, by ascending number.
     pub fn into_items(self) -> impl Iterator<Item = (N, T)> {
-        self.places.into_iter().filter_map(|(number, item)| Some((number, item?)))
+        self.slots.into_iter().filter_map(|(number, item)| Some((number, item?)))
     }
 
     /// Where a number stands, or should.
     fn find(&self, number: N) -> Result<usize, usize> {
         // Most often numbers follow each other without gaps, or with few.
-        let guess = self.places.front().map_or(0, |(first, _)| number.places_behind(*first));
-        if self.places.get(guess).is_some_and(|(found, _)| *found == number) {
+        let guess = self.slots.front().map_or(0, |(first, _)| number.places_behind(*first));
+        if self.slots.get(guess).is_some_and(|(found, _)| *found == number) {
             return Ok(guess);
         }
-        self.places.binary_search_by_key(&number, |(number, _)| *number)
+        self.slots.binary_search_by_key(&number, |(number, _)| *number)
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
                 prop_assert_eq!(found.get_mut(number), model.get_mut(&number));
                 prop_assert_eq!(found.first(), model.keys().next().copied());
                 prop_assert_eq!((found.len(), found.is_empty()), (model.len(), model.is_empty()));
-                prop_assert!(found.places.len() <= 2 * found.len());
+                prop_assert!(found.slots.len() <= 2 * found.len());
                 prop_assert!(found.iter().eq(model.iter().map(|(number, item)| (*number, item))));
             }
         }

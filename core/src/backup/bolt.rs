@@ -123,12 +123,12 @@ fn fits_a_branch(children: &[(&[u8], u64)]) -> usize {
 
 fn branch(page: u64, children: &[(&[u8], u64)]) -> Vec<u8> {
     let mut bytes = head(page, BRANCH, children.len(), PAGE_BYTES);
-    let mut place = ELEMENT_BYTES * children.len();
+    let mut offset = ELEMENT_BYTES * children.len();
     for (key, child) in children {
-        bytes.extend(short(place).to_le_bytes());
+        bytes.extend(short(offset).to_le_bytes());
         bytes.extend(short(key.len()).to_le_bytes());
         bytes.extend(child.to_le_bytes());
-        place = place + key.len() - ELEMENT_BYTES;
+        offset = offset + key.len() - ELEMENT_BYTES;
     }
     children.iter().for_each(|(key, _)| bytes.extend_from_slice(key));
     padded(bytes)
@@ -157,9 +157,9 @@ pub(super) fn leaf(page: u64, elements: &[(&[u8], &[u8])]) -> Vec<u8> {
 
 /// The leaf that names the buckets, by their names and the numbers of their roots.
 pub(super) fn buckets(page: u64, buckets: &[(&str, u64)]) -> Vec<u8> {
-    let places: Vec<[u8; 16]> = buckets.iter().map(|(_, root)| u128::from(*root).to_le_bytes()).collect();
+    let roots: Vec<[u8; 16]> = buckets.iter().map(|(_, root)| u128::from(*root).to_le_bytes()).collect();
     let elements: Vec<(&[u8], &[u8])> =
-        buckets.iter().zip(&places).map(|((name, _), place)| (name.as_bytes(), &place[..])).collect();
+        buckets.iter().zip(&roots).map(|((name, _), offset)| (name.as_bytes(), &offset[..])).collect();
     leaf_of(page, IS_BUCKET, &elements)
 }
 
@@ -167,13 +167,13 @@ fn leaf_of(page: u64, flags: u32, elements: &[(&[u8], &[u8])]) -> Vec<u8> {
     let len = |(key, value): &(&[u8], &[u8])| key.len() + value.len();
     let bytes_all = HEAD_BYTES + elements.iter().map(|element| ELEMENT_BYTES + len(element)).sum::<usize>();
     let mut bytes = head(page, LEAF, elements.len(), bytes_all);
-    let mut place = ELEMENT_BYTES * elements.len();
+    let mut offset = ELEMENT_BYTES * elements.len();
     for element in elements {
         bytes.extend(flags.to_le_bytes());
-        bytes.extend(short(place).to_le_bytes());
+        bytes.extend(short(offset).to_le_bytes());
         bytes.extend(short(element.0.len()).to_le_bytes());
         bytes.extend(short(element.1.len()).to_le_bytes());
-        place = place + len(element) - ELEMENT_BYTES;
+        offset = offset + len(element) - ELEMENT_BYTES;
     }
     for (key, value) in elements {
         bytes.extend_from_slice(key);

@@ -87,7 +87,7 @@ pub fn restore_stopped_etcd(
     revisions: Revisions,
 ) -> Result<BroughtIn, StoppedEtcdError> {
     let begun = restore(etcd.store, config, Revisions::default()).map_err(StoppedEtcdError::Store)?;
-    let known = Known::read(etcd.store).map_err(StoppedEtcdError::Store)?;
+    let known = EtcdMeta::read(etcd.store).map_err(StoppedEtcdError::Store)?;
     let log = read_etcds_log(etcd.listing, known.applied, etcd.read).map_err(StoppedEtcdError::Log)?;
     let mut store = Store::clone(&begun.view().store);
     drop(begun);
@@ -105,7 +105,7 @@ pub fn restore_stopped_etcd(
         }
     }
     store.alarms = Alarms::default();
-    go_on_higher(&mut store, revisions).map_err(StoppedEtcdError::Store)?;
+    bump_revision(&mut store, revisions).map_err(StoppedEtcdError::Store)?;
     let last = LogIndex(known.applied.0.0 + log.entries.len() as u64);
     Ok(BroughtIn { state: StateMachine::from_store(store), last: (log.last_term, last) })
 }
@@ -126,16 +126,16 @@ fn etcd_lets_pass(store: &Store, request: &pb::InternalRaftRequest) -> bool {
 
 /// What a database says beside its keys and leases.
 #[derive(Default)]
-struct Known {
+struct EtcdMeta {
     /// The last entry that it has, and its term; 0 where that is not said.
     applied: (LogIndex, Term),
     alarms: Vec<(i32, NodeId)>,
 }
 
-impl Known {
-    fn read(store: ReadAt<'_>) -> Result<Known, RestoreError> {
+impl EtcdMeta {
+    fn read(store: ReadAt<'_>) -> Result<EtcdMeta, RestoreError> {
         let file = Reader::open(store)?;
-        let mut known = Known::default();
+        let mut known = EtcdMeta::default();
         each(&file, "meta", &mut |key, value| {
             let number = || {
                 let bytes = value.try_into().map_err(|_| RestoreError::Damaged("invalid consistent index or term"))?;
@@ -171,7 +171,7 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
         Subject::Store => {}
     }
     let mut request = pb::InternalRaftRequest::decode(entry.data.clone()).map_err(|_| unknown())?;
-    let asked = match &mut request {
+    let client_request = match &mut request {
         pb::InternalRaftRequest { put: Some(put), .. } => Some(Request::Put(put.clone())),
         pb::InternalRaftRequest { delete_range: Some(delete), .. } => Some(Request::DeleteRange(delete.clone())),
         pb::InternalRaftRequest { txn: Some(txn), .. } => Some(Request::Txn(txn.clone())),
@@ -191,7 +191,7 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
         }
         _ => None,
     };
-    match asked.map(|asked| asked.check(&LIMITS)) {
+    match client_request.map(|client_request| client_request.check(&LIMITS)) {
         Some(Err(_)) => Err(unknown()),
         _ => Ok(Some(request)),
     }
@@ -235,7 +235,7 @@ fn subject(mut data: &[u8]) -> Option<Subject> {
 }
 
 /// Does to the revisions what was asked for.
-fn go_on_higher(store: &mut Store, revisions: Revisions) -> Result<(), RestoreError> {
+fn bump_revision(store: &mut Store, revisions: Revisions) -> Result<(), RestoreError> {
     let Revisions { bump, mark_compacted } = revisions;
     let before = &store.mvcc;
     if !(0..=Revision::MAX / 4).contains(&bump) || before.revision() > Revision::MAX / 4 {

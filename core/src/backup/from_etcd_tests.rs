@@ -58,7 +58,7 @@ fn a_short_lease_lives_as_long_as_etcd_lets_it() {
 }
 
 #[test]
-fn revisions_go_on_higher_behind_all_that_the_log_had() {
+fn revisions_bump_revision_behind_all_that_the_log_had() {
     let mut state = StateMachine::genesis(ClusterId(3), &[]);
     for value in ["a", "b"] {
         let put = pb::PutRequest { key: "k".into(), value: value.into(), ..pb::PutRequest::default() };
@@ -67,14 +67,14 @@ fn revisions_go_on_higher_behind_all_that_the_log_had() {
     }
     for (mark_compacted, compacted) in [(false, 0), (true, 1_003)] {
         let mut store = Store::clone(&state.view().store);
-        go_on_higher(&mut store, Revisions { bump: 1_000, mark_compacted }).expect("there is room");
+        bump_revision(&mut store, Revisions { bump: 1_000, mark_compacted }).expect("there is room");
         let raised = StateMachine::from_store(store);
         assert_eq!((raised.view().revision(), raised.view().compacted()), (1_003, compacted));
         assert_eq!(raised.view().get(&"k".into()), state.view().get(&"k".into()));
         assert_eq!(raised.digest(), raised.recompute_digest());
     }
     let mut store = Store::clone(&state.view().store);
-    assert!(go_on_higher(&mut store, Revisions { bump: -1, mark_compacted: false }).is_err());
+    assert!(bump_revision(&mut store, Revisions { bump: -1, mark_compacted: false }).is_err());
 }
 
 proptest! {

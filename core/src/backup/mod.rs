@@ -138,10 +138,10 @@ fn small_buckets(view: &StoreView, term: Term) -> Small {
     }
     let member = |member: &&pb::Member| {
         let pb::Member { id: number, name, peer_ur_ls, client_ur_ls, is_learner } = member;
-        let told = json!({
+        let attributes = json!({
             "id": number, "peerURLs": peer_ur_ls, "name": name, "clientURLs": client_ur_ls, "isLearner": is_learner,
         });
-        (id(*number), text(&told.to_string()))
+        (id(*number), text(&attributes.to_string()))
     };
     let lease = |(LeaseId(id), time): (LeaseId, crate::state_machine::lease::LeaseTime)| {
         let stored = leasepb::Lease { id, ttl: time.ttl_s, remaining_ttl: time.remaining_s };

@@ -25,7 +25,7 @@ pub(super) struct Reader<'a> {
 }
 
 /// The elements of a bucket, or of a part of one.
-pub(super) enum Place {
+pub(super) enum BucketRoot {
     /// In the tree below this page.
     Page(u64),
     /// In a page that stands in the value of the bucket's element.
@@ -60,20 +60,20 @@ impl<'a> Reader<'a> {
             (is_bbolt && is_whole && is_plausible).then_some((transaction, page_bytes, pages, root))
         };
         // The second one is a page behind the first, whose length may be known from neither.
-        let places = (9..=16).map(|shift| 1u64 << shift);
-        let found = std::iter::once(0).chain(places).filter_map(meta).max();
+        let offsets = (9..=16).map(|shift| 1u64 << shift);
+        let found = std::iter::once(0).chain(offsets).filter_map(meta).max();
         let (_, page_bytes, pages, root) = found.ok_or(RestoreError::NoBackup)?;
         Ok(Reader { read, page_bytes, pages, root, unseen: Cell::default() })
     }
 
     /// The bucket of this name.
-    pub(super) fn bucket(&self, name: &str) -> Result<Option<Place>, RestoreError> {
+    pub(super) fn bucket(&self, name: &str) -> Result<Option<BucketRoot>, RestoreError> {
         let mut found = None;
-        self.each(&Place::Page(self.root), &mut |flags, key, value| {
+        self.each(&BucketRoot::Page(self.root), &mut |flags, key, value| {
             if key == name.as_bytes() && flags == u64::from(IS_BUCKET) {
                 let root = number::<8>(value, 0).ok_or(RestoreError::Damaged("a bucket has no root page"))?;
                 let inline = || value.get(HEAD_BYTES..).unwrap_or_default().to_vec();
-                found = Some(if root == 0 { Place::Inline(inline()) } else { Place::Page(root) });
+                found = Some(if root == 0 { BucketRoot::Inline(inline()) } else { BucketRoot::Page(root) });
             }
             Ok(())
         })?;
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Takes all elements of a bucket, in order.
-    pub(super) fn each(&self, place: &Place, take: Take<'_>) -> Result<(), RestoreError> {
+    pub(super) fn each(&self, root: &BucketRoot, take: Take<'_>) -> Result<(), RestoreError> {
         self.unseen.set(self.pages);
         let mut last = None;
         let mut in_order = |flags: u64, key: &[u8], value: &[u8]| {
@@ -91,9 +91,9 @@ impl<'a> Reader<'a> {
             last = Some(key.to_vec());
             take(flags, key, value)
         };
-        match place {
-            Place::Inline(page) => self.page(page, 0, &mut in_order),
-            Place::Page(page) => self.below(*page, 0, &mut in_order),
+        match root {
+            BucketRoot::Inline(page) => self.page(page, 0, &mut in_order),
+            BucketRoot::Page(page) => self.below(*page, 0, &mut in_order),
         }
     }
 

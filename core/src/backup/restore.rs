@@ -139,8 +139,8 @@ pub(super) type Take<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Restore
 
 /// Takes the elements of a bucket that need not be there.
 pub(super) fn each(file: &Reader<'_>, name: &str, take: Take<'_>) -> Result<(), RestoreError> {
-    let Some(place) = file.bucket(name)? else { return Ok(()) };
-    file.each(&place, &mut |_, key, value| take(key, value))
+    let Some(root) = file.bucket(name)? else { return Ok(()) };
+    file.each(&root, &mut |_, key, value| take(key, value))
 }
 
 /// Where a record stands by its key, and whether that is a deletion's.

@@ -29,7 +29,7 @@ const FOUNDING: u64 = 0xf1;
 pub struct Survivor {
     log: Recovered,
     state: StateMachine,
-    own: pb::Member,
+    this_member: pb::Member,
 }
 
 impl Survivor {
@@ -47,9 +47,9 @@ impl Survivor {
             return Err(HaltReason::Foreign { what: "it contains no cluster data".to_string() });
         }
         let state = newest_state(&log, listing, read)?;
-        let own = state.as_view().members().find(|member| member.id == log.node_id.0).cloned();
-        let own = own.ok_or(HaltReason::Removed)?;
-        Ok(Survivor { log, state, own })
+        let this_member = state.as_view().members().find(|member| member.id == log.node_id.0).cloned();
+        let this_member = this_member.ok_or(HaltReason::Removed)?;
+        Ok(Survivor { log, state, this_member })
     }
 
     /// Which cluster it belongs to. The new one has the same id, as clients may know it.
@@ -59,7 +59,7 @@ impl Survivor {
 
     /// The other members of its cluster. If there are none, it needs no help to go on.
     pub fn others(&self) -> impl Iterator<Item = &pb::Member> {
-        self.state.as_view().members().filter(|member| member.id != self.own.id)
+        self.state.as_view().members().filter(|member| member.id != self.this_member.id)
     }
 
     /// Makes it the only member of a new cluster, from its next start on. If this is interrupted, that either has
@@ -68,11 +68,11 @@ impl Survivor {
     /// # Errors
     /// The disk refused something.
     pub fn go_on_alone(self, config: &NodeConfig, perform: Perform<'_>) -> Result<StoreView, HaltReason> {
-        let Survivor { log, state, own } = self;
-        let id = NodeId(own.id);
+        let Survivor { log, state, this_member } = self;
+        let id = NodeId(this_member.id);
         let mut store = Store::clone(&state.as_view().store);
         let before = std::mem::take(&mut store.members);
-        store.members.set(pb::Member { is_learner: false, ..own });
+        store.members.set(pb::Member { is_learner: false, ..this_member });
         store.members.set_directory(id, before.directory(id));
         before.removed().for_each(|gone| store.members.set_removed(gone));
         let drawn = seed::draw(config.seed, &[id.0, log.boot, FOUNDING]);

@@ -43,12 +43,12 @@ pub(super) fn write_state(
     let mut writer = Writer::open(WalConfig::of(config), log.start, &mut queue);
     let hard_state = HardState { term: meta.term, vote: NodeId(0), commit: meta.index };
     let written = writer.append([], Some(hard_state), Some(meta));
-    let mut is_told = false;
+    let mut is_stopping = false;
     while !writer.is_stopped() {
         writer.flush(&mut queue);
-        if writer.is_open() && writer.durable() >= written && !is_told {
+        if writer.is_open() && writer.durable() >= written && !is_stopping {
             writer.stop(&mut queue);
-            is_told = true;
+            is_stopping = true;
         }
         let mut out = Outputs::default();
         queue.drain(&mut out);

@@ -25,26 +25,26 @@ pub struct Observe {
     /// What was told last: key and mod revision.
     last: Option<(Bytes, Revision)>,
     /// What is to be told to the caller.
-    told: Vec<LeaderResponse>,
+    pending: Vec<LeaderResponse>,
 }
 
 impl Observe {
     /// The conversation about this request.
     pub fn new(request: &LeaderRequest) -> Observe {
-        Observe { prefix: prefix_of(&request.name), followed: None, last: None, told: Vec::new() }
+        Observe { prefix: prefix_of(&request.name), followed: None, last: None, pending: Vec::new() }
     }
 
     /// What the caller is to be told, in order; to be taken after each step.
     pub fn take(&mut self) -> Vec<LeaderResponse> {
-        std::mem::take(&mut self.told)
+        std::mem::take(&mut self.pending)
     }
 
-    fn tell(&mut self, header: Option<pb::ResponseHeader>, kv: KeyValue) {
+    fn emit(&mut self, header: Option<pb::ResponseHeader>, kv: KeyValue) {
         // After a compaction one looks again, and may find what was told already.
         let state = Some((kv.key.clone(), kv.mod_revision));
         if self.last != state {
             self.last = state;
-            self.told.push(LeaderResponse { header, kv: Some(kv) });
+            self.pending.push(LeaderResponse { header, kv: Some(kv) });
         }
     }
 
@@ -60,7 +60,7 @@ impl Observe {
         let kv = put.kv.expect("every event has a key");
         let (key, revision) = (kv.key.clone(), kv.mod_revision);
         // The response may have events of later revisions, too.
-        self.tell(response.header.map(|header| pb::ResponseHeader { revision, ..header }), kv);
+        self.emit(response.header.map(|header| pb::ResponseHeader { revision, ..header }), kv);
         Some(self.follow(key, revision + 1))
     }
 
@@ -70,7 +70,7 @@ impl Observe {
             if event.r#type() == EventType::Delete {
                 return Some(self.begin());
             }
-            self.tell(response.header, event.kv.expect("every event has a key"));
+            self.emit(response.header, event.kv.expect("every event has a key"));
         }
         None
     }
@@ -92,7 +92,7 @@ impl Conversation for Observe {
         match leader {
             Some(kv) => {
                 let key = kv.key.clone();
-                self.tell(header, kv);
+                self.emit(header, kv);
                 self.follow(key, from)
             }
             None => {

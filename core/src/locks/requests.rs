@@ -150,8 +150,8 @@ pub fn lease_of(response: &Response) -> i64 {
 }
 
 /// What the range at this place of a transaction found, of at most one key.
-pub fn found_at(txn: &pb::TxnResponse, place: usize) -> Option<&KeyValue> {
-    match txn.responses.get(place).map(|response| &response.response) {
+pub fn found_at(txn: &pb::TxnResponse, index: usize) -> Option<&KeyValue> {
+    match txn.responses.get(index).map(|response| &response.response) {
         Some(Some(OpResponse::ResponseRange(found))) => found.kvs.first(),
         other => unreachable!("a range is answered by a range, not {other:?}"),
     }

@@ -55,7 +55,7 @@ impl Alarms {
     pub(crate) fn request(&mut self, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
         use pb::alarm_request::AlarmAction;
         let alarm = (request.alarm, NodeId(request.member_id));
-        let told = match AlarmAction::try_from(request.action) {
+        let is_reported = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => return self.list(request.alarm),
             Ok(AlarmAction::Activate) if request.alarm != i32::from(pb::AlarmType::None) => {
                 self.activate(alarm);
@@ -65,13 +65,13 @@ impl Alarms {
             // An action that does not exist does nothing, and there is no alarm of no kind.
             Ok(AlarmAction::Activate) | Err(_) => false,
         };
-        if told { vec![told_of(alarm)] } else { Vec::new() }
+        if is_reported { vec![to_alarm_member(alarm)] } else { Vec::new() }
     }
 
     /// The alarms of one kind, or of all.
     pub(crate) fn list(&self, kind: i32) -> Vec<pb::AlarmMember> {
         let all = kind == i32::from(pb::AlarmType::None);
-        self.iter().filter(|alarm| all || alarm.0 == kind).map(told_of).collect()
+        self.iter().filter(|alarm| all || alarm.0 == kind).map(to_alarm_member).collect()
     }
 
     /// Whether an entry may have its effect in spite of the alarms that are on. Decided where it is applied, by state
@@ -117,7 +117,7 @@ impl Alarms {
     }
 }
 
-fn told_of((alarm, NodeId(member_id)): Alarm) -> pb::AlarmMember {
+fn to_alarm_member((alarm, NodeId(member_id)): Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id, alarm }
 }
 

@@ -67,7 +67,7 @@ impl History {
     /// The record at `at`, if it is still there.
     fn get(&self, at: Position) -> Option<&Record> {
         let row = if at >= self.last.0 { &self.last.1 } else { self.rows.get_prev(&at)?.1 };
-        row.get(place_in(row, at)?)
+        row.get(index_in_row(row, at)?)
     }
 
     /// The lineage of a record that follows `previous`. Every eighth record of a key is a milestone. The others jump to
@@ -96,10 +96,10 @@ impl History {
         let is_last = at >= self.last.0;
         let row = if is_last { Some((&self.last.0, &mut self.last.1)) } else { self.rows.get_prev_mut(&at) };
         let Some((first, row)) = row else { return };
-        let Some(place) = place_in(row, at) else { return };
+        let Some(index) = index_in_row(row, at) else { return };
         let first = *first;
         let row = Arc::make_mut(row);
-        let record = row.remove(place);
+        let record = row.remove(index);
         if row.len() * 4 <= row.capacity() {
             row.shrink_to_fit();
         }
@@ -137,8 +137,8 @@ impl History {
         let before = if is_last { None } else { self.rows.get_prev(&first) };
         let (row_start, row) = before.map_or((first, &self.last.1), |(start, row)| (*start, row));
         let skipped = if is_last || before.is_some() {
-            match place_in(row, first) {
-                Some(place) => place + usize::from(!is_wanted),
+            match index_in_row(row, first) {
+                Some(index) => index + usize::from(!is_wanted),
                 None => row.partition_point(stands_before),
             }
         } else {
@@ -189,7 +189,7 @@ impl History {
 }
 
 /// Where the record that stands at `at` is in its row.
-fn place_in(row: &Row, at: Position) -> Option<usize> {
+fn index_in_row(row: &Row, at: Position) -> Option<usize> {
     // Most revisions are one record, and most of those are there.
     let first = row.first()?.at().revision;
     let guess = usize::try_from(at.revision - first).unwrap_or(usize::MAX);

@@ -68,14 +68,14 @@ pub(super) fn sub(mut packed: &[u8]) -> u32 {
 
 /// The numbers of a record at `revision` from what [`Packed::new`] made.
 pub(super) fn unpack(packed: &[u8], revision: Revision) -> Numbers {
-    let (told, mut packed) = unpack_told(packed, revision);
+    let (visible, mut packed) = unpack_visible(packed, revision);
     let depth = next(&mut packed) as u32;
     if packed.is_empty() {
-        return Numbers { lineage: Lineage { depth, ..Lineage::default() }, ..told };
+        return Numbers { lineage: Lineage { depth, ..Lineage::default() }, ..visible };
     }
     let previous = Position { revision: back(next(&mut packed), revision), sub: next(&mut packed) as u32 };
     let jump = Position { revision: back(next(&mut packed), revision), sub: next(&mut packed) as u32 };
-    Numbers { lineage: Lineage { depth, previous, jump }, ..told }
+    Numbers { lineage: Lineage { depth, previous, jump }, ..visible }
 }
 
 // These are inlined, so that what nobody asks for is not put together; and a slice whose address is given away would be
@@ -83,7 +83,7 @@ pub(super) fn unpack(packed: &[u8], revision: Revision) -> Numbers {
 
 /// The same without the lineage, of which only the store itself has to know; and what comes behind, which is that.
 #[inline(always)]
-pub(super) fn unpack_told(mut packed: &[u8], revision: Revision) -> (Numbers, &[u8]) {
+pub(super) fn unpack_visible(mut packed: &[u8], revision: Revision) -> (Numbers, &[u8]) {
     let sub = next(&mut packed) as u32;
     let create_revision = back(next(&mut packed), revision);
     let version = next(&mut packed) as i64;
@@ -151,8 +151,8 @@ mod tests {
                 let numbers = Numbers { sub: at.sub, create_revision, version, lease, lineage };
                 let packed = Packed::new(0, &numbers, at.revision);
                 prop_assert_eq!(unpack(packed.as_bytes(), at.revision), numbers);
-                let told = Numbers { lineage: Lineage::default(), ..numbers };
-                prop_assert_eq!(unpack_told(packed.as_bytes(), at.revision).0, told);
+                let visible = Numbers { lineage: Lineage::default(), ..numbers };
+                prop_assert_eq!(unpack_visible(packed.as_bytes(), at.revision).0, visible);
                 prop_assert_eq!(sub(packed.as_bytes()), at.sub);
             }
         }

@@ -121,16 +121,16 @@ impl Record {
         head[..8].copy_from_slice(&at.revision.to_le_bytes());
         head[8..12].copy_from_slice(&u32::try_from(value_start).expect("a key is shorter than 4 GiB").to_le_bytes());
         head[12] = u8::try_from(key_start).expect("the numbers take few bytes");
-        let fill = |room: &mut [u8]| {
-            room[..key_start].copy_from_slice(packed.as_bytes());
-            room[key_start..value_start].copy_from_slice(key);
-            room[value_start..].copy_from_slice(value);
+        let fill = |buffer: &mut [u8]| {
+            buffer[..key_start].copy_from_slice(packed.as_bytes());
+            buffer[key_start..value_start].copy_from_slice(key);
+            buffer[value_start..].copy_from_slice(value);
         };
         let len = value_start + value.len();
         let mut short = [0; SHORT_BYTES_MAX];
-        if let Some(room) = short.get_mut(..len) {
-            fill(room);
-            return Record { data: Arc::from(&*room) };
+        if let Some(buffer) = short.get_mut(..len) {
+            fill(buffer);
+            return Record { data: Arc::from(&*buffer) };
         }
         let mut data: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
         fill(Arc::get_mut(&mut data).expect("nobody else has it yet"));
@@ -139,7 +139,7 @@ impl Record {
 
     /// What was written.
     pub fn contents(&self) -> Contents<'_> {
-        let Numbers { sub, create_revision, version, lease, .. } = self.told();
+        let Numbers { sub, create_revision, version, lease, .. } = self.visible_numbers();
         let at = Position { revision: self.revision(), sub };
         Contents { key: self.key(), value: self.value(), at, create_revision, version, lease }
     }
@@ -171,8 +171,8 @@ impl Record {
 
     /// The same without the lineage.
     #[inline]
-    fn told(&self) -> Numbers {
-        packed::unpack_told(self.packed(), self.revision()).0
+    fn visible_numbers(&self) -> Numbers {
+        packed::unpack_visible(self.packed(), self.revision()).0
     }
 
     /// The key.
@@ -195,17 +195,17 @@ impl Record {
 
     /// The revision that created the key, this time; 0 for a deletion.
     pub fn create_revision(&self) -> Revision {
-        self.told().create_revision
+        self.visible_numbers().create_revision
     }
 
     /// How many times the key was written since it was created; 0 for a deletion.
     pub fn version(&self) -> i64 {
-        self.told().version
+        self.visible_numbers().version
     }
 
     /// The lease that the key hangs on; 0 for none.
     pub fn lease(&self) -> i64 {
-        self.told().lease
+        self.visible_numbers().lease
     }
 
     /// Whether this is a deletion.
@@ -238,7 +238,7 @@ impl Record {
 
     /// The record as clients see it; of a deletion only key and revision (contract, section 1.2).
     pub fn to_key_value(&self) -> mvccpb::KeyValue {
-        let Numbers { create_revision, version, lease, .. } = self.told();
+        let Numbers { create_revision, version, lease, .. } = self.visible_numbers();
         // They keep the record, so that a long value is not copied.
         let data = Bytes::from_owner(self.data.clone());
         mvccpb::KeyValue {

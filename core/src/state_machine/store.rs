@@ -166,8 +166,8 @@ impl Store {
         for record in deleted.iter().filter(|record| record.lease() != 0) {
             self.leases.detach(record.key(), record.lease());
         }
-        let tells = request.prev_kv && asker == Asker::Waits;
-        let prev_kvs = if tells { deleted.iter().map(|r| r.to_key_value()).collect() } else { Vec::new() };
+        let returns_previous = request.prev_kv && asker == Asker::Waits;
+        let prev_kvs = if returns_previous { deleted.iter().map(|r| r.to_key_value()).collect() } else { Vec::new() };
         let deleted = i64::try_from(deleted.len()).expect("fewer keys than 2^63");
         pb::DeleteRangeResponse { header: header(self.mvcc.newest_revision()), deleted, prev_kvs }
     }

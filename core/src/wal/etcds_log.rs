@@ -13,7 +13,7 @@ use crate::proto::raftpb;
 use crate::types::{LogIndex, Term};
 
 use super::payload::decode;
-use super::record::{Frame, RecordKind, parse_frame, what_no_crash_leaves};
+use super::record::{Frame, RecordKind, detect_corruption, parse_frame};
 use super::recover::{ReadFile, damaged, read_failed};
 use super::segment::segments_of;
 use super::{NUMBER_MAX, WAL_DIR};
@@ -38,7 +38,7 @@ struct Reader {
     /// The last entry of the log, whether it is kept or not.
     last: LogIndex,
     /// The newest snapshot that it goes on from.
-    mark: LogIndex,
+    snapshot: LogIndex,
     /// Of which term the last entry of the database is here.
     term_here: Option<Term>,
 }
@@ -72,7 +72,7 @@ pub(crate) fn read_etcds_log(
         entries: Vec::new(),
         commit: LogIndex(0),
         last: LogIndex(begin.index.0.saturating_sub(1)),
-        mark: LogIndex(0),
+        snapshot: LogIndex(0),
         term_here: None,
     };
     for (at, (name, size_bytes)) in segments.iter().enumerate() {
@@ -108,7 +108,7 @@ impl Reader {
                 }
             };
             // A file that etcd once cut has no zeros behind its records, so that a torn one may end with it.
-            let is_torn = is_last && what_no_crash_leaves(rest, at as u64, u64::MAX).is_none();
+            let is_torn = is_last && detect_corruption(rest, at as u64, u64::MAX).is_none();
             return if is_torn { Ok(()) } else { Err(damaged(file, at as u64, what)) };
         }
     }
@@ -134,10 +134,10 @@ impl Reader {
                 let state = decode::<raftpb::HardState>(data).ok_or_else(malformed)?;
                 self.commit = LogIndex(state.commit());
             }
-            RecordKind::SnapshotMark => {
-                let mark = decode::<raftpb::SnapshotMark>(data).ok_or_else(malformed)?;
-                self.mark = LogIndex(mark.index());
-                self.last = self.last.max(self.mark);
+            RecordKind::Snapshot => {
+                let snapshot = decode::<raftpb::SnapshotMark>(data).ok_or_else(malformed)?;
+                self.snapshot = LogIndex(snapshot.index());
+                self.last = self.last.max(self.snapshot);
             }
         }
         Ok(())
@@ -155,10 +155,10 @@ impl Reader {
             return Ok(());
         }
         let next = LogIndex(after.0 + 1 + self.entries.len() as u64);
-        if entry.index > next && self.mark >= next && entry.index > self.mark {
+        if entry.index > next && self.snapshot >= next && entry.index > self.snapshot {
             // It goes on from a snapshot that the database does not have, which is told in the end.
             self.entries.clear();
-            self.commit = self.commit.max(self.mark);
+            self.commit = self.commit.max(self.snapshot);
             return Ok(());
         }
         if entry.index > next {
@@ -170,9 +170,9 @@ impl Reader {
     }
 
     fn finish(self) -> Result<EtcdsLog, HaltReason> {
-        let Reader { after: (after, term), entries, commit, last, mark, term_here, .. } = self;
-        let what = if mark > after && mark <= commit {
-            format!("the WAL continues from a snapshot at entry {mark}, but the database ends at entry {after}")
+        let Reader { after: (after, term), entries, commit, last, snapshot, term_here, .. } = self;
+        let what = if snapshot > after && snapshot <= commit {
+            format!("the WAL continues from a snapshot at entry {snapshot}, but the database ends at entry {after}")
         } else if last < after {
             format!("the WAL ends at entry {last}, but the database ends at entry {after}")
         } else if let Some(here) = term_here.filter(|here| term > Term(0) && *here != term) {

@@ -61,11 +61,11 @@
 //! 6. [`Writer::stop`], then wait for [`Writer::is_stopped`].
 
 pub(crate) mod etcds_log;
-mod marks;
 mod payload;
 mod record;
 mod recover;
 mod segment;
+mod watermark;
 mod writer;
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub(super) enum Payload {
     Entry(Entry),
     HardState(HardState),
     /// Apart, as it is large and rare.
-    Mark(Box<SnapshotMeta>),
+    Snapshot(Box<SnapshotMeta>),
 }
 
 impl Payload {
@@ -32,7 +32,7 @@ impl Payload {
         framed_bytes_max(match self {
             Payload::Entry(entry) => ENTRY_HEAD_BYTES_MAX + entry.data.len(),
             Payload::HardState(_) => 3 * 11,
-            Payload::Mark(mark) => mark_message(mark).encoded_len(),
+            Payload::Snapshot(snapshot) => snapshot_message(snapshot).encoded_len(),
         })
     }
 
@@ -50,7 +50,9 @@ impl Payload {
             Payload::HardState(state) => {
                 put_message(out, running_crc, RecordKind::HardState, &hard_state_message(state));
             }
-            Payload::Mark(mark) => put_message(out, running_crc, RecordKind::SnapshotMark, &mark_message(mark)),
+            Payload::Snapshot(snapshot) => {
+                put_message(out, running_crc, RecordKind::Snapshot, &snapshot_message(snapshot))
+            }
         }
     }
 }
@@ -70,7 +72,7 @@ pub(super) fn put_header(
     let metadata = raftpb::Metadata { node_id: Some(node_id.0), cluster_id: Some(cluster_id.0) };
     put_message(out, running_crc, RecordKind::Metadata, &metadata);
     if first {
-        Payload::Mark(Box::default()).put(out, running_crc);
+        Payload::Snapshot(Box::default()).put(out, running_crc);
     }
     if hard_state != HardState::default() {
         Payload::HardState(hard_state).put(out, running_crc);
@@ -110,16 +112,16 @@ fn hard_state_message(state: &HardState) -> raftpb::HardState {
     raftpb::HardState { term: Some(state.term.0), vote: Some(state.vote.0), commit: Some(state.commit.0) }
 }
 
-fn mark_message(mark: &SnapshotMeta) -> raftpb::SnapshotMark {
+fn snapshot_message(snapshot: &SnapshotMeta) -> raftpb::SnapshotMark {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-    let conf_state = (mark.index > LogIndex(0)).then(|| raftpb::ConfState {
-        voters: ids(&mark.conf_state.voters),
-        learners: ids(&mark.conf_state.learners),
-        voters_outgoing: ids(&mark.conf_state.voters_outgoing),
-        learners_next: ids(&mark.conf_state.learners_next),
-        auto_leave: Some(mark.conf_state.auto_leave),
+    let conf_state = (snapshot.index > LogIndex(0)).then(|| raftpb::ConfState {
+        voters: ids(&snapshot.conf_state.voters),
+        learners: ids(&snapshot.conf_state.learners),
+        voters_outgoing: ids(&snapshot.conf_state.voters_outgoing),
+        learners_next: ids(&snapshot.conf_state.learners_next),
+        auto_leave: Some(snapshot.conf_state.auto_leave),
     });
-    raftpb::SnapshotMark { index: Some(mark.index.0), term: Some(mark.term.0), conf_state }
+    raftpb::SnapshotMark { index: Some(snapshot.index.0), term: Some(snapshot.term.0), conf_state }
 }
 
 /// Decodes a message that has to be exactly what we would encode: nothing unknown, nothing twice, nothing longer.
@@ -159,7 +161,7 @@ pub(super) fn decode_hard_state(data: Bytes) -> Option<HardState> {
 }
 
 /// Decodes a snapshot mark. Only the mark {0, 0} has no configuration.
-pub(super) fn decode_mark(data: Bytes) -> Option<SnapshotMeta> {
+pub(super) fn decode_snapshot(data: Bytes) -> Option<SnapshotMeta> {
     let message: raftpb::SnapshotMark = decode(data)?;
     let (index, term) = (log_index(message.index?)?, Term(message.term?));
     let Some(conf) = message.conf_state else {

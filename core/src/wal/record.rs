@@ -31,7 +31,7 @@ pub(super) enum RecordKind {
     /// The running checksum so far; the first record of each segment.
     Crc = 4,
     /// A checkpoint that is durable.
-    SnapshotMark = 5,
+    Snapshot = 5,
 }
 
 impl RecordKind {
@@ -41,7 +41,7 @@ impl RecordKind {
             2 => Some(RecordKind::Entry),
             3 => Some(RecordKind::HardState),
             4 => Some(RecordKind::Crc),
-            5 => Some(RecordKind::SnapshotMark),
+            5 => Some(RecordKind::Snapshot),
             _ => None,
         }
     }
@@ -181,7 +181,7 @@ fn parse_fields(head: &[u8], record_bytes: usize) -> Result<(RecordKind, u32, st
 /// `tail` is what stands there; behind it are zeros, up to the end of the file. A crash keeps or loses whole sectors
 /// of a write, and nothing but zeros stood there before. So a record that a crash tore lacks at least one of the
 /// pieces into which sectors divide it, that piece is all zero, and all others are as they were written.
-pub(super) fn what_no_crash_leaves(tail: &[u8], offset: u64, room_bytes: u64) -> Option<&'static str> {
+pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Option<&'static str> {
     let is_zero = |bytes: &[u8]| bytes.iter().all(|&byte| byte == 0);
     let first_piece_bytes = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
     let mut field = [0; FRAME_BYTES as usize];

@@ -19,16 +19,16 @@ use crate::input::{DiskError, Listing};
 use crate::log::{Entry, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
-use super::marks::{MARKS_FILE_BYTES, Mark, MarksRead, marks_file, read_marks};
 use super::payload::put_header;
 use super::segment::{SegmentName, segments_of};
+use super::watermark::{WATERMARK_FILE_BYTES, Watermark, WatermarksRead, read_watermarks, watermark_file};
 use super::writer::{FIRST_SEGMENT, TailStart, WriterStart};
 use super::{WAL_DIR, WalConfig};
 
 pub(crate) use anew::Anew;
 use log::LogBuilder;
 pub use salvage::{LogPart, Salvaged, salvage};
-use segment_reader::{SegmentReader, Verdict};
+use segment_reader::{SegmentOutcome, SegmentReader};
 
 /// Gives so many bytes of a file from an offset on; fewer only at its end.
 pub type ReadFile<'a> = &'a dyn Fn(&str, u64, u64) -> Result<Bytes, DiskError>;
@@ -40,7 +40,7 @@ pub struct Recovery {
     leftovers: Vec<FileName>,
     released: Vec<SegmentName>,
     segments: Vec<(SegmentName, u64)>,
-    marks: Option<MarksRead>,
+    watermarks: Option<WatermarksRead>,
     log: LogBuilder,
     stage: RecoveryStage,
     /// The read that was asked for and not yet answered.
@@ -52,7 +52,7 @@ pub struct Recovery {
 #[derive(Debug)]
 enum RecoveryStage {
     /// The durable marks are read.
-    Marks,
+    Watermarks,
     /// This one of the segments is read.
     Segment(usize, Box<SegmentReader>),
     /// Nothing is left to read; if no crash can have left the end as it is, why.
@@ -147,25 +147,25 @@ impl Recovery {
         let files = listing.files.iter().map(|(file, _)| file.as_str());
         let mut leftovers: Vec<FileName> = files.clone().filter(is_leftover).map(FileName::from).collect();
         leftovers.sort();
-        let has_marks_file = files.clone().any(|file| *file == *marks_file());
+        let has_watermark_file = files.clone().any(|file| *file == *watermark_file());
         let segments = segments_of(listing);
         let mut recovery = Recovery {
             config,
             leftovers,
             released: Vec::new(),
             segments,
-            marks: None,
+            watermarks: None,
             log: LogBuilder::default(),
-            stage: RecoveryStage::Marks,
+            stage: RecoveryStage::Watermarks,
             asked: None,
             read_bytes: 0,
             total_bytes: 0,
         };
-        if has_marks_file {
-            recovery.total_bytes = MARKS_FILE_BYTES;
+        if has_watermark_file {
+            recovery.total_bytes = WATERMARK_FILE_BYTES;
         }
         recovery.total_bytes += recovery.segments.iter().map(|(_, size_bytes)| size_bytes).sum::<u64>();
-        if !has_marks_file {
+        if !has_watermark_file {
             recovery.start_segment(0);
         }
         recovery
@@ -177,7 +177,7 @@ impl Recovery {
             return None;
         }
         let (file, range) = match &self.stage {
-            RecoveryStage::Marks => (marks_file(), 0..MARKS_FILE_BYTES),
+            RecoveryStage::Watermarks => (watermark_file(), 0..WATERMARK_FILE_BYTES),
             RecoveryStage::Segment(at, reader) => {
                 (self.segments[*at].0.file(), reader.next_range(self.config.read_bytes_max))
             }
@@ -194,13 +194,13 @@ impl Recovery {
         let is_end = (bytes.len() as u64) < asked.end - asked.start;
         self.read_bytes += bytes.len() as u64;
         match &mut self.stage {
-            RecoveryStage::Marks => self.take_marks(&bytes),
+            RecoveryStage::Watermarks => self.take_watermarks(&bytes),
             RecoveryStage::Segment(at, reader) => {
                 let at = *at;
                 match reader.feed(&bytes, is_end, &mut self.log)? {
-                    Verdict::More => Ok(()),
-                    Verdict::End(tail, rot) if at + 1 == self.segments.len() => self.take_tail(tail, rot),
-                    Verdict::End(..) => {
+                    SegmentOutcome::More => Ok(()),
+                    SegmentOutcome::End(tail, rot) if at + 1 == self.segments.len() => self.take_tail(tail, rot),
+                    SegmentOutcome::End(..) => {
                         self.start_segment(at + 1);
                         Ok(())
                     }
@@ -220,13 +220,13 @@ impl Recovery {
         (self.read_bytes, self.total_bytes)
     }
 
-    fn take_marks(&mut self, bytes: &Bytes) -> Result<(), HaltReason> {
-        let Some(marks) = read_marks(bytes) else {
-            return Err(damaged(&marks_file(), 0, "both durability watermark slots are corrupt"));
+    fn take_watermarks(&mut self, bytes: &Bytes) -> Result<(), HaltReason> {
+        let Some(watermarks) = read_watermarks(bytes) else {
+            return Err(damaged(&watermark_file(), 0, "both durability watermark slots are corrupt"));
         };
-        self.marks = Some(marks);
-        self.drop_released(marks.newest.first_segment);
-        self.check_names(&marks.newest)?;
+        self.watermarks = Some(watermarks);
+        self.drop_released(watermarks.newest.first_segment);
+        self.check_names(&watermarks.newest)?;
         self.start_segment(0);
         Ok(())
     }
@@ -241,9 +241,9 @@ impl Recovery {
     }
 
     /// The segments have to follow each other without gap, from the first that counts to the durable one at least.
-    fn check_names(&self, mark: &Mark) -> Result<(), HaltReason> {
+    fn check_names(&self, watermark: &Watermark) -> Result<(), HaltReason> {
         for (at, (name, _)) in self.segments.iter().enumerate() {
-            let expected = mark.first_segment + at as u64;
+            let expected = watermark.first_segment + at as u64;
             if name.seq > expected {
                 return Err(damaged(&name.file(), 0, &format!("preceding segment {expected:x} is missing")));
             }
@@ -251,9 +251,9 @@ impl Recovery {
                 return Err(damaged(&name.file(), 0, "two segments have the same sequence number"));
             }
         }
-        if self.segments.last().is_none_or(|(name, _)| name.seq < mark.durable.segment) {
-            let what = format!("durable segment {:x} is missing", mark.durable.segment);
-            return Err(damaged(&marks_file(), mark.slot_offset(), &what));
+        if self.segments.last().is_none_or(|(name, _)| name.seq < watermark.durable.segment) {
+            let what = format!("durable segment {:x} is missing", watermark.durable.segment);
+            return Err(damaged(&watermark_file(), watermark.slot_offset(), &what));
         }
         Ok(())
     }
@@ -267,21 +267,21 @@ impl Recovery {
             self.log.begin(name);
         }
         let is_last = at + 1 == self.segments.len();
-        let mark = self.marks.map(|marks| marks.newest);
-        let reader = SegmentReader::new(name, size_bytes, at == 0, is_last, mark);
+        let watermark = self.watermarks.map(|watermarks| watermarks.newest);
+        let reader = SegmentReader::new(name, size_bytes, at == 0, is_last, watermark);
         self.stage = RecoveryStage::Segment(at, Box::new(reader));
     }
 
     fn take_tail(&mut self, tail: TailStart, rot: Option<&'static str>) -> Result<(), HaltReason> {
-        if self.marks.is_none() {
+        if self.watermarks.is_none() {
             self.check_unfinished(&tail)?;
             // Its creation was not completed, so it counts as not begun.
             self.leftovers.extend(self.segments.drain(..).map(|(name, _)| name.file()));
             self.log = LogBuilder::default();
         }
         // Of a log that was never served from nothing can be lost.
-        let rot = rot.filter(|_| self.marks.is_some());
-        if let (Some(rot), Some(MarksRead { is_one_lost: true, .. })) = (rot, self.marks) {
+        let rot = rot.filter(|_| self.watermarks.is_some());
+        if let (Some(rot), Some(WatermarksRead { is_one_lost: true, .. })) = (rot, self.watermarks) {
             let what = format!("{rot}, and one of the two durability watermark slots is also corrupt");
             let file = self.segments.last().expect("its end was read").0.file();
             return Err(damaged(&file, tail.offset, &what));
@@ -299,14 +299,18 @@ impl Recovery {
         if is_first && self.log.is_untouched() && tail.offset.max(tail.torn.end) <= header.len() as u64 {
             return Ok(());
         }
-        Err(damaged(&marks_file(), 0, "the durability watermark file is missing"))
+        Err(damaged(&watermark_file(), 0, "the durability watermark file is missing"))
     }
 
     /// What was read. Call it when no read is left; it fails if the parts do not fit together.
     pub fn finish(self) -> Result<Recovered, HaltReason> {
         let RecoveryStage::Done(tail, rot) = self.stage else { unreachable!("the log is not yet read") };
         let segments: Vec<SegmentName> = self.segments.iter().map(|(name, _)| *name).collect();
-        let marks = self.marks.unwrap_or(MarksRead { newest: Mark::default(), next_boot: 1, is_one_lost: false });
+        let watermarks = self.watermarks.unwrap_or(WatermarksRead {
+            newest: Watermark::default(),
+            next_boot: 1,
+            is_one_lost: false,
+        });
         let fresh = segments.is_empty();
         let recorded_state = self.log.hard_state;
         let mut log = self.log.finish(segments.last().map(|name| name.file()), tail.offset)?;
@@ -316,40 +320,43 @@ impl Recovery {
             zero_until: tail.torn.end,
             rot,
         });
-        let mut mark = marks.newest;
+        let mut watermark = watermarks.newest;
         if rot.is_some() {
-            mark.lost_until = mark.lost_until.max(mark.term_max).max(log.hard_state.term);
+            watermark.lost_until = watermark.lost_until.max(watermark.term_max).max(log.hard_state.term);
         }
-        let lost_until = (log.last_term() <= mark.lost_until).then_some(mark.lost_until).filter(|term| *term > Term(0));
+        let lost_until =
+            (log.last_term() <= watermark.lost_until).then_some(watermark.lost_until).filter(|term| *term > Term(0));
         if let Some(lost_until) = lost_until {
             log.begin_term_after(lost_until);
         }
         let start = WriterStart {
-            boot: marks.next_boot,
+            boot: watermarks.next_boot,
             leftovers: self.leftovers,
             // While the member may lack something, what they hold may be all that there is.
             released: if lost_until.is_none() { self.released } else { Vec::new() },
             segments,
             first_segment: FIRST_SEGMENT,
             tail,
-            mark,
-            loses: mark.lost_until > marks.newest.lost_until,
+            watermark,
+            records_loss: watermark.lost_until > watermarks.newest.lost_until,
             hard_state: log.hard_state,
             recorded_state,
             last_index: log.last_index(),
-            bare_mark: log.bare_mark,
-            last_entry: log.last_entry.unwrap_or((marks.newest.durable.last_index, marks.newest.durable.last_term)),
+            trailing_snapshot: log.trailing_snapshot,
+            last_entry: log
+                .last_entry
+                .unwrap_or((watermarks.newest.durable.last_index, watermarks.newest.durable.last_term)),
         };
         let (node_id, cluster_id) = log.owner.unwrap_or((self.config.node_id, self.config.cluster_id));
         Ok(Recovered {
             fresh,
             node_id,
             cluster_id,
-            boot: marks.next_boot,
+            boot: watermarks.next_boot,
             hard_state: log.hard_state,
             first_index: log.first_index,
             entries: log.entries,
-            marks: log.marks,
+            marks: log.snapshots,
             cut,
             lost_until,
             start,

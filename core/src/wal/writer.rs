@@ -4,9 +4,9 @@
 //! in the current one is durable, so "durable" is a prefix of the log at any time. An error is never retried.
 
 mod cut;
-mod marking;
 mod opening;
 mod releasing;
+mod watermarking;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -19,16 +19,16 @@ use crate::input::{DiskError, DiskReply};
 use crate::log::{Entry, HardState, SnapshotMeta};
 use crate::types::{DiskOp, LogIndex, Term, WriteId};
 
-use super::marks::Position;
 use super::payload::Payload;
 use super::segment::{SegmentName, Segments};
+use super::watermark::Position;
 use super::{SECTOR_BYTES, WalConfig};
 
 use cut::NextSegment;
-use marking::Marks;
 use opening::Stage;
 pub use opening::WriterStart;
 pub(super) use opening::{FIRST_SEGMENT, TailStart};
+use watermarking::Watermarks;
 
 /// What a completion meant to the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub struct Writer {
     next: NextSegment,
     /// The next segment asks for no room: somebody else needs it more.
     yields: bool,
-    marks: Marks,
+    watermarks: Watermarks,
     /// While it opens: what has to be zeroed in the current segment.
     torn: Range<u64>,
     /// While it opens: the records at its end that have to be written again.
@@ -104,9 +104,9 @@ pub struct Writer {
     last_entry: (LogIndex, Term),
     /// The newest mark, unless an entry that was written after it is durable. Then the entry that it names has to
     /// stay, as only its term tells whether the mark replaced the entries behind it.
-    bare_mark: Option<LogIndex>,
+    trailing_snapshot: Option<LogIndex>,
     /// The segment in which this life wrote its newest mark.
-    mark_segment: Option<u64>,
+    snapshot_segment: Option<u64>,
     /// Room for the first segment and the marks that the disk refused.
     denied: Vec<(FileName, u64)>,
 }
@@ -165,8 +165,8 @@ enum OpKind {
     NextRename,
     NextSyncDir,
     /// A mark is written and synced, two operations.
-    Mark,
-    UnsyncedMark,
+    Watermark,
+    UnsyncedWatermark,
     Release,
 }
 
@@ -191,7 +191,7 @@ impl Writer {
     pub fn is_stopped(&self) -> bool {
         self.stopping
             && if self.is_ready() {
-                self.is_idle() && !self.marks.is_writing() && self.marks.is_current()
+                self.is_idle() && !self.watermarks.is_writing() && self.watermarks.is_current()
             } else {
                 self.is_denied_opening()
             }
@@ -260,19 +260,19 @@ impl Writer {
         &mut self,
         entries: impl IntoIterator<Item = Entry, IntoIter: ExactSizeIterator>,
         hard_state: Option<HardState>,
-        mark: Option<SnapshotMeta>,
+        snapshot: Option<SnapshotMeta>,
     ) -> WriteId {
         let entries = entries.into_iter();
         assert!(!self.stopping, "the log is appended to after it was told to stop");
         let hard_state = hard_state.filter(|state| *state != self.appended_state);
         let is_vote = hard_state
             .is_some_and(|state| (state.term, state.vote) != (self.appended_state.term, self.appended_state.vote));
-        let must_sync = is_vote || entries.len() > 0 || mark.is_some();
+        let must_sync = is_vote || entries.len() > 0 || snapshot.is_some();
         if must_sync {
             self.last_id.0 += 1;
         }
-        if let Some(mark) = mark {
-            self.push(Payload::Mark(Box::new(mark)), must_sync);
+        if let Some(snapshot) = snapshot {
+            self.push(Payload::Snapshot(Box::new(snapshot)), must_sync);
         }
         for entry in entries {
             self.push(Payload::Entry(entry), must_sync);
@@ -375,10 +375,10 @@ impl Writer {
                     ends_with_entry = true;
                 }
                 Payload::HardState(state) => self.written_state = *state,
-                Payload::Mark(mark) => {
-                    self.last_index = self.last_index.max(mark.index);
-                    self.bare_mark = Some(mark.index);
-                    self.mark_segment = Some(self.segments.last().seq);
+                Payload::Snapshot(snapshot) => {
+                    self.last_index = self.last_index.max(snapshot.index);
+                    self.trailing_snapshot = Some(snapshot.index);
+                    self.snapshot_segment = Some(self.segments.last().seq);
                     self.writes.iter_mut().for_each(|write| write.ends_with_entry = false);
                     ends_with_entry = false;
                 }
@@ -469,8 +469,8 @@ impl Writer {
             OpKind::AllocateNext => self.next.on_allocated(),
             OpKind::NextRename => self.on_next_renamed(disk),
             OpKind::NextSyncDir => self.on_next_durable(),
-            OpKind::Mark => self.on_mark_done(disk),
-            OpKind::UnsyncedMark => self.marks.on_unsynced(),
+            OpKind::Watermark => self.on_watermark_done(disk),
+            OpKind::UnsyncedWatermark => self.watermarks.on_unsynced(),
             // The cut goes on when both of them are done.
             OpKind::NextHeader => {}
             OpKind::Release => self.on_stage_done(disk),
@@ -491,9 +491,9 @@ impl Writer {
         while self.writes.front().is_some_and(counts) {
             let write = self.writes.pop_front().expect("just seen");
             self.durable_id = write.id;
-            self.marks.durable = write.end;
+            self.watermarks.durable = write.end;
             if write.ends_with_entry {
-                self.bare_mark = None;
+                self.trailing_snapshot = None;
             }
         }
     }
@@ -508,7 +508,7 @@ impl Writer {
         if self.stopping {
             self.advance_stop();
         }
-        self.advance_marks(disk);
+        self.advance_watermarks(disk);
     }
 
     /// Tries again to get the room that was refused. Harmless at any time.
@@ -528,7 +528,7 @@ impl Writer {
     /// Writes how far the log is durable, if that is not yet written, and syncs it. Marks are also written by
     /// themselves, after every so many bytes; call this now and then when little is written.
     pub fn write_mark(&mut self, disk: &mut DiskQueue) {
-        self.marks.is_due |= !self.marks.is_current();
+        self.watermarks.is_due |= !self.watermarks.is_current();
         self.advance(disk);
     }
 
@@ -536,7 +536,7 @@ impl Writer {
     /// once, and a loss of power when the operating system has come round to it.
     pub fn note_mark(&mut self, disk: &mut DiskQueue) {
         if self.is_ready() {
-            self.put_unsynced_mark(disk);
+            self.put_unsynced_watermark(disk);
         }
     }
 
@@ -554,8 +554,8 @@ impl Writer {
             self.pending_bytes = 0;
         }
         // What a mark on its way says is known when it is durable.
-        if self.is_idle() && !self.marks.is_writing() {
-            self.marks.is_due |= !self.marks.is_current();
+        if self.is_idle() && !self.watermarks.is_writing() {
+            self.watermarks.is_due |= !self.watermarks.is_current();
         }
     }
 

@@ -72,7 +72,7 @@ impl WatchHub {
             } else if let Some(id) = state.lagging.turn() {
                 self.advance(WatcherKey { stream, id }, view, header, budget, out, batch);
             } else if has_arrived && state.is_pending() {
-                self.tell_progress(stream, header, batch);
+                self.send_progress(stream, header, batch);
             } else {
                 break;
             }
@@ -142,7 +142,7 @@ impl WatchHub {
     }
 
     /// Tells progress, of one watcher or of the stream, when nobody lags: what is claimed is sent.
-    fn tell_progress(&mut self, stream: StreamId, header: &ResponseHeader, batch: &mut Vec<WatchMessage>) {
+    fn send_progress(&mut self, stream: StreamId, header: &ResponseHeader, batch: &mut Vec<WatchMessage>) {
         assert!(self.has_arrived(), "progress is told when the cursor has arrived");
         let state = self.streams.get_mut(&stream).expect("a stream with a turn is open");
         assert!(state.control.is_empty() && state.lagging.is_empty(), "progress is told behind all else");
@@ -165,13 +165,13 @@ impl WatchHub {
 fn gather(watcher: &Watcher, window: &Window, cursor: Revision, bytes_max: usize, view: &StoreView) -> Gathered {
     let mut gathered = Gathered { events: Vec::new(), through: window.last().min(cursor), examined: 0 };
     let (mut bytes, mut current) = (0, 0);
-    for told in window.since(watcher.next) {
-        let revision = window::revision_of(told.event());
+    for cached in window.since(watcher.next) {
+        let revision = window::revision_of(cached.event());
         if revision > gathered.through {
             break;
         }
         gathered.examined += 1;
-        if !watcher.wants(told.event()) {
+        if !watcher.wants(cached.event()) {
             continue;
         }
         if revision != current && bytes >= bytes_max {
@@ -179,7 +179,7 @@ fn gather(watcher: &Watcher, window: &Window, cursor: Revision, bytes_max: usize
             break;
         }
         current = revision;
-        let event = window.shared(told, watcher.prev_kv, view);
+        let event = window.shared(cached, watcher.prev_kv, view);
         bytes += event.field_len();
         gathered.events.push(event);
     }

@@ -34,8 +34,8 @@ impl WatchHub {
                 break;
             }
             match self.meeting.next() {
-                Some(place) => {
-                    self.find(place);
+                Some(index) => {
+                    self.find(index);
                     budget.spend_events(1);
                 }
                 None => self.move_on(view, out),
@@ -57,16 +57,16 @@ impl WatchHub {
             self.live.load(view, first);
         }
         let met = self.live.revision_from(first);
-        self.cursor = self.live.events()[met.clone()].first().map_or(self.live.last(), |told| {
-            window::revision_of(told.event()) // The same for all that are met.
+        self.cursor = self.live.events()[met.clone()].first().map_or(self.live.last(), |cached| {
+            window::revision_of(cached.event()) // The same for all that are met.
         });
         self.meeting = met;
     }
 
     /// Lists the synced watchers of an event of the live window.
-    fn find(&mut self, place: usize) {
+    fn find(&mut self, index: usize) {
         let WatchHub { live, interests, announced, .. } = self;
-        let event = live.events()[place].event();
+        let event = live.events()[index].event();
         let (revision, is_delete) = (window::revision_of(event), window::is_delete(event));
         interests.waiting_for(window::key_of(event), &mut |watcher| {
             announced.push_back(Announced { revision, is_delete, watcher });

@@ -23,22 +23,22 @@ const PREVIOUS_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 pub(super) struct Window {
     first: Revision,
     last: Revision,
-    events: Vec<Told>,
+    events: Vec<WindowEvent>,
     /// How many bytes of events with previous values are kept.
     previous_bytes: Cell<usize>,
 }
 
 /// An event of a window, in the forms in which watchers are told it.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct WindowEvent {
     bare: SharedEvent,
     /// With the previous value; made when the first watcher wants it.
     with_previous: OnceCell<SharedEvent>,
 }
 
-impl Told {
-    fn new(event: Event) -> Told {
-        Told { bare: SharedEvent::new(bare(event)), with_previous: OnceCell::new() }
+impl WindowEvent {
+    fn new(event: Event) -> WindowEvent {
+        WindowEvent { bare: SharedEvent::new(bare(event)), with_previous: OnceCell::new() }
     }
 
     /// The event, without a previous value.
@@ -85,7 +85,7 @@ impl Window {
     }
 
     /// Its events.
-    pub fn events(&self) -> &[Told] {
+    pub fn events(&self) -> &[WindowEvent] {
         &self.events
     }
 
@@ -94,17 +94,17 @@ impl Window {
         let rest = self.since(first);
         let start = self.events.len() - rest.len();
         let of_first = rest.chunk_by(|a, b| revision_of(a.event()) == revision_of(b.event())).next();
-        start..start + of_first.map_or(0, <[Told]>::len)
+        start..start + of_first.map_or(0, <[WindowEvent]>::len)
     }
 
     /// One of its events as it goes to a watcher, with the previous value or not.
-    pub fn shared(&self, told: &Told, prev_kv: bool, view: &StoreView) -> SharedEvent {
-        told.shared(prev_kv, view, &self.previous_bytes)
+    pub fn shared(&self, cached: &WindowEvent, prev_kv: bool, view: &StoreView) -> SharedEvent {
+        cached.shared(prev_kv, view, &self.previous_bytes)
     }
 
     /// The events of its revisions from `first` on.
-    pub fn since(&self, first: Revision) -> &[Told] {
-        let skip = self.events.partition_point(|told| revision_of(told.event()) < first);
+    pub fn since(&self, first: Revision) -> &[WindowEvent] {
+        let skip = self.events.partition_point(|cached| revision_of(cached.event()) < first);
         &self.events[skip..]
     }
 
@@ -128,9 +128,9 @@ impl Window {
                 current = revision;
                 revisions += 1;
             }
-            let told = Told::new(event);
-            bytes += told.bare.field_len();
-            self.events.push(told);
+            let cached = WindowEvent::new(event);
+            bytes += cached.bare.field_len();
+            self.events.push(cached);
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::state_machine::{Command, Put, StoreView};
 use crate::types::LeaseId;
 
 /// Whether something is allowed, or what its caller is told.
-type Verdict = Result<(), Status>;
+type Authorization = Result<(), Status>;
 
 /// A caller in front of a state in which users are checked.
 struct Access<'a> {
@@ -29,7 +29,7 @@ struct Access<'a> {
 }
 
 impl Store {
-    fn judge(&self, caller: &Caller, rule: impl FnOnce(&Access<'_>) -> Verdict) -> Verdict {
+    fn authorize(&self, caller: &Caller, rule: impl FnOnce(&Access<'_>) -> Authorization) -> Authorization {
         let auth = &*self.auth;
         if !auth.is_enabled {
             return Ok(());
@@ -49,11 +49,11 @@ impl Store {
 
     /// Whether who asked for an entry may have its effect.
     #[inline]
-    pub(crate) fn permits_entry(&self, command: &Command<'_>) -> Verdict {
+    pub(crate) fn permits_entry(&self, command: &Command<'_>) -> Authorization {
         if !self.auth.is_enabled {
             return Ok(());
         }
-        self.judge(&command.caller(), |access| match command {
+        self.authorize(&command.caller(), |access| match command {
             Command::Empty => Ok(()),
             Command::Put(plain) => access.put(&plain.put),
             Command::Request(entry) => access.entry(entry),
@@ -68,7 +68,7 @@ impl StoreView {
     /// # Errors
     /// What the caller is told.
     pub fn permits(&self, caller: &Caller, request: &Request) -> Result<(), Status> {
-        self.store.judge(caller, |access| access.request(request))
+        self.store.authorize(caller, |access| access.request(request))
     }
 
     /// Whether a caller may have all of this state, the hashes of passwords included.
@@ -76,12 +76,12 @@ impl StoreView {
     /// # Errors
     /// What the caller is told.
     pub fn permits_backup(&self, caller: &Caller) -> Result<(), Status> {
-        self.store.judge(caller, |access| access.root(&()))
+        self.store.authorize(caller, |access| access.root(&()))
     }
 
     /// Whether a caller may read this here.
-    pub(crate) fn permits_read(&self, caller: &Caller, read: &ReadRequest) -> Verdict {
-        self.store.judge(caller, |access| match read {
+    pub(crate) fn permits_read(&self, caller: &Caller, read: &ReadRequest) -> Authorization {
+        self.store.authorize(caller, |access| match read {
             ReadRequest::Range(request) => access.readers(request),
             ReadRequest::Txn(request) => access.all_its_parts(request),
             ReadRequest::LeaseTimeToLive { request, .. } => access.lease_readers(request),
@@ -98,78 +98,78 @@ impl StoreView {
     }
 
     /// Whether a caller may read the keys of all leases. O(leases).
-    pub(crate) fn permits_all_leases(&self, caller: &Caller) -> Verdict {
-        self.store.judge(caller, |access| self.leases().try_for_each(|lease| access.lease(Use::Read, lease.0)))
+    pub(crate) fn permits_all_leases(&self, caller: &Caller) -> Authorization {
+        self.store.authorize(caller, |access| self.leases().try_for_each(|lease| access.lease(Use::Read, lease.0)))
     }
 
     /// Whether a caller may renew a lease.
-    pub(crate) fn permits_renewal(&self, caller: &Caller, LeaseId(id): LeaseId) -> Verdict {
-        self.store.judge(caller, |access| access.renewers(&pb::LeaseKeepAliveRequest { id }))
+    pub(crate) fn permits_renewal(&self, caller: &Caller, LeaseId(id): LeaseId) -> Authorization {
+        self.store.authorize(caller, |access| access.renewers(&pb::LeaseKeepAliveRequest { id }))
     }
 
     /// Whether a caller may have this watcher.
-    pub(crate) fn permits_watcher(&self, caller: &Caller, create: &pb::WatchCreateRequest) -> Verdict {
+    pub(crate) fn permits_watcher(&self, caller: &Caller, create: &pb::WatchCreateRequest) -> Authorization {
         let key = if create.key.is_empty() { &[0][..] } else { &create.key };
-        self.store.judge(caller, |access| access.keys(Use::Read, key, &create.range_end))
+        self.store.authorize(caller, |access| access.keys(Use::Read, key, &create.range_end))
     }
 }
 
 impl Access<'_> {
-    fn anybody<R>(&self, _: &R) -> Verdict {
+    fn anybody<R>(&self, _: &R) -> Authorization {
         Ok(())
     }
 
-    fn users<R>(&self, _: &R) -> Verdict {
+    fn users<R>(&self, _: &R) -> Authorization {
         self.user.map(drop)
     }
 
-    fn root<R>(&self, _: &R) -> Verdict {
+    fn root<R>(&self, _: &R) -> Authorization {
         self.root_or(|_| false)
     }
 
-    fn root_or(&self, is_allowed: impl FnOnce(&User) -> bool) -> Verdict {
+    fn root_or(&self, is_allowed: impl FnOnce(&User) -> bool) -> Authorization {
         let user = self.user?.ok_or(Status::UserNotFound)?;
         if user.is_root() || is_allowed(user) { Ok(()) } else { Err(Status::PermissionDenied) }
     }
 
-    fn root_or_that_user(&self, request: &pb::AuthUserGetRequest) -> Verdict {
+    fn root_or_that_user(&self, request: &pb::AuthUserGetRequest) -> Authorization {
         self.root_or(|user| *user.name == request.name)
     }
 
-    fn root_or_its_holders(&self, request: &pb::AuthRoleGetRequest) -> Verdict {
+    fn root_or_its_holders(&self, request: &pb::AuthRoleGetRequest) -> Authorization {
         self.root_or(|user| user.has_role(&request.role))
     }
 
-    fn root_unless_listing(&self, request: &pb::AlarmRequest) -> Verdict {
+    fn root_unless_listing(&self, request: &pb::AlarmRequest) -> Authorization {
         let lists = request.action == i32::from(pb::alarm_request::AlarmAction::Get);
         if lists { self.users(request) } else { self.root(request) }
     }
 
-    fn readers(&self, request: &pb::RangeRequest) -> Verdict {
+    fn readers(&self, request: &pb::RangeRequest) -> Authorization {
         self.keys(Use::Read, &request.key, &request.range_end)
     }
 
-    fn writers(&self, request: &pb::PutRequest) -> Verdict {
+    fn writers(&self, request: &pb::PutRequest) -> Authorization {
         self.put(&Put::from(request))
     }
 
     /// Who puts a key on a lease could keep its owner from renewing it.
-    fn put(&self, put: &Put<'_>) -> Verdict {
+    fn put(&self, put: &Put<'_>) -> Authorization {
         self.change(put.key, &[], put.prev_kv)?;
         self.lease(Use::Write, put.lease)
     }
 
-    fn deleters(&self, request: &pb::DeleteRangeRequest) -> Verdict {
+    fn deleters(&self, request: &pb::DeleteRangeRequest) -> Authorization {
         self.change(&request.key, &request.range_end, request.prev_kv)
     }
 
-    fn change(&self, key: &[u8], range_end: &[u8], tells_what_was: bool) -> Verdict {
+    fn change(&self, key: &[u8], range_end: &[u8], returns_previous: bool) -> Authorization {
         self.keys(Use::Write, key, range_end)?;
-        if tells_what_was { self.keys(Use::Read, key, range_end) } else { Ok(()) }
+        if returns_previous { self.keys(Use::Read, key, range_end) } else { Ok(()) }
     }
 
     /// Both branches count, on all levels.
-    fn all_its_parts(&self, txn: &pb::TxnRequest) -> Verdict {
+    fn all_its_parts(&self, txn: &pb::TxnRequest) -> Authorization {
         self.users(txn)?;
         txn.compare.iter().try_for_each(|compare| self.keys(Use::Read, &compare.key, &compare.range_end))?;
         txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request).try_for_each(|op| match op {
@@ -180,20 +180,20 @@ impl Access<'_> {
         })
     }
 
-    fn revokers(&self, request: &pb::LeaseRevokeRequest) -> Verdict {
+    fn revokers(&self, request: &pb::LeaseRevokeRequest) -> Authorization {
         self.lease(Use::Write, request.id)
     }
 
-    fn renewers(&self, request: &pb::LeaseKeepAliveRequest) -> Verdict {
+    fn renewers(&self, request: &pb::LeaseKeepAliveRequest) -> Authorization {
         self.lease(Use::Write, request.id)
     }
 
-    fn lease_readers(&self, request: &pb::LeaseTimeToLiveRequest) -> Verdict {
+    fn lease_readers(&self, request: &pb::LeaseTimeToLiveRequest) -> Authorization {
         if request.keys { self.lease(Use::Read, request.id) } else { self.users(request) }
     }
 
     /// All keys of a lease. It may have a million, so those that one permission covers are passed at once.
-    fn lease(&self, wanted: Use, id: i64) -> Verdict {
+    fn lease(&self, wanted: Use, id: i64) -> Authorization {
         let is_root = self.user?.is_some_and(User::is_root);
         let Some(lease) = self.leases.get(LeaseId(id)).filter(|_| !is_root) else { return Ok(()) };
         let mut next = lease.keys.get_min();
@@ -206,7 +206,7 @@ impl Access<'_> {
     }
 
     /// All keys of a range, whether they exist or not. Permissions of several roles may cover it together.
-    fn keys(&self, wanted: Use, key: &[u8], range_end: &[u8]) -> Verdict {
+    fn keys(&self, wanted: Use, key: &[u8], range_end: &[u8]) -> Authorization {
         let mut reach = self.reach(wanted, key)?;
         while let End::Before(end) = reach
             && (range_end == [0] || end < range_end)
@@ -234,12 +234,12 @@ macro_rules! define_rules {
     ($($name:ident: $variant:ident($request:ident => $response:ident)
         $effect:ident, for $who:ident, checked by $check:ident, costs $cost:ident, answered by $($by:ident)+;)+) => {
         impl Access<'_> {
-            fn request(&self, request: &Request) -> Verdict {
+            fn request(&self, request: &Request) -> Authorization {
                 match request { $(Request::$variant(request) => self.$who(request),)+ }
             }
 
             /// What no request stands for, only members propose.
-            fn entry(&self, entry: &pb::InternalRaftRequest) -> Verdict {
+            fn entry(&self, entry: &pb::InternalRaftRequest) -> Authorization {
                 $(rule!(self, $who, entry, $($by)+);)+
                 Ok(())
             }

@@ -103,8 +103,8 @@ impl Auth {
         if request.role != ROOT {
             self.role(&request.role)?;
         }
-        if let Err(place) = user.roles.binary_search(&request.role) {
-            user.roles.insert(place, request.role.clone());
+        if let Err(position) = user.roles.binary_search(&request.role) {
+            user.roles.insert(position, request.role.clone());
             self.set_user(user);
             self.changes += 1;
         }
@@ -155,11 +155,11 @@ impl Auth {
         let role = self.role(&request.name)?;
         let mut permissions = role.permissions.clone();
         let is_on_them = |one: &Permission| one.key == key && one.range_end == range_end;
-        let place = permissions.iter().position(is_on_them).unwrap_or(permissions.len());
+        let position = permissions.iter().position(is_on_them).unwrap_or(permissions.len());
         permissions.retain(|one| !is_on_them(one));
         // Copies, which do not keep the piece of the log that they came in.
         let (key, range_end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(range_end));
-        permissions.insert(place, Permission { perm_type: *perm_type, key, range_end });
+        permissions.insert(position, Permission { perm_type: *perm_type, key, range_end });
         self.set_role(Role::new(Arc::clone(&role.name), permissions));
         self.changes += 1;
         Ok(())

@@ -8,8 +8,8 @@
 use crate::log::{ConfState, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
-use super::super::marks::{Mark, MarksRead};
 use super::super::segment::SegmentName;
+use super::super::watermark::{Watermark, WatermarksRead};
 use super::super::writer::{TailStart, WriterStart};
 use super::{Recovered, Recovery};
 
@@ -17,7 +17,7 @@ use super::{Recovered, Recovery};
 #[derive(Clone, Debug)]
 pub(crate) struct Anew {
     owner: (NodeId, ClusterId),
-    mark: Mark,
+    watermark: Watermark,
     next_boot: u64,
     /// The newest term that stands in what was read.
     seen: Term,
@@ -36,15 +36,15 @@ impl Recovery {
     /// member may have acted. Whose log it is the configuration says if the log does not: if that is wrong, nobody
     /// listens to the member.
     pub(crate) fn anew(&self) -> Option<Anew> {
-        let MarksRead { newest: mark, next_boot, is_one_lost } = self.marks?;
+        let WatermarksRead { newest: watermark, next_boot, is_one_lost } = self.watermarks?;
         let (last, _) = self.segments.last()?;
         (!is_one_lost).then_some(Anew {
             owner: self.log.owner.unwrap_or((self.config.node_id, self.config.cluster_id)),
-            mark,
+            watermark,
             next_boot,
             seen: self.log.hard_state.term.max(self.log.last_term()),
             last_segment: last.seq,
-            conf: newest_conf(&self.log.marks),
+            conf: newest_conf(&self.log.snapshots),
         })
     }
 }
@@ -54,7 +54,7 @@ impl Recovered {
     pub(crate) fn anew(&self) -> Option<Anew> {
         Some(Anew {
             owner: (self.node_id, self.cluster_id),
-            mark: self.start.mark,
+            watermark: self.start.watermark,
             next_boot: self.boot,
             seen: self.hard_state.term,
             last_segment: self.start.segments.last()?.seq,
@@ -76,8 +76,8 @@ impl Recovered {
 impl Anew {
     /// The log that begins.
     pub(crate) fn into_recovered(self) -> Recovered {
-        let Anew { owner: (node_id, cluster_id), mark, next_boot, seen, last_segment, conf: _ } = self;
-        let lost = mark.lost_until.max(mark.term_max).max(seen);
+        let Anew { owner: (node_id, cluster_id), watermark, next_boot, seen, last_segment, conf: _ } = self;
+        let lost = watermark.lost_until.max(watermark.term_max).max(seen);
         let hard_state = HardState { term: lost.next(), ..HardState::default() };
         let first_segment = SegmentName { seq: last_segment + 1, index: LogIndex(0) };
         let start = WriterStart {
@@ -87,13 +87,13 @@ impl Anew {
             segments: Vec::new(),
             first_segment,
             tail: TailStart::default(),
-            mark: Mark { lost_until: lost, ..mark },
-            loses: false,
+            watermark: Watermark { lost_until: lost, ..watermark },
+            records_loss: false,
             hard_state,
             recorded_state: HardState::default(),
             last_index: LogIndex(0),
             last_entry: (LogIndex(0), Term(0)),
-            bare_mark: None,
+            trailing_snapshot: None,
         };
         Recovered {
             fresh: false,

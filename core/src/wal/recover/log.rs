@@ -6,7 +6,7 @@ use crate::effect::{FileName, HaltReason};
 use crate::log::{Entry, EntryKind, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
-use super::super::payload::{decode_entry, decode_hard_state, decode_mark, decode_metadata};
+use super::super::payload::{decode_entry, decode_hard_state, decode_metadata, decode_snapshot};
 use super::super::record::RecordKind;
 use super::super::segment::SegmentName;
 use super::damaged;
@@ -22,11 +22,11 @@ pub(super) struct LogBuilder {
     /// Where `entries` begins, even if it is empty.
     pub(super) first_index: LogIndex,
     pub(super) entries: Vec<Entry>,
-    pub(super) marks: Vec<SnapshotMeta>,
+    pub(super) snapshots: Vec<SnapshotMeta>,
     /// The last entry record, if there was one.
     pub(super) last_entry: Option<(LogIndex, Term)>,
     /// The last mark, if no entry record came after it.
-    pub(super) bare_mark: Option<LogIndex>,
+    pub(super) trailing_snapshot: Option<LogIndex>,
 }
 
 impl Default for LogBuilder {
@@ -37,21 +37,21 @@ impl Default for LogBuilder {
             hard_state: HardState::default(),
             first_index: LogIndex(1),
             entries: Vec::new(),
-            marks: Vec::new(),
+            snapshots: Vec::new(),
             last_entry: None,
-            bare_mark: None,
+            trailing_snapshot: None,
         }
     }
 }
 
 /// A place in a segment, for messages.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct RecordLocation<'a> {
     pub(super) file: &'a FileName,
     pub(super) offset: u64,
 }
 
-impl Place<'_> {
+impl RecordLocation<'_> {
     pub(super) fn damaged(self, what: &str) -> HaltReason {
         damaged(self.file, self.offset, what)
     }
@@ -69,8 +69,8 @@ impl LogBuilder {
 
     /// The term of the last entry, or of the checkpoint on which the log goes on; 0 if neither is known.
     pub(super) fn last_term(&self) -> Term {
-        let mark = self.marks.last().map_or(Term(0), |mark| mark.term);
-        self.entries.last().map_or(mark, |entry| entry.term)
+        let snapshot = self.snapshots.last().map_or(Term(0), |snapshot| snapshot.term);
+        self.entries.last().map_or(snapshot, |entry| entry.term)
     }
 
     /// Leaves every term up to this one behind, so that nothing is done in them again.
@@ -84,26 +84,31 @@ impl LogBuilder {
     pub(super) fn is_untouched(&self) -> bool {
         self.entries.is_empty()
             && self.hard_state == HardState::default()
-            && self.marks.iter().all(|mark| *mark == SnapshotMeta::default())
+            && self.snapshots.iter().all(|snapshot| *snapshot == SnapshotMeta::default())
     }
 
     /// Takes a record whose checksum is right and which may stand where it stands.
-    pub(super) fn take(&mut self, kind: RecordKind, data: Bytes, place: Place<'_>) -> Result<(), HaltReason> {
-        let malformed = || place.damaged("record has a valid checksum but an invalid payload");
+    pub(super) fn take(
+        &mut self,
+        kind: RecordKind,
+        data: Bytes,
+        location: RecordLocation<'_>,
+    ) -> Result<(), HaltReason> {
+        let malformed = || location.damaged("record has a valid checksum but an invalid payload");
         match kind {
             RecordKind::Crc if data.is_empty() => Ok(()),
             RecordKind::Crc => Err(malformed()),
-            RecordKind::Metadata => self.take_owner(decode_metadata(data).ok_or_else(malformed)?, place),
-            RecordKind::Entry => self.take_entry(decode_entry(data).ok_or_else(malformed)?, place),
-            RecordKind::HardState => self.take_hard_state(decode_hard_state(data).ok_or_else(malformed)?, place),
-            RecordKind::SnapshotMark => {
-                self.take_mark(decode_mark(data).ok_or_else(malformed)?);
+            RecordKind::Metadata => self.take_owner(decode_metadata(data).ok_or_else(malformed)?, location),
+            RecordKind::Entry => self.take_entry(decode_entry(data).ok_or_else(malformed)?, location),
+            RecordKind::HardState => self.take_hard_state(decode_hard_state(data).ok_or_else(malformed)?, location),
+            RecordKind::Snapshot => {
+                self.take_snapshot(decode_snapshot(data).ok_or_else(malformed)?);
                 Ok(())
             }
         }
     }
 
-    fn take_owner(&mut self, owner: (NodeId, ClusterId), place: Place<'_>) -> Result<(), HaltReason> {
+    fn take_owner(&mut self, owner: (NodeId, ClusterId), location: RecordLocation<'_>) -> Result<(), HaltReason> {
         let (before, cluster_before) = *self.owner.get_or_insert(owner);
         if owner == (before, cluster_before) {
             return Ok(());
@@ -112,17 +117,17 @@ impl LogBuilder {
         let what = format!(
             "{} belongs to member {node} of cluster {cluster}, but earlier segments belong to member {before} of \
              cluster {cluster_before}",
-            place.file
+            location.file
         );
         Err(HaltReason::Foreign { what })
     }
 
     /// An entry at or before the last one overwrites it and everything after it.
-    fn take_entry(&mut self, entry: Entry, place: Place<'_>) -> Result<(), HaltReason> {
+    fn take_entry(&mut self, entry: Entry, location: RecordLocation<'_>) -> Result<(), HaltReason> {
         let next = self.last_index().next();
         if entry.index > next || entry.index == LogIndex(0) {
             let what = format!("found entry {}, expected entry {next}", entry.index);
-            return Err(place.damaged(&what));
+            return Err(location.damaged(&what));
         }
         match entry.index.0.checked_sub(self.first_index.0) {
             Some(kept) => self.entries.truncate(kept as usize),
@@ -132,15 +137,15 @@ impl LogBuilder {
             }
         }
         self.last_entry = Some((entry.index, entry.term));
-        self.bare_mark = None;
+        self.trailing_snapshot = None;
         self.entries.push(entry);
         Ok(())
     }
 
-    fn take_hard_state(&mut self, state: HardState, place: Place<'_>) -> Result<(), HaltReason> {
+    fn take_hard_state(&mut self, state: HardState, location: RecordLocation<'_>) -> Result<(), HaltReason> {
         if state.term < self.hard_state.term {
             let what = format!("hard state term {} follows higher term {}", state.term, self.hard_state.term);
-            return Err(place.damaged(&what));
+            return Err(location.damaged(&what));
         }
         self.hard_state = state;
         Ok(())
@@ -148,25 +153,25 @@ impl LogBuilder {
 
     /// A checkpoint behind the end of the log, or with another term than the entry there, came from a leader: what
     /// was in the log before it is void.
-    fn take_mark(&mut self, mark: SnapshotMeta) {
-        let entry = mark.index.0.checked_sub(self.first_index.0).and_then(|at| self.entries.get(at as usize));
-        let is_replaced = mark.index > self.last_index() || entry.is_some_and(|entry| entry.term != mark.term);
+    fn take_snapshot(&mut self, snapshot: SnapshotMeta) {
+        let entry = snapshot.index.0.checked_sub(self.first_index.0).and_then(|at| self.entries.get(at as usize));
+        let is_replaced = snapshot.index > self.last_index() || entry.is_some_and(|entry| entry.term != snapshot.term);
         if is_replaced {
             self.entries.clear();
-            self.first_index = mark.index.next();
+            self.first_index = snapshot.index.next();
         }
-        self.bare_mark = Some(mark.index);
-        self.marks.push(mark);
+        self.trailing_snapshot = Some(snapshot.index);
+        self.snapshots.push(snapshot);
     }
 
     /// The whole log. Term and commit index are raised to what entries and marks prove: the hard state that belongs
     /// to them follows them in the same write, and a crash may have torn it off.
     pub(super) fn finish(mut self, file: Option<FileName>, offset: u64) -> Result<LogBuilder, HaltReason> {
         let last_term = self.entries.last().map_or(Term(0), |entry| entry.term);
-        let mark_term = self.marks.iter().map(|mark| mark.term).max().unwrap_or_default();
-        let mark_index = self.marks.iter().map(|mark| mark.index).max().unwrap_or_default();
+        let snapshot_term = self.snapshots.iter().map(|snapshot| snapshot.term).max().unwrap_or_default();
+        let snapshot_index = self.snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or_default();
         let state = &mut self.hard_state;
-        let proven_term = last_term.max(mark_term);
+        let proven_term = last_term.max(snapshot_term);
         if proven_term > state.term {
             *state = HardState { term: proven_term, vote: NodeId(0), ..*state };
         }
@@ -174,7 +179,7 @@ impl LogBuilder {
         // is committed. Whoever did not know that after a crash would campaign among those who voted two changes ago.
         let is_change = |entry: &&Entry| entry.kind != EntryKind::Normal && entry.term > Term(1);
         let change_before_last = self.entries.iter().rev().filter(is_change).nth(1).map(|entry| entry.index);
-        state.commit = state.commit.max(mark_index).max(change_before_last.unwrap_or_default());
+        state.commit = state.commit.max(snapshot_index).max(change_before_last.unwrap_or_default());
         let (commit, last) = (state.commit, self.last_index());
         match file {
             Some(file) if commit > last => {

@@ -13,7 +13,7 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use super::super::payload::{decode_entry, decode_metadata};
 use super::super::record::{Frame, RecordKind, parse_frame, two_records_at};
 use super::super::segment::{SegmentName, segments_of};
-use super::log::{LogBuilder, Place};
+use super::log::{LogBuilder, RecordLocation};
 use super::{ReadFile, Recovered};
 
 /// What was found of a log.
@@ -118,7 +118,7 @@ impl Search {
         loop {
             if let Frame::Record { kind, crc, data, frame_bytes } = parse_frame(&bytes[at..]) {
                 let data = bytes.slice(at + data.start..at + data.end);
-                if self.takes(kind, crc, data, Place { file: &file, offset: at as u64 }) {
+                if self.takes(kind, crc, data, RecordLocation { file: &file, offset: at as u64 }) {
                     at += frame_bytes;
                     continue;
                 }
@@ -135,7 +135,7 @@ impl Search {
     }
 
     /// Takes a record, if its checksum is right and it fits to what is before it.
-    fn takes(&mut self, kind: RecordKind, crc: u32, data: Bytes, place: Place<'_>) -> bool {
+    fn takes(&mut self, kind: RecordKind, crc: u32, data: Bytes, location: RecordLocation<'_>) -> bool {
         let Some(before) = self.crc else { return false };
         if crc32c::crc32c_append(before, &data) != crc {
             return false;
@@ -145,7 +145,7 @@ impl Search {
             let Some(entry) = decode_entry(data.clone()) else { return false };
             self.part.first_index = entry.index.max(LogIndex(1));
         }
-        let is_taken = self.part.take(kind, data, place).is_ok();
+        let is_taken = self.part.take(kind, data, location).is_ok();
         if is_taken {
             self.crc = Some(crc);
         }

@@ -18,7 +18,7 @@ enum Step {
     Complete(u64),
     Settle,
     Release { back: u64 },
-    Mark,
+    Watermark,
     Note,
     Full(bool),
     Retry,
@@ -48,7 +48,7 @@ fn step() -> impl Strategy<Value = Step> {
         12 => any::<u64>().prop_map(Step::Complete),
         2 => Just(Step::Settle),
         2 => (0..9_u64).prop_map(|back| Step::Release { back }),
-        1 => Just(Step::Mark),
+        1 => Just(Step::Watermark),
         2 => Just(Step::Note),
         1 => any::<bool>().prop_map(Step::Full),
         1 => Just(Step::Retry),
@@ -92,7 +92,7 @@ impl Log {
                 self.raise(entry.term);
             }
             Record::State(state) => self.state = (state.term, state.vote),
-            Record::Mark(mark) => {
+            Record::Watermark(mark) => {
                 let other = self.term_at(mark.index.0).is_some_and(|term| term != mark.term);
                 if other || mark.index.0 > self.last() {
                     *self = Log { base: mark.index.0, entries: Vec::new(), ..self.clone() };
@@ -124,7 +124,7 @@ impl Log {
 enum Record {
     Entry(Entry),
     State(HardState),
-    Mark(SnapshotMeta),
+    Watermark(SnapshotMeta),
 }
 
 /// What a life found and what it appended.
@@ -184,7 +184,7 @@ impl World {
         let id = self.life.writer.append(entries.clone(), Some(state), mark.clone());
         let must_sync = !entries.is_empty() || mark.is_some() || self.log.state != (self.term, self.vote);
         let entries = entries.into_iter().map(Record::Entry);
-        for record in mark.map(Record::Mark).into_iter().chain(entries).chain([Record::State(state)]) {
+        for record in mark.map(Record::Watermark).into_iter().chain(entries).chain([Record::State(state)]) {
             self.log.take(&record);
             self.written.records.push((id, must_sync, record));
         }
@@ -231,7 +231,7 @@ impl World {
             Step::Complete(pick) => self.complete(*pick),
             Step::Settle => _ = self.settle(),
             Step::Release { back } => self.release(*back),
-            Step::Mark => self.life.writer.write_mark(&mut self.life.queue),
+            Step::Watermark => self.life.writer.write_mark(&mut self.life.queue),
             Step::Note => self.life.writer.note_mark(&mut self.life.queue),
             Step::Full(is_full) => self.life.disk.is_full = *is_full,
             Step::Retry => self.life.writer.retry_allocate(&mut self.life.queue),
@@ -283,7 +283,7 @@ impl World {
         let durable = self.life.writer.durable();
         let marks =
             self.written.records.iter().filter(|(id, ..)| *id <= durable).filter_map(|(.., record)| match record {
-                Record::Mark(mark) => Some(mark.index.0),
+                Record::Watermark(mark) => Some(mark.index.0),
                 _ => None,
             });
         let Some(newest) = marks.chain(self.written.recovered.marks.iter().map(|mark| mark.index.0)).max() else {
@@ -318,7 +318,10 @@ impl World {
     fn compare(&mut self, recovered: &Recovered) {
         assert_eq!(recovered.cut.as_ref().and_then(|cut| cut.rot), None, "what a crash left passes for rot");
         assert_eq!(recovered.lost_until, None);
-        assert!(recovered.start.recorded_state.term <= recovered.start.mark.term_max, "a term that was not allowed");
+        assert!(
+            recovered.start.recorded_state.term <= recovered.start.watermark.term_max,
+            "a term that was not allowed"
+        );
         let written = &self.written_before;
         let is_needed = |(id, must_sync, _): &(WriteId, bool, Record)| *id <= written.durable && *must_sync;
         let needed = written.records.iter().rposition(is_needed).map_or(0, |at| at + 1);
@@ -339,7 +342,7 @@ impl World {
             }
             match record {
                 Record::State(state) => commit = commit.max(state.commit.0),
-                Record::Mark(mark) => commit = commit.max(mark.index.0),
+                Record::Watermark(mark) => commit = commit.max(mark.index.0),
                 Record::Entry(_) => {}
             }
         }

@@ -151,7 +151,7 @@ fn with_unmarked_entries(config: &WalConfig, entries: u64) -> (ModelDisk, u64) {
     for index in 1..=entries {
         life.append(&[entry(1, index, &[index as u8; 100])]);
     }
-    let marked = recover(config, &mut life.disk).unwrap().start.mark.durable.offset;
+    let marked = recover(config, &mut life.disk).unwrap().start.watermark.durable.offset;
     (life.disk, marked)
 }
 

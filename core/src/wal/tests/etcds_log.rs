@@ -50,7 +50,7 @@ impl Etcd {
 
     fn snapshot(&mut self, index: u64) {
         let mark = raftpb::SnapshotMark { index: Some(index), term: Some(2), conf_state: None };
-        self.put(RecordKind::SnapshotMark, &mark.encode_to_vec());
+        self.put(RecordKind::Snapshot, &mark.encode_to_vec());
     }
 
     fn listing(&self) -> Listing {

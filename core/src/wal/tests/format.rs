@@ -5,10 +5,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::log::HardState;
-use crate::wal::marks::{Mark, Position, read_marks};
 use crate::wal::payload::{self, Payload, put_header};
 use crate::wal::record::{Frame, RecordKind, parse_frame, two_records_at};
 use crate::wal::segment::SegmentName;
+use crate::wal::watermark::{Position, Watermark, read_watermarks};
 
 /// The first 224 bytes of the log of a single etcd member: checksum 0, metadata, the mark {0, 0}, the first conf
 /// change, and the hard state {term 1, vote 0, commit 1}.
@@ -94,7 +94,7 @@ fn no_changed_byte_of_a_record_goes_unseen() {
                 RecordKind::Entry => payload::decode_entry(data).is_some(),
                 RecordKind::HardState => payload::decode_hard_state(data).is_some(),
                 RecordKind::Crc => data.is_empty(),
-                RecordKind::SnapshotMark => payload::decode_mark(data).is_some(),
+                RecordKind::Snapshot => payload::decode_snapshot(data).is_some(),
             };
             assert!(!is_taken, "byte {at} changed by {flip:x} gives {kind:?}");
         }
@@ -121,12 +121,19 @@ fn segment_names_are_read_back_and_others_are_not() {
     }
 }
 
-fn numbered_mark(sequence: u64) -> Mark {
+fn numbered_mark(sequence: u64) -> Watermark {
     let durable = Position { segment: 4, offset: 1000, last_index: LogIndex(7), last_term: Term(2) };
-    Mark { sequence, boot: sequence + 1, first_segment: 3, durable, in_flight_bytes_max: 10, ..Mark::default() }
+    Watermark {
+        sequence,
+        boot: sequence + 1,
+        first_segment: 3,
+        durable,
+        in_flight_bytes_max: 10,
+        ..Watermark::default()
+    }
 }
 
-fn marks_file_with(marks: &[Mark]) -> Vec<u8> {
+fn marks_file_with(marks: &[Watermark]) -> Vec<u8> {
     let mut file = vec![0; 8192];
     for mark in marks {
         let slot = mark.encode();
@@ -138,12 +145,12 @@ fn marks_file_with(marks: &[Mark]) -> Vec<u8> {
 #[test]
 fn the_newest_whole_mark_counts() {
     let file = marks_file_with(&[numbered_mark(5), numbered_mark(6)]);
-    let read = read_marks(&file).unwrap();
+    let read = read_watermarks(&file).unwrap();
     assert_eq!(read.newest, numbered_mark(6));
     assert_eq!(read.next_boot, 8);
-    assert_eq!(read_marks(&file[..4096]).unwrap().newest, numbered_mark(6), "the second slot is beyond the end");
-    assert_eq!(read_marks(&[0; 8192]), None);
-    assert_eq!(read_marks(&[]), None);
+    assert_eq!(read_watermarks(&file[..4096]).unwrap().newest, numbered_mark(6), "the second slot is beyond the end");
+    assert_eq!(read_watermarks(&[0; 8192]), None);
+    assert_eq!(read_watermarks(&[]), None);
 }
 
 #[test]
@@ -151,7 +158,7 @@ fn a_damaged_mark_may_have_counted_one_boot_more() {
     for at in 0..80 {
         let mut file = marks_file_with(&[numbered_mark(5), numbered_mark(6)]);
         file[at] ^= 4;
-        let read = read_marks(&file).unwrap();
+        let read = read_watermarks(&file).unwrap();
         assert_eq!(read.newest, numbered_mark(5));
         assert_eq!(read.next_boot, 8);
     }
@@ -165,12 +172,12 @@ proptest! {
             prop_assert!(data.end <= frame_bytes && frame_bytes <= bytes.len());
         }
         two_records_at(&bytes);
-        read_marks(&bytes);
+        read_watermarks(&bytes);
         let data = Bytes::from(bytes);
         payload::decode_entry(data.clone());
         payload::decode_hard_state(data.clone());
         payload::decode_metadata(data.clone());
-        payload::decode_mark(data);
+        payload::decode_snapshot(data);
     }
 
     #[test]

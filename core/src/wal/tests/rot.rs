@@ -5,7 +5,7 @@ use crate::log::HardState;
 use crate::types::NodeId;
 use crate::wal::CutTail;
 use crate::wal::payload::Payload;
-use crate::wal::record::what_no_crash_leaves;
+use crate::wal::record::detect_corruption;
 
 const FIRST: &str = "member/wal/0000000000000000-0000000000000000.wal";
 const MARKS: &str = "member/wal/durable.marks";
@@ -35,7 +35,7 @@ fn rot_of(config: &WalConfig, disk: &mut ModelDisk) -> Option<&'static str> {
 fn a_flipped_bit_in_any_place_behind_the_mark_is_no_torn_tail() {
     let config = never_marking();
     let (life, ends) = life_with(&config, &[100, 1, 700, 0, 37, 100]);
-    let marked = recover(&config, &mut life.disk.clone()).unwrap().start.mark.durable.offset;
+    let marked = recover(&config, &mut life.disk.clone()).unwrap().start.watermark.durable.offset;
     for offset in marked..*ends.last().unwrap() {
         for bit in 0..8 {
             let mut disk = life.disk.clone();
@@ -66,7 +66,7 @@ fn a_flipped_bit_in_the_length_of_the_last_record_is_no_torn_tail() {
             let mut tail = record.clone();
             tail[bit / 8] ^= 1 << (bit % 8);
             let used = tail.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
-            let rot = what_no_crash_leaves(&tail[..used], offset, ROOM_BYTES - offset);
+            let rot = detect_corruption(&tail[..used], offset, ROOM_BYTES - offset);
             // A length that is alone in its sector and reads zero is all that a lost sector leaves.
             let is_lost = offset == 504 && tail[..8] == [0; 8];
             assert!(rot.is_some() != is_lost, "bit {bit} of {payload:?} at {offset} passes for torn");
@@ -149,10 +149,10 @@ fn noted_marks_never_take_the_slot_of_the_synced_one() {
     for index in 2..40 {
         life.append(&[entry(1, index, b"more")]);
         if index % 5 == 0 {
-            let before = recover(&config, &mut life.disk).unwrap().start.mark.sequence;
+            let before = recover(&config, &mut life.disk).unwrap().start.watermark.sequence;
             life.writer.write_mark(&mut life.queue);
             life.settle();
-            assert!(recover(&config, &mut life.disk).unwrap().start.mark.sequence > before);
+            assert!(recover(&config, &mut life.disk).unwrap().start.watermark.sequence > before);
             synced = slots(&life.disk);
             continue;
         }
@@ -161,7 +161,7 @@ fn noted_marks_never_take_the_slot_of_the_synced_one() {
         life.settle();
         let now = slots(&life.disk);
         assert_eq!(now.iter().zip(&synced).filter(|(now, synced)| now != synced).count(), 1);
-        let newest = recover(&config, &mut life.disk).unwrap().start.mark.durable.last_index;
+        let newest = recover(&config, &mut life.disk).unwrap().start.watermark.durable.last_index;
         assert_eq!(newest, LogIndex(index), "the noted mark is the newest");
         let mut lost = life.disk.clone();
         lost.lose_power(&mut Draw::new(index));
@@ -175,7 +175,7 @@ fn a_tail_without_marks_that_could_tell_of_it_is_refused() {
     let (mut life, ends) = life_with(&config, &[100, 100]);
     life.writer.note_mark(&mut life.queue);
     life.settle();
-    let older = 4096 * u64::from(recover(&config, &mut life.disk).unwrap().start.mark.sequence.is_multiple_of(2));
+    let older = 4096 * u64::from(recover(&config, &mut life.disk).unwrap().start.watermark.sequence.is_multiple_of(2));
     life.append(&[entry(1, 3, b"more")]);
     life.disk.rot(FIRST, ends[1] + 30, 1);
     assert!(recover(&config, &mut life.disk.clone()).is_ok());
@@ -238,7 +238,7 @@ fn a_loss_is_over_with_an_entry_of_a_later_term_and_not_before() {
 fn nothing_is_done_in_a_term_before_a_synced_mark_allows_it() {
     let config = never_marking();
     let (mut life, _) = life_with(&config, &[10]);
-    let allowed = recover(&config, &mut life.disk).unwrap().start.mark.term_max;
+    let allowed = recover(&config, &mut life.disk).unwrap().start.watermark.term_max;
     let state = |term: Term| HardState { term, ..HardState::default() };
     let write = life.writer.append([], Some(state(allowed)), None);
     life.writer.flush(&mut life.queue);
@@ -251,7 +251,7 @@ fn nothing_is_done_in_a_term_before_a_synced_mark_allows_it() {
     life.writer.flush(&mut life.queue);
     life.issue();
     while life.writer.durable() < write {
-        let is_allowed = recover(&config, &mut life.disk).unwrap().start.mark.term_max > allowed;
+        let is_allowed = recover(&config, &mut life.disk).unwrap().start.watermark.term_max > allowed;
         let is_written = life.outstanding.iter().any(|(.., action)| action_is_on(action, FIRST));
         assert!(is_allowed || !is_written, "the term is written before it is allowed");
         life.complete(0);
@@ -259,7 +259,7 @@ fn nothing_is_done_in_a_term_before_a_synced_mark_allows_it() {
     life.disk.lose_power(&mut Draw::new(3));
     let recovered = recover(&config, &mut life.disk).unwrap();
     assert_eq!(recovered.hard_state.term, allowed.next());
-    assert!(recovered.start.mark.term_max > allowed);
+    assert!(recovered.start.watermark.term_max > allowed);
 }
 
 fn action_is_on(action: &DiskAction, name: &str) -> bool {

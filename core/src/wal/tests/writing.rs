@@ -122,7 +122,7 @@ fn a_stop_makes_everything_durable_and_marks_it() {
     disk.lose_power(&mut Draw::new(1));
     let recovered = recover(&config, &mut disk).unwrap();
     assert_eq!(recovered.hard_state.commit, LogIndex(1));
-    assert_eq!(recovered.start.mark.durable.offset, recovered.start.tail.offset);
+    assert_eq!(recovered.start.watermark.durable.offset, recovered.start.tail.offset);
 }
 
 #[test]
@@ -550,7 +550,7 @@ fn marks_follow_the_log_by_themselves_and_on_request() {
     let config = small_config();
     let mut life = Life::fresh(&config);
     life.append(&[entry(1, 1, &[7; 100])]);
-    let marked = |life: &mut Life| recover(&config, &mut life.disk).unwrap().start.mark.durable;
+    let marked = |life: &mut Life| recover(&config, &mut life.disk).unwrap().start.watermark.durable;
     assert_eq!(marked(&mut life).last_index, LogIndex(0), "the interval is not over");
     life.writer.write_mark(&mut life.queue);
     life.settle();
@@ -581,7 +581,7 @@ fn a_released_segment_is_removed_only_when_the_mark_that_releases_it_is_durable(
         let mut disk = life.disk.clone();
         // Everything that is not synced is lost.
         disk.forget();
-        recover(&config, &mut disk).expect("no file is gone that the durable mark counts").start.mark.first_segment
+        recover(&config, &mut disk).expect("no file is gone that the durable mark counts").start.watermark.first_segment
     };
     let before = durable_first(&life);
     while durable_first(&life) == before {

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use crate::disk_queue::DiskQueue;
 use crate::effect::DiskAction;
 
-use super::super::marks::Position;
 use super::super::payload::{header_bytes_max, put_header};
 use super::super::segment::{SegmentName, temporary_file};
+use super::super::watermark::Position;
 use super::super::{SECTOR_BYTES, WAL_DIR};
 use super::{Current, OpKind, WalConfig, Writer};
 
@@ -144,8 +144,8 @@ impl Writer {
         };
         assert!(self.writes.is_empty(), "a segment is left before it is durable");
         self.segments.push(name);
-        self.marks.durable = Position { segment: name.seq, offset: begun.offset, ..self.marks.durable };
-        self.marks.is_due = true;
+        self.watermarks.durable = Position { segment: name.seq, offset: begun.offset, ..self.watermarks.durable };
+        self.watermarks.is_due = true;
         self.current = begun;
     }
 }

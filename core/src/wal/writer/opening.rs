@@ -12,12 +12,12 @@ use crate::effect::{DiskAction, FileName};
 use crate::log::HardState;
 use crate::types::{DiskOp, LogIndex, Term, WriteId};
 
-use super::super::marks::{MARKS_FILE_BYTES, Mark, Position, marks_file, marks_temporary_file};
 use super::super::payload::{Payload, header_bytes_max, put_header};
 use super::super::segment::{SegmentName, Segments, temporary_file};
+use super::super::watermark::{Position, WATERMARK_FILE_BYTES, Watermark, watermark_file, watermark_temporary_file};
 use super::super::{SECTOR_BYTES, WAL_DIR, WalConfig};
 use super::cut::NextSegment;
-use super::marking::Marks;
+use super::watermarking::Watermarks;
 use super::{Current, Op, OpKind, Writer};
 
 /// A torn tail is zeroed with writes of this many bytes.
@@ -42,9 +42,9 @@ pub struct WriterStart {
     /// The end of the last segment.
     pub(in super::super) tail: TailStart,
     /// The newest mark, with what this opening has to add to what may be lost.
-    pub(in super::super) mark: Mark,
+    pub(in super::super) watermark: Watermark,
     /// Whether it has to add something: then that becomes durable before the traces go.
-    pub(in super::super) loses: bool,
+    pub(in super::super) records_loss: bool,
     /// The newest hard state.
     pub(in super::super) hard_state: HardState,
     /// The newest hard state that has a record; the other one may be raised by what entries and marks prove.
@@ -54,7 +54,7 @@ pub struct WriterStart {
     /// The last entry record of the log.
     pub(in super::super) last_entry: (LogIndex, Term),
     /// The newest mark, if no entry was written after it.
-    pub(in super::super) bare_mark: Option<LogIndex>,
+    pub(in super::super) trailing_snapshot: Option<LogIndex>,
 }
 
 /// Where writing goes on.
@@ -76,9 +76,9 @@ pub(in super::super) struct TailStart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The mark that was read becomes durable, to be followed by another one.
-    SyncingMark,
+    SyncingWatermark,
     /// That the member may have lost something is written down, before a rotten tail goes.
-    Confessing,
+    RecordingLoss,
     /// Leftovers go, and what was read becomes durable.
     Cleaning,
     /// That becomes durable.
@@ -92,11 +92,11 @@ pub(super) enum Stage {
     /// Its name becomes durable.
     SyncingSegment,
     /// The marks get their name, last of all: with it, the log exists.
-    NamingMarks,
+    NamingWatermarkFile,
     /// Their name becomes durable.
-    SyncingMarks,
+    SyncingWatermarkName,
     /// The boot is counted.
-    Counting,
+    CountingBoot,
     /// It is open.
     Open,
 }
@@ -126,7 +126,7 @@ impl Writer {
             current: Current { size_bytes: start.tail.size_bytes, offset: start.tail.offset, crc: start.tail.crc },
             next: NextSegment::default(),
             yields: false,
-            marks: Marks::after(start.mark, start.released),
+            watermarks: Watermarks::after(start.watermark, start.released),
             torn: start.tail.torn,
             unproven: start.tail.unproven,
             leftovers: start.leftovers,
@@ -134,8 +134,8 @@ impl Writer {
             written_state: start.recorded_state,
             last_index: start.last_index,
             last_entry: start.last_entry,
-            bare_mark: start.bare_mark,
-            mark_segment: None,
+            trailing_snapshot: start.trailing_snapshot,
+            snapshot_segment: None,
             denied: Vec::new(),
         };
         // What proves a raised term may be overwritten or released, so it gets a record of its own.
@@ -145,9 +145,9 @@ impl Writer {
             writer.appended_state = start.hard_state;
             writer.push(Payload::HardState(start.hard_state), true);
         }
-        if start.loses {
-            writer.stage = Stage::SyncingMark;
-            writer.write_mark_again(disk);
+        if start.records_loss {
+            writer.stage = Stage::SyncingWatermark;
+            writer.rewrite_watermark(disk);
         } else {
             writer.stage = writer.clean(disk);
         }
@@ -166,11 +166,11 @@ impl Writer {
             self.issue_stage(DiskAction::Remove { file }, disk);
         }
         if !self.segments.is_empty() {
-            self.marks.durable = self.position();
-            self.write_again(disk);
+            self.watermarks.durable = self.position();
+            self.rewrite_unproven(disk);
             self.zero(self.behind_the_end(), disk);
             self.issue_stage(DiskAction::Sync { file: self.current_file() }, disk);
-            self.write_mark_again(disk);
+            self.rewrite_watermark(disk);
         }
         Stage::Cleaning
     }
@@ -179,7 +179,7 @@ impl Writer {
     /// process that was killed, or of one whose sync failed. After a failed sync systems take what they could not write
     /// for clean, so that reading gives it and another sync succeeds and does nothing ("Can Applications Recover from
     /// fsync Failures?", Rebello and others, ATC 2020). Where the disk has the same bytes, nothing can be torn.
-    fn write_again(&mut self, disk: &mut DiskQueue) {
+    fn rewrite_unproven(&mut self, disk: &mut DiskQueue) {
         let bytes = std::mem::take(&mut self.unproven);
         if !bytes.is_empty() {
             let offset = self.current.offset - bytes.len() as u64;
@@ -188,9 +188,9 @@ impl Writer {
     }
 
     /// Writes the mark that was read again, for the same reason, and syncs it.
-    fn write_mark_again(&mut self, disk: &mut DiskQueue) {
-        let mark = self.marks.newest;
-        let (file, offset, bytes) = (marks_file(), mark.slot_offset(), mark.encode());
+    fn rewrite_watermark(&mut self, disk: &mut DiskQueue) {
+        let watermark = self.watermarks.newest;
+        let (file, offset, bytes) = (watermark_file(), watermark.slot_offset(), watermark.encode());
         self.issue_stage(DiskAction::Append { file: file.clone(), offset, bytes }, disk);
         self.issue_stage(DiskAction::Sync { file }, disk);
     }
@@ -198,7 +198,7 @@ impl Writer {
     /// Where something may stand that a crash left, whether it was read or not: a life before this one may have zeroed
     /// it, and its sync may have failed.
     fn behind_the_end(&self) -> Range<u64> {
-        let in_flight_end = self.torn.start.saturating_add(self.marks.newest.in_flight_bytes_max);
+        let in_flight_end = self.torn.start.saturating_add(self.watermarks.newest.in_flight_bytes_max);
         self.torn.start..self.torn.end.max(in_flight_end.min(self.current.size_bytes))
     }
 
@@ -249,26 +249,26 @@ impl Writer {
     fn enter_stage_after(&mut self, stage: Stage, disk: &mut DiskQueue) -> Stage {
         let sync_dir = DiskAction::SyncDir { dir: WAL_DIR.into() };
         match stage {
-            Stage::SyncingMark => {
+            Stage::SyncingWatermark => {
                 // All else that the mark says still holds for the tail that is there.
-                let found = self.marks.newest;
-                self.put_mark(Mark { sequence: found.next_sequence(0), boot: self.boot, ..found }, disk);
-                Stage::Confessing
+                let found = self.watermarks.newest;
+                self.put_watermark(Watermark { sequence: found.next_sequence(0), boot: self.boot, ..found }, disk);
+                Stage::RecordingLoss
             }
-            Stage::Confessing => self.clean(disk),
+            Stage::RecordingLoss => self.clean(disk),
             Stage::Cleaning => {
                 self.issue_stage(sync_dir, disk);
                 Stage::SyncingCleaned
             }
             Stage::SyncingCleaned if !self.segments.is_empty() => {
-                self.put_mark(self.mark_now(), disk);
-                Stage::Counting
+                self.put_watermark(self.current_watermark(), disk);
+                Stage::CountingBoot
             }
             Stage::SyncingCleaned => {
                 let size_bytes = self.segment_bytes().max(header_bytes_max().next_multiple_of(SECTOR_BYTES));
                 self.issue_stage(DiskAction::Allocate { file: temporary_file(0), size_bytes }, disk);
-                let size_bytes = MARKS_FILE_BYTES;
-                self.issue_stage(DiskAction::Allocate { file: marks_temporary_file(), size_bytes }, disk);
+                let size_bytes = WATERMARK_FILE_BYTES;
+                self.issue_stage(DiskAction::Allocate { file: watermark_temporary_file(), size_bytes }, disk);
                 Stage::Allocating
             }
             Stage::Allocating => {
@@ -284,14 +284,14 @@ impl Writer {
                 Stage::SyncingSegment
             }
             Stage::SyncingSegment => {
-                self.issue_stage(DiskAction::Rename { from: marks_temporary_file(), to: marks_file() }, disk);
-                Stage::NamingMarks
+                self.issue_stage(DiskAction::Rename { from: watermark_temporary_file(), to: watermark_file() }, disk);
+                Stage::NamingWatermarkFile
             }
-            Stage::NamingMarks => {
+            Stage::NamingWatermarkFile => {
                 self.issue_stage(sync_dir, disk);
-                Stage::SyncingMarks
+                Stage::SyncingWatermarkName
             }
-            Stage::SyncingMarks | Stage::Counting | Stage::Open => Stage::Open,
+            Stage::SyncingWatermarkName | Stage::CountingBoot | Stage::Open => Stage::Open,
         }
     }
 
@@ -305,22 +305,22 @@ impl Writer {
         self.current = Current { size_bytes, offset: header.len() as u64, crc };
         self.segments.push(self.first_segment);
         let segment = self.first_segment.seq;
-        self.marks.durable = Position { segment, offset: self.current.offset, ..Position::default() };
+        self.watermarks.durable = Position { segment, offset: self.current.offset, ..Position::default() };
         let file = temporary_file(0);
         self.issue_stage(DiskAction::Append { file: file.clone(), offset: 0, bytes: Bytes::from(header) }, disk);
         self.issue_stage(DiskAction::Sync { file }, disk);
-        let mark = self.mark_now();
-        let (file, offset, bytes) = (marks_temporary_file(), mark.slot_offset(), mark.encode());
+        let watermark = self.current_watermark();
+        let (file, offset, bytes) = (watermark_temporary_file(), watermark.slot_offset(), watermark.encode());
         self.issue_stage(DiskAction::Append { file: file.clone(), offset, bytes }, disk);
         self.issue_stage(DiskAction::Sync { file }, disk);
-        self.marks.begin(mark);
+        self.watermarks.begin(watermark);
     }
 
     /// Opening waits for some marks.
-    pub(super) fn on_opening_mark_durable(&mut self, disk: &mut DiskQueue) {
+    pub(super) fn on_opening_watermark_durable(&mut self, disk: &mut DiskQueue) {
         match self.stage {
-            Stage::Confessing => self.enter_next_stages(disk),
-            Stage::Counting => self.stage = Stage::Open,
+            Stage::RecordingLoss => self.enter_next_stages(disk),
+            Stage::CountingBoot => self.stage = Stage::Open,
             _ => {}
         }
     }

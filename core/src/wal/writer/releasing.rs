@@ -12,11 +12,11 @@ impl Writer {
     /// The files go once a mark that says so is durable. Call it only when a checkpoint at `index` or later, and its
     /// mark in the log, are durable.
     pub fn release_before(&mut self, index: LogIndex, disk: &mut DiskQueue) {
-        let index = self.bare_mark.map_or(index, |mark| index.min(mark));
-        while self.mark_segment.is_none_or(|mark| self.segments.first().seq < mark)
+        let index = self.trailing_snapshot.map_or(index, |snapshot| index.min(snapshot));
+        while self.snapshot_segment.is_none_or(|snapshot| self.segments.first().seq < snapshot)
             && let Some(released) = self.segments.pop_before(index)
         {
-            self.marks.release(released);
+            self.watermarks.release(released);
         }
         self.advance(disk);
     }
@@ -24,18 +24,18 @@ impl Writer {
     /// Lets go of what [`Writer::release_before`] had to keep until an entry followed the newest mark, if one does, and
     /// this life has written that mark.
     pub fn release_rest(&mut self, index: LogIndex, disk: &mut DiskQueue) {
-        if self.bare_mark.is_none() && self.is_before_mark() {
+        if self.trailing_snapshot.is_none() && self.is_before_snapshot() {
             self.release_before(index, disk);
         }
     }
 
     /// Whether a segment may be kept until an entry follows the newest mark.
     pub fn waits_for_entry(&self) -> bool {
-        self.bare_mark.is_some() && self.is_before_mark()
+        self.trailing_snapshot.is_some() && self.is_before_snapshot()
     }
 
     /// Whether the oldest segment stands before the newest mark, as far as this life has written it.
-    fn is_before_mark(&self) -> bool {
-        self.mark_segment.is_some_and(|mark| self.segments.first().seq < mark)
+    fn is_before_snapshot(&self) -> bool {
+        self.snapshot_segment.is_some_and(|snapshot| self.segments.first().seq < snapshot)
     }
 }

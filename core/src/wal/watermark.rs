@@ -16,19 +16,19 @@ use super::{MARKS_FILE, NUMBER_MAX};
 /// Where the second slot starts: on a page of its own, so that no torn write reaches both.
 const SLOT_STRIDE_BYTES: u64 = 4096;
 /// How long the file is.
-pub(super) const MARKS_FILE_BYTES: u64 = 2 * SLOT_STRIDE_BYTES;
+pub(super) const WATERMARK_FILE_BYTES: u64 = 2 * SLOT_STRIDE_BYTES;
 /// Twelve numbers.
 const SLOT_BYTES: usize = 12 * 8;
 /// "detcdwal", the first number of a slot, little endian.
 const MAGIC: u64 = u64::from_le_bytes(*b"detcdwal");
 
 /// The name of the file with the marks.
-pub(super) fn marks_file() -> FileName {
+pub(super) fn watermark_file() -> FileName {
     MARKS_FILE.into()
 }
 
 /// The name under which the file with the marks is prepared.
-pub(super) fn marks_temporary_file() -> FileName {
+pub(super) fn watermark_temporary_file() -> FileName {
     format!("{MARKS_FILE}.tmp").into()
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Position {
 
 /// One mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct Watermark {
     /// Counted up by one with each mark; its parity says in which slot it is.
     pub(super) sequence: u64,
     /// In which life of the node it was written, counted from 1.
@@ -64,7 +64,7 @@ pub(super) struct Mark {
     pub(super) lost_until: Term,
 }
 
-impl Mark {
+impl Watermark {
     /// Where in the file this mark is written.
     pub(super) fn slot_offset(&self) -> u64 {
         self.sequence % 2 * SLOT_STRIDE_BYTES
@@ -99,7 +99,7 @@ impl Mark {
         out.freeze()
     }
 
-    fn decode(slot: &[u8]) -> Option<Mark> {
+    fn decode(slot: &[u8]) -> Option<Watermark> {
         let (numbers, checksum) = slot.get(..SLOT_BYTES)?.split_at(SLOT_BYTES - 8);
         if checksum != xxh3_64(numbers).to_le_bytes() {
             return None;
@@ -108,7 +108,7 @@ impl Mark {
         let number = |at: usize| u64::from_le_bytes(numbers[at]);
         // Larger numbers are none of ours, and counting on from them could overflow.
         let is_ours = number(0) == MAGIC && (1..11).all(|at| number(at) <= NUMBER_MAX);
-        is_ours.then(|| Mark {
+        is_ours.then(|| Watermark {
             sequence: number(1),
             boot: number(2),
             first_segment: number(3),
@@ -127,9 +127,9 @@ impl Mark {
 
 /// What the file with the marks says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct MarksRead {
+pub(super) struct WatermarksRead {
     /// The newest mark that is whole.
-    pub(super) newest: Mark,
+    pub(super) newest: Watermark,
     /// The number of the life that opens the file now. No life before it that served had this number.
     pub(super) next_boot: u64,
     /// Whether a slot was written and is not whole; it may have been newer.
@@ -137,12 +137,12 @@ pub(super) struct MarksRead {
 }
 
 /// Reads the file. Nothing if neither slot is whole.
-pub(super) fn read_marks(bytes: &[u8]) -> Option<MarksRead> {
+pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     let slots = [0, SLOT_STRIDE_BYTES as usize].map(|start| bytes.get(start..).unwrap_or_default());
-    let marks = slots.map(Mark::decode);
-    let newest = marks.into_iter().flatten().max_by_key(|mark| mark.sequence)?;
+    let watermarks = slots.map(Watermark::decode);
+    let newest = watermarks.into_iter().flatten().max_by_key(|watermark| watermark.sequence)?;
     // A slot that is neither whole nor unwritten may have counted one boot more.
     let is_unwritten = |slot: &[u8]| slot.iter().take(SLOT_BYTES).all(|&byte| byte == 0);
-    let lost = slots.iter().zip(&marks).any(|(slot, mark)| mark.is_none() && !is_unwritten(slot));
-    Some(MarksRead { newest, next_boot: newest.boot + 1 + u64::from(lost), is_one_lost: lost })
+    let lost = slots.iter().zip(&watermarks).any(|(slot, watermark)| watermark.is_none() && !is_unwritten(slot));
+    Some(WatermarksRead { newest, next_boot: newest.boot + 1 + u64::from(lost), is_one_lost: lost })
 }

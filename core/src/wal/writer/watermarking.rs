@@ -6,9 +6,9 @@ use crate::disk_queue::DiskQueue;
 use crate::effect::DiskAction;
 use crate::types::Term;
 
-use super::super::marks::{Mark, Position, marks_file};
 use super::super::payload::Payload;
 use super::super::segment::SegmentName;
+use super::super::watermark::{Position, Watermark, watermark_file};
 use super::{OpKind, Writer};
 
 /// When a mark has to allow a later term, it allows so many more, so that elections seldom wait for a mark.
@@ -16,31 +16,31 @@ const TERMS_AHEAD: u64 = 16;
 
 /// The marks of a log that is written.
 #[derive(Debug, Default)]
-pub(super) struct Marks {
+pub(super) struct Watermarks {
     /// How far the log is durable.
     pub(super) durable: Position,
     /// The newest mark that is synced.
-    pub(super) newest: Mark,
+    pub(super) newest: Watermark,
     /// Whether a synced one has to be written whatever the interval says.
     pub(super) is_due: bool,
-    writing: Option<Mark>,
+    writing: Option<Watermark>,
     /// The number of the newest mark that was handed to the disk, and what it says.
     written: (u64, Position),
     /// Segments that do not count any more and whose files are still there, oldest first.
     released: VecDeque<SegmentName>,
 }
 
-impl Marks {
+impl Watermarks {
     /// Goes on from the newest mark; what it released goes when the next one is durable.
-    pub(super) fn after(newest: Mark, released: Vec<SegmentName>) -> Marks {
+    pub(super) fn after(newest: Watermark, released: Vec<SegmentName>) -> Watermarks {
         let written = (newest.sequence, newest.durable);
-        Marks { newest, written, released: released.into(), ..Marks::default() }
+        Watermarks { newest, written, released: released.into(), ..Watermarks::default() }
     }
 
     /// The first mark of a log that is being created.
-    pub(super) fn begin(&mut self, mark: Mark) {
-        self.newest = mark;
-        self.written = (mark.sequence, mark.durable);
+    pub(super) fn begin(&mut self, watermark: Watermark) {
+        self.newest = watermark;
+        self.written = (watermark.sequence, watermark.durable);
     }
 
     /// Whether the newest synced mark says all that there is to say of how far the log is durable.
@@ -69,14 +69,14 @@ impl Marks {
 
 impl Writer {
     /// A mark of the current state of the log.
-    pub(super) fn mark_now(&self) -> Mark {
-        let newest = &self.marks.newest;
+    pub(super) fn current_watermark(&self) -> Watermark {
+        let newest = &self.watermarks.newest;
         let term = self.appended_state.term;
-        Mark {
-            sequence: newest.next_sequence(self.marks.written.0),
+        Watermark {
+            sequence: newest.next_sequence(self.watermarks.written.0),
             boot: self.boot,
             first_segment: self.segments.first().seq,
-            durable: self.marks.durable,
+            durable: self.watermarks.durable,
             in_flight_bytes_max: self.config.in_flight_bytes_max(),
             term_max: if term < newest.term_max { newest.term_max } else { Term(term.0 + TERMS_AHEAD) },
             lost_until: newest.lost_until,
@@ -85,56 +85,57 @@ impl Writer {
 
     /// Whether this may not be written yet: nothing is done in a term before a synced mark allows it.
     pub(super) fn is_barred(&self, payload: &Payload) -> bool {
-        matches!(payload, Payload::HardState(state) if state.term > self.marks.newest.term_max)
+        matches!(payload, Payload::HardState(state) if state.term > self.watermarks.newest.term_max)
     }
 
     /// Writes a mark if one is due and none is on its way.
-    pub(super) fn advance_marks(&mut self, disk: &mut DiskQueue) {
-        let is_due = self.marks.is_due
-            || self.marks.is_interval_over(self.config.mark_interval_bytes)
+    pub(super) fn advance_watermarks(&mut self, disk: &mut DiskQueue) {
+        let is_due = self.watermarks.is_due
+            || self.watermarks.is_interval_over(self.config.mark_interval_bytes)
             || self.pending.front().is_some_and(|pending| self.is_barred(&pending.payload));
-        if is_due && !self.marks.is_writing() {
-            self.put_mark(self.mark_now(), disk);
+        if is_due && !self.watermarks.is_writing() {
+            self.put_watermark(self.current_watermark(), disk);
         }
     }
 
     /// Issues a mark and its sync.
-    pub(super) fn put_mark(&mut self, mark: Mark, disk: &mut DiskQueue) {
-        self.append_mark(OpKind::Mark, mark, disk);
-        self.issue(OpKind::Mark, DiskAction::Sync { file: marks_file() }, disk);
-        self.marks.is_due = false;
+    pub(super) fn put_watermark(&mut self, watermark: Watermark, disk: &mut DiskQueue) {
+        self.append_watermark(OpKind::Watermark, watermark, disk);
+        self.issue(OpKind::Watermark, DiskAction::Sync { file: watermark_file() }, disk);
+        self.watermarks.is_due = false;
     }
 
     /// Issues a mark without a sync, if it says more than the newest one and none is on its way.
-    pub(super) fn put_unsynced_mark(&mut self, disk: &mut DiskQueue) {
-        if !self.marks.is_writing() && self.marks.written.1 != self.marks.durable {
-            self.append_mark(OpKind::UnsyncedMark, self.mark_now(), disk);
+    pub(super) fn put_unsynced_watermark(&mut self, disk: &mut DiskQueue) {
+        if !self.watermarks.is_writing() && self.watermarks.written.1 != self.watermarks.durable {
+            self.append_watermark(OpKind::UnsyncedWatermark, self.current_watermark(), disk);
         }
     }
 
-    fn append_mark(&mut self, kind: OpKind, mark: Mark, disk: &mut DiskQueue) {
-        assert!(!self.marks.is_writing(), "two marks are on their way, and a crash could tear both");
-        assert_ne!(mark.slot_offset(), self.marks.newest.slot_offset(), "the newest synced mark has to stay");
-        let action = DiskAction::Append { file: marks_file(), offset: mark.slot_offset(), bytes: mark.encode() };
+    fn append_watermark(&mut self, kind: OpKind, watermark: Watermark, disk: &mut DiskQueue) {
+        assert!(!self.watermarks.is_writing(), "two marks are on their way, and a crash could tear both");
+        assert_ne!(watermark.slot_offset(), self.watermarks.newest.slot_offset(), "the newest synced mark has to stay");
+        let action =
+            DiskAction::Append { file: watermark_file(), offset: watermark.slot_offset(), bytes: watermark.encode() };
         self.issue(kind, action, disk);
-        self.marks.written = (mark.sequence, mark.durable);
-        self.marks.writing = Some(mark);
+        self.watermarks.written = (watermark.sequence, watermark.durable);
+        self.watermarks.writing = Some(watermark);
     }
 
     /// A mark's write or its sync is done. The mark counts when both are, as the write may still fail after the sync is
     /// reported: what it releases would be gone, and the slot of the one before it would be given up.
-    pub(super) fn on_mark_done(&mut self, disk: &mut DiskQueue) {
-        if self.is_under_way(OpKind::Mark) {
+    pub(super) fn on_watermark_done(&mut self, disk: &mut DiskQueue) {
+        if self.is_under_way(OpKind::Watermark) {
             return;
         }
-        self.marks.newest = self.marks.writing.take().expect("a mark was on its way");
-        while let Some(segment) = self.marks.released.front()
-            && segment.seq < self.marks.newest.first_segment
+        self.watermarks.newest = self.watermarks.writing.take().expect("a mark was on its way");
+        while let Some(segment) = self.watermarks.released.front()
+            && segment.seq < self.watermarks.newest.first_segment
         {
             let action = DiskAction::Remove { file: segment.file() };
-            self.marks.released.pop_front();
+            self.watermarks.released.pop_front();
             self.issue(OpKind::Release, action, disk);
         }
-        self.on_opening_mark_durable(disk);
+        self.on_opening_watermark_durable(disk);
     }
 }
