@@ -1,4 +1,4 @@
-//! What a node is told when it is opened.
+//! The configuration that a node is opened with.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use crate::proto::etcdserverpb as pb;
 use crate::types::{ClusterId, NodeId, Revision};
 
-/// A member of the cluster, as another one is told of it.
+/// The ID, name and peer URLs of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Member {
-    /// Its id, computed as etcd computes it (contract, section 1.4), or given by the simulator.
+    /// The member ID, computed as in etcd (contract, section 1.4) or assigned by the simulator.
     pub id: NodeId,
-    /// Its name, as `--name` gives it.
+    /// The member name (`--name`).
     pub name: String,
-    /// Where its peers reach it.
+    /// The URLs at which peers reach the member.
     pub peer_urls: Vec<String>,
 }
 
@@ -24,157 +24,166 @@ impl From<&pb::Member> for Member {
     }
 }
 
-/// How long an encoded proposal may be, if nothing else is said (contract, section 1).
+/// The default size limit of an encoded proposal (contract, section 1).
 const REQUEST_BYTES_MAX: usize = 1_572_864;
 
-/// The quota of a member that is given none, in bytes (contract, section 1.5).
+/// The default storage quota, in bytes (contract, section 1.5).
 pub const QUOTA_BYTES: i64 = 2 << 30;
 
-/// How many events and watchers are looked at in one slice of watch work, about, if nothing else is said.
+/// The default for [`NodeConfig::watch_slice_events`].
 pub const SLICE_EVENTS: usize = 4096;
 
-/// When a cluster compacts without being asked (contract, section 4).
+/// The automatic compaction policy (contract, section 4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum AutoCompaction {
-    /// Never.
+    /// Never compact automatically.
     Off,
-    /// What is older than this goes: for the first time after that long, then every hour, or as often if that is
-    /// shorter.
+    /// Keep the history of this retention period. The first compaction runs after one period; later ones run hourly, or
+    /// once per period if that is shorter.
     Periodic(Duration),
-    /// All but some of the newest revisions go.
+    /// Keep a fixed number of recent revisions.
     Revisions {
-        /// How many stay.
+        /// The number of revisions to keep.
         kept: Revision,
-        /// How often; [`REVISIONS_EVERY`] in etcd.
+        /// The interval between compactions. etcd uses [`REVISIONS_EVERY`].
         every: Duration,
     },
 }
 
-/// How often etcd compacts by the number of revisions.
+/// The interval between etcd's automatic compactions in revision mode.
 pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
-/// The newest version of a cluster that this core takes part in. A cluster has the one that all its members know; what
-/// a later one has is neither proposed, sent nor written before.
+/// The newest cluster version that this build supports. A cluster runs at a version that all its members support, and
+/// does not propose, send or write anything from a later version.
 pub const CLUSTER_VERSION: u64 = 4;
 
-/// The version of the cluster from which on its members can change.
+/// The first cluster version that supports membership changes.
 pub(crate) const MEMBERS_CHANGE_SINCE: u64 = 3;
 
-/// The version of the cluster from which on it can have users and roles.
+/// The first cluster version that supports users and roles.
 pub(crate) const USERS_SINCE: u64 = 4;
 
-/// The version of the cluster from which on its members tell each other hashes of their histories.
+/// The first cluster version in which members exchange key-value hashes.
 pub(crate) const HASHES_ARE_TOLD_SINCE: u64 = 3;
 
-/// The configuration of one node. Every limit is here, so that a simulation can draw each of them.
+/// The configuration of one node. It contains every limit, so that a simulation can randomize each of them.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct NodeConfig {
-    /// The cluster that a fresh data directory is made for. One with data knows its own.
+    /// The cluster ID for a new data directory. An existing data directory uses the ID stored in it.
     pub cluster_id: ClusterId,
-    /// This member's id; must be one of `members`, and the one that a data directory was made for.
+    /// This member's ID. It must be in `members`, and must match the ID stored in an existing data directory.
     pub node_id: NodeId,
-    /// The founding members, the same list on each of them, in any order. A data directory that is not fresh knows the
-    /// members; then only this one's name counts.
+    /// The initial members. Every member must have the same list, in any order. An existing data directory already
+    /// knows the membership, so only this member's name is used then.
     pub members: Vec<Member>,
-    /// Where clients reach this member; published through the log.
+    /// The URLs at which clients reach this member. They are published through the Raft log.
     pub client_urls: Vec<String>,
-    /// Where all draws of this node come from.
+    /// The seed of all the node's pseudo-random choices.
     pub seed: u64,
-    /// Whether it may found a cluster with `members`, if its data directory is fresh.
+    /// Whether the node may bootstrap a new cluster of `members` if its data directory is empty.
+    #[doc(alias = "may_bootstrap")]
     pub may_found: bool,
-    /// Whether it joins a cluster that runs, if its data directory is fresh: it begins with nothing, and the leader
-    /// gives it everything. Then `members` are those that the cluster has, this one among them.
+    /// Whether the node joins an existing cluster if its data directory is empty. It then receives all state from the
+    /// leader, and `members` must list the cluster's current members, including this one.
     pub joins: bool,
-    /// Whether it asks to be promoted as soon as it may be, if it is a learner.
+    /// Whether the node, if it is a learner, requests its own promotion as soon as it is eligible.
+    #[doc(alias = "auto_promote")]
     pub seeks_promotion: bool,
-    /// Whether its notes have each entry that it applies, for a recorder.
+    /// Whether the node emits [`crate::Note::Applying`] for every entry that it applies. The flight recorder needs
+    /// this.
     pub notes_entries: bool,
-    /// The newest version of the cluster that it takes part in: [`CLUSTER_VERSION`], or an older one that it plays.
+    /// The newest cluster version that the node supports: [`CLUSTER_VERSION`], or less to emulate an older release.
     pub version: u64,
 
-    /// Between two heartbeats of a leader; also the length of a Raft tick.
+    /// The interval between leader heartbeats, which is also the length of a Raft tick.
     pub heartbeat_interval: Duration,
-    /// After how long without a leader a follower campaigns, at least; at most twice that.
+    /// The minimum time without a leader before a follower campaigns. The randomized timeout is at most twice this.
     pub election_timeout: Duration,
 
-    /// Segments of the write-ahead log are cut when they have grown to this many bytes.
+    /// The size at which the WAL rotates to a new segment, in bytes.
     pub wal_segment_bytes: u64,
-    /// How many writes of the log may be on their way to the disk at once.
+    /// The maximum number of WAL writes in flight at once.
     pub wal_writes_in_flight_max: usize,
-    /// One write of the log carries at most about this many bytes.
+    /// The approximate maximum size of one WAL write, in bytes.
     pub wal_write_bytes_max: usize,
-    /// How far the log is durable is written down whenever it has become durable for this many more bytes.
+    /// The durability watermark is written each time this many more bytes of the WAL have become durable.
     pub wal_mark_interval_bytes: u64,
-    /// A checkpoint is due when this many entries were applied since the last one, and they are large enough, too. In
-    /// memory, too, the log is cut after this many entries.
+    /// The number of applied entries after which a checkpoint (a snapshot file) is due, provided that
+    /// `checkpoint_growth_percent` is also reached. The in-memory log is truncated at the same interval.
     pub checkpoint_entries: u64,
-    /// A checkpoint is not due before the entries applied since the last one take this much of what the state took
-    /// then. With 100, everything that is ever written to checkpoints stays below twice what is written to the log.
+    /// A checkpoint is not due until the entries applied since the last one reach this percentage of the state's size
+    /// at that checkpoint. At 100, the total written to checkpoints stays below twice the total written to the WAL.
     pub checkpoint_growth_percent: u64,
-    /// A checkpoint is written, and sent to followers, in chunks of about this many bytes.
+    /// The approximate size of the chunks in which checkpoints are written and snapshots are sent, in bytes.
     pub checkpoint_chunk_bytes: usize,
-    /// When the entries in memory hold this many bytes, those that are applied go.
+    /// The size of the in-memory log at which applied entries are dropped from it, in bytes.
     pub log_bytes_max: u64,
-    /// How many applied entries stay in memory, when others go, for followers that lag behind.
+    /// The number of applied entries kept in memory after a truncation, so that slow followers can catch up.
     pub catchup_entries: u64,
 
-    /// A Raft append carries at most about this many bytes of entries.
+    /// The approximate maximum size of the entries in one Raft append message, in bytes.
     pub append_bytes_max: u64,
-    /// How many appends to one follower may be unanswered.
+    /// The maximum number of unacknowledged append messages per follower.
     pub appends_in_flight_max: usize,
-    /// How many messages with proposals to the leader may be unanswered before a follower gathers what else it has.
+    /// The maximum number of unanswered messages that forward proposals to the leader. Beyond it, a follower batches
+    /// further proposals.
     pub forwards_in_flight_max: usize,
-    /// Proposals are refused when this many bytes of them are not committed yet.
+    /// The total size of uncommitted proposals at which new proposals are rejected, in bytes.
     pub uncommitted_bytes_max: u64,
-    /// Proposals are refused when this many entries are committed and not applied.
+    /// The number of committed but unapplied entries at which new proposals are rejected.
     pub apply_lag_max: u64,
-    /// How many calls may wait in this node at once; further ones get "too many requests".
+    /// The maximum number of pending client requests. Further requests fail with "too many requests".
     pub calls_waiting_max: usize,
 
-    /// How large the store may get, in bytes by the replicated measure, before writes that are asked of this member are
-    /// refused and an alarm is raised; negative for no quota (contract, section 1.5).
+    /// The storage quota in logical bytes (see [`crate::StoreView::logical_bytes`]). When the store reaches it, this
+    /// member rejects writes and raises NOSPACE. A negative value disables the quota (contract, section 1.5).
     pub quota_bytes: i64,
-    /// When to compact without being asked.
+    /// The automatic compaction policy.
     pub auto_compaction: AutoCompaction,
-    /// A lease that is not renewed for so long, and has longer than that left, gets a checkpoint of its remaining time,
-    /// from which the next leader goes on (contract, section 1.3).
+    /// If a lease is not renewed for this long and has more than this left, the leader checkpoints its remaining TTL,
+    /// so that the next leader resumes from there (contract, section 1.3).
     pub lease_checkpoint_interval: Duration,
-    /// A simple token that is not used for so long ends (contract, section 1.6).
+    /// A simple token expires when it has been unused for this long (contract, section 1.6).
     pub token_ttl: Duration,
-    /// How many records the leader proposes to sweep at once after a compaction; at most
-    /// [`crate::state_machine::SWEEP_RECORDS_MAX`].
+    /// The number of records per batch that the leader proposes to sweep (physically remove) after a compaction. At
+    /// most [`crate::state_machine::SWEEP_RECORDS_MAX`].
     pub sweep_records: u32,
-    /// How long it waits at least between two such slices.
+    /// The minimum delay between two sweep batches.
     pub sweep_interval: Duration,
-    /// Whether a member that starts compares its data with that of the others, before it serves clients.
+    /// Whether the member compares its data with its peers' at startup, before it serves clients (etcd's initial
+    /// corruption check).
+    #[doc(alias = "initial_corrupt_check")]
     pub compares_itself: bool,
-    /// How often a leader compares the histories of all members, if it does (contract, section 1.5).
+    /// The interval at which the leader compares all members' key-value hashes, or `None` to disable the check
+    /// (contract, section 1.5).
     pub history_check_interval: Option<Duration>,
-    /// How often it compares what the last compaction left behind of them, if it does.
+    /// The interval at which the leader compares the members' hashes as of the last compaction, or `None` to disable
+    /// the check.
     pub compaction_check_interval: Option<Duration>,
-    /// Whether a change of the members is refused after which the cluster might have no quorum.
+    /// Whether to reject membership changes that could cause a loss of quorum.
     pub strict_reconfiguration: bool,
-    /// Who has been connected for so long counts for that.
+    /// How long a peer must have been connected to count as healthy for `strict_reconfiguration`.
     pub healthy_after: Duration,
-    /// How many learners a cluster may have.
+    /// The maximum number of learners in the cluster.
     pub learners_max: usize,
-    /// An encoded proposal may be this long (contract, section 1).
+    /// The maximum size of an encoded proposal, in bytes (contract, section 1).
     pub request_bytes_max: usize,
-    /// A transaction may have this many compares or operations in one branch (contract, section 1.1).
+    /// The maximum number of compares, or of operations in one branch, of a transaction (contract, section 1.1).
     pub txn_ops_max: usize,
-    /// One message of a watch stream carries about this many bytes of events, and at least one revision.
+    /// The approximate size of the events in one watch response, in bytes. A response holds at least one revision.
     pub watch_batch_bytes: usize,
-    /// A response to a watcher that allows fragments is cut so that each has about this many bytes of events, and at
+    /// The approximate size of a response fragment for watchers that allow fragmentation, in bytes. A fragment holds at
     /// least one event.
     pub watch_fragment_bytes: usize,
-    /// How many events and watchers are looked at in one slice of watch work, about; other work comes between slices.
+    /// The approximate number of events and watchers processed in one slice of watch work. Other work runs between
+    /// slices.
     pub watch_slice_events: usize,
-    /// How often a watcher that asked for it, and had nothing to tell, is told the current revision.
+    /// The interval between progress notifications to idle watchers that requested them.
     pub watch_progress_interval: Duration,
 }
 
 impl NodeConfig {
-    /// The configuration that etcd's defaults give for this member of a new cluster.
+    /// Returns the configuration of a member of a new cluster, with etcd's default values.
     pub fn with_etcd_defaults(cluster_id: ClusterId, node_id: NodeId, members: Vec<Member>, seed: u64) -> NodeConfig {
         NodeConfig {
             cluster_id,
@@ -225,12 +234,12 @@ impl NodeConfig {
         }
     }
 
-    /// How long a proposal or a linearizable read may wait: 5 s and two election timeouts (contract, section 1).
+    /// Returns the timeout for proposals and linearizable reads: 5 s plus two election timeouts (contract, section 1).
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
     }
 
-    /// The shortest lease: one and a half election timeouts, in whole seconds, rounded up (contract, section 1.3).
+    /// Returns the minimum lease TTL: 1.5 election timeouts, rounded up to whole seconds (contract, section 1.3).
     pub fn lease_ttl_min_s(&self) -> i64 {
         let millis = self.election_timeout.as_millis() * 3 / 2;
         i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX).max(1)

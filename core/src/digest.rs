@@ -1,4 +1,4 @@
-//! Digests: 128 bits that are the same on every machine and in every build.
+//! 128-bit non-cryptographic hashes that are identical on every machine and in every build.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use xxhash_rust::xxh3::xxh3_128;
 pub struct Digest(pub u128);
 
 impl Digest {
-    /// The digest of some bytes.
+    /// Returns the digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Digest {
         Digest(xxh3_128(bytes))
     }
 
-    /// This digest with `more` rolled in; order matters. For histories.
+    /// Chains `more` onto this digest. The result depends on the order, so use this for sequences.
     #[must_use]
     pub fn then(self, more: Digest) -> Digest {
         let mut both = [0u8; 32];
@@ -23,13 +23,13 @@ impl Digest {
         Digest::of(&both)
     }
 
-    /// This digest of a set with `item` put in; order does not matter. For contents.
+    /// Adds `item` to this digest of a set. The result does not depend on the order.
     #[must_use]
     pub fn with(self, item: Digest) -> Digest {
         Digest(self.0.wrapping_add(item.0))
     }
 
-    /// This digest of a set with `item`, which must be in it, taken out.
+    /// Removes `item`, which must have been added before, from this digest of a set.
     #[must_use]
     pub fn without(self, item: Digest) -> Digest {
         Digest(self.0.wrapping_sub(item.0))

@@ -1,9 +1,9 @@
-//! The disk operations of one life of a node, numbered in the order in which they are issued.
+//! The queue of disk operations that a node has issued, numbered in issue order from each start.
 
 use crate::effect::{DiskAction, Effect, Outputs};
 use crate::types::DiskOp;
 
-/// Numbers disk actions and keeps them until the node hands them out.
+/// Assigns IDs to disk actions and buffers them until the node emits them as effects.
 #[derive(Debug, Default)]
 pub struct DiskQueue {
     last: u64,
@@ -11,7 +11,7 @@ pub struct DiskQueue {
 }
 
 impl DiskQueue {
-    /// Issues an action and names it; its `DiskDone` will carry the same name.
+    /// Queues an action and returns the ID that its `DiskDone` will carry.
     pub fn issue(&mut self, action: DiskAction) -> DiskOp {
         self.last += 1;
         let op = DiskOp(self.last);

@@ -1,5 +1,7 @@
-//! Everything a node can ask of its driver. **Whatever is here may be performed at once**: the node withholds what is
-//! not yet safe.
+//! The outputs of [`crate::Node::step`]: the effects that a driver performs, and notes for observers.
+//!
+//! **Every effect may be performed immediately.** The node holds back anything that is not yet safe, such as an
+//! acknowledgement whose fsync has not completed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,203 +18,203 @@ use crate::state_machine::StoreView;
 use crate::types::{CallId, DiskOp, HashId, LeaseId, LogIndex, NodeId, Revision, StreamId, Term};
 use crate::watch_message::WatchMessage;
 
-/// The name of a file, relative to the data directory, with `/` between the parts; cheap to clone.
+/// A `/`-separated path relative to the data directory. Cheap to clone.
 pub type FileName = Arc<str>;
 
-/// One thing that the driver has to do. Effects are in order; the disk actions among them are issued in that order.
+/// An action for the driver to perform. Effects are ordered, and disk actions must be issued in that order.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Send a frame to another member. It may be lost, late, doubled or out of order.
+    /// Send a message to a peer. The network may drop, delay, duplicate or reorder it.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What kind of message, for statistics and for faults that pick their victims.
+        /// The message type, for metrics and for simulated faults that target certain messages.
         kind: &'static str,
         /// The encoded `detcdpeer.Frame`.
         frame: Bytes,
     },
-    /// Answer a call.
+    /// Send the response to a client request.
     Reply {
-        /// The call.
+        /// The call to respond to.
         call: CallId,
-        /// The answer, complete with its header.
+        /// The response, including its header, or an error.
         result: Result<Response, Status>,
     },
-    /// Answer a call by [`crate::api::read::execute`] on this view, now or later, on any thread.
+    /// Respond to a read request by running [`crate::api::read::execute`] on `view`, at any time and on any thread.
     Read {
-        /// The call.
+        /// The call to respond to.
         call: CallId,
-        /// What to read.
+        /// The read to execute.
         request: ReadRequest,
-        /// Where to read; confirmed to be new enough for the request.
+        /// The store to read from. The node has checked that it is recent enough for the request.
         view: StoreView,
-        /// The header's cluster, member and term; its revision comes from the view.
+        /// The cluster ID, member ID and term for the response header. The revision comes from the view.
         header: ResponseHeader,
     },
-    /// Write responses to a watch stream, in order. Counted against its credit.
+    /// Send responses on a watch stream, in order. Their size is deducted from the stream's credit.
     Push {
-        /// The stream.
+        /// The watch stream.
         stream: StreamId,
-        /// The responses.
+        /// The responses to send.
         batch: Vec<WatchMessage>,
     },
-    /// End a watch stream with this status: the node stops, or the client asks without reading. Nothing more comes for
-    /// it, and whatever the driver still hands in about it is ignored.
+    /// Close a watch stream with an error, for example because the node is stopping or the client sends requests
+    /// without reading responses. The node emits nothing more for the stream and ignores further inputs for it.
     EndStream {
-        /// The stream.
+        /// The watch stream.
         stream: StreamId,
-        /// What its client is told.
+        /// The error to send to the client.
         status: Status,
     },
-    /// Do something to the data directory and answer with `DiskDone`.
+    /// Perform a disk operation in the data directory, and report its completion with [`Input::DiskDone`].
     Disk {
-        /// Names the operation in the answer.
+        /// The ID to report with the completion.
         op: DiskOp,
-        /// What to do.
+        /// The operation to perform.
         action: DiskAction,
     },
-    /// Take a hash by [`HashWork::execute`], now or later, on any thread, and hand in what that gives.
+    /// Run [`HashWork::execute`], at any time and on any thread, and pass the input that it returns to the node.
     Hash(HashWork),
-    /// Drop this elsewhere: it may be large.
+    /// Drop this value on another thread, because freeing it may be slow.
     Discard(Garbage),
-    /// The node has stopped cleanly and will do nothing more.
+    /// The node has shut down gracefully and will emit no more effects.
     Stopped,
-    /// The node must not go on. It will do nothing more.
+    /// The node has halted because it cannot safely continue, and will emit no more effects.
     Halt(HaltReason),
 }
 
-/// Something large whose destruction takes time.
+/// A large value that is slow to drop.
 #[derive(Clone, Debug)]
 pub struct Garbage(pub StoreView);
 
-/// The history of a store up to a revision, of which a hash is wanted.
+/// A request to hash the key-value history up to a revision, as `HashKV` does.
 #[derive(Clone, Debug)]
 pub struct HashWork {
-    /// Names the hash in the answer.
+    /// The ID to report with the result.
     pub id: HashId,
-    /// The store.
+    /// The store to hash.
     pub view: StoreView,
-    /// The last revision that counts.
+    /// The last revision to include.
     pub revision: Revision,
 }
 
 impl HashWork {
-    /// Takes the hash; gives what the node is to be told. Takes a time in proportion to the history.
+    /// Computes the hash and returns the input that delivers it to the node. Takes time linear in the history size.
     pub fn execute(self) -> Input {
         Input::Hashed { id: self.id, hash: self.view.hash_up_to(self.revision) }
     }
 }
 
-/// An operation on one file of the data directory, or on its directory.
+/// An operation on a file or subdirectory of the data directory.
 ///
-/// Actions are issued in order and complete in any order; those on one file take effect in that order, so that a name
-/// may be used again without waiting. `Sync` covers exactly the writes to its file that were issued before it; a
-/// creation or rename is durable only after `SyncDir`; nothing else is ordered.
+/// Actions are issued in order and may complete in any order. Actions on the same file take effect in issue order, so a
+/// file name can be reused without waiting. `Sync` covers exactly the writes to its file that were issued before it. A
+/// creation or rename is durable only after `SyncDir`. There are no other ordering guarantees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskAction {
-    /// Create the file if it is absent and reserve room, filled with zeros, so that it is `size_bytes` long.
+    /// Create the file if it does not exist, and preallocate zero-filled space up to `size_bytes`.
     Allocate {
-        /// The file.
+        /// The file to allocate.
         file: FileName,
-        /// Its size afterwards.
+        /// The size of the file after the allocation.
         size_bytes: u64,
     },
     /// Write bytes at an offset of an existing file, within its allocated size or at its end.
     Append {
-        /// The file.
+        /// The file to write to.
         file: FileName,
-        /// Where, in bytes from its start.
+        /// The byte offset at which to write.
         offset: u64,
-        /// What.
+        /// The data to write.
         bytes: Bytes,
     },
-    /// Read bytes.
+    /// Read a range of bytes from a file.
     Read {
-        /// The file.
+        /// The file to read from.
         file: FileName,
-        /// From where, in bytes from its start.
+        /// The byte offset at which to start.
         offset: u64,
-        /// How many at most.
+        /// The maximum number of bytes to read.
         len: u64,
     },
-    /// Give a file another name in the same directory, replacing what has that name.
+    /// Rename a file within its directory, replacing any file that has the new name.
     Rename {
-        /// The name it has.
+        /// The current name.
         from: FileName,
-        /// The name it gets.
+        /// The new name.
         to: FileName,
     },
-    /// Remove a file; its absence is no error.
+    /// Remove a file. It is not an error if the file does not exist.
     Remove {
-        /// The file.
+        /// The file to remove.
         file: FileName,
     },
-    /// Make all writes to the file that were issued before this durable. If it fails, they may never be, although they
-    /// may still be read, and another sync may succeed.
+    /// Fsync the file, making all previously issued writes to it durable. If this fails, those writes may never reach
+    /// the disk, even though reads still return them and a later fsync succeeds.
     Sync {
-        /// The file.
+        /// The file to fsync.
         file: FileName,
     },
-    /// Make creations, renames and removals in a directory durable.
+    /// Fsync a directory, making the creations, renames and removals in it durable.
     SyncDir {
         /// The directory, relative to the data directory.
         dir: FileName,
     },
 }
 
-/// Why a node must not go on; an operator reads this.
+/// The reason why a node halted. Its `Display` text is the error that an operator sees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HaltReason {
-    /// The disk failed an operation that the node cannot do without.
+    /// An essential disk operation failed.
     Disk {
-        /// What was attempted, on which file.
+        /// The operation and the file.
         what: String,
-        /// What the operating system said.
+        /// The operating system's error message.
         error: String,
     },
-    /// A file is damaged in a way that a crash cannot explain. Nothing was written.
+    /// A file is corrupt in a way that a crash cannot explain. Nothing was written.
     Damaged {
-        /// The file.
+        /// The corrupt file.
         file: String,
-        /// Where, in bytes from its start.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: String,
     },
     /// The data directory belongs to another member or cluster. Nothing was written.
     Foreign {
-        /// What does not fit.
+        /// A description of the mismatch.
         what: String,
     },
-    /// The cluster knows this member with another data directory, and this one is empty.
+    /// The data directory is empty, but the cluster has a different data directory on record for this member.
     Bootstrapped {
-        /// Who says so.
+        /// The peer that reported the mismatch.
         by: NodeId,
     },
-    /// The log asks for something that this version does not know. Nothing of it was done.
+    /// A log entry contains a request that this version does not support. The entry was not applied.
     Unknown {
-        /// The entry.
+        /// The index of the entry.
         index: LogIndex,
     },
-    /// The member was removed from the cluster, for good.
+    /// The member was permanently removed from the cluster.
     Removed,
-    /// The member has just started, and its data is not that of the others.
+    /// The corruption check at startup found that this member's data differs from its peers'.
     Inconsistent {
-        /// Up to which revision it was compared.
+        /// The revision up to which the data was compared.
         revision: Revision,
-        /// Whether a quorum has the same, and only this member something else.
+        /// Whether a quorum agrees on the data, so that this member is the one that is wrong.
         is_outvoted: bool,
     },
-    /// A message proves that this member lost what it had acknowledged; it must be replaced.
+    /// A peer's message proves that this member lost entries that it had acknowledged. It must be replaced.
     LostAcknowledged {
-        /// How it is known.
+        /// A description of the evidence.
         what: String,
     },
 }
 
 impl HaltReason {
-    /// What the disk answered when `what` was attempted.
+    /// Builds the halt reason for the disk operation `what` that failed with `error`.
     pub(crate) fn of_disk(what: String, error: &DiskError) -> HaltReason {
         let error = match error {
             DiskError::NoSpace => "no space left on device".to_owned(),
@@ -261,172 +263,176 @@ impl fmt::Display for HaltReason {
     }
 }
 
-/// What a step gives: effects in order, and notes that only observers read. Owned by the caller and used again.
+/// The output of a step: ordered effects, and notes for observers. The caller owns this buffer and reuses it.
 #[derive(Clone, Debug, Default)]
 pub struct Outputs {
-    /// What to do, in order.
+    /// The effects to perform, in order.
     pub effects: Vec<Effect>,
-    /// What happened inside. A driver may ignore them; they change nothing.
+    /// Events inside the node. They are informational, and a driver may ignore them.
     pub notes: Vec<Note>,
 }
 
 impl Outputs {
-    /// Empties both lists and keeps their room.
+    /// Clears both lists and keeps their capacity.
     pub fn clear(&mut self) {
         self.effects.clear();
         self.notes.clear();
     }
 
-    /// Notes that a rare place was reached; see `scenarios/MARKS.md`.
+    /// Records that a coverage mark was reached. `docs/coverage-marks.md` lists the marks.
     pub fn mark(&mut self, mark: Mark) {
         self.notes.push(Note::Mark(mark.text()));
     }
 }
 
-/// Something that happened inside a node, for checkers, traces and metrics.
+/// An event inside a node, reported for checkers, traces and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Note {
-    /// The member granted a real vote and the vote is durable.
+    /// The member granted a vote (not a pre-vote), and the vote is durable.
     Voted {
-        /// In which term.
+        /// The term of the election.
         term: Term,
-        /// To whom.
+        /// The candidate that received the vote.
         candidate: NodeId,
     },
     /// The member became leader, follower or candidate.
     Role {
-        /// What it is now.
+        /// The new role.
         role: crate::node_status::Role,
-        /// In which term.
+        /// The current term.
         term: Term,
-        /// Who leads, as far as it knows; 0 for nobody.
+        /// The known leader, or 0 if there is none.
         leader: NodeId,
     },
-    /// An entry stands in the member's log from now on, and none after it.
+    /// An entry was appended and is now the last one in the member's log.
     Appended {
-        /// Its position.
+        /// The index of the entry.
         index: LogIndex,
-        /// Its term.
+        /// The term of the entry.
         term: Term,
-        /// The digest of kind and data.
+        /// The digest of the entry's kind and data.
         entry: Digest,
     },
-    /// This entry is applied next. Only if the configuration asks for these notes.
+    /// This entry is about to be applied. Emitted only if [`crate::NodeConfig::notes_entries`] is set.
     Applying(Entry),
     /// An entry was applied.
     Applied {
-        /// Its position.
+        /// The index of the entry.
         index: LogIndex,
-        /// Its term.
+        /// The term of the entry.
         term: Term,
-        /// The digest of the state afterwards.
+        /// The state digest after the entry.
         state: Digest,
     },
-    /// A snapshot begins to replace the log. Until [`Note::Installed`] a crash leaves either.
+    /// The member started to install a snapshot. A crash before [`Note::Installed`] leaves either the old log or the
+    /// snapshot.
     Installing {
-        /// The last entry that it contains.
+        /// The index of the last entry in the snapshot.
         index: LogIndex,
         /// That entry's term.
         term: Term,
     },
-    /// A snapshot replaced log and state.
+    /// A snapshot replaced the member's log and state.
     Installed {
-        /// The last entry that it contains.
+        /// The index of the last entry in the snapshot.
         index: LogIndex,
         /// That entry's term.
         term: Term,
-        /// The digest of the state afterwards.
+        /// The state digest after the installation.
         state: Digest,
     },
-    /// Who votes and who only learns, as the member has it from here on: when it begins, and whenever that changes.
+    /// The member's current Raft configuration (voters and learners). Emitted at startup and on every change.
     Configured {
-        /// The last entry that was applied by then, or is applied now.
+        /// The index of the last applied entry, or of the entry being applied.
         index: LogIndex,
         /// The configuration.
         conf: ConfState,
     },
-    /// The member's log, as it stands, is durable up to here, with this term and vote.
+    /// The member's current log is durable up to `index`, together with this term and vote.
     Durable {
-        /// The last durable entry. What a write under way overwrites counts no more, though the disk still has it.
+        /// The last durable index. Entries that an in-flight write overwrites are excluded, even if still on disk.
         index: LogIndex,
         /// The durable term.
         term: Term,
         /// The durable vote.
         vote: NodeId,
     },
-    /// A round confirmed a read that arrived at its member in an earlier term.
+    /// A ReadIndex round confirmed a read that had arrived at this member in an earlier term.
     ReadConfirmed {
-        /// The read's call.
+        /// The call that requested the read.
         call: CallId,
-        /// The term of the leader who confirmed it.
+        /// The term of the leader that confirmed the read.
         term: Term,
     },
     /// A lease was granted by an applied entry.
     LeaseGranted {
         /// The lease.
         lease: LeaseId,
-        /// The entry.
+        /// The index of the entry.
         index: LogIndex,
     },
-    /// The leader's clock says that a lease ended; it proposes to revoke it.
+    /// A lease expired according to the leader's clock, and the leader proposes to revoke it.
     LeaseExpired {
         /// The lease.
         lease: LeaseId,
-        /// The term in which it proposes that.
+        /// The term of the proposal.
         term: Term,
     },
-    /// A lease ended by an applied entry, with its keys.
+    /// An applied entry revoked a lease and deleted its keys.
+    #[doc(alias = "LeaseRevoked")]
     LeaseGone {
         /// The lease.
         lease: LeaseId,
-        /// The entry.
+        /// The index of the entry.
         index: LogIndex,
     },
-    /// An entry was applied that is about users, roles or tokens, or that revokes a lease while users are checked.
+    /// An entry that affects authorization was applied: it changes users, roles or tokens, or it revokes a lease while
+    /// authentication is enabled.
+    #[doc(alias = "AuthApplied")]
     Judged {
-        /// Its position.
+        /// The index of the entry.
         index: LogIndex,
-        /// The store's revision before it.
+        /// The store revision before the entry.
         revision: Revision,
-        /// What it carries.
+        /// The entry's payload.
         entry: Bytes,
-        /// Why it did nothing, if so.
+        /// The error, if the entry was rejected and had no effect.
         refusal: Option<Status>,
     },
-    /// The member, which leads, proposes a compaction that no client asked for.
+    /// The leader proposed an automatic compaction.
     CompactionProposed {
-        /// Up to which revision.
+        /// The revision to compact to.
         revision: Revision,
-        /// The id of the request, unique among all of this member's, in all its lives.
+        /// The request ID, which is unique for this member across restarts.
         request: u64,
     },
     /// The store was compacted by an applied entry.
     Compacted {
-        /// Up to which revision; it stays readable itself.
+        /// The compacted revision. That revision itself remains readable.
         revision: Revision,
-        /// Whose proposal the entry was: for a client of that member, or its own.
+        /// The member that proposed the entry, for a client or on its own behalf.
         proposer: NodeId,
         /// The id that the proposer gave the request.
         request: u64,
     },
-    /// The leader found out that members have different histories, and raises the alarm CORRUPT.
+    /// The leader detected that the members' key-value hashes differ, and raises the CORRUPT alarm.
     MembersDiffer {
-        /// Up to which revision it compared them.
+        /// The revision up to which the hashes were compared.
         revision: Revision,
-        /// Who differs from a quorum; member 0 if nobody can tell.
+        /// The members that disagree with a quorum, or member 0 if no quorum agrees.
         corrupt: Vec<NodeId>,
     },
-    /// A member has another state than this one, which leads, had at the same entry. Yet it has no other keys, as far
-    /// as both could be compared.
+    /// A member's state digest differs from the leader's at the same index, although their key-value hashes match as
+    /// far as they could be compared.
     StateDiffers {
-        /// Who has.
+        /// The member whose state differs.
         member: NodeId,
     },
-    /// The member's data is damaged, for which it would halt, and it gets everything back from the others instead.
+    /// The member found its data corrupt, and rebuilds it from its peers instead of halting for the given reason.
     Damaged(HaltReason),
-    /// The node left one phase of its life for another.
+    /// The node entered a new lifecycle phase.
     Phase(crate::node_status::Phase),
-    /// A rare place was reached: the text of the [`Mark`].
+    /// A coverage mark was reached. The value is the text of the [`Mark`].
     Mark(&'static str),
 }

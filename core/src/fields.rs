@@ -1,20 +1,19 @@
-//! Fields of Protocol Buffers, read and written by hand: for the few messages of which there are so many that the
-//! generated code would be felt.
+//! Low-level protobuf encoding and decoding, for the few hot messages where the generated code is too slow.
 
 use prost::encoding::{DecodeContext, WireType, skip_field};
 
-/// How a plain number is marked in a field's key.
+/// The wire type of a varint field.
 pub(crate) const NUMBER: u64 = 0;
-/// How a field that begins with its length is marked in its key.
+/// The wire type of a length-delimited field.
 pub(crate) const BYTES: u64 = 2;
 
 /// How long a number can be.
 const VARINT_BYTES_MAX: usize = 10;
 
-/// A field's number, as it stands in a key.
+/// A protobuf field number.
 pub(crate) type Tag = u64;
 
-/// Not an encoding of any message.
+/// The input is not a valid protobuf message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -24,32 +23,32 @@ impl From<prost::DecodeError> for Malformed {
     }
 }
 
-/// A short run of fields on its way into a message.
+/// A small stack buffer for encoding a few fields.
 pub(crate) struct Head<const MAX: usize> {
     bytes: [u8; MAX],
     len: usize,
 }
 
 impl<const MAX: usize> Head<MAX> {
-    /// An empty one; it takes up to `MAX` bytes. A number takes 11 of them, or 12 if its tag is beyond 15.
+    /// Creates an empty buffer of `MAX` bytes. A varint field takes up to 11 bytes, or 12 if its tag is above 15.
     pub(crate) fn new() -> Head<MAX> {
         Head { bytes: [0; MAX], len: 0 }
     }
 
-    /// Adds a plain number; 0 is what is not written.
+    /// Appends a varint field, unless its value is 0.
     pub(crate) fn number(&mut self, tag: Tag, value: u64) {
         if value != 0 {
             self.always(tag, value);
         }
     }
 
-    /// Adds a plain number, also if it is 0.
+    /// Appends a varint field, even if its value is 0.
     pub(crate) fn always(&mut self, tag: Tag, value: u64) {
         self.varint(tag << 3 | NUMBER);
         self.varint(value);
     }
 
-    /// Adds the beginning of a field of `len` bytes.
+    /// Appends the key and length of a length-delimited field of `len` bytes.
     pub(crate) fn length(&mut self, tag: Tag, len: usize) {
         self.varint(tag << 3 | BYTES);
         self.varint(len as u64);
@@ -65,13 +64,13 @@ impl<const MAX: usize> Head<MAX> {
         self.len += 1;
     }
 
-    /// What was added.
+    /// Returns the encoded bytes.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 }
 
-/// Appends a field of bytes; none if there are none.
+/// Appends a length-delimited field, unless `bytes` is empty.
 pub(crate) fn put_bytes(tag: Tag, bytes: &[u8], out: &mut Vec<u8>) {
     if !bytes.is_empty() {
         put_length(tag, bytes.len(), out);
@@ -79,7 +78,7 @@ pub(crate) fn put_bytes(tag: Tag, bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the beginning of a field of `len` bytes.
+/// Appends the key and length of a length-delimited field of `len` bytes.
 pub(crate) fn put_length(tag: Tag, len: usize, out: &mut Vec<u8>) {
     let mut head = Head::<20>::new();
     head.length(tag, len);
@@ -89,7 +88,7 @@ pub(crate) fn put_length(tag: Tag, len: usize, out: &mut Vec<u8>) {
 // These are inlined, and what they call takes and gives slices by value: a slice whose address is given away would be
 // read from memory and written back there at each step.
 
-/// Cuts a number off `rest`.
+/// Reads a varint from the front of `rest`.
 #[inline(always)]
 pub(crate) fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
     let (value, behind) = match rest {
@@ -125,14 +124,14 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     None
 }
 
-/// Cuts a field's key off `rest`: its number, and how its value is encoded.
+/// Reads a field key from the front of `rest`, and returns its tag and wire type.
 #[inline(always)]
 pub(crate) fn key(rest: &mut &[u8]) -> Result<(Tag, u64), Malformed> {
     let key = varint(rest)?;
     Ok((key >> 3, key & 7))
 }
 
-/// Cuts a field's bytes off `rest`, which begins with their length.
+/// Reads a length prefix and that many bytes from the front of `rest`.
 #[inline(always)]
 pub(crate) fn delimited<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     let len = usize::try_from(varint(rest)?).map_err(|_| Malformed)?;
@@ -141,14 +140,14 @@ pub(crate) fn delimited<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> 
     Ok(field)
 }
 
-/// Cuts the plain number that `tag` stands for off `rest`, if that is the next field; `None` if another one is. Where
-/// fields are expected in an order, this is quicker than to ask for any. The tag is not beyond 15.
+/// Reads the varint field `tag` if it is next in `rest`, and otherwise returns `None`. This is faster than general
+/// decoding when the field order is known. The tag must be at most 15.
 #[inline(always)]
 pub(crate) fn number_if_next(tag: Tag, rest: &mut &[u8]) -> Result<Option<u64>, Malformed> {
     if cut_key(tag << 3 | NUMBER, rest) { varint(rest).map(Some) } else { Ok(None) }
 }
 
-/// The same for a field of bytes.
+/// Reads the length-delimited field `tag` if it is next in `rest`, like [`number_if_next`].
 #[inline(always)]
 pub(crate) fn bytes_if_next<'a>(tag: Tag, rest: &mut &'a [u8]) -> Result<Option<&'a [u8]>, Malformed> {
     if cut_key(tag << 3 | BYTES, rest) { delimited(rest).map(Some) } else { Ok(None) }
@@ -167,7 +166,7 @@ fn cut_key(key: u64, rest: &mut &[u8]) -> bool {
     }
 }
 
-/// Cuts a field off `rest` that is not known; those up to `known` are, and their encodings, too.
+/// Skips the value of an unknown field. Fails for tags up to `known`, which are known fields with the wrong wire type.
 #[inline(always)]
 pub(crate) fn skip(key: (Tag, u64), known: Tag, rest: &mut &[u8]) -> Result<(), Malformed> {
     *rest = behind_unknown(key, known, rest)?;

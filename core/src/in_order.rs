@@ -1,12 +1,13 @@
-//! A map of things that come and go about in the order of their numbers.
+//! An ordered map optimized for keys that are inserted and removed in roughly ascending order, such as request IDs.
 
 use std::collections::VecDeque;
 
 use crate::types::CallId;
 
-/// What things are ordered by.
+/// A key of an [`InOrder`] map.
 pub trait Number: Copy + Ord {
-    /// How many places behind that of `first` this one is if all numbers follow each other; any if they never do.
+    /// Returns the distance from `first` to this key, which the map uses as a lookup hint. Keys that are not
+    /// consecutive may return any value.
     fn places_behind(self, first: Self) -> usize;
 }
 
@@ -22,16 +23,17 @@ impl Number for CallId {
     }
 }
 
-/// Times, terms and the like do not follow each other; what goes is often the first.
+/// Pairs, such as those with a time or term, are not consecutive. The hint is the first slot, which is often the one
+/// removed.
 impl<A: Copy + Ord, B: Copy + Ord> Number for (A, B) {
     fn places_behind(self, _first: (A, B)) -> usize {
         0
     }
 }
 
-/// Things by number. It is quick if new numbers are larger than those before, and if what came first goes first;
-/// whatever else happens, it takes no more room than twice what is in it, and a search no longer than a binary one. A
-/// number that comes late has those after it moved.
+/// An ordered map backed by a deque. It is fastest when keys are inserted in ascending order and removed oldest first.
+/// In any case it uses at most two slots per item, and a lookup is no slower than a binary search. Inserting a key out
+/// of order shifts the later items.
 #[derive(Debug)]
 pub struct InOrder<T, N = u64> {
     /// By ascending number. What was taken out leaves its place empty; neither the first nor more than half are.
@@ -46,7 +48,7 @@ impl<T, N> Default for InOrder<T, N> {
 }
 
 impl<T, N: Number> InOrder<T, N> {
-    /// Puts `item` in under a number; gives back what was there.
+    /// Inserts `item` under `number`, and returns the item that it replaces.
     pub fn insert(&mut self, number: N, item: T) -> Option<T> {
         let slot = match self.slots.back() {
             Some((last, _)) if *last >= number => self.find(number),
@@ -63,18 +65,18 @@ impl<T, N: Number> InOrder<T, N> {
         before
     }
 
-    /// What stands under a number.
+    /// Returns the item stored under `number`.
     pub fn get(&self, number: N) -> Option<&T> {
         self.slots[self.find(number).ok()?].1.as_ref()
     }
 
-    /// The same, to be changed.
+    /// Returns the item stored under `number`, for modification.
     pub fn get_mut(&mut self, number: N) -> Option<&mut T> {
         let slot = self.find(number).ok()?;
         self.slots[slot].1.as_mut()
     }
 
-    /// Takes out what stands under a number.
+    /// Removes and returns the item stored under `number`.
     pub fn remove(&mut self, number: N) -> Option<T> {
         let slot = self.find(number).ok()?;
         let item = self.slots[slot].1.take()?;
@@ -88,33 +90,33 @@ impl<T, N: Number> InOrder<T, N> {
         Some(item)
     }
 
-    /// The lowest number.
+    /// Returns the lowest key.
     pub fn first(&self) -> Option<N> {
         self.slots.front().map(|(number, _)| *number)
     }
 
-    /// How many there are.
+    /// Returns the number of items.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// All of them, by ascending number.
+    /// Iterates over the items in ascending key order.
     pub fn iter(&self) -> impl Iterator<Item = (N, &T)> {
         self.slots.iter().filter_map(|(number, item)| Some((*number, item.as_ref()?)))
     }
 
-    /// Takes all out.
+    /// Removes all items.
     pub fn clear(&mut self) {
         self.slots.clear();
         self.len = 0;
     }
 
-    /// All of them, by ascending number.
+    /// Consumes the map, and yields its items in ascending key order.
     pub fn into_items(self) -> impl Iterator<Item = (N, T)> {
         self.slots.into_iter().filter_map(|(number, item)| Some((number, item?)))
     }

@@ -1,4 +1,4 @@
-//! Everything that can happen to a node, and who makes it happen.
+//! The inputs of [`crate::Node::step`]: every event that a driver can deliver to a node.
 
 use bytes::Bytes;
 
@@ -7,120 +7,122 @@ use crate::proto::etcdserverpb::WatchRequest;
 use crate::time::Instant;
 use crate::types::{CallId, DiskOp, HashId, NodeId, StreamId};
 
-/// One thing that happened to a node.
+/// One event that the driver delivers to a node.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The time that [`crate::Node::next_wakeup`] named has come. Made by the driver's timer; being early is harmless.
+    /// The timer requested by [`crate::Node::next_wakeup`] has fired. Delivering it early is harmless.
     Wakeup,
-    /// A frame from another member, encoded as `detcdpeer.Frame`. Made by the network.
+    /// A message has arrived from a peer.
     Peer {
-        /// Who the network says sent it; the frame has to agree.
+        /// The sender according to the transport. The frame is dropped if it names a different sender.
         from: NodeId,
-        /// The frame.
+        /// The encoded `detcdpeer.Frame`.
         frame: Bytes,
     },
-    /// The link to a member came up or went down. Made by the network; a hint, never needed for safety.
+    /// The connection to a peer came up or went down. This is only a hint; safety never depends on it.
     Link {
-        /// The other end.
+        /// The peer at the other end of the connection.
         peer: NodeId,
-        /// Whether it is up now.
+        /// Whether the connection is now up.
         up: bool,
     },
-    /// Another member knows that this one was removed from the cluster, and does not listen to it. Made by the network.
+    /// The transport reports that a peer rejects this member because it was removed from the cluster.
     Removed {
-        /// Who.
+        /// The peer that reported the removal.
         by: NodeId,
     },
-    /// A client's request. Answered by exactly one `Reply` or `Read`, unless it is cancelled or the node stops.
+    /// An unauthenticated client request. The node answers with exactly one `Reply` or `Read` effect, unless the call
+    /// is cancelled or the node stops.
     Call {
-        /// Names the call in the answer.
+        /// The ID that the response will carry.
         call: CallId,
-        /// When the client, or the contract, stops waiting.
+        /// When the request times out: the client's deadline or the server's request timeout.
         deadline: Instant,
-        /// What is asked.
+        /// The client's request.
         request: Request,
     },
-    /// The same of a caller who was identified.
+    /// A client request with the identity of its caller. It is otherwise handled like [`Input::Call`].
     CallBy {
-        /// Who asks.
+        /// The identity of the client.
         caller: Caller,
-        /// Names the call in the answer.
+        /// The ID that the response will carry.
         call: CallId,
-        /// When the client, or the contract, stops waiting.
+        /// When the request times out: the client's deadline or the server's request timeout.
         deadline: Instant,
-        /// What is asked.
+        /// The client's request.
         request: Request,
     },
-    /// The client of a call went away; no answer is wanted any more. A write may still take effect.
+    /// The client cancelled a call or disconnected, so no response is needed. A write may still take effect.
     Cancel {
-        /// The call.
+        /// The cancelled call.
         call: CallId,
     },
-    /// Something about a watch stream.
+    /// An event on a watch stream.
     Stream {
-        /// The stream.
+        /// The watch stream.
         stream: StreamId,
-        /// What about it.
+        /// What happened on the stream.
         op: StreamOp,
     },
-    /// A disk operation ended.
+    /// A disk operation requested by [`crate::Effect::Disk`] has completed.
     DiskDone {
-        /// Which.
+        /// The ID of the operation.
         op: DiskOp,
-        /// How.
+        /// The result of the operation.
         result: Result<DiskReply, DiskError>,
     },
-    /// A hash was taken. Made by [`crate::effect::HashWork::execute`].
+    /// A background hash computation has finished. [`crate::effect::HashWork::execute`] returns this input.
     Hashed {
-        /// Which.
+        /// The ID of the computation.
         id: HashId,
-        /// The hash.
+        /// The computed hash.
         hash: u32,
     },
-    /// Another member is to lead, if this one does: it will be stopped. Until then it goes on as always, so that its
-    /// clients find a leader when they go elsewhere.
+    /// Transfer leadership if this member is the leader, in preparation for a shutdown. The member keeps serving until
+    /// [`Input::Stop`], so that there is already a new leader when its clients move to other members.
+    #[doc(alias = "TransferLeadership")]
     HandOn,
-    /// Stop cleanly: hand leadership on, finish writes, then say [`crate::Effect::Stopped`].
+    /// Shut down gracefully: transfer leadership, finish pending writes, then emit [`crate::Effect::Stopped`].
     Stop,
 }
 
-/// What a driver says about a watch stream.
+/// An event on a watch stream, reported by the driver.
 #[derive(Clone, Debug)]
 pub enum StreamOp {
-    /// A client opened it. It starts without credit.
+    /// A client opened the stream. A new stream has no credit.
     Open,
-    /// The client asked for something on it.
+    /// An unauthenticated client sent a create, cancel or progress request.
     Request(WatchRequest),
-    /// The same of a client who was identified.
+    /// A client with the given identity sent a create, cancel or progress request.
     RequestBy(Caller, WatchRequest),
-    /// The driver can take this many more bytes of pushed responses.
+    /// Flow control: the driver can accept this many more bytes of watch responses.
     Credit(u64),
-    /// The client is gone.
+    /// The client closed the stream or disconnected.
     Close,
 }
 
-/// What a disk operation gave.
+/// The result of a successful disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskReply {
-    /// It is done.
+    /// The operation completed and returns no data.
     Done,
-    /// The bytes read: as many as were asked for, fewer only at the end of the file.
+    /// The bytes that were read. There are fewer than requested only at the end of the file.
     Data(Bytes),
 }
 
-/// Why a disk operation failed.
+/// The error of a failed disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DiskError {
-    /// No room. Only `Allocate` may say so, and then nothing has happened.
+    /// The disk is full. Only `Allocate` may return this error, and it must then have had no effect.
     NoSpace,
-    /// Anything else, in the words of the operating system. Never retried.
+    /// Any other I/O error, with the operating system's message. The node never retries such an operation.
     Io(String),
 }
 
-/// The files of a data directory when a node is opened: names and sizes, nothing read.
+/// The names and sizes of the files in a data directory, taken when a node is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// File name, relative to the data directory with `/` between the parts, and size in bytes.
+    /// Each file's `/`-separated path relative to the data directory, and its size in bytes.
     pub files: Vec<(String, u64)>,
 }

@@ -1,22 +1,22 @@
-//! Which keys a request means (contract, section 1.1).
+//! The key range that a request's `key` and `range_end` denote (contract, section 1.1).
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-/// The keys that `key` and `range_end` of a request mean.
+/// The set of keys that a request's `key` and `range_end` denote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyRange {
-    /// Exactly this key: no `range_end`.
+    /// A single key, when `range_end` is empty.
     One(Bytes),
-    /// All keys from the first on, before the second. Empty if the second is not greater.
+    /// The half-open interval from the first key to the second. It is empty unless the second is greater.
     Span(Bytes, Bytes),
-    /// All keys from this one on: `range_end` is `\0`.
+    /// All keys from this one on, when `range_end` is `\0`.
     From(Bytes),
 }
 
 impl KeyRange {
-    /// The keys that `key` and `range_end` mean.
+    /// Interprets `key` and `range_end` as etcd does.
     pub fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
         match range_end.as_ref() {
             [] => KeyRange::One(key.clone()),
@@ -25,7 +25,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether `key` is among them.
+    /// Returns whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             KeyRange::One(one) => one == key,
@@ -34,19 +34,20 @@ impl KeyRange {
         }
     }
 
-    /// Whether no key at all can be among them.
+    /// Returns whether the range cannot contain any key.
     pub fn is_empty(&self) -> bool {
         matches!(self, KeyRange::Span(start, end) if end <= start)
     }
 
-    /// The first key that could be among them.
+    /// Returns the inclusive start of the range.
     pub fn start(&self) -> &Bytes {
         match self {
             KeyRange::One(start) | KeyRange::Span(start, _) | KeyRange::From(start) => start,
         }
     }
 
-    /// The same as bounds of an ordered map. Must not be asked of an empty range: maps refuse reversed bounds.
+    /// Returns the range as bounds for an ordered map. Panics if the range is empty, because maps reject reversed
+    /// bounds.
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         assert!(!self.is_empty(), "bounds of an empty range");
         match self {

@@ -1,10 +1,14 @@
-//! The pure state machine of detcd.
+//! The deterministic core of detcd: one etcd cluster member (Raft, WAL, MVCC store, leases, watches, auth) as a state
+//! machine that does no I/O.
 //!
-//! One door: [`Node::step`] takes an [`Input`] and the time, and writes [`Effect`]s into [`Outputs`]. The crate does
-//! no I/O, reads no clock, draws no entropy, starts no thread and iterates over no hashed collection; whoever drives
-//! it (the simulator, the real shim, madsim) supplies time, bytes and seeds.
+//! [`Node::step`] takes the current time and one [`Input`] (a peer message, a client request, a disk completion or a
+//! timer) and appends [`Effect`]s (send, reply, write, fsync) to [`Outputs`]. The caller, called the *driver*, performs
+//! those effects. The detcd server, the simulator and the madsim tests are all drivers of this code;
+//! `examples/three_nodes.rs` is a small, complete one.
 //!
-//! What this crate does *not* know: sockets, files, gRPC, scenarios, clients' retry rules.
+//! The same inputs always produce the same outputs. The crate reads no clock, uses no entropy, starts no thread and
+//! never iterates over a hashed collection: the driver supplies time, bytes and seeds. Sockets, files, gRPC, simulation
+//! scenarios and client retry policies all live in other crates.
 
 pub mod api;
 pub mod backup;
@@ -47,3 +51,9 @@ pub use node::{Node, Trial};
 pub use node_status::{NodeStatus, Phase, Readiness, Role, Unheard, Wakeup};
 pub use state_machine::StoreView;
 pub use time::Instant;
+
+/// The outcome of recovering from a data directory: clean, rebuild from peers, or fatal. An alias of [`Trial`].
+pub type RecoveryOutcome = Trial;
+
+/// The reason why a member rejects a peer's messages. An alias of [`Unheard`].
+pub type PeerRejection = Unheard;

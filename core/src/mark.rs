@@ -1,8 +1,9 @@
-//! Marks: rare places in the code that say when they are reached, so that a test or a campaign can tell whether it got
-//! there. `scenarios/MARKS.md` lists them all.
+//! Coverage marks: rarely executed code paths report when they are reached, so that a test or a simulation campaign can
+//! verify that it exercised them. `docs/coverage-marks.md` lists them all.
 
-/// Makes an enum of marks from a table: what each shows, its name, and the text by which people and files call it.
-/// What no run can bring about has `in tests` behind its text.
+/// Defines an enum of coverage marks from a table. Each row has a description (the doc comment), a variant name, and
+/// the text that identifies the mark in files and on the command line. A mark that the simulator cannot reach has `in
+/// tests` after its text.
 #[macro_export]
 macro_rules! marks {
     (
@@ -18,31 +19,31 @@ macro_rules! marks {
         }
 
         impl $Mark {
-            /// All of them, in the order of the table.
+            /// All marks, in table order.
             pub const ALL: &'static [$Mark] = &[$($Mark::$name),+];
 
-            /// What it is called in results, scenarios and on command lines: its subject, a colon, what happened.
+            /// Returns the mark's name in results, scenarios and command lines, of the form `subject: event`.
             pub const fn text(self) -> &'static str {
                 match self {
                     $($Mark::$name => $text,)+
                 }
             }
 
-            /// What it is called in the code.
+            /// Returns the name of the enum variant.
             pub const fn name(self) -> &'static str {
                 match self {
                     $($Mark::$name => stringify!($name),)+
                 }
             }
 
-            /// What a run shows that reaches it, in a sentence.
+            /// Returns a one-sentence description of what reaching the mark demonstrates.
             pub const fn shows(self) -> &'static str {
                 match self {
                     $($Mark::$name => concat!($($shows),+).trim_ascii(),)+
                 }
             }
 
-            /// Whether only tests bring it about, and no run of the simulator.
+            /// Returns whether only tests, and no simulator run, can reach the mark.
             pub const fn is_only_in_tests(self) -> bool {
                 match self {
                     $($Mark::$name => $crate::marks!(@is_in $($tests)?),)+
@@ -68,103 +69,103 @@ macro_rules! marks {
 }
 
 marks! {
-    /// The marks that a member makes.
+    /// The coverage marks that a member can reach.
     pub enum Mark {
-        /// A record that a crash tore was cut off.
+        /// Recovery truncated a WAL record that a crash had torn.
         TornTailCut = "wal: a torn tail was cut",
-        /// The end of a log rotted, and its member went into repair.
+        /// Recovery truncated a corrupt WAL tail, and the member entered repair.
         RottenTailCut = "wal: a rotten tail was cut",
-        /// A member in repair got everything back.
+        /// A member in repair received all the entries that it may have lost.
         RepairOver = "repair: over",
-        /// Its log or its checkpoint was damaged, and the others have it all.
+        /// A member's WAL or checkpoint was corrupt, and it started to rebuild from its peers.
         BegunAnew = "repair: a member began anew",
-        /// The log goes on in a new segment, whose name is durable.
+        /// The WAL switched to a new segment whose directory entry is durable.
         SegmentRotated = "wal: a segment was rotated",
-        /// A member refused what found no room in its log, and got room.
+        /// A member rejected writes because its disk was full, and later regained space.
         RoomCameBack = "wal: room ran out and came back",
-        /// A member began to write its state down.
+        /// A member started to write a checkpoint.
         CheckpointBegun = "checkpoint: begun",
-        /// A checkpoint was written, named and marked.
+        /// A checkpoint was written, renamed and recorded in the WAL.
         CheckpointDurable = "checkpoint: durable",
-        /// A checkpoint found no room, and was tried again later.
+        /// A checkpoint ran out of disk space and was postponed.
         CheckpointWithoutRoom = "checkpoint: given up without room",
-        /// A full disk had no room for one, and the room that is kept for such a case was given up.
+        /// The disk was too full for a checkpoint, so the reserved space was released for it.
         ReserveSpent = "checkpoint: the reserve was spent on it",
-        /// What a follower was sent did not add up, and is asked for again.
+        /// A follower received a corrupt snapshot chunk and requests it again.
         SnapshotChunkDamaged = "snapshot: a damaged chunk was refused" in tests,
-        /// What a follower had fetched was no state, and is fetched again.
+        /// A follower fetched a snapshot that was not a valid state, and fetches it again.
         SnapshotDamaged = "snapshot: a damaged one was refused" in tests,
-        /// The log had caught up by itself meanwhile.
+        /// A follower's log caught up while it was fetching a snapshot.
         SnapshotNotNeeded = "snapshot: fetched and not needed any more",
-        /// It gave nothing for four election timeouts, while nothing but a chunk of it was waited for.
+        /// A follower abandoned a snapshot transfer after waiting four election timeouts for a chunk.
         SnapshotSenderGivenUp = "snapshot: its sender was given up",
-        /// It went on with an attempt before, of the same state.
+        /// A snapshot transfer was ended because the follower was continuing an earlier transfer of the same snapshot.
         SnapshotAttemptOutdated = "snapshot: an attempt was ended because its follower was ahead of it",
-        /// A follower took a state in the place of its own; its log reached no further.
+        /// A follower installed a snapshot, and its log did not extend beyond it.
         SnapshotInstalled = "snapshot: installed",
-        /// The log that a snapshot replaced reached further.
+        /// A follower installed a snapshot over a log that extended beyond it.
         SnapshotOverLongerLog = "snapshot: installed over a longer log",
-        /// A write would have reached its member's quota; an alarm is proposed.
+        /// A write would have reached the member's quota, and the NOSPACE alarm was proposed.
         QuotaReached = "quota: a write was refused",
-        /// A leader compacted by itself, by time or by the number of revisions.
+        /// The leader proposed an automatic compaction, in periodic or revision mode.
         AutoCompactionProposed = "compaction: proposed without being asked",
-        /// It was answered when its records were gone.
+        /// A physical compaction was answered only after its records had been removed.
         PhysicalCompactionWaited = "compaction: a physical one waited for its sweep",
-        /// A client was told what a compaction had left behind.
+        /// A client received the key-value hash as of a compaction.
         HashOfCompaction = "hash: that of a compaction was told",
-        /// The leader compared what they have.
+        /// The leader compared the members' key-value hashes, and all matched.
         MembersAgree = "hash: all members had the same",
-        /// An alarm is raised.
+        /// The members' key-value hashes differed, and the CORRUPT alarm is raised.
         MembersDiffer = "hash: members had different ones" in tests,
-        /// A leader knew a proposal that came again.
+        /// The leader recognized a forwarded proposal as a duplicate.
         ForwardedTwice = "forward: a duplicate was not appended twice",
-        /// Who was asked leads no more; the proposal goes on.
+        /// A proposal was forwarded to a former leader, and waits for the next one.
         ForwardedProposalRefused = "forward: a refused proposal waits for another leader",
-        /// A leader that hands on may have to take it yet.
+        /// The leader held a forwarded proposal during a leadership transfer, in case the transfer fails.
         ForwardedDuringHandover = "forward: a proposal waits for the end of a handover",
-        /// A follower's client is told so, or asks again.
+        /// An overloaded leader rejected a forwarded read; the follower returns an error or retries.
         ForwardedReadRefused = "forward: a read was refused by a leader with too many",
-        /// A busy follower gathered its clients' proposals.
+        /// A busy follower forwarded several proposals in one batch.
         ForwardedTogether = "forward: proposals left together",
-        /// It answers whoever does not know yet that it is none any more.
+        /// A removed member kept responding to peers that did not know of its removal yet.
         RemovedMemberStays = "members: one that was removed stayed for who may need its vote",
-        /// A leader's clock ended it after what a former leader's had left it.
+        /// A new leader expired a lease based on the remaining TTL that a former leader had checkpointed.
         LeaseResumed = "lease: resumed from a checkpoint",
-        /// A renewal waited, so that the next leader knows of it.
+        /// A lease renewal waited until its TTL checkpoint was cleared, so that the next leader honors the renewal.
         LeaseCheckpointCleared = "lease: a checkpoint was cleared before a renewal",
-        /// A leader with a stalled or full disk stepped back.
+        /// A leader with a stalled or full disk transferred leadership.
         LeaderWithoutDisk = "leader: handed on because its disk could not write",
-        /// It cannot be read, or is of another cluster or member.
+        /// A peer frame could not be decoded, or named the wrong cluster or member.
         MalformedFrame = "peer: a malformed frame was dropped" in tests,
-        /// It says what no member may say.
+        /// A peer sent a Raft message that no correct member would send.
         MalformedRaftMessage = "peer: a malformed raft message was dropped",
-        /// It does not know the version that all others have.
+        /// A peer was rejected because it does not support the cluster version.
         OlderMember = "peer: a member of an older version was not listened to" in tests,
-        /// There are two histories under one name.
+        /// A peer from another incarnation of the cluster was rejected (split brain).
         OtherFounding = "peer: a member of another founding was not listened to" in tests,
-        /// A disk came back as it was a while ago, and others went on without what it had.
+        /// A leader that lacks a committed entry was rejected; it was elected after a disk rollback.
         LostHistory = "peer: a leader that lacks what is committed was not listened to" in tests,
-        /// The same, but a term came twice, so that Raft does not tell.
+        /// After a disk rollback a term was reused, so that only the state digest revealed the diverged history.
         OtherState = "peer: a leader had another state at the same place" in tests,
-        /// It is empty, and its member was not.
+        /// A peer was rejected because its data directory was wiped and no longer matches the one on record.
         OtherDirectory = "peer: a member with another data directory was not listened to" in tests,
-        /// A follower's log had no room, and its leader sends them again.
+        /// A follower dropped entries because its disk was full; the leader sends them again.
         EntriesWithoutRoom = "peer: entries were dropped without room for them",
-        /// A member would have refused a caller by what it had applied, and knew better when it had caught up.
+        /// A lagging member would have denied a request, but allowed it after catching up with the leader.
         RefusalWithdrawn = "auth: a member that lagged let a caller in after it had asked its leader",
-        /// A member let a watcher in by what it had applied, and ended its stream when it had caught up.
+        /// A lagging member authorized a watcher, and closed its stream after catching up.
         WatcherWithdrawn = "auth: a member that lagged took a watcher back",
-        /// A leader proposed that simple tokens end.
+        /// The leader proposed to expire idle simple tokens.
         TokensIdle = "auth: tokens were not used for too long",
-        /// A client did not take what its stream had.
+        /// A watch stream ran out of credit because its client read too slowly.
         WatchWaitsForCredit = "watch: waits for credit",
-        /// A snapshot brought a history that begins later than watchers stood.
+        /// A snapshot moved the compacted revision past the position of existing watchers.
         WatchedStoreJumped = "watch: the store jumped over a compaction",
-        /// A watcher was behind a compaction and was told.
+        /// A watcher was canceled because its next revision had been compacted.
         WatchCompacted = "watch: canceled because its position is compacted",
-        /// The others heard of it in a later slice.
+        /// An event had so many watchers that some were notified in a later slice of work.
         WatchersInSlices = "watch: an event has more watchers than a slice of work",
-        /// A watcher that fell behind got everything.
+        /// A lagging watcher caught up from the stored history.
         WatchCaughtUp = "watch: caught up from history",
     }
 }

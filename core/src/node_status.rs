@@ -1,4 +1,4 @@
-//! What a node shows of itself.
+//! The externally visible status of a node: its phase, Raft role, log indexes and readiness.
 
 use std::fmt;
 
@@ -6,73 +6,75 @@ use crate::digest::Digest;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId, Term};
 
-/// What a node is doing with its life.
+/// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Reading checkpoint and log; answers nobody yet.
+    /// The node is reading its checkpoint and WAL, and does not respond to anything yet.
     Loading {
         /// Bytes read so far.
         read_bytes: u64,
-        /// Bytes to read.
+        /// Total bytes to read.
         total_bytes: u64,
     },
-    /// Taking part, but without a vote: its disk may have lost what it had acknowledged, and the others have to send it
-    /// again.
+    /// The node takes part in replication but does not vote. Its disk may have lost acknowledged entries, and the
+    /// leader has to send them again.
     Repairing,
-    /// Taking part.
+    /// The node is operating normally.
     Serving,
-    /// Stopping cleanly.
+    /// The node is shutting down gracefully.
     Stopping,
-    /// Will do nothing more.
+    /// The node has stopped for good.
     Halted,
 }
 
 impl Phase {
-    /// Whether the node is a member among the others, with a log that grows.
+    /// Returns whether the node participates in Raft replication in this phase.
     pub fn takes_part(self) -> bool {
         matches!(self, Phase::Repairing | Phase::Serving | Phase::Stopping)
     }
 }
 
-/// What a member is to its term.
+/// A member's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Follows, or does not know whom to follow.
+    /// A follower, whether or not it knows a leader.
     #[default]
     Follower,
-    /// Asks whether it could win.
+    /// A member in the pre-vote phase of an election.
     PreCandidate,
-    /// Asks for votes.
+    /// A member that is requesting votes.
     Candidate,
-    /// Leads.
+    /// The leader.
     Leader,
 }
 
-/// How far a member is that was started: whom it serves already. Others wait.
+/// Which requests a member can serve after it starts. Requests that it cannot serve yet wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Readiness {
-    /// It may have shown more before it was started than it has applied yet, and answers nobody who reads.
+    /// The member may have served newer data before its restart than it has applied so far, so it serves no reads.
     #[default]
     CatchingUp,
-    /// It has all that it had shown, and serves everybody but those who ask for the members.
+    /// The member has caught up with everything that it served before, and serves all requests except member lists.
     CaughtUp,
-    /// It is also listed among them, with its name and URLs for clients.
+    /// The member has also published its name and client URLs, and serves all requests.
     Ready,
 }
 
-/// Why a member does not listen to another one.
+/// The reason why a member rejects a peer's messages. Also exported as [`crate::PeerRejection`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unheard {
-    /// It does not know the version that the cluster has.
+    /// The peer does not support the current cluster version.
     OlderVersion,
-    /// Its data goes back to another founding of a cluster with the same name and members: there are two histories.
+    /// The peer's data comes from another incarnation of a cluster with the same name and members (split brain).
+    #[doc(alias = "OtherIncarnation")]
     OtherFounding,
-    /// It has another data directory than the one that the cluster knows.
+    /// The peer's data directory is not the one that the cluster has on record for it.
     OtherDirectory,
-    /// It knows this member with another data directory, although this one has data: there are two histories.
+    /// The peer has a different data directory on record for this member, although this member has data (split brain).
     OtherHistory,
-    /// It leads without something that this member knows to be committed: there are two histories. A disk came back as
-    /// it was a while ago, or several were lost.
+    /// The peer is a leader that lacks an entry which this member knows to be committed (split brain). A disk was
+    /// rolled back to an earlier state, or several disks were lost.
+    #[doc(alias = "SplitBrain")]
     LostHistory,
 }
 
@@ -88,61 +90,62 @@ impl fmt::Display for Unheard {
     }
 }
 
-/// When a node wants to be woken, and why.
+/// The time at which a node next needs [`crate::Input::Wakeup`], and the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wakeup {
-    /// When; [`Instant::NEVER`] for not at all.
+    /// The wake-up time, or [`Instant::NEVER`] if none is needed.
     pub at: Instant,
-    /// Why, for traces.
+    /// The reason, for traces.
     pub why: &'static str,
 }
 
 impl Wakeup {
-    /// The earlier of the two.
+    /// Returns the earlier of this wake-up and one at `at`.
     #[must_use]
     pub(crate) fn or(self, at: Instant, why: &'static str) -> Wakeup {
         if at < self.at { Wakeup { at, why } } else { self }
     }
 }
 
-/// A look at a node from outside, for status calls, checkers and metrics. Cheap.
+/// A summary of a node's state for status requests, checkers and metrics. Cheap to obtain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// What the node is doing with its life.
+    /// The lifecycle phase.
     pub phase: Phase,
-    /// Its id, as its data has it; 0 before that is read.
+    /// The member ID stored in the data directory, or 0 until it has been read.
     pub member: NodeId,
-    /// Its role.
+    /// The Raft role.
     pub role: Role,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// Who leads, as far as it knows; 0 for nobody.
+    /// The known leader, or 0 if there is none.
     pub leader: NodeId,
-    /// The commit index it knows.
+    /// The commit index.
     pub commit: LogIndex,
-    /// The last entry it applied.
+    /// The applied index.
     pub applied: LogIndex,
-    /// The last entry in its log.
+    /// The index of the last log entry.
     pub last: LogIndex,
-    /// The last entry up to which its log, as it stands, is durable.
+    /// The index up to which the current log is durable.
     pub durable: LogIndex,
-    /// The digest of its state.
+    /// The state digest at the applied index.
     pub state: Digest,
-    /// A member that it does not listen to, and why.
+    /// A peer whose messages this member rejects, and the reason.
+    #[doc(alias = "rejected_peer")]
     pub unheard: Option<(NodeId, Unheard)>,
-    /// The version of the cluster, when this member has told the others what they have to know of it in that version;
-    /// 0 before it was ever listed.
+    /// The cluster version, once this member has published the attributes that this version requires; 0 until it has
+    /// been published for the first time.
     pub version: u64,
-    /// Whom it serves.
+    /// Which requests the member can serve.
     pub readiness: Readiness,
-    /// The digest of the list of members: another one if anything in it has changed.
+    /// The digest of the member list, which changes whenever anything in the list does.
     pub members: Digest,
-    /// Its disk has no room, so that it refuses to write more than what frees some.
+    /// Whether the disk is full, so that the member only accepts writes that free space.
     pub is_disk_full: bool,
 }
 
 impl NodeStatus {
-    /// A node that does nothing else; all numbers are 0.
+    /// Returns a status in the given phase with all other fields zero.
     pub fn of_phase(phase: Phase) -> NodeStatus {
         NodeStatus {
             phase,

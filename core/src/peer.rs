@@ -1,4 +1,4 @@
-//! Frames between members: encoding, and the checks of everything that comes from the network.
+//! The frames exchanged between members: their encoding, and the validation of frames received from the network.
 
 mod proposals;
 
@@ -24,18 +24,18 @@ const VERSION_TAG: Tag = 10;
 const FOUNDING_TAG: Tag = 11;
 const DIRECTORY_TAG: Tag = 12;
 
-/// Who says something to another member, and by what others know it from one that goes by its name.
+/// The sender of a frame, with the IDs that distinguish it from another member that has the same member ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Speaker {
-    /// Its cluster.
+    /// The sender's cluster ID.
     pub cluster: ClusterId,
-    /// Its id.
+    /// The sender's member ID.
     pub member: NodeId,
-    /// The newest version of the cluster that it can be part of.
+    /// The newest cluster version that the sender supports.
     pub version: u64,
-    /// The founding that its data goes back to; 0 while it knows of none.
+    /// The cluster incarnation ID of the sender's data, or 0 if it does not know one yet.
     pub founding: u64,
-    /// The number of its data directory; 0 if it has none.
+    /// The ID of the sender's data directory, or 0 if it has none.
     pub directory: u64,
 }
 
@@ -53,7 +53,7 @@ pub fn encode(speaker: &Speaker, to: NodeId, body: Body) -> Bytes {
     Bytes::from(frame.encode_to_vec())
 }
 
-/// Encodes one frame around a raft message, which comes in parts: what [`encode`] gives, faster.
+/// Encodes a frame for a Raft message given in parts. Produces the bytes that [`encode`] would, but faster.
 pub(crate) fn encode_raft(speaker: &Speaker, to: NodeId, message: &[&[u8]]) -> Bytes {
     encode_around(speaker, to, RAFT_TAG, message)
 }
@@ -115,7 +115,7 @@ fn decode_frame(frame: Bytes) -> Result<pb::Frame, prost::DecodeError> {
     }
 }
 
-/// The name of a body's kind; a raft message has a name of its own.
+/// Returns the name of a frame body's type. All Raft messages are reported as `raft`.
 pub fn kind(body: &Body) -> &'static str {
     match body {
         Body::Raft(_) => "raft",
@@ -136,10 +136,11 @@ pub fn kind(body: &Body) -> &'static str {
     }
 }
 
-/// Decodes a frame that the network says comes from `from`: who speaks, and what it says.
+/// Decodes a frame received from `from`, and returns its sender and body.
 ///
 /// # Errors
-/// What is wrong with it; such a frame is dropped.
+/// Returns a description if the frame is malformed or names another cluster, sender or recipient. The frame should then
+/// be dropped.
 pub fn decode(cluster: ClusterId, from: NodeId, to: NodeId, frame: Bytes) -> Result<(Speaker, Body), &'static str> {
     let frame = decode_frame(frame).map_err(|_| "malformed frame")?;
     if frame.cluster_id != cluster.0 {

@@ -1,44 +1,44 @@
-//! Time is an argument: nanoseconds of a monotonic clock that the driver owns.
+//! Time as the core sees it. The core never reads a clock; the driver passes in monotonic time as an argument.
 
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A point of a node's own monotonic clock, in nanoseconds since a start that only the driver knows.
+/// A point on a node's monotonic clock, in nanoseconds since an origin that the driver chooses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// Later than every wake-up that will ever be asked for.
+    /// An instant later than any wake-up that a node requests.
     pub const NEVER: Instant = Instant(u64::MAX);
 
-    /// The point `nanos` nanoseconds after the clock's start.
+    /// Returns the instant `nanos` nanoseconds after the clock's origin.
     pub const fn from_nanos(nanos: u64) -> Instant {
         Instant(nanos)
     }
 
-    /// The point `millis` milliseconds after the clock's start.
+    /// Returns the instant `millis` milliseconds after the clock's origin.
     pub const fn from_millis(millis: u64) -> Instant {
         Instant(millis * 1_000_000)
     }
 
-    /// Nanoseconds since the clock's start.
+    /// Returns the nanoseconds since the clock's origin.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// Whole milliseconds since the clock's start.
+    /// Returns the whole milliseconds since the clock's origin.
     pub const fn as_millis(self) -> u64 {
         self.0 / 1_000_000
     }
 
-    /// The time from `earlier` to here, or zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// A duration in whole nanoseconds; longer than five centuries saturates.
+/// Converts a duration to nanoseconds, saturating at `u64::MAX` (about 584 years).
 pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

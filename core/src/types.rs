@@ -1,4 +1,4 @@
-//! Identifiers. Newtypes, so that a log index never meets a revision.
+//! Identifier types. They are newtypes, so that a log index cannot be confused with a revision.
 
 use std::fmt;
 
@@ -19,12 +19,12 @@ macro_rules! id {
 }
 
 id!(
-    /// A cluster, as etcd computes it (contract, section 1.4).
+    /// A cluster ID, computed as in etcd (contract, section 1.4).
     ClusterId(u64),
     "{:x}"
 );
 id!(
-    /// A member. Zero is nobody, as in raft-rs.
+    /// A member ID. Zero means none, as in raft-rs.
     NodeId(u64),
     "{:x}"
 );
@@ -34,53 +34,53 @@ id!(
     "{}"
 );
 id!(
-    /// A position in the Raft log. The first entry is 1.
+    /// An index in the Raft log. The first entry has index 1.
     LogIndex(u64),
     "{}"
 );
 id!(
-    /// A lease, any i64 but 0, which means "no lease".
+    /// A lease ID. Zero means no lease.
     LeaseId(i64),
     "{:x}"
 );
 id!(
-    /// A call that the driver handed in; the driver never uses a number twice in one life of a node.
+    /// The ID of a client request. The driver assigns it, and must not reuse it until the node restarts.
     CallId(u64),
     "{}"
 );
 id!(
-    /// A watch stream that the driver opened; never used twice in one life of a node.
+    /// The ID of a watch stream. The driver assigns it, and must not reuse it until the node restarts.
     StreamId(u64),
     "{}"
 );
 id!(
-    /// A disk operation that the node asked for; counted up from 1 in each life of a node.
+    /// The ID of a disk operation. The node counts these from 1 after each start.
     DiskOp(u64),
     "{}"
 );
 id!(
-    /// A hash that the node wants to have taken; counted up from 1 in each life of a node.
+    /// The ID of a background hash computation. The node counts these from 1 after each start.
     HashId(u64),
     "{}"
 );
 id!(
-    /// What was handed to the log at once; counted up from 1 in each life of a node, and 0 is always durable.
+    /// The ID of a batch appended to the WAL. IDs count from 1 after each start, and 0 is always durable.
     WriteId(u64),
     "{}"
 );
 
-/// A store revision: 1 is the empty store, every transaction that writes adds one (contract, section 1).
+/// An MVCC revision. The empty store is at 1, and every write transaction adds one (contract, section 1).
 pub type Revision = i64;
 
 impl Term {
-    /// The term after this one.
+    /// Returns the next term.
     pub fn next(self) -> Term {
         Term(self.0 + 1)
     }
 }
 
 impl LogIndex {
-    /// The index after this one.
+    /// Returns the next index.
     pub fn next(self) -> LogIndex {
         LogIndex(self.0 + 1)
     }

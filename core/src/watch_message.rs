@@ -1,4 +1,4 @@
-//! The responses of watch streams. All watchers of an event share one copy of it.
+//! Watch responses, in which all watchers of an event share one copy of it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,7 +13,7 @@ use crate::proto::mvccpb::Event;
 /// The number of the field `events` of a response. It is the last one, so that events may be written behind the rest.
 const EVENTS: u32 = 11;
 
-/// An event as watchers are told it. Cheap to clone; whoever writes it first encodes it for all.
+/// A watch event shared between watchers. It is cheap to clone, and is encoded only once, on first use.
 #[derive(Clone, Debug)]
 pub struct SharedEvent(Arc<Inner>);
 
@@ -25,23 +25,23 @@ struct Inner {
 }
 
 impl SharedEvent {
-    /// The event, to be shared.
+    /// Wraps an event for sharing.
     pub fn new(event: Event) -> SharedEvent {
         let field_len = encoding::message::encoded_len(EVENTS, &event);
         SharedEvent(Arc::new(Inner { event, field_len, field: OnceLock::new() }))
     }
 
-    /// The event itself.
+    /// Returns the event.
     pub fn event(&self) -> &Event {
         &self.0.event
     }
 
-    /// How many bytes it takes in an encoded response.
+    /// Returns the size of the event in an encoded response, in bytes.
     pub fn field_len(&self) -> usize {
         self.0.field_len
     }
 
-    /// The event as a field of an encoded response: the same memory for all who share it.
+    /// Returns the event encoded as a field of a response. All clones share these bytes.
     pub fn field(&self) -> &Bytes {
         self.0.field.get_or_init(|| {
             let mut field = Vec::with_capacity(self.0.field_len);
@@ -51,8 +51,8 @@ impl SharedEvent {
     }
 }
 
-/// A response on a watch stream: encoded, it is the `etcdserverpb.WatchResponse` that [`WatchMessage::into_response`]
-/// gives.
+/// A response on a watch stream. It encodes as the `etcdserverpb.WatchResponse` that [`WatchMessage::into_response`]
+/// returns.
 #[derive(Clone, Debug, Default)]
 pub struct WatchMessage {
     /// Everything but the events.
@@ -61,30 +61,30 @@ pub struct WatchMessage {
 }
 
 impl WatchMessage {
-    /// The response `head`, which has no events of its own, with these events.
+    /// Creates a response from `events` and `head`, which must have no events itself.
     pub fn new(head: WatchResponse, events: Vec<SharedEvent>) -> WatchMessage {
         assert!(head.events.is_empty(), "a response has its events in one place");
         WatchMessage { head, events }
     }
 
-    /// Everything but the events.
+    /// Returns all fields of the response except the events.
     pub fn head(&self) -> &WatchResponse {
         &self.head
     }
 
-    /// The events.
+    /// Returns the events.
     pub fn events(&self) -> &[SharedEvent] {
         &self.events
     }
 
-    /// The response in one piece. Keys and values are not copied.
+    /// Converts the message into a plain `WatchResponse`, without copying keys or values.
     pub fn into_response(self) -> WatchResponse {
         let events = self.events.iter().map(|shared| shared.event().clone()).collect();
         WatchResponse { events, ..self.head }
     }
 
-    /// Appends to `batch` the response in pieces shorter than `bytes_max` if it is not and if its events allow it; all
-    /// but the last piece say that more follows (contract, section 1.2).
+    /// Appends the response to `batch`, split at event boundaries into fragments shorter than `bytes_max` where
+    /// possible. All but the last fragment have the `fragment` flag set (contract, section 1.2).
     pub(super) fn cut(self, bytes_max: usize, batch: &mut Vec<WatchMessage>) {
         if self.events.len() < 2 || self.encoded_len() < bytes_max {
             batch.push(self);

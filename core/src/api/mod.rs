@@ -1,4 +1,5 @@
-//! What the services of a member need: the client contract as values, and reads, which any thread may execute.
+//! The types that a server needs for etcd's client API: requests, responses, errors, and reads that can run on any
+//! thread.
 
 pub mod read;
 pub mod read_stream;

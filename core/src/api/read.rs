@@ -1,4 +1,4 @@
-//! Executing a read on a view: pure, on whatever thread.
+//! Executes read requests on a store view. These functions are pure and can run on any thread.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,12 @@ use crate::state_machine::{StoreView, hash, range};
 use crate::time::Instant;
 use crate::types::LeaseId;
 
-/// Where a request is read.
+/// A read request, with the consistency that it requires.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reading {
-    /// In the store of the member that is asked, as it stands.
+    /// A serializable read, served from the local store immediately.
     AsItStands(ReadRequest),
-    /// There, once a leader has confirmed that it has every write that was acknowledged before.
+    /// A linearizable read, served from the local store after a ReadIndex round.
     Confirmed(ReadRequest),
 }
 
@@ -28,13 +28,13 @@ impl Reading {
     }
 }
 
-/// How a range is read.
+/// Classifies a range request as serializable or linearizable.
 pub(crate) fn range(request: pb::RangeRequest) -> Reading {
     let is_serializable = request.serializable;
     Reading::of(ReadRequest::Range(request), is_serializable)
 }
 
-/// How a transaction is read; given back if it writes.
+/// Classifies a read-only transaction, or returns the request as an error if it writes.
 pub(crate) fn txn(request: pb::TxnRequest) -> Result<Reading, pb::TxnRequest> {
     if !validate::is_read_only(&request) {
         return Err(request);
@@ -43,57 +43,57 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<Reading, pb::TxnRequest> {
     Ok(Reading::of(ReadRequest::Txn(request), is_serializable))
 }
 
-/// How the members are read.
+/// Classifies a member list request as serializable or linearizable.
 pub(crate) fn member_list(request: pb::MemberListRequest) -> Reading {
     Reading::of(ReadRequest::MemberList, !request.linearizable)
 }
 
-/// How alarms are read; given back if they are to change.
+/// Classifies a request to list alarms, or returns the request as an error if it changes them.
 pub(crate) fn alarms(request: pb::AlarmRequest) -> Result<Reading, pb::AlarmRequest> {
     let lists = request.action == i32::from(AlarmAction::Get);
     if lists { Ok(Reading::Confirmed(ReadRequest::Alarm(request))) } else { Err(request) }
 }
 
-/// How the state is hashed.
+/// Classifies `Hash` as a local read.
 pub(crate) fn hash(_: pb::HashRequest) -> Reading {
     Reading::AsItStands(ReadRequest::Hash)
 }
 
-/// How the version of the cluster is read. etcd tells it also without a leader if there is nothing to cancel.
+/// Classifies a downgrade request. As in etcd, a cancellation is served even without a leader.
 pub(crate) fn downgrade(request: pb::DowngradeRequest) -> Reading {
     Reading::of(ReadRequest::Downgrade, request.action() == DowngradeAction::Cancel)
 }
 
-/// How the state of users and roles is read.
+/// Classifies `AuthStatus` as a linearizable read.
 pub(crate) fn auth_status(_: pb::AuthStatusRequest) -> Reading {
     Reading::Confirmed(ReadRequest::AuthStatus)
 }
 
-/// How a user is read.
+/// Classifies `UserGet` as a linearizable read.
 pub(crate) fn user_get(request: pb::AuthUserGetRequest) -> Reading {
     Reading::Confirmed(ReadRequest::UserGet(request))
 }
 
-/// How the users are read.
+/// Classifies `UserList` as a linearizable read.
 pub(crate) fn user_list(_: pb::AuthUserListRequest) -> Reading {
     Reading::Confirmed(ReadRequest::UserList)
 }
 
-/// How a role is read.
+/// Classifies `RoleGet` as a linearizable read.
 pub(crate) fn role_get(request: pb::AuthRoleGetRequest) -> Reading {
     Reading::Confirmed(ReadRequest::RoleGet(request))
 }
 
-/// How the roles are read.
+/// Classifies `RoleList` as a linearizable read.
 pub(crate) fn role_list(_: pb::AuthRoleListRequest) -> Reading {
     Reading::Confirmed(ReadRequest::RoleList)
 }
 
 /// Executes `request` on `view`.
 ///
-/// `header` names cluster, member and term; the revision is the view's, and unset for requests about the cluster
-/// (contract, section 1). The request must have passed [`super::validate::validate`], and a transaction must be
-/// [`super::validate::is_read_only`].
+/// `header` supplies the cluster ID, member ID and term. The revision is the view's, and is left unset for requests
+/// about the cluster (contract, section 1). The request must have passed [`super::validate::validate`], and a
+/// transaction must satisfy [`super::validate::is_read_only`].
 pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHeader) -> Result<Response, Status> {
     let with_revision = Some(pb::ResponseHeader { revision: view.revision(), ..header });
     match request {

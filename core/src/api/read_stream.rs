@@ -1,4 +1,4 @@
-//! A range as a stream of chunks (contract, section 1.1 RangeStream): pure, on whatever thread.
+//! Splits a range read into a stream of chunks (contract, section 1.1 RangeStream). Pure; can run on any thread.
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,9 +13,9 @@ use crate::state_machine::range::{count, range_uncounted};
 /// How many keys the first chunk has.
 const FIRST_CHUNK_KEYS: usize = 10;
 
-/// Why a range, valid by itself, cannot be told in chunks, in etcd's words; `None` if it can.
+/// Returns etcd's error message if `RangeStream` does not support the options of an otherwise valid range request.
 ///
-/// A sort target without an order passes, as in etcd.
+/// As in etcd, a sort target without a sort order is accepted.
 pub fn unsupported(request: &pb::RangeRequest) -> Option<&'static str> {
     let in_key_order = request.sort_order() == SortOrder::None
         || request.sort_order() == SortOrder::Ascend && request.sort_target() == SortTarget::Key;
@@ -27,13 +27,12 @@ pub fn unsupported(request: &pb::RangeRequest) -> Option<&'static str> {
     (bounds != [0; 4]).then_some("RangeStream does not support revision filters")
 }
 
-/// Whether a range has to be sorted as a whole before its first chunk: all its keys are held until the last one.
+/// Returns whether the whole range must be sorted before the first chunk, and so be held in memory until the last.
 pub fn is_sorted(request: &pb::RangeRequest) -> bool {
     request.sort_order() == SortOrder::None && request.sort_target() != SortTarget::Key && !request.count_only
 }
 
-/// The chunks of a range, all of one view. Only the last has a header, and says how many keys the range has and whether
-/// the limit cut it short.
+/// Produces the chunks of a range from one view. Only the last chunk has the header, the key count and the `more` flag.
 #[derive(Debug)]
 pub struct RangeChunks {
     view: StoreView,
@@ -53,8 +52,8 @@ pub struct RangeChunks {
 }
 
 impl RangeChunks {
-    /// The chunks of `request`, which has passed [`super::validate::validate`] and [`unsupported`], on `view`. They
-    /// grow or shrink towards `chunk_bytes`.
+    /// Starts streaming `request` from `view`. The request must have passed [`super::validate::validate`] and
+    /// [`unsupported`]. The chunk size adapts towards `chunk_bytes`.
     pub fn new(
         view: StoreView,
         request: pb::RangeRequest,
@@ -65,10 +64,10 @@ impl RangeChunks {
         RangeChunks { view, request, header, chunk_keys, chunk_bytes, given: 0, sorted: None, is_over: false }
     }
 
-    /// The next chunk; none after the last one, and after an error.
+    /// Returns the next chunk, or `None` after the last chunk or an error.
     ///
     /// # Errors
-    /// The revision is compacted, or does not exist yet.
+    /// Fails if the revision is compacted or does not exist yet.
     pub fn next_chunk(&mut self) -> Option<Result<pb::RangeResponse, Status>> {
         if self.is_over {
             return None;

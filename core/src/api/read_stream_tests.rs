@@ -25,7 +25,7 @@ fn chunks(view: &StoreView, request: &pb::RangeRequest, chunk_bytes: usize) -> V
     std::iter::from_fn(|| chunks.next_chunk()).map(|chunk| chunk.expect("it can be read")).collect()
 }
 
-/// The same as one response.
+/// Merges the chunks into one response.
 fn whole(view: &StoreView, request: &pb::RangeRequest) -> pb::RangeResponse {
     let header = pb::ResponseHeader { member_id: 7, ..Default::default() };
     match execute(view, &ReadRequest::Range(request.clone()), header) {

@@ -1,8 +1,8 @@
-//! bbolt's file format, as far as it takes to write a file in one go: a tree of pages for each bucket.
+//! The subset of bbolt's file format needed to write a file sequentially, with one B+tree of pages per bucket.
 //!
-//! A page has a head, then its elements, each of which says where its key and value begin, then keys and values. A leaf
-//! that is longer than a page goes on in the next ones. What stands where follows from the lengths of keys and values
-//! alone, so a bucket is looked through twice: for its [`Tree`], and for its bytes.
+//! A page has a header, then an array of elements that point to their keys and values, then the keys and values. A leaf
+//! larger than a page overflows into the following pages. The layout depends only on the lengths of the keys and
+//! values, so each bucket is scanned twice: once to compute its [`Tree`], and once to write its bytes.
 
 /// How long a page is.
 pub(super) const PAGE_BYTES: usize = 4096;

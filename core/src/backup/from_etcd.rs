@@ -1,9 +1,9 @@
-//! Brings in what a stopped etcd left: its database, and what its log has behind that. An etcd that was killed has
-//! acknowledged writes which stand in its log only.
+//! Imports the data directory of a stopped etcd: its database, plus the WAL entries not yet applied to it. If etcd was
+//! killed, some acknowledged writes exist only in its WAL.
 //!
-//! The whole log counts, as it does for an etcd that is started again: how far it is committed is written down with the
-//! next entry, so what was acknowledged last is not yet called so. Of several members, the one whose log ends last has
-//! everything that was acknowledged, by the same rule by which Raft elects a leader.
+//! All entries in the WAL are applied, as they are when an etcd restarts. The stored commit index cannot be used as a
+//! limit, because etcd writes it only with the next entry. Among several members, the one with the most up-to-date log,
+//! by Raft's election rule, has every acknowledged write.
 
 use std::fmt;
 
@@ -31,34 +31,35 @@ use crate::wal::etcds_log::read_etcds_log;
 /// What was checked when it was proposed is not limited once more.
 const LIMITS: Limits = Limits { txn_ops_max: usize::MAX, request_bytes_max: usize::MAX };
 
-/// The data directory of an etcd that does not run.
+/// Read access to the data directory of a stopped etcd.
 pub struct StoppedEtcd<'a> {
-    /// Reads its database.
+    /// Reads from the bbolt database.
     pub store: ReadAt<'a>,
-    /// The names and sizes of its files.
+    /// The names and sizes of the files in the directory.
     pub listing: &'a Listing,
-    /// Reads any of them.
+    /// Reads from any file in the directory.
     pub read: ReadFile<'a>,
 }
 
-/// What came of it.
+/// The result of importing a stopped etcd's data.
 #[derive(Clone, Debug)]
 pub struct BroughtIn {
-    /// The state that the members of the new cluster begin with.
+    /// The initial state for the members of the new cluster.
     pub state: StateMachine,
-    /// Where the log ended: the term, and the last entry. Of several members, that with the highest has everything.
+    /// The term and index of the last WAL entry. Among several members, the one with the highest pair has every
+    /// acknowledged write.
     pub last: (Term, LogIndex),
 }
 
-/// Why the data of an etcd cannot be brought in. Nothing was written.
+/// The reason why a stopped etcd's data cannot be imported. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoppedEtcdError {
-    /// Its database cannot.
+    /// The database cannot be restored.
     Store(RestoreError),
-    /// Its log is damaged, or does not go on from the database.
+    /// The WAL is corrupt, or does not continue from the database.
     Log(HaltReason),
-    /// An entry of the log asks for what is not known here.
+    /// The WAL entry at this index contains a request that detcd does not support.
     Unknown(LogIndex),
 }
 
@@ -77,10 +78,10 @@ impl fmt::Display for StoppedEtcdError {
 
 impl std::error::Error for StoppedEtcdError {}
 
-/// The state that the members of `config` begin with.
+/// Builds the initial state for the cluster in `config` from a stopped etcd's database and WAL.
 ///
 /// # Errors
-/// Its files are damaged, do not belong together, or have what detcd does not.
+/// Fails if the files are corrupt, do not match each other, or use features that detcd does not support.
 pub fn restore_stopped_etcd(
     etcd: &StoppedEtcd<'_>,
     config: &NodeConfig,

@@ -1,7 +1,7 @@
-//! What a member's data directory holds: all of it, or what is intact. Nothing is written.
+//! Reads the data directory of a stopped member, or as much of it as is intact. Nothing is written.
 //!
-//! Log and checkpoints are read by the code that opens them for a member. Whether one would start from them is asked of
-//! a [`crate::Node`] itself, by whoever has one.
+//! The WAL and checkpoints are read by the code that a member uses at startup. To find out whether a member would start
+//! from them, call [`crate::Node::try_open`].
 
 use crate::config::NodeConfig;
 use crate::effect::HaltReason;
@@ -15,47 +15,47 @@ use crate::wal::{CutTail, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read
 /// How much of a checkpoint is read at once.
 const READ_BYTES: u64 = 256 << 10;
 
-/// What a data directory holds.
+/// The contents of a data directory.
 #[derive(Clone, Debug)]
 pub struct Inspected {
-    /// The log, or the parts of it that are intact.
+    /// The WAL, or its intact parts.
     pub log: Salvaged,
     /// The checkpoints, newest first.
     pub checkpoints: Vec<CheckpointFile>,
-    /// The newest state that can be made from both.
+    /// The newest state that can be rebuilt from the checkpoints and the WAL.
     pub newest: Option<Newest>,
-    /// What is wrong with the log. A member may start all the same, if others can send it again what is missing.
+    /// The damage found in the WAL, if any. The member may still start if its peers can resend the missing entries.
     pub damage: Option<HaltReason>,
 }
 
-/// A checkpoint.
+/// A checkpoint file found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointFile {
-    /// The file.
+    /// The file name.
     pub file: String,
-    /// How long it is.
+    /// The file size.
     pub size_bytes: u64,
     /// The last entry that it contains.
     pub index: LogIndex,
     /// That entry's term.
     pub term: Term,
-    /// Why it cannot be loaded, if it cannot.
+    /// The reason why the file cannot be loaded, if any.
     pub damage: Option<HaltReason>,
 }
 
-/// A state with every entry that follows it in the log. The last ones may never have been committed, but nobody can
-/// tell: whoever acknowledged them may have told nobody else.
+/// A checkpoint's state with all following WAL entries applied. The last entries may not have been committed, but they
+/// are included because a leader may have acknowledged them without this member knowing.
 #[derive(Clone, Debug)]
 pub struct Newest {
     /// The state.
     pub view: StoreView,
     /// The term of the last entry in it.
     pub term: Term,
-    /// The entry behind it that this version does not know, if it ends there for that.
+    /// The index of an entry that this version does not support, if replay stopped there.
     pub unknown: Option<LogIndex>,
 }
 
-/// Looks at a data directory of which these are the files.
+/// Reads the WAL and checkpoints of the data directory in `listing`, and reports their contents and any damage.
 pub fn inspect(listing: &Listing, read: ReadFile<'_>) -> Inspected {
     // Only an empty directory would be given these ids.
     let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
@@ -84,7 +84,7 @@ pub fn inspect(listing: &Listing, read: ReadFile<'_>) -> Inspected {
     Inspected { log, checkpoints, newest, damage }
 }
 
-/// What a log lacks that does open: a member asks the others for it.
+/// Describes the entries that a recovered WAL has lost, if any. A running member would fetch them from its peers.
 pub(super) fn lost(cut: Option<&CutTail>, lost_until: Option<Term>) -> Option<HaltReason> {
     let lost_until = lost_until?;
     let now = cut.and_then(|CutTail { file, offset, rot, .. }| Some((file.to_string(), *offset, (*rot)?.to_string())));

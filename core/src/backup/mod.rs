@@ -1,4 +1,5 @@
-//! Backups: the state as the file that etcd keeps its store in, so that etcd's tools check it and restore it.
+//! Backup and restore. A backup is the state written as etcd's bbolt database file, so that etcd's tools can verify and
+//! restore it. This module also reads the data directories of stopped detcd and etcd members.
 
 mod bolt;
 mod from_etcd;
@@ -36,7 +37,7 @@ const KEYS: &str = "key";
 /// The pages before the buckets' own: two that begin the file, the free list, and the names of the buckets.
 const NAMES_PAGE: u64 = 3;
 
-/// Writes a state as a bbolt file, a piece at a time. It stays in memory as long as the writer does.
+/// Streams a state as a bbolt file. The writer keeps its view of the state in memory until it is dropped.
 #[derive(Debug)]
 pub struct BackupWriter {
     view: StoreView,
@@ -51,8 +52,8 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// A writer of `view`, which a member of that term has. It looks through all versions of all keys, which takes a
-    /// while.
+    /// Creates a writer for `view`, recording `term` as the current term. This scans every version of every key, so it
+    /// can be slow.
     pub fn new(view: StoreView, term: Term) -> BackupWriter {
         let mut first = Vec::new();
         let mut named = Vec::new();
@@ -81,12 +82,12 @@ impl BackupWriter {
         BackupWriter { view, first: head, keys, page, leaf: 0, after: None, pages }
     }
 
-    /// How long the file is.
+    /// Returns the total size of the file, in bytes.
     pub fn file_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 
-    /// The next piece: at least as long as asked for, as long as there is so much. `None` at the end.
+    /// Returns the next part of the file, or `None` at the end. Every part but the last has at least `about_bytes`.
     pub fn next_piece(&mut self, about_bytes: usize) -> Option<Bytes> {
         let mut piece = std::mem::take(&mut self.first);
         let mut records = self.view.store.mvcc.records_after(self.after);

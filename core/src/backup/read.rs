@@ -1,11 +1,11 @@
-//! Reads bbolt files, which may hold anything: each length and each number is checked.
+//! Reads bbolt files. The input is untrusted, so every length and page number is validated.
 
 use std::cell::Cell;
 
 use super::RestoreError;
 use super::bolt::{ELEMENT_BYTES, FORMAT, HEAD_BYTES, IS_BUCKET, MAGIC, fnv_1a};
 
-/// Gives so many bytes from there on, if the file has them.
+/// A callback that reads from a file, given an offset and a length. It returns `None` if the file lacks those bytes.
 pub type ReadAt<'a> = &'a dyn Fn(u64, usize) -> Option<Vec<u8>>;
 
 /// How long that part of the first pages is which says what the file is.
@@ -24,7 +24,7 @@ pub(super) struct Reader<'a> {
     unseen: Cell<u64>,
 }
 
-/// The elements of a bucket, or of a part of one.
+/// The location of a bucket's elements.
 pub(super) enum BucketRoot {
     /// In the tree below this page.
     Page(u64),
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
-    /// Takes all elements of a bucket, in order.
+    /// Calls `take` for each element of a bucket, in key order.
     pub(super) fn each(&self, root: &BucketRoot, take: Take<'_>) -> Result<(), RestoreError> {
         self.unseen.set(self.pages);
         let mut last = None;

@@ -1,4 +1,5 @@
-//! Brings a backup in, detcd's or etcd's: its keys, their history, leases and users become those of a new cluster.
+//! Restores a detcd or etcd backup: its keys, their history, its leases and its users become the state of a new
+//! cluster.
 
 use prost::Message;
 
@@ -13,13 +14,13 @@ use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::{Contents, Position};
 use crate::types::{LogIndex, NodeId, Revision, Term};
 
-/// Why a backup cannot be brought in. Nothing was written.
+/// The reason why a backup cannot be restored. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// It is another kind of file.
+    /// The file is not an etcd backup.
     NoBackup,
-    /// It is one, but not whole.
+    /// The file is a backup, but is corrupt.
     Damaged(&'static str),
 }
 
@@ -34,16 +35,16 @@ impl std::fmt::Display for RestoreError {
 
 impl std::error::Error for RestoreError {}
 
-/// How revisions go on.
+/// How a restore adjusts the revision (etcd's `--bump-revision` and `--mark-compacted`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revisions {
-    /// The next revision is higher than in the backup by so much more, so that clients who have seen later ones notice.
+    /// The amount added to the backup's revision, so that clients that saw later revisions do not see it go back.
     pub bump: Revision,
-    /// Everything before that is compacted, so that watchers begin anew.
+    /// Whether to mark all earlier revisions as compacted, so that watchers have to resynchronize.
     pub mark_compacted: bool,
 }
 
-/// Where the log of a restored cluster begins: behind what founders would have written.
+/// Returns the log position at which a restored cluster starts: just after the entries that a bootstrap would write.
 pub(super) fn beginning(config: &NodeConfig) -> SnapshotMeta {
     let mut voters: Vec<NodeId> = config.members.iter().map(|member| member.id).collect();
     voters.sort_unstable();
@@ -51,10 +52,10 @@ pub(super) fn beginning(config: &NodeConfig) -> SnapshotMeta {
     SnapshotMeta { index, term: Term(1), conf_state: ConfState { voters, ..ConfState::default() } }
 }
 
-/// The state that the members of `config` begin with.
+/// Builds the initial state for the cluster in `config` from a backup.
 ///
 /// # Errors
-/// The file that `read` reads is no backup that can be brought in.
+/// Fails if the file that `read` reads is not a valid backup.
 pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> Result<StateMachine, RestoreError> {
     let file = Reader::open(read)?;
     let keys = file.bucket("key")?.ok_or(RestoreError::NoBackup)?;

@@ -1,11 +1,12 @@
-//! The last member of a cluster that has lost its quorum for good goes on alone, as the only one of a new cluster.
+//! `--force-new-cluster`: turns a surviving member of a cluster that has permanently lost its quorum into a new
+//! single-member cluster.
 //!
-//! It keeps everything that it has, also what its log holds behind the last entry that it knows to be committed. The
-//! leader may have acknowledged that with this member's copy, and be lost with its own: nobody can tell it from what
-//! was never committed, whose clients were told no outcome. Only changes of members that stand there count for nothing.
+//! The member keeps all its entries, including those beyond its commit index. The lost leader may have acknowledged
+//! them based on this member's copy, and they cannot be distinguished from uncommitted entries, whose clients got no
+//! response. Only membership changes beyond the commit index are discarded.
 //!
-//! The new cluster begins one entry behind that, in a later term and with another founding. So the former others,
-//! should they come back, are not listened to, and keep their history apart (ARCHITECTURE.md, "Who a member is").
+//! The new cluster starts one entry later, in a higher term and with a new cluster incarnation ID. If the former
+//! members come back, their messages are rejected, so the two histories never mix (see ARCHITECTURE.md).
 
 use super::inspect::{load, lost};
 use super::write::{Perform, write_state};
@@ -24,7 +25,7 @@ use crate::wal::{ReadFile, Recovered, Recovery, WalConfig};
 /// What the draw of the new founding's number is for.
 const FOUNDING: u64 = 0xf1;
 
-/// A member that is stopped, with all that it has.
+/// The WAL and state of a stopped member that is to become a single-member cluster.
 #[derive(Debug)]
 pub struct Survivor {
     log: Recovered,
@@ -33,11 +34,11 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Reads the data directory of a member. Nothing is written.
+    /// Reads a member's data directory. Nothing is written.
     ///
     /// # Errors
-    /// There is no member in it, or one that was removed; or it is damaged, so that the member may lack what it had
-    /// acknowledged.
+    /// Fails if the directory holds no member or a removed one, or is so damaged that acknowledged entries may be
+    /// missing.
     pub fn find(config: &NodeConfig, listing: &Listing, read: ReadFile<'_>) -> Result<Survivor, HaltReason> {
         let log = Recovery::read(WalConfig::of(config), listing, read)?;
         if let Some(damage) = lost(log.cut.as_ref(), log.lost_until) {
@@ -52,21 +53,22 @@ impl Survivor {
         Ok(Survivor { log, state, this_member })
     }
 
-    /// Which cluster it belongs to. The new one has the same id, as clients may know it.
+    /// Returns the cluster ID. The new cluster keeps it, because clients may know it.
     pub fn cluster_id(&self) -> ClusterId {
         self.log.cluster_id
     }
 
-    /// The other members of its cluster. If there are none, it needs no help to go on.
+    /// Returns the other members of the old cluster. If there are none, forcing a new cluster is unnecessary.
     pub fn others(&self) -> impl Iterator<Item = &pb::Member> {
         self.state.as_view().members().filter(|member| member.id != self.this_member.id)
     }
 
-    /// Makes it the only member of a new cluster, from its next start on. If this is interrupted, that either has
-    /// happened or has not. Gives what it begins with.
+    /// Rewrites the data directory so that the member next starts as a single-member cluster, and returns the state
+    /// that it will start with. The change is atomic if it is interrupted.
     ///
     /// # Errors
-    /// The disk refused something.
+    /// Fails if a disk operation fails.
+    #[doc(alias = "force_new_cluster")]
     pub fn go_on_alone(self, config: &NodeConfig, perform: Perform<'_>) -> Result<StoreView, HaltReason> {
         let Survivor { log, state, this_member } = self;
         let id = NodeId(this_member.id);

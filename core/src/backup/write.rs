@@ -1,7 +1,7 @@
-//! Writes down a state from which a member goes on at its next start.
+//! Writes a state into a data directory, for a member to start from.
 //!
-//! First comes a checkpoint, and then its mark in the log. The mark is one record, so a crash leaves either what was
-//! there before, with a checkpoint that nothing leads to, or all of it.
+//! The checkpoint is written first, then its snapshot record in the WAL. That is a single record, so a crash leaves
+//! either the complete new state, or the old one with an unreferenced checkpoint.
 
 use super::restore::beginning;
 use crate::config::NodeConfig;
@@ -14,22 +14,22 @@ use crate::state_machine::StoreView;
 use crate::types::NodeId;
 use crate::wal::{Recovered, Recovery, WalConfig, Writer};
 
-/// Does to the disk what it is told.
+/// A callback that performs a disk action synchronously.
 pub type Perform<'a> = &'a mut dyn FnMut(DiskAction) -> Result<DiskReply, DiskError>;
 
-/// Writes the files of a member that begins with this state.
+/// Creates the data directory of a member that starts with the state `view`.
 ///
 /// # Errors
-/// The disk refused something.
+/// Fails if a disk operation fails.
 pub fn write_member(config: &NodeConfig, view: &StoreView, perform: Perform<'_>) -> Result<(), HaltReason> {
     let nothing = Recovery::new(WalConfig::of(config), &Listing { files: Vec::new() }).finish()?;
     write_state(config, view, beginning(config), nothing, perform)
 }
 
-/// Lets a log go on from this state, which stands at `meta`: behind its end, in a later term.
+/// Makes `log` continue from the state `view` at `meta`, which must be beyond its last entry and in a later term.
 ///
 /// # Errors
-/// The disk refused something.
+/// Fails if a disk operation fails.
 pub(super) fn write_state(
     config: &NodeConfig,
     view: &StoreView,

@@ -1,4 +1,4 @@
-//! Who asks.
+//! The identity of the client that makes a request.
 
 use std::sync::Arc;
 
@@ -6,24 +6,25 @@ use bytes::Bytes;
 
 use crate::proto::etcdserverpb as pb;
 
-/// Who makes a request. It travels with the request into the log, and whoever applies it judges by it what it may do.
+/// The identity behind a request. It is stored in the log entry, and every member authorizes the request against it at
+/// apply time.
 ///
-/// Passwords, keys and tokens stay outside: whoever took them hands in what they established.
+/// Passwords, keys and tokens never enter the core: the driver verifies them and passes in only the result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Caller {
-    /// Nobody in particular, which takes no bytes in an entry.
+    /// An unauthenticated client. This takes no space in an entry.
     #[default]
     Nobody,
-    /// A user.
+    /// An authenticated user.
     User {
-        /// The name, not empty.
+        /// The user name, which is not empty.
         name: Arc<str>,
-        /// The revision of the users and roles at which that was established.
+        /// The auth revision at which the user was authenticated.
         auth_revision: u64,
     },
-    /// Who has shown the token with this hash. The member that is asked looks whose it is.
+    /// A client that presented the simple token with this hash. The receiving member resolves it to a user.
     Token(Bytes),
-    /// A member itself, which may do everything: it ends leases, compacts, and looks whether it is healthy.
+    /// A member acting on its own behalf, with full permissions: for lease expiry, compaction and health checks.
     Member,
 }
 
@@ -31,12 +32,13 @@ pub enum Caller {
 const OF_A_MEMBER: u64 = u64::MAX;
 
 impl Caller {
-    /// The user whom a certificate names. No password has a part in that, so it holds at every revision.
+    /// Returns the caller for a user named in a client certificate. No password is involved, so the identity is valid
+    /// at every auth revision.
     pub fn certified(name: &str) -> Caller {
         if name.is_empty() { Caller::Nobody } else { Caller::User { name: name.into(), auth_revision: u64::MAX } }
     }
 
-    /// The caller that these fields of an entry, or of a message between members, stand for.
+    /// Decodes a caller from the user name and auth revision in a log entry or a peer message.
     pub fn of(username: &str, auth_revision: u64) -> Caller {
         match (username, auth_revision) {
             ("", OF_A_MEMBER) => Caller::Member,
@@ -45,7 +47,7 @@ impl Caller {
         }
     }
 
-    /// The name and the revision that stand for this caller there. A token that is nobody's stands for nobody.
+    /// Returns the user name and auth revision that encode this caller. An unresolved token encodes as unauthenticated.
     pub(crate) fn fields(&self) -> (&str, u64) {
         match self {
             Caller::User { name, auth_revision } if !name.is_empty() => (name, *auth_revision),
@@ -54,7 +56,7 @@ impl Caller {
         }
     }
 
-    /// The header of an entry that is proposed for this caller under an id.
+    /// Returns the header of an entry proposed for this caller with the given request ID.
     pub(crate) fn header(&self, id: u64) -> pb::RequestHeader {
         let (name, auth_revision) = self.fields();
         pb::RequestHeader { id, username: name.to_string(), auth_revision }

@@ -1,4 +1,5 @@
-//! The client contract as values: requests, responses, etcd's errors, and what is checked before the log.
+//! The etcd client API as Rust types: requests, responses, errors, and the validation done before a request is
+//! proposed.
 
 mod caller;
 pub mod quota;
@@ -17,56 +18,58 @@ use crate::proto::etcdserverpb as pb;
 use crate::time::Instant;
 use crate::types::LeaseId;
 
-/// A request that is answered from a view.
+/// A read-only request that is executed on a [`crate::StoreView`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReadRequest {
-    /// Keys and values.
+    /// Read a range of keys.
     Range(pb::RangeRequest),
-    /// A transaction that only reads (contract, section 1.1).
+    /// Run a read-only transaction (contract, section 1.1).
     Txn(pb::TxnRequest),
-    /// All leases.
+    /// List all leases.
     LeaseLeases {
-        /// Those whose end the member knows, in the order of their ends: all if it leads, but for some just after its
-        /// leadership began, else none. They are told first, and the others by id (contract, section 1.3).
+        /// The leases whose deadline this member knows, in deadline order. A leader knows all of them (except briefly
+        /// after its election) and a follower none. These are listed first, and the others follow by ID (contract,
+        /// section 1.3).
         by_deadline: OrdSet<(Instant, LeaseId)>,
-        /// Who asks, and has to be allowed to read the keys of all. That takes too long for a step.
+        /// The caller, which needs read permission on the keys of all leases. That check is too slow for a step, so it
+        /// runs with the read.
         caller: Caller,
     },
-    /// A lease's keys and times; the remaining time comes from the leader's clock.
+    /// Get a lease's TTL and keys. The remaining TTL comes from the leader's clock.
     LeaseTimeToLive {
-        /// What the client asked.
+        /// The client's request.
         request: pb::LeaseTimeToLiveRequest,
-        /// Whole seconds left by the leader's clock, less than 0 if its end is that long ago and not revoked yet;
-        /// `None` if the lease is unknown there.
+        /// The remaining TTL in seconds on the leader's clock; negative if the lease has expired but is not revoked
+        /// yet, and `None` if the leader does not know the lease.
         remaining_ttl_s: Option<i64>,
     },
-    /// The members.
+    /// List the members.
     MemberList,
-    /// The alarms that are on, of one kind or of all.
+    /// List the active alarms of one type or of all types.
     Alarm(pb::AlarmRequest),
-    /// A hash of the whole state.
+    /// Hash the whole state.
     Hash,
-    /// A hash of the keys at a revision.
+    /// Hash the key-value history up to a revision.
     HashKv(pb::HashKvRequest),
-    /// The version of the cluster, for who wants to go back to the one before.
+    /// Get the cluster version, in response to a downgrade request.
     Downgrade,
-    /// Whether users are checked.
+    /// Get whether authentication is enabled.
     AuthStatus,
-    /// The roles of a user.
+    /// Get the roles of a user.
     UserGet(pb::AuthUserGetRequest),
-    /// The names of all users.
+    /// List all user names.
     UserList,
-    /// The permissions of a role.
+    /// Get the permissions of a role.
     RoleGet(pb::AuthRoleGetRequest),
-    /// The names of all roles.
+    /// List all role names.
     RoleList,
 }
 
-/// The version that status calls and `/version` report: that of the etcd whose contract is kept (contract, section 0).
+/// The etcd version whose API detcd implements, as reported by `Status` and `/version` (contract, section 0).
 pub const VERSION: &str = "3.7.4";
 
-/// The storage version that goes with it.
+/// The etcd storage version that corresponds to [`VERSION`].
 pub const STORAGE_VERSION: &str = "3.7.0";
 
-/// The version of its cluster's protocol: major and minor.
+/// The major and minor etcd cluster version that detcd reports.
 pub(crate) const CLUSTER_PROTOCOL: (i64, i64) = (3, 7);

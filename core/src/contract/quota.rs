@@ -1,4 +1,4 @@
-//! What a request adds to the store, by the measure that quotas are held to (contract, section 1.5 NOSPACE).
+//! The number of bytes that a request is charged against the storage quota (contract, section 1.5 NOSPACE).
 
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -6,10 +6,10 @@ use crate::proto::etcdserverpb::request_op::Request as Op;
 /// What a put costs beside its key and value, in bytes.
 const PUT_BYTES: i64 = 256;
 
-/// What a lease costs, in bytes.
+/// The quota cost of a lease, in bytes.
 pub const GRANT_BYTES: i64 = 64;
 
-/// The quota of a member that is given none, in bytes.
+/// The default storage quota, in bytes.
 pub use crate::config::QUOTA_BYTES as DEFAULT_BYTES;
 
 /// What a request costs that adds no data, in bytes.
@@ -22,17 +22,17 @@ pub(super) fn of_grant(_: &pb::LeaseGrantRequest) -> i64 {
     GRANT_BYTES
 }
 
-/// What a put costs, in bytes.
+/// Returns the quota cost of a put, in bytes.
 pub fn of_put(request: &pb::PutRequest) -> i64 {
     of_put_bytes(request.key.len() + request.value.len())
 }
 
-/// What a put costs whose key and value have so many bytes, in bytes.
+/// Returns the quota cost of a put whose key and value total `contents` bytes.
 pub fn of_put_bytes(contents: usize) -> i64 {
     PUT_BYTES + i64::try_from(contents).expect("a request fits in memory")
 }
 
-/// What a transaction may cost, in bytes: its larger branch. 0 if it puts nothing, whichever branch it takes.
+/// Returns the quota cost of a transaction's more expensive branch, in bytes; 0 if neither branch has a put.
 pub fn of_txn(request: &pb::TxnRequest) -> i64 {
     let branch = |operations: &[pb::RequestOp]| operations.iter().map(of_operation).sum::<i64>();
     branch(&request.success).max(branch(&request.failure))

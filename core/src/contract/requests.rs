@@ -1,31 +1,31 @@
-//! The table of requests: what a client may ask of a member, and what becomes of it.
+//! The request table: every client request, with how it is authorized, validated and executed.
 //!
-//! A new call is one line here. Beside it stands only what is the call's own: its messages in `core/src/proto`, the
-//! functions that its line names, and for one that is answered by the log, what the state machine does with it.
+//! A new RPC needs a row here, its messages in `core/src/proto`, the functions that the row names and, if it goes
+//! through the log, its handling in the state machine. To be served, it also needs a line in the server's gRPC routes
+//! (`shim/src/grpc/routes.rs`) and one in `shim/build/main.rs`.
 
 use prost::Message;
 
 use super::{Status, quota, validate};
 use crate::proto::etcdserverpb as pb;
 
-/// Hands the table of requests to the macro `$each`, which makes of it what it needs.
+/// Passes the request table to the macro `$each`, which generates code from it.
 ///
-/// A line has, in this order:
+/// Each row has, in this order:
 ///
-/// - the call's name, as histories and traces have it;
-/// - the variant of [`Request`] and [`Response`], with the messages of both;
-/// - `reads` or `writes`: whether it may change something, so that asking twice may do so twice;
-/// - `for` whom it is while users are checked, by a function of `state_machine/auth/access.rs`;
-/// - `checked by` a function of [`validate`], which needs no store; `anything` passes whatever comes;
-/// - `costs` what a function of [`quota`] says, in bytes; `nothing` for what adds no data;
-/// - `answered by` whom, and how:
-///   - `log FIELD`: every member that applies the entry, in whose field of that name the request stands;
-///   - `auth VARIANT`: the same for what changes users, roles or tokens, as this [`pb::AuthChange`];
-///   - `view FUNCTION`: the store of the member that is asked, if need be after its leader confirmed that it is new
-///     enough, as this function of [`crate::api::read`] says; `view FUNCTION or log FIELD` where that depends on the
-///     request;
-///   - `leader FUNCTION`: the leader's clock, asked by this function of the member;
-///   - `member FUNCTION`: the member that is asked, by this function of its own.
+/// - the RPC's name in histories and traces;
+/// - the variant of [`Request`] and [`Response`], with both message types;
+/// - `reads` or `writes`: whether the request may change state, so that a retry may apply it twice;
+/// - `for RULE`: the function in `state_machine/auth/access.rs` that authorizes it while authentication is enabled;
+/// - `checked by FUNCTION`: its stateless validation in [`validate`], where `anything` accepts every request;
+/// - `costs FUNCTION`: its quota cost in [`quota`], where `nothing` is for requests that add no data;
+/// - `answered by`, followed by how it is executed:
+///   - `log FIELD`: proposed in that field of a log entry, and applied by every member;
+///   - `auth VARIANT`: proposed as that [`pb::AuthChange`], for changes to users, roles and tokens;
+///   - `view FUNCTION`: read from the local store, after a ReadIndex round if that function of [`crate::api::read`]
+///     requires one; `view FUNCTION or log FIELD` if it depends on the request whether it is a read;
+///   - `leader FUNCTION`: sent to the leader's lease clock by that function of the member;
+///   - `member FUNCTION`: handled by that function of the receiving member.
 macro_rules! requests {
     ($each:ident) => {
         $each! {
@@ -126,7 +126,7 @@ macro_rules! define {
             $($variant(pb::$request),)+
         }
 
-        /// The answer to a request of the same name.
+        /// The response to the [`Request`] variant of the same name.
         #[derive(Clone, Debug, PartialEq)]
         #[allow(missing_docs, reason = "each variant is the etcd response of that name")]
         pub enum Response {
@@ -134,43 +134,44 @@ macro_rules! define {
         }
 
         impl Request {
-            /// The call's name.
+            /// Returns the name of the RPC.
             pub fn name(&self) -> &'static str {
                 match self { $(Request::$variant(_) => stringify!($name),)+ }
             }
 
-            /// Whether it changes something: asked again without knowing what became of it, it may do so twice, and
-            /// when its time is over, it may have done so.
+            /// Returns whether the request may change state. Such a request may have taken effect even if it timed out,
+            /// and a retry may apply it twice.
             pub fn is_write(&self) -> bool {
                 match self { $(Request::$variant(_) => define!(@ $effect),)+ }
             }
 
-            /// Checks everything that needs no store, in etcd's order (contract, sections 1.1 and 1.3).
+            /// Runs all validation that does not need the store, in etcd's order (contract, sections 1.1 and 1.3).
             ///
             /// # Errors
-            /// What the client is told; nothing was done.
+            /// Returns the error to send to the client.
             pub fn check(&self, limits: &validate::Limits) -> Result<(), Status> {
                 match self { $(Request::$variant(request) => validate::$check(request, limits),)+ }
             }
 
-            /// What it may add to the store, in bytes, by the measure of quotas.
+            /// Returns the maximum number of bytes that the request may add against the quota.
             pub fn cost_bytes(&self) -> i64 {
                 match self { $(Request::$variant(request) => quota::$cost(request),)+ }
             }
 
-            /// What the request in an entry may add to the store, in the same measure.
+            /// Returns the quota cost of the request in a log entry, like [`Request::cost_bytes`].
             pub fn cost_bytes_of_entry(entry: &pb::InternalRaftRequest) -> i64 {
                 let mut bytes = 0;
                 $(bytes += cost!(entry, quota::$cost, $($by)+);)+
                 bytes
             }
 
-            /// Appends the encoded message.
+            /// Appends the protobuf encoding of the request to `to`.
             pub fn encode(&self, to: &mut Vec<u8>) {
                 match self { $(Request::$variant(request) => request.encode(to).expect("a vector has room"),)+ }
             }
 
-            /// The request of the call with this name, from its encoded message.
+            /// Decodes the request of the RPC `name`. Returns `None` if the name is unknown or the message is
+            /// malformed.
             pub fn decode(name: &str, message: bytes::Bytes) -> Option<Request> {
                 match name {
                     $(stringify!($name) => pb::$request::decode(message).ok().map(Request::$variant),)+
@@ -178,25 +179,26 @@ macro_rules! define {
                 }
             }
 
-            /// Writes the request into the entry that carries it; whether there is such an entry. A transaction that
-            /// only reads, or a request to list alarms, is not asked for.
+            /// Moves the request into its field of `entry`, and returns false if it has none. Must not be called for a
+            /// read-only transaction or a request to list alarms.
             pub(super) fn enter(self, entry: &mut pb::InternalRaftRequest) -> bool {
                 match self { $(Request::$variant(request) => enter!(entry, request, $($by)+),)+ }
             }
         }
 
         impl Response {
-            /// The call's name.
+            /// Returns the name of the RPC.
             pub fn name(&self) -> &'static str {
                 match self { $(Response::$variant(_) => stringify!($name),)+ }
             }
 
-            /// Appends the encoded message.
+            /// Appends the protobuf encoding of the response to `to`.
             pub fn encode(&self, to: &mut Vec<u8>) {
                 match self { $(Response::$variant(response) => response.encode(to).expect("a vector has room"),)+ }
             }
 
-            /// The response of the call with this name, from its encoded message.
+            /// Decodes the response of the RPC `name`. Returns `None` if the name is unknown or the message is
+            /// malformed.
             pub fn decode(name: &str, message: bytes::Bytes) -> Option<Response> {
                 match name {
                     $(stringify!($name) => pb::$response::decode(message).ok().map(Response::$variant),)+
@@ -204,12 +206,12 @@ macro_rules! define {
                 }
             }
 
-            /// The response's header.
+            /// Returns the response header.
             pub fn header(&self) -> Option<&pb::ResponseHeader> {
                 match self { $(Response::$variant(response) => response.header.as_ref(),)+ }
             }
 
-            /// The response's header, to fill it in.
+            /// Returns the response header for modification.
             pub fn header_mut(&mut self) -> &mut Option<pb::ResponseHeader> {
                 match self { $(Response::$variant(response) => &mut response.header,)+ }
             }

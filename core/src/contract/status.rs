@@ -1,4 +1,4 @@
-//! Every error that a client can get: etcd's own codes and texts (contract, section 2), all in this file.
+//! Every error that a client can receive, with etcd's gRPC codes and messages (contract, section 2).
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ pub enum Code {
 
 macro_rules! statuses {
     ($($(#[$doc:meta])* $name:ident => $code:ident, $text:literal;)*) => {
-        /// What a client gets instead of a response. Each stands for one code and text of etcd's.
+        /// An error returned to a client. Each variant corresponds to one etcd gRPC code and message.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Status {
@@ -34,17 +34,17 @@ macro_rules! statuses {
         }
 
         impl Status {
-            /// All of them.
+            /// All errors.
             pub const ALL: &'static [Status] = &[$(Status::$name,)*];
 
-            /// The gRPC code.
+            /// Returns the gRPC status code.
             pub fn code(self) -> Code {
                 match self {
                     $(Status::$name => Code::$code,)*
                 }
             }
 
-            /// The text, to the letter: clients compare it.
+            /// Returns the error message. It matches etcd's exactly, because clients compare it.
             pub fn message(self) -> &'static str {
                 match self {
                     $(Status::$name => $text,)*
@@ -57,7 +57,7 @@ macro_rules! statuses {
 statuses! {
     /// A request without a key.
     EmptyKey => InvalidArgument, "etcdserver: key is not provided";
-    /// `ignore_value` or `ignore_lease` on an absent key, or an operation without content.
+    /// `ignore_value` or `ignore_lease` was set for a missing key, or a transaction has an empty operation.
     KeyNotFound => InvalidArgument, "etcdserver: key not found";
     /// `ignore_value` with a value.
     ValueProvided => InvalidArgument, "etcdserver: value is provided";
@@ -71,15 +71,15 @@ statuses! {
     InvalidSortOption => InvalidArgument, "etcdserver: invalid sort option";
     /// A proposal longer than `--max-request-bytes`.
     RequestTooLarge => InvalidArgument, "etcdserver: request is too large";
-    /// A downgrade to what is no version.
+    /// The downgrade target is not a valid version.
     WrongDowngradeFormat => InvalidArgument, "etcdserver: wrong downgrade target version format";
-    /// A downgrade by another step than one minor version.
+    /// The downgrade target is not the previous minor version.
     InvalidDowngradeTarget => InvalidArgument, "etcdserver: invalid downgrade target version";
-    /// A downgrade that is to be done. etcd has no word for it: its older versions read its data.
+    /// A downgrade was requested, but no older etcd can read detcd's data. etcd has no such error.
     DowngradeNotPossible => Unimplemented, "etcdserver: no older etcd reads this data; restore a backup there";
-    /// A request for something that no version knows.
+    /// The requested action does not exist.
     UnknownMethod => Unknown, "etcdserver: unknown method";
-    /// A revision that is compacted away.
+    /// The requested revision has been compacted.
     Compacted => OutOfRange, "etcdserver: mvcc: required revision has been compacted";
     /// A revision that does not exist yet.
     FutureRevision => OutOfRange, "etcdserver: mvcc: required revision is a future revision";
@@ -87,45 +87,45 @@ statuses! {
     LeaseTtlTooLarge => OutOfRange, "etcdserver: too large lease TTL";
     /// A lease that does not exist.
     LeaseNotFound => NotFound, "etcdserver: requested lease not found";
-    /// A grant of an id that exists.
+    /// A lease with the requested ID already exists.
     LeaseExists => FailedPrecondition, "etcdserver: lease already exists";
     /// A member that does not exist, or that was removed.
     MemberNotFound => NotFound, "etcdserver: member not found";
-    /// An addition of a member id that exists.
+    /// A member with this ID already exists.
     MemberExists => FailedPrecondition, "etcdserver: member ID already exist";
-    /// A peer URL that another member has.
+    /// Another member already uses one of the peer URLs.
     PeerUrlExists => FailedPrecondition, "etcdserver: Peer URLs already exists";
-    /// A promotion of a member that votes already.
+    /// The member to promote is already a voter.
     MemberNotLearner => FailedPrecondition, "etcdserver: can only promote a learner member";
     /// A learner that has not caught up with the leader.
     LearnerNotReady => FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader";
     /// More learners than `--max-learners`.
     TooManyLearners => FailedPrecondition, "etcdserver: too many learner members in cluster";
-    /// A learner answers few requests.
+    /// The request was sent to a learner, which does not serve it.
     NotForLearner => FailedPrecondition, "etcdserver: rpc not supported for learner";
-    /// Not all members know what this takes.
+    /// The cluster version does not support the request.
     NotCapable => FailedPrecondition, "etcdserver: not capable";
-    /// A login while users are not checked. Clients go on without a token.
+    /// A client tried to log in while authentication is disabled. Clients continue without a token.
     AuthNotEnabled => FailedPrecondition, "etcdserver: authentication is not enabled";
-    /// A call of nobody while users are checked, or a new user without a name.
+    /// The request is unauthenticated while authentication is enabled, or a new user has no name.
     UserEmpty => InvalidArgument, "etcdserver: user name is empty";
     /// A new role without a name.
     RoleEmpty => InvalidArgument, "etcdserver: role name is empty";
-    /// A login with a wrong name or password; it is not told which.
+    /// The user name or the password is wrong. The error does not reveal which.
     AuthFailed => InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
-    /// A grant of nothing.
+    /// A request to grant a permission contains no permission.
     PermissionNotGiven => InvalidArgument, "etcdserver: permission not given";
-    /// A change that would leave nobody to manage users, or a permission on no keys.
+    /// The change would leave no user able to manage authentication, or a permission has an empty key range.
     InvalidAuthManagement => InvalidArgument, "etcdserver: invalid auth management";
-    /// Users or roles have changed since the caller was established. Clients log in again.
+    /// Users or roles have changed since the client authenticated. Clients log in again.
     AuthOldRevision => InvalidArgument, "etcdserver: revision of auth store is old";
-    /// A token that has ended, or never was one. Clients log in again.
+    /// The token has expired or was never valid. Clients log in again.
     InvalidAuthToken => Unauthenticated, "etcdserver: invalid auth token";
-    /// The caller may not do this.
+    /// The caller lacks the required permission.
     PermissionDenied => PermissionDenied, "etcdserver: permission denied";
-    /// Users cannot be checked without the user root.
+    /// Authentication cannot be enabled without the root user.
     RootUserMissing => FailedPrecondition, "etcdserver: root user does not exist";
-    /// Nor if that one could not manage them.
+    /// Authentication cannot be enabled unless the root user has the root role.
     RootRoleMissing => FailedPrecondition, "etcdserver: root user does not have root role";
     /// A new user with a name that is taken.
     UserExists => FailedPrecondition, "etcdserver: user name already exists";
@@ -135,67 +135,67 @@ statuses! {
     RoleExists => FailedPrecondition, "etcdserver: role name already exists";
     /// A role that does not exist.
     RoleNotFound => FailedPrecondition, "etcdserver: role name not found";
-    /// A role is taken from a user who does not have it.
+    /// The role to revoke is not granted to the user.
     RoleNotGranted => FailedPrecondition, "etcdserver: role is not granted to the user";
-    /// A permission is taken from a role that does not have it.
+    /// The permission to revoke is not granted to the role.
     PermissionNotGranted => FailedPrecondition, "etcdserver: permission is not granted to the role";
-    /// A password for a user who comes by certificate alone.
+    /// A password was given for a user that can only authenticate by certificate.
     NoPasswordUser => Unknown, "auth: authentication failed, password was given for no password user";
-    /// bcrypt would pass over the rest of it.
+    /// The password is longer than the 72 bytes that bcrypt uses.
     PasswordTooLong => Unknown, "bcrypt: password length exceeds 72 bytes";
-    /// A login at a member that has only the public key for tokens.
+    /// The member cannot issue tokens, because it has only the public key.
     VerifyOnly => Unknown, "auth: token signing attempted with verify-only key";
-    /// Peer URLs that are none, or none at all.
+    /// The peer URLs are missing or invalid.
     MemberBadUrls => InvalidArgument, "etcdserver: given member URLs are invalid";
-    /// After the change, those who have started would be no quorum.
+    /// After the membership change, the members that have started would not form a quorum.
     NotEnoughStarted => Unknown, "etcdserver: re-configuration failed due to not enough started members";
-    /// After the change, those who have been connected for a while might be no quorum.
+    /// After the membership change, the members with stable connections might not form a quorum.
     Unhealthy => Unavailable, "etcdserver: unhealthy cluster";
-    /// Only the leader can hand its leadership on.
+    /// A leadership transfer was requested from a member that is not the leader.
     NotLeader => FailedPrecondition, "etcdserver: not leader";
-    /// Who is to lead has no vote.
+    /// The target of a leadership transfer is not a voter.
     BadLeaderTransferee => FailedPrecondition, "etcdserver: bad leader transferee";
-    /// More requests than can wait, or an apply lag.
+    /// Too many requests are pending, or applying lags too far behind committing.
     TooManyRequests => Unknown, "etcdserver: too many requests";
-    /// The disk of the member that leads is full. etcd has no word for it, as it ends then. gRPC has this code for a
-    /// full file system, too, and no client of etcd's asks again by itself after it.
+    /// The leader's disk is full. etcd has no such error, because it exits instead. The code is gRPC's for a full file
+    /// system, and no etcd client retries it automatically.
     DiskFull => ResourceExhausted, "etcdserver: no space left on device";
-    /// A quota is reached.
+    /// The storage quota is exhausted.
     NoSpace => ResourceExhausted, "etcdserver: mvcc: database space exceeded";
-    /// A member found its data to differ from the others'.
+    /// The CORRUPT alarm is active: the members' data differs.
     Corrupt => DataLoss, "etcdserver: corrupt cluster";
-    /// Nobody leads.
+    /// The member knows of no leader.
     NoLeader => Unavailable, "etcdserver: no leader";
     /// The leader was lost while a read waited for it.
     LeaderChanged => Unavailable, "etcdserver: leader changed";
     /// The member is stopping or not yet serving.
     Stopped => Unavailable, "etcdserver: server stopped";
-    /// The outcome is unknown.
+    /// The request timed out, and its outcome is unknown.
     Timeout => Unavailable, "etcdserver: request timed out";
-    /// The client's own limit has passed, as etcd's language says it. A member also says so of a write for which it had
-    /// no leader: nothing was done, and etcd's Go client asks again.
+    /// The client's deadline has passed; the message is Go's. A member also returns this for a write that it could not
+    /// propose for lack of a leader: the write had no effect, and etcd's Go client retries it.
     DeadlineExceeded => DeadlineExceeded, "context deadline exceeded";
-    /// The key that waited for a lock is gone, its lease has ended or it was deleted (contract, section 1.7).
+    /// The key of a client waiting for a lock was deleted, or its lease expired (contract, section 1.7).
     LockKeyLost => Unknown, "mutex: session is expired";
-    /// Nobody leads an election.
+    /// The election has no leader.
     NobodyElected => Unknown, "election: no leader";
-    /// The caller does not lead an election: its key is gone, or another one by now.
+    /// The caller is not the election's leader: its key was deleted or has been recreated.
     NotElected => Unknown, "election: not leader";
-    /// A request about an election's leader that does not say which.
+    /// An election request lacks the `leader` field.
     LeaderMissing => Unknown, "\"leader\" field must be provided";
-    /// The outcome is unknown, and a change of leader is the likely cause.
+    /// The request timed out, probably because of a leader change. Its outcome is unknown.
     TimeoutLeaderFail => Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
-    /// The outcome is unknown, and a broken link is the likely cause.
+    /// The request timed out, probably because of a lost connection. Its outcome is unknown.
     TimeoutConnectionLost => Unavailable, "etcdserver: request timed out, possibly due to connection lost";
 }
 
 impl Status {
-    /// The one with this text.
+    /// Returns the error with exactly this message, if there is one.
     pub fn of_message(message: &str) -> Option<Status> {
         Status::ALL.iter().copied().find(|status| status.message() == message)
     }
 
-    /// Whether it is about who asks, and not about what is asked (contract, section 1.6).
+    /// Returns whether this is an authentication or authorization failure (contract, section 1.6).
     pub fn refuses_caller(self) -> bool {
         matches!(
             self,
@@ -203,7 +203,7 @@ impl Status {
         )
     }
 
-    /// Code and text as Go's gRPC prints them, which is how a refused watcher is told.
+    /// Formats the error as Go's gRPC library does. This is the cancel reason of a rejected watcher.
     pub fn long_form(self) -> String {
         format!("rpc error: code = {:?} desc = {self}", self.code())
     }

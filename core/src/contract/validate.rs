@@ -1,5 +1,5 @@
-//! Checks of a request that need no store; the proposer makes them before anything enters the log. And the shape in
-//! which a write enters it.
+//! Stateless request validation, which the proposer runs before a request enters the log, and the conversion of a write
+//! into a log entry.
 
 use prost::encoding::encoded_len_varint;
 
@@ -20,29 +20,29 @@ pub(super) use downgrade::downgrade;
 /// also be decoded from the log, which wraps it once more.
 const TXN_DEPTH_MAX: usize = 32;
 
-/// The limits that requests are held to. Each member's own: they are checked before the log, never when applying.
+/// Request size limits. They are per member, and are checked before proposing, never at apply time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// A transaction may have this many compares or operations in one branch, nested ones included.
+    /// The maximum number of compares, or of operations in one branch, of a transaction, including nested ones.
     pub txn_ops_max: usize,
-    /// An encoded proposal may be this many bytes long.
+    /// The maximum size of an encoded proposal, in bytes.
     pub request_bytes_max: usize,
 }
 
-/// The longest time that a lease may live without being renewed, in seconds (contract, section 1.3).
+/// The maximum lease TTL, in seconds (contract, section 1.3).
 pub const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 
 impl Limits {
-    /// The limits of a node.
+    /// Returns the limits set in a node's configuration.
     pub fn of(config: &NodeConfig) -> Limits {
         Limits { txn_ops_max: config.txn_ops_max, request_bytes_max: config.request_bytes_max }
     }
 }
 
-/// Checks everything about a request that needs no store: [`Request::check`].
+/// Runs all validation that does not need the store; see [`Request::check`].
 ///
 /// # Errors
-/// What the client is told.
+/// Returns the error to send to the client.
 pub fn validate(request: &Request, limits: &Limits) -> Result<(), Status> {
     request.check(limits)
 }
@@ -52,16 +52,16 @@ pub(super) fn anything<R>(_: &R, _: &Limits) -> Result<(), Status> {
     Ok(())
 }
 
-/// How long etcd's own encoding of a proposal is that takes so many bytes here: it does not name the proposer, and the
-/// number that it gives to a proposal has ten bytes, or, as it begins with the end of the member's id, nine at every
-/// other member. That is the length which is limited.
+/// Converts the size of detcd's encoding of a proposal to the size of etcd's, which is what the request size limit
+/// applies to. etcd does not encode the proposer, and its request ID takes ten bytes (nine on about half of the
+/// members, because the ID starts with the low bits of the member ID).
 pub fn etcd_bytes(encoded_bytes: usize, proposer: NodeId, id: u64) -> usize {
     const ETCD_ID_BYTES: usize = 10;
     let proposer_bytes = 1 + encoded_len_varint(proposer.0);
     encoded_bytes - proposer_bytes - encoded_len_varint(id) + ETCD_ID_BYTES
 }
 
-/// Checks the length of etcd's encoding of a proposal.
+/// Rejects a proposal if its size in etcd's encoding exceeds the request size limit.
 pub fn check_size(encoded_bytes: usize, limits: &Limits) -> Result<(), Status> {
     if encoded_bytes > limits.request_bytes_max { Err(Status::RequestTooLarge) } else { Ok(()) }
 }
@@ -123,10 +123,10 @@ fn check_peer_urls(urls: &[String]) -> Result<(), Status> {
     if urls.is_empty() || urls.iter().any(String::is_empty) { Err(Status::MemberBadUrls) } else { Ok(()) }
 }
 
-/// Checks a range, wherever it stands.
+/// Validates a range request, whether standalone or inside a transaction.
 ///
 /// # Errors
-/// What the client is told.
+/// Fails if the key is empty or a sort option is invalid.
 pub fn check_range(request: &pb::RangeRequest) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(Status::EmptyKey);
@@ -174,13 +174,13 @@ fn check_txn(request: &pb::TxnRequest, ops_max: usize, depth_max: usize) -> Resu
     Ok(())
 }
 
-/// Whether a transaction only reads, so that it needs no place in the log. A nested transaction makes it a write.
+/// Returns whether a transaction is read-only and can bypass the log. A nested transaction counts as a write.
 pub fn is_read_only(request: &pb::TxnRequest) -> bool {
     all_ranges(request, |_| true)
 }
 
-/// Whether a transaction may be answered from any member's store as it is: all its operations are serializable
-/// ranges. One without operations is.
+/// Returns whether every operation of a transaction is a serializable range, so that any member can serve it from its
+/// local store. This is true for a transaction without operations.
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     all_ranges(request, |range| range.serializable)
 }
@@ -190,19 +190,19 @@ fn all_ranges(request: &pb::TxnRequest, accept: impl Fn(&pb::RangeRequest) -> bo
     operations.all(|operation| matches!(&operation.request, Some(Op::RequestRange(range)) if accept(range)))
 }
 
-/// What the proposer adds to a write, so that applying it needs nothing but the entry.
+/// The values that the proposer chooses for a write, so that applying it depends only on the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// Names the proposal; never used twice by one member.
+    /// The request ID. A member never reuses one.
     pub id: u64,
-    /// A lease id that the proposer drew, for grants that leave it open; positive.
+    /// A random, positive lease ID for a grant that does not specify one.
     pub drawn_lease: LeaseId,
-    /// Shorter leases are raised to this, in seconds.
+    /// The minimum lease TTL in seconds. Shorter TTLs are raised to it.
     pub lease_ttl_min_s: i64,
 }
 
-/// The entry's content for a write of `caller`; `None` for what is no write. A transaction that [`is_read_only`], or a
-/// request to list alarms, is not asked for.
+/// Builds the log entry for a write by `caller`, or returns `None` if the request does not go through the log. Must not
+/// be called for a transaction that [`is_read_only`], or for a request to list alarms.
 pub fn propose(request: Request, caller: &Caller, proposal: Proposal) -> Option<pb::InternalRaftRequest> {
     let header = Some(caller.header(proposal.id));
     let mut entry = pb::InternalRaftRequest { header, ..pb::InternalRaftRequest::default() };

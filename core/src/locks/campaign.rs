@@ -1,4 +1,4 @@
-//! The call `Campaign` of the Election service.
+//! The `Campaign` RPC of the Election service.
 
 use super::contender::{Contender, Won};
 use super::{Ask, Conversation, Left};
@@ -6,8 +6,8 @@ use crate::contract::{Response, Status};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey};
 
-/// The call `Campaign`: it ends when the caller is elected, or never will be. The answer's header is that of the moment
-/// at which it became a candidate.
+/// A `Campaign` call, which finishes when the caller is elected or no longer can be. The response header is from the
+/// moment at which the caller became a candidate.
 #[derive(Debug)]
 pub struct Campaign {
     contender: Contender,
@@ -15,7 +15,7 @@ pub struct Campaign {
 }
 
 impl Campaign {
-    /// The conversation about this request.
+    /// Creates the conversation for `request`.
     pub fn new(request: CampaignRequest) -> Campaign {
         let contender = Contender::new(&request.name, request.lease, request.value.clone(), Status::NotElected);
         Campaign { contender, request }

@@ -1,4 +1,4 @@
-//! A contender for a lock or an election: from its lease to its turn.
+//! The logic shared by `Lock` and `Campaign`: get a lease, create a key, and wait until that key is first.
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ enum Step {
     Entering,
     /// Another value for its key, which was there before and had a different one.
     Proclaiming,
-    /// Who is before it, and whether its own key is still there.
+    /// Reading the key before its own, and whether its own key still exists.
     Looking,
     /// Word of a deletion: of the key just before its own, or of its own.
     Waiting,
@@ -35,7 +35,7 @@ enum Step {
     Failed,
 }
 
-/// One contender. It has won when its key is the first one below the prefix, and still the one that it entered with.
+/// A client competing for a lock or an election. It wins when the key that it created is the oldest under the prefix.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Contender {
     prefix: Bytes,
@@ -55,12 +55,12 @@ pub struct Contender {
     key_lost: Status,
 }
 
-/// What a contender has when it has won.
+/// The result of a contender that has won.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Won {
-    /// The header of the answer that let it in.
+    /// The header of the transaction that created or found its key.
     pub entered: Option<pb::ResponseHeader>,
-    /// The header of the answer that told that it is its turn.
+    /// The header of the response that showed its key to be first.
     pub turn: Option<pb::ResponseHeader>,
     /// Its key.
     pub key: Bytes,
@@ -70,12 +70,12 @@ pub struct Won {
     pub lease: i64,
 }
 
-/// A contender whose caller has gone, and that awaits one more answer.
+/// A contender whose client has disconnected while a request is outstanding.
 #[derive(Debug, PartialEq)]
 pub struct Pending(Contender);
 
 impl Pending {
-    /// What to undo, now that the last call has been answered.
+    /// Handles the outstanding response, and returns the cleanup request to send, if any.
     pub fn answered(self, result: Result<Response, Status>) -> Option<Request> {
         let mut contender = self.0;
         match (contender.step, result) {
@@ -92,7 +92,8 @@ impl Pending {
 }
 
 impl Contender {
-    /// A contender below the prefix that belongs to `name`, with this lease; 0 lets it make one of its own.
+    /// Creates a contender for the lock or election `name`. If `lease` is 0, it grants a lease of its own. It fails
+    /// with `key_lost` if its key disappears.
     pub fn new(name: &[u8], lease: i64, value: Bytes, key_lost: Status) -> Contender {
         Contender {
             prefix: prefix_of(name),
@@ -108,7 +109,7 @@ impl Contender {
         }
     }
 
-    /// As [`super::Conversation::begin`].
+    /// Implements [`super::Conversation::begin`].
     pub fn begin(&mut self) -> Ask<Won> {
         assert_eq!(self.step, Step::Outside, "a conversation begins once");
         if self.own_lease {
@@ -118,7 +119,7 @@ impl Contender {
         self.enter()
     }
 
-    /// As [`super::Conversation::answered`].
+    /// Implements [`super::Conversation::answered`].
     pub fn answered(&mut self, result: Result<Response, Status>) -> Ask<Won> {
         match (self.step, result) {
             (Step::Undoing(why), _) => self.fail(why),
@@ -139,19 +140,19 @@ impl Contender {
         }
     }
 
-    /// As [`super::Conversation::watched`].
+    /// Implements [`super::Conversation::watched`].
     pub fn watched(&mut self, response: &pb::WatchResponse) -> Option<Ask<Won>> {
         let deleted = response.events.iter().any(|event| event.r#type() == EventType::Delete);
         // A watcher is cancelled when a compaction overtakes it.
         (self.step == Step::Waiting && (deleted || response.canceled)).then(|| self.look())
     }
 
-    /// As [`super::Conversation::interrupted`].
+    /// Implements [`super::Conversation::interrupted`].
     pub fn interrupted(&mut self, why: Status) -> Ask<Won> {
         self.undo_and_fail(why)
     }
 
-    /// As [`super::Conversation::leave`].
+    /// Implements [`super::Conversation::leave`].
     pub fn leave(self) -> Left {
         match self.step {
             Step::Outside | Step::Failed => Left::Nothing,

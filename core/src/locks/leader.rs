@@ -1,4 +1,4 @@
-//! The calls `Leader`, `Proclaim` and `Resign` of the Election service.
+//! The `Leader`, `Proclaim` and `Resign` RPCs of the Election service.
 
 use super::requests::{first, grant, lease_of, prefix_of, proclaim, resign, txn_of};
 use super::{Ask, Conversation};
@@ -8,12 +8,12 @@ use crate::proto::v3electionpb::{
     LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse,
 };
 
-/// The call `Leader`: who leads now.
+/// A `Leader` call, which returns the election's current leader.
 #[derive(Debug)]
 pub struct Leader(LeaderRequest);
 
 impl Leader {
-    /// The conversation about this request.
+    /// Creates the conversation for `request`.
     pub fn new(request: LeaderRequest) -> Leader {
         Leader(request)
     }
@@ -35,7 +35,7 @@ impl Conversation for Leader {
     }
 }
 
-/// What [`first`] found.
+/// Extracts the header and the leader's key, if any, from the response to a [`first`] request.
 pub fn leader_of(response: Response) -> (Option<pb::ResponseHeader>, Option<crate::proto::mvccpb::KeyValue>) {
     match response {
         Response::Range(found) => (found.header, found.kvs.into_iter().next()),
@@ -43,13 +43,13 @@ pub fn leader_of(response: Response) -> (Option<pb::ResponseHeader>, Option<crat
     }
 }
 
-/// The call `Proclaim`: the leader says something else, if it still leads. Without a lease in the request, the key gets
-/// one that is made for it, as in etcd.
+/// A `Proclaim` call, which updates the leader's value if the caller still leads. As in etcd, a new lease is granted
+/// for the key if the request has none.
 #[derive(Debug)]
 pub struct Proclaim(ProclaimRequest);
 
 impl Proclaim {
-    /// The conversation about this request.
+    /// Creates the conversation for `request`.
     pub fn new(request: ProclaimRequest) -> Proclaim {
         Proclaim(request)
     }
@@ -83,12 +83,12 @@ impl Conversation for Proclaim {
     }
 }
 
-/// The call `Resign`: the leader's key is deleted, if it is still the one that was elected; if not, all is well, too.
+/// A `Resign` call, which deletes the leader's key if it is still the elected one, and succeeds either way.
 #[derive(Debug)]
 pub struct Resign(ResignRequest);
 
 impl Resign {
-    /// The conversation about this request.
+    /// Creates the conversation for `request`.
     pub fn new(request: ResignRequest) -> Resign {
         Resign(request)
     }

@@ -1,4 +1,4 @@
-//! The Lock service: the calls `Lock` and `Unlock`.
+//! The `Lock` and `Unlock` RPCs of the Lock service.
 
 use bytes::Bytes;
 
@@ -8,13 +8,13 @@ use crate::contract::{Request, Response, Status};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-/// The call `Lock`: it ends when the caller owns the lock, or never will. The answer's header is that of the moment
-/// at which it was known to own it.
+/// A `Lock` call, which finishes when the caller owns the lock or no longer can. The response header is from the moment
+/// at which ownership was confirmed.
 #[derive(Debug)]
 pub struct Lock(Contender);
 
 impl Lock {
-    /// The conversation about this request.
+    /// Creates the conversation for `request`.
     pub fn new(request: &LockRequest) -> Lock {
         Lock(Contender::new(&request.name, request.lease, Bytes::new(), Status::LockKeyLost))
     }
@@ -48,12 +48,12 @@ impl Conversation for Lock {
     }
 }
 
-/// The call `Unlock`: the key is deleted, whatever key it is.
+/// An `Unlock` call, which deletes the given key without checking that it is a lock.
 #[derive(Debug)]
 pub struct Unlock(UnlockRequest);
 
 impl Unlock {
-    /// The conversation about this request.
+    /// Creates the conversation for `request`.
     pub fn new(request: UnlockRequest) -> Unlock {
         Unlock(request)
     }

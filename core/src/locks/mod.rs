@@ -1,23 +1,23 @@
-//! The Lock and Election services (contract, section 1.7) as conversations with a member.
+//! The Lock and Election services (contract, section 1.7), as state machines that issue ordinary requests to a member.
 //!
-//! Neither service is replicated: both are recipes over keys, leases and watches, which etcd runs in the member that is
-//! asked. A [`Conversation`] is one call of theirs as a state machine. It says what to [`Ask`] the member next and is
-//! told what came of it; whoever drives it (the shim over its calls, a simulated client over the network) adds the
-//! waiting. So a call that waits costs its state and its watchers, and no thread.
+//! Neither service has replicated state of its own. As in etcd, both are recipes over keys, leases and watches that run
+//! on the member receiving the call. A [`Conversation`] is the state machine of one such call: it returns the next
+//! request to make as an [`Ask`], and is given the result. Its driver (the server, or a simulated client) does the
+//! waiting, so a blocked call needs only its state and its watchers, and no thread.
 //!
-//! A lock's name and a slash are a prefix. A contender creates a key of its own below it, with its lease; the key that
-//! was created first owns the lock, or leads the election, for as long as it exists. The others wait for the one just
-//! before them, so that nobody is woken in vain.
+//! A lock's name followed by a slash is a key prefix. Each contender creates a key under that prefix, attached to its
+//! lease. The key with the lowest create revision owns the lock, or leads the election, for as long as it exists. Every
+//! other contender watches the key just before its own, which avoids a thundering herd.
 //!
-//! Where this differs from etcd 3.7, it promises more:
+//! detcd gives stronger guarantees than etcd 3.7 in these points:
 //!
-//! - One read tells both that nobody is before a contender and that its own key is still the one that it created; so
-//!   neither a lock nor a campaign ever succeeds on a dead lease. etcd does not look at the key of a campaign.
-//! - A contender whose own key goes while it waits is told so at once, not when its turn would come.
-//! - A compaction that overtakes a watcher makes the conversation look again; etcd ends the call.
-//! - Whoever leaves, or fails, takes back what it did: its key if it still waits, and in any case a lease that was made
-//!   for this call alone, since nobody else knows it. A key that owns the lock already, under the caller's own lease,
-//!   stays: a caller that asks again finds it. It is deleted only as long as it is the one that was created.
+//! - A single read checks both that a contender is first and that its key is still the one it created, so neither a
+//!   lock nor a campaign succeeds with an expired lease. etcd does not check a campaign's key.
+//! - If a waiting contender's key is deleted, the call fails immediately instead of when its turn comes.
+//! - If a compaction cancels a watcher, the conversation reads again. etcd fails the call.
+//! - A call that is cancelled or fails cleans up. It deletes its key if it was still waiting, and always revokes a
+//!   lease that was granted just for this call. A key that already owns the lock under the caller's own lease is kept,
+//!   so that a retry finds it. A key is deleted only if its create revision is unchanged.
 
 mod campaign;
 mod contender;
@@ -37,20 +37,20 @@ pub use observe::Observe;
 use crate::contract::{Code, Request, Response, Status};
 use crate::proto::etcdserverpb as pb;
 
-/// What a conversation wants next.
+/// The next action that a conversation needs from its driver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ask<A> {
-    /// Call the member, and give the answer to [`Conversation::answered`].
+    /// Send this request to the member, and pass the result to [`Conversation::answered`].
     Call(Request),
-    /// Open these watchers, and give each response to [`Conversation::watched`] until that asks for something else.
-    /// Then they are no longer needed.
+    /// Create these watchers, and pass each response to [`Conversation::watched`] until it returns a new action. The
+    /// watchers can then be canceled.
     Watch(Vec<pb::WatchCreateRequest>),
-    /// It is over, with this answer for the caller.
+    /// The call is finished; send this result to the client.
     Done(Result<A, Status>),
 }
 
 impl<A> Ask<A> {
-    /// The same with another kind of answer.
+    /// Maps the final response with `into`, leaving other actions unchanged.
     pub fn map<B>(self, into: impl FnOnce(A) -> B) -> Ask<B> {
         match self {
             Ask::Call(request) => Ask::Call(request),
@@ -60,45 +60,45 @@ impl<A> Ask<A> {
     }
 }
 
-/// What there is to do when the caller has gone away before it was told how it ended.
+/// The cleanup needed when a client disconnects before it has received its result.
 #[derive(Debug, PartialEq)]
 pub enum Left {
-    /// Nothing. An answer that is still to come does not matter.
+    /// No cleanup is needed, and any outstanding response can be ignored.
     Nothing,
-    /// Make this call; what is answered does not matter.
+    /// Send this request, and ignore its response.
     Undo(Request),
-    /// The answer to the last call decides.
+    /// The cleanup depends on the outstanding response; pass that to [`Pending::answered`].
     Undecided(Pending),
 }
 
-/// One call of the Lock or the Election service.
+/// The state machine of one call to the Lock or Election service.
 ///
-/// [`Conversation::begin`] comes first and once; then each [`Ask`] is followed by what it says. Nothing is asked any
-/// more after [`Ask::Done`].
+/// Call [`Conversation::begin`] once, then perform each returned [`Ask`] and report its result, until [`Ask::Done`].
 pub trait Conversation {
-    /// What the caller gets in the end.
+    /// The response that the client finally receives.
     type Answer;
 
-    /// What to ask first.
+    /// Starts the call and returns the first action.
     fn begin(&mut self) -> Ask<Self::Answer>;
 
-    /// The member answered the last call.
+    /// Handles the result of the last [`Ask::Call`], and returns the next action.
     ///
     /// # Panics
-    /// The answer belongs to another kind of request.
+    /// Panics if the response does not match the type of the request.
     fn answered(&mut self, result: Result<Response, Status>) -> Ask<Self::Answer>;
 
-    /// A watcher told something. `None`: go on watching.
+    /// Handles a watch response. Returns the next action, or `None` to keep watching.
     fn watched(&mut self, _response: pb::WatchResponse) -> Option<Ask<Self::Answer>> {
         None
     }
 
-    /// The member watches no more, or cannot begin to.
+    /// Handles the failure of the watch stream, or of opening it, and returns the next action.
     fn interrupted(&mut self, why: Status) -> Ask<Self::Answer> {
         Ask::Done(Err(why))
     }
 
-    /// The caller has gone away: before the end, or so soon after it that it was not told.
+    /// Returns the cleanup needed after the client has disconnected, either during the call or before receiving its
+    /// result.
     fn leave(self) -> Left
     where
         Self: Sized,
@@ -107,7 +107,8 @@ pub trait Conversation {
     }
 }
 
-/// Whether an undo that failed so is tried again. It does no harm twice: it names the key as it was created.
+/// Returns whether a cleanup request that failed with `why` should be retried. Retrying is safe, because the request is
+/// conditional on the key's create revision.
 pub fn undo_may_succeed_later(why: Status) -> bool {
     let is_passing = matches!(why.code(), Code::Unavailable | Code::DeadlineExceeded);
     why == Status::TooManyRequests || (is_passing && why != Status::Stopped)

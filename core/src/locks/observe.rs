@@ -1,4 +1,4 @@
-//! The call `Observe` of the Election service: it follows the leader.
+//! The `Observe` RPC of the Election service, which streams changes of an election's leader.
 
 use std::convert::Infallible;
 
@@ -14,9 +14,9 @@ use crate::proto::mvccpb::event::EventType;
 use crate::proto::v3electionpb::{LeaderRequest, LeaderResponse};
 use crate::types::Revision;
 
-/// The call `Observe`: the leader as it is, everything that it proclaims, then the next one; until the caller has
-/// enough. Leaders who came and went while their predecessor's end was not yet known may be left out, the newest never
-/// is.
+/// An `Observe` call. It streams the current leader, each value that it proclaims, and then its successors, until the
+/// client cancels. Short-lived leaders that came and went before their predecessor's end was seen may be skipped, but
+/// the newest leader never is.
 #[derive(Debug)]
 pub struct Observe {
     prefix: Bytes,
@@ -29,12 +29,12 @@ pub struct Observe {
 }
 
 impl Observe {
-    /// The conversation about this request.
+    /// Creates the conversation for `request`.
     pub fn new(request: &LeaderRequest) -> Observe {
         Observe { prefix: prefix_of(&request.name), followed: None, last: None, pending: Vec::new() }
     }
 
-    /// What the caller is to be told, in order; to be taken after each step.
+    /// Removes and returns the responses to send to the client, in order. Call it after each step.
     pub fn take(&mut self) -> Vec<LeaderResponse> {
         std::mem::take(&mut self.pending)
     }

@@ -1,4 +1,4 @@
-//! The requests that conversations make, and how they read the answers.
+//! Builds the requests that lock and election calls send, and parses their responses.
 
 use bytes::Bytes;
 
@@ -18,31 +18,31 @@ const LEASE_TTL_S: i64 = 60;
 /// What stands between a name and a lease in a key, and so ends every prefix.
 const SEPARATOR: u8 = b'/';
 
-/// Everything below this belongs to the lock or election of that name.
+/// Returns the key prefix of the lock or election `name`.
 pub fn prefix_of(name: &[u8]) -> Bytes {
     [name, &[SEPARATOR]].concat().into()
 }
 
-/// The key of the contender with this lease: the prefix, and the lease in hexadecimal digits as Go prints a signed
-/// number, with a minus in front of a negative one.
+/// Returns the key of the contender with this lease: the prefix followed by the lease ID in hexadecimal, with a minus
+/// sign if it is negative, as Go prints it.
 pub fn key_of(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     let digits = format!("{sign}{:x}", lease.unsigned_abs());
     [prefix, digits.as_bytes()].concat().into()
 }
 
-/// Makes a lease for a caller without one. The member draws its id.
+/// Builds a request to grant a lease for a caller that has none. The member chooses the ID.
 pub fn grant() -> Request {
     Request::LeaseGrant(pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 })
 }
 
-/// Ends a lease, with its keys.
+/// Builds a request to revoke a lease, which also deletes its keys.
 pub fn revoke(lease: i64) -> Request {
     Request::LeaseRevoke(pb::LeaseRevokeRequest { id: lease })
 }
 
-/// Creates a contender's key unless it is there, reads it if it is, and tells in either case whose key was created
-/// first.
+/// Builds a transaction that creates a contender's key or reads the existing one, and also reads the oldest key under
+/// the prefix.
 pub fn enter(prefix: &Bytes, key: &Bytes, value: &Bytes, lease: i64) -> Request {
     let first = op(Op::RequestRange(pb::RangeRequest { keys_only: true, ..first(prefix) }));
     Request::Txn(pb::TxnRequest {
@@ -52,7 +52,7 @@ pub fn enter(prefix: &Bytes, key: &Bytes, value: &Bytes, lease: i64) -> Request 
     })
 }
 
-/// Reads at one revision who was created last before the contender with this key, and the contender itself.
+/// Builds a transaction that reads both the key created just before the contender's, and the contender's own key.
 pub fn look(prefix: &Bytes, key: &Bytes, created: Revision) -> Request {
     let before = pb::RangeRequest {
         max_create_revision: created - 1,
@@ -65,20 +65,20 @@ pub fn look(prefix: &Bytes, key: &Bytes, created: Revision) -> Request {
     Request::Txn(pb::TxnRequest { success, ..pb::TxnRequest::default() })
 }
 
-/// Gives a contender's key another value, if it is still the one that was created then.
+/// Builds a transaction that sets the value of a contender's key if its create revision is still `created`.
 pub fn proclaim(key: &Bytes, created: Revision, value: &Bytes, lease: i64) -> Request {
     let (compare, success) = (vec![created_at(key, created)], vec![put(key, value, lease)]);
     Request::Txn(pb::TxnRequest { compare, success, failure: Vec::new() })
 }
 
-/// Deletes a contender's key, if it is still the one that was created then.
+/// Builds a transaction that deletes a contender's key if its create revision is still `created`.
 pub fn resign(key: &Bytes, created: Revision) -> Request {
     let delete = pb::DeleteRangeRequest { key: key.clone(), ..pb::DeleteRangeRequest::default() };
     let (compare, success) = (vec![created_at(key, created)], vec![op(Op::RequestDeleteRange(delete))]);
     Request::Txn(pb::TxnRequest { compare, success, failure: Vec::new() })
 }
 
-/// Reads the key below the prefix that was created first.
+/// Builds a request for the key with the lowest create revision under the prefix.
 pub fn first(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
@@ -90,7 +90,7 @@ pub fn first(prefix: &Bytes) -> pb::RangeRequest {
     }
 }
 
-/// Watches a key from this revision on, and skips what the filter names.
+/// Builds a request to watch `key` from revision `from`, filtering out events of type `skip`.
 pub fn watch_key(key: &Bytes, from: Revision, skip: Option<FilterType>) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: key.clone(),
@@ -100,7 +100,7 @@ pub fn watch_key(key: &Bytes, from: Revision, skip: Option<FilterType>) -> pb::W
     }
 }
 
-/// Watches everything below a prefix from this revision on for keys that are written.
+/// Builds a request to watch for puts under `prefix`, from revision `from`.
 pub fn watch_prefix(prefix: &Bytes, from: Revision) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { range_end: end_of(prefix), ..watch_key(prefix, from, Some(FilterType::Nodelete)) }
 }
@@ -133,7 +133,7 @@ fn op(op: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(op) }
 }
 
-/// The transaction's answer.
+/// Unwraps a transaction response. Panics on any other response.
 pub fn txn_of(response: Response) -> pb::TxnResponse {
     match response {
         Response::Txn(txn) => txn,
@@ -141,7 +141,7 @@ pub fn txn_of(response: Response) -> pb::TxnResponse {
     }
 }
 
-/// The lease that was granted.
+/// Returns the lease ID from a grant response. Panics on any other response.
 pub fn lease_of(response: &Response) -> i64 {
     match response {
         Response::LeaseGrant(granted) => granted.id,
@@ -149,7 +149,7 @@ pub fn lease_of(response: &Response) -> i64 {
     }
 }
 
-/// What the range at this place of a transaction found, of at most one key.
+/// Returns the first key found by the range operation at `index` of a transaction.
 pub fn found_at(txn: &pb::TxnResponse, index: usize) -> Option<&KeyValue> {
     match txn.responses.get(index).map(|response| &response.response) {
         Some(Some(OpResponse::ResponseRange(found))) => found.kvs.first(),
@@ -157,7 +157,7 @@ pub fn found_at(txn: &pb::TxnResponse, index: usize) -> Option<&KeyValue> {
     }
 }
 
-/// The revision in an answer's header.
+/// Returns the revision in a response header.
 pub fn revision_of(header: Option<&pb::ResponseHeader>) -> Revision {
     header.expect("every answer has a header").revision
 }

@@ -1,4 +1,4 @@
-//! Forwarded proposals, written and read by hand: of the messages that are not raft's they are by far the most.
+//! A hand-written codec for forwarded proposals, which are by far the most frequent peer messages besides Raft's.
 
 use bytes::Bytes;
 
@@ -30,7 +30,7 @@ const PROPOSAL_TAIL_BYTES_MAX: usize = 2 * 11;
 /// What a request takes beside its proposals, at most.
 const REQUEST_HEAD_BYTES_MAX: usize = 4 * 11;
 
-/// A request for `proposals`, in two parts: what is before them, and themselves.
+/// Encodes a request that forwards `proposals`, in two parts: the request's header and the proposal list.
 pub(super) fn encode(
     request: &pb::ForwardRequest,
     proposals: &[pb::Proposal],
@@ -60,8 +60,8 @@ pub(super) fn encode(
     (head, list)
 }
 
-/// Reads a request that asks for proposals and nothing else, as the generated code would read it; the data of the
-/// proposals shares the memory of `bytes`. `None` for whatever is not that, also what is malformed.
+/// Decodes a request that only forwards proposals, exactly as the generated code would, without copying their data.
+/// Returns `None` for any other request and for malformed input.
 pub(super) fn decode(bytes: &Bytes) -> Option<pb::ForwardRequest> {
     let mut request = pb::ForwardRequest::default();
     let mut rest = &bytes[..];

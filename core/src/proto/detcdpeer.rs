@@ -1,4 +1,4 @@
-//! What members say to each other. One frame a message; the frame names the cluster and both ends.
+//! detcd's peer protocol. Each message is one frame, which names the cluster, the sender and the recipient.
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,13 +13,13 @@ pub struct Frame {
     pub to: u64,
     #[prost(oneof = "frame::Body", tags = "4, 5, 6, 7, 8, 9, 13, 14, 15")]
     pub body: Option<frame::Body>,
-    /// The newest version that the sender can be part of; 0 from members that do not know of versions, which is 1.
+    /// The newest cluster version that the sender supports. Members that predate versioning send 0, which means 1.
     #[prost(uint64, tag = "10")]
     pub version: u64,
-    /// The founding that the sender's data goes back to; 0 while it knows of none.
+    /// The cluster incarnation ID of the sender's data, or 0 if it does not know one yet.
     #[prost(uint64, tag = "11")]
     pub founding: u64,
-    /// The number of the sender's data directory; 0 if it has none.
+    /// The ID of the sender's data directory, or 0 if it has none.
     #[prost(uint64, tag = "12")]
     pub directory: u64,
 }
@@ -49,61 +49,61 @@ pub mod frame {
     }
 }
 
-/// It says who speaks, which stands in the frame. A leader also says where its state stands, since version 3.
+/// Announces the sender's identity, which is in the frame. Since cluster version 3, a leader also reports its state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct Hello {
-    /// The last entry that it has applied; 0 if it does not say.
+    /// The sender's applied index, or 0 if it reports no state.
     #[prost(uint64, tag = "1")]
     pub applied: u64,
-    /// The digest of its state there, in two halves.
+    /// The low half of the state digest at that index; `state_high` is the high half.
     #[prost(fixed64, tag = "2")]
     pub state_low: u64,
     #[prost(fixed64, tag = "3")]
     pub state_high: u64,
-    /// It has another state than the leader had at the same place, and wants all members to be compared.
+    /// The sender's state differs from the leader's at the same index, and it requests a comparison of all members.
     #[prost(bool, tag = "4")]
     pub differs: bool,
 }
 
-/// The sender wants to know a member's hash of the history up to a revision. Since version 3.
+/// Requests a member's `HashKV` hash up to a revision. Since cluster version 3.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct HashRequest {
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
 
-/// The hash of the history up to a revision, as `HashKV` has it. Since version 3.
+/// The `HashKV` hash up to a revision. Since cluster version 3.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct HashReply {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// At which revision that history was compacted. If it is the later one, there is no hash any more.
+    /// The sender's compacted revision. If it is greater than `revision`, no hash is available.
     #[prost(int64, tag = "2")]
     pub compacted: i64,
     #[prost(uint32, tag = "3")]
     pub hash: u32,
 }
 
-/// The sender knows the member with another data directory than this one, and does not listen to it.
+/// The sender rejects the recipient, because it has a different data directory on record for it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct UnknownDirectory {
-    /// The number that the member gave.
+    /// The data directory ID that the recipient sent.
     #[prost(uint64, tag = "1")]
     pub directory: u64,
 }
 
-/// A follower asks the leader of one term to do something for its client. Field 4 was a single proposal, once.
+/// A client request that a follower forwards to the leader of a specific term. Field 4 once held a single proposal.
 #[derive(Clone, PartialEq, Message)]
 pub struct ForwardRequest {
-    /// The term whose leader is meant; no other leader may act on it.
+    /// The term of the intended leader. No other leader may act on the request.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Never used twice by the sender: (boot, counter).
+    /// The sender's boot number. Together with `sequence` it identifies the request uniquely.
     #[prost(uint64, tag = "2")]
     pub boot: u64,
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// Whose request it is, if that is known; of proposals, each says so itself.
+    /// The client's identity, if known. Proposals carry their own.
     #[prost(message, optional, tag = "9")]
     pub caller: Option<Caller>,
     #[prost(oneof = "forward_request::What", tags = "8, 5, 6, 7")]
@@ -113,22 +113,22 @@ pub struct ForwardRequest {
 pub mod forward_request {
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum What {
-        /// What to append to the log. Each has a sequence of its own; the request has none.
+        /// Proposals to append to the log. Each has its own sequence number, and the request has none.
         #[prost(message, tag = "8")]
         Propose(super::Proposals),
-        /// Confirm leadership and give the read index.
+        /// Confirm leadership and return the read index.
         #[prost(message, tag = "5")]
         ReadIndex(super::ReadIndex),
         /// Renew this lease.
         #[prost(message, tag = "6")]
         LeaseKeepAlive(super::LeaseKeepAlive),
-        /// How long has this lease to live?
+        /// Return the remaining TTL of this lease.
         #[prost(message, tag = "7")]
         LeaseTimeToLive(super::LeaseTimeToLive),
     }
 }
 
-/// A user, and the revision of the users and roles at which that was established.
+/// A user name, and the auth revision at which the user was authenticated.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Caller {
     #[prost(string, tag = "1")]
@@ -143,7 +143,7 @@ pub struct Proposals {
     pub proposals: Vec<Proposal>,
 }
 
-/// It is answered by being applied, or by being refused.
+/// A forwarded proposal. The leader replies only to reject it; the follower sees success when it applies the entry.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Proposal {
     #[prost(uint64, tag = "1")]
@@ -154,7 +154,7 @@ pub struct Proposal {
     /// The data is a ConfChange.
     #[prost(bool, tag = "3")]
     pub changes_members: bool,
-    /// The member that was asked for the change does without strict checks.
+    /// The member that received the change has strict reconfiguration checks disabled.
     #[prost(bool, tag = "4")]
     pub is_lenient: bool,
 }
@@ -203,7 +203,7 @@ pub mod forward_reply {
 pub struct Refused {
     #[prost(enumeration = "refused::Reason", tag = "1")]
     pub reason: i32,
-    /// The term that the request was for. The refusal is final for it.
+    /// The term that the request was for. The request will not be accepted later in that term.
     #[prost(uint64, tag = "2")]
     pub term: u64,
 }
@@ -231,23 +231,24 @@ pub struct LeaseState {
     pub granted_ttl_s: i64,
     #[prost(int64, tag = "4")]
     pub remaining_ttl_s: i64,
-    /// The text of the error, if the caller may not renew the lease.
+    /// The error message, if the caller is not authorized to renew the lease.
     #[prost(string, tag = "5")]
     pub refusal: String,
 }
 
-/// A follower pulls the snapshot that MsgSnapshot announced, a few chunks at a time, and speaks again and again until
-/// it is installed.
+/// A follower's request for the next few chunks of the snapshot that `MsgSnapshot` announced. The follower repeats it
+/// until the snapshot is installed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct SnapshotFetch {
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// It has those before this one.
+    /// The first chunk that the follower does not have yet.
     #[prost(uint64, tag = "3")]
     pub chunk: u64,
-    /// It takes so many from there on, those among them that are on their way. None: it is at work on what it has.
+    /// The number of chunks that it can accept from there on, including those in flight. Zero means that it is still
+    /// processing what it has.
     #[prost(uint32, tag = "4")]
     pub room: u32,
 }

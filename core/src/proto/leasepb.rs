@@ -1,4 +1,4 @@
-//! How etcd stores leases.
+//! A lease in etcd's storage format.
 
 use prost::Message;
 

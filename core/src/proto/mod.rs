@@ -1,7 +1,7 @@
-//! The messages that leave the process: etcd's own packages, by their names, and ours between members.
+//! Protobuf messages: etcd's packages under their own names, and detcd's peer protocol.
 //!
-//! They are Protocol Buffers, written down as `prost` wants them. The number of a field never changes and is never used
-//! again; field names are those of etcd's `.proto` files.
+//! They are written by hand as `prost` structs. Field numbers never change and are never reused, and field names are
+//! those of etcd's `.proto` files.
 
 #![expect(missing_docs, reason = "docs/contract.md says what etcd's messages mean")]
 

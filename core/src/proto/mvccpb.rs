@@ -1,4 +1,4 @@
-//! Key-value pairs and events, as etcd's clients know them.
+//! etcd's key-value pair and watch event messages.
 
 use bytes::Bytes;
 use prost::Message;

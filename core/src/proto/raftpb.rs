@@ -1,4 +1,4 @@
-//! What the write-ahead log keeps, in etcd's encoding, so that tools that read an etcd data directory can read ours.
+//! The messages stored in the WAL. They use etcd's encoding, so that tools for etcd data directories can read detcd's.
 
 use bytes::Bytes;
 use prost::Message;

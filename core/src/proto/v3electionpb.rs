@@ -1,4 +1,4 @@
-//! The election service, as etcd's clients know it. What the calls mean is in `core/src/locks/`.
+//! The messages of etcd's Election service, which `core/src/locks/` implements.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,10 +10,10 @@ use crate::proto::mvccpb::KeyValue;
 pub struct CampaignRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// 0: the member makes one for this candidate.
+    /// The lease for the candidate's key. If it is 0, the member grants one.
     #[prost(int64, tag = "2")]
     pub lease: i64,
-    /// What the candidate proclaims when it is elected.
+    /// The value that the candidate proclaims when it is elected.
     #[prost(bytes = "bytes", tag = "3")]
     pub value: Bytes,
 }
@@ -26,7 +26,7 @@ pub struct CampaignResponse {
     pub leader: Option<LeaderKey>,
 }
 
-/// Who won which election: the key that leads for as long as it exists with this create revision.
+/// Identifies an election's leader. The leadership lasts as long as `key` exists with create revision `rev`.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct LeaderKey {
     #[prost(bytes = "bytes", tag = "1")]

@@ -1,4 +1,4 @@
-//! The lock service, as etcd's clients know it. What the calls mean is in `core/src/locks/`.
+//! The messages of etcd's Lock service, which `core/src/locks/` implements.
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,7 +9,7 @@ use crate::proto::etcdserverpb::ResponseHeader;
 pub struct LockRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// 0: the member makes one for this lock.
+    /// The lease for the lock's key. If it is 0, the member grants one.
     #[prost(int64, tag = "2")]
     pub lease: i64,
 }
@@ -25,7 +25,7 @@ pub struct LockResponse {
 
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct UnlockRequest {
-    /// What the lock's response named.
+    /// The key from the `LockResponse`.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
 }

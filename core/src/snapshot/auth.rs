@@ -1,4 +1,4 @@
-//! The section of a checkpoint with roles, users and tokens, in this order.
+//! The auth section of a snapshot: roles, users and tokens, in this order. Roles and users are in etcd's encoding.
 //!
 //! ```text
 //! item := 1 | role                      as etcd stores it
@@ -18,7 +18,7 @@ const ROLE: u8 = 1;
 const USER: u8 = 2;
 const TOKEN: u8 = 3;
 
-/// The last of each kind that was written.
+/// The writer's position in the auth section: the last role, user and token written.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Written {
     role: Option<Arc<str>>,
@@ -27,7 +27,7 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Writes the next item; whether there was one.
+    /// Writes the next item, and returns false if there is none left.
     pub(super) fn next(&mut self, auth: &Auth, chunk: &mut Encoder) -> bool {
         if let Some(role) = auth.roles_after(self.role.clone()).next() {
             chunk.u8(ROLE);
@@ -51,7 +51,7 @@ impl Written {
     }
 }
 
-/// Loads the items of a chunk; nothing if one makes no sense.
+/// Loads the items of a chunk. Returns `None` if one is invalid.
 pub(super) fn load(mut decoder: Decoder<'_>, auth: &mut Auth) -> Option<()> {
     while let Some(kind) = decoder.u8() {
         match kind {

@@ -1,4 +1,4 @@
-//! Values as bytes: fixed-width little-endian numbers, and byte strings after their length.
+//! The primitive encodings of a snapshot: fixed-width little-endian integers and length-prefixed byte strings.
 
 use bytes::BufMut;
 
@@ -45,13 +45,13 @@ impl Encoder {
     }
 }
 
-/// What stands before a byte string.
+/// Returns the length prefix of a byte string.
 pub(super) fn length(value: &[u8]) -> u32 {
     u32::try_from(value.len()).expect("keys, values and names are shorter than 4 GiB")
 }
 
-/// Takes values off some bytes. Every method gives `None` when there are too few, and allocates nothing on the word
-/// of a length alone.
+/// Reads values from a byte slice. Every method returns `None` if the input is too short, and none allocates based on
+/// an unverified length.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Decoder<'a> {
     bytes: &'a [u8],

@@ -5,18 +5,17 @@ use crate::types::{LogIndex, Term};
 /// Where checkpoints live, relative to the data directory.
 pub(crate) const CHECKPOINT_DIR: &str = "member/snap";
 
-/// The file that keeps room for the next checkpoint. What ends so is removed when a member is opened, also by older
-/// versions.
+/// The file that reserves disk space for the next checkpoint. All versions remove `.tmp` files at startup.
 pub(crate) const RESERVE_FILE: &str = "member/snap/reserve.tmp";
 const SUFFIX: &str = ".ckpt";
 
-/// The name of the checkpoint at an index and its term, relative to the data directory. Names of one term
-/// sort by index.
+/// Returns the file name of the checkpoint at this term and index, relative to the data directory. Names with the same
+/// term sort by index.
 pub fn checkpoint_name(term: Term, index: LogIndex) -> String {
     format!("{CHECKPOINT_DIR}/{:016x}-{:016x}{SUFFIX}", term.0, index.0)
 }
 
-/// Term and index of the checkpoint with this name; `None` for any name that [`checkpoint_name`] does not give.
+/// Parses the term and index from a checkpoint's file name. Returns `None` unless [`checkpoint_name`] produces it.
 pub fn parse_checkpoint_name(name: &str) -> Option<(Term, LogIndex)> {
     let (term, index) = name.strip_prefix(CHECKPOINT_DIR)?.strip_prefix('/')?.strip_suffix(SUFFIX)?.split_once('-')?;
     let number = |digits: &str| u64::from_str_radix(digits, 16).ok();

@@ -1,4 +1,4 @@
-//! Loads a state from the bytes of a snapshot. They may be anything, so each is checked.
+//! Loads a state from snapshot bytes. The input is untrusted and is fully validated.
 
 use std::sync::Arc;
 
@@ -25,16 +25,16 @@ use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision, Term};
 /// No revision is as high: leaves room for the ones to come.
 const REVISION_MAX: Revision = Revision::MAX / 2;
 
-/// What the first chunk says.
+/// The header in the first chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHeader {
-    /// Whose state it is.
+    /// The cluster that the state belongs to.
     pub cluster_id: ClusterId,
-    /// Where it stands in the log.
+    /// The snapshot's log position and Raft configuration.
     pub meta: SnapshotMeta,
 }
 
-/// Reads the header alone from the beginning of a snapshot; `Incomplete` if the first chunk is not all there.
+/// Reads only the header from the start of a snapshot. Fails with `Incomplete` if the first chunk is cut short.
 pub fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, SnapshotError> {
     match split_chunk(bytes, 0, 0)? {
         Some(chunk) => {
@@ -45,7 +45,7 @@ pub fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, SnapshotError> {
     }
 }
 
-/// Loads a snapshot from slices of any length. Believes nothing: every length, checksum, order and total is checked.
+/// Loads a snapshot incrementally from slices of any size. It validates every length, checksum, sort order and count.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotLoader {
     /// The bytes of a chunk that is not complete yet.
@@ -71,27 +71,28 @@ struct Progress {
 }
 
 impl SnapshotLoader {
-    /// A loader that has seen nothing.
+    /// Creates an empty loader.
     pub fn new() -> SnapshotLoader {
         SnapshotLoader::default()
     }
 
-    /// What the first chunk says, once it has been fed.
+    /// Returns the header, once the first chunk has been fed.
     pub fn header(&self) -> Option<&SnapshotHeader> {
         self.progress.as_ref().map(|progress| &progress.header)
     }
 
-    /// The number of the chunk that is wanted next, from 0.
+    /// Returns the number of the next expected chunk, counted from 0.
     pub fn next_chunk(&self) -> u64 {
         self.chunk
     }
 
-    /// What was loaded so far: O(1). It may be much, and whoever gives the snapshot up drops it where time allows.
+    /// Returns the state loaded so far, in O(1). A caller that abandons the load can use it to free a large state on
+    /// another thread.
     pub fn partial(&self) -> Option<StoreView> {
         self.progress.as_ref().map(|progress| StateMachine::from_store(progress.store.clone()).view())
     }
 
-    /// Takes the next bytes. After an error, it stays that error.
+    /// Parses the next bytes. After an error, every further call returns that error.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -159,7 +160,7 @@ impl SnapshotLoader {
         loaded.ok_or_else(|| self.damaged("invalid chunk contents"))
     }
 
-    /// Ends the snapshot: its position in the log and its state, whose digest is the one that was written.
+    /// Finishes loading, and returns the snapshot's metadata and its state, whose digest has been verified.
     pub fn finish(self) -> Result<(SnapshotMeta, StateMachine), SnapshotError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -174,11 +175,11 @@ impl SnapshotLoader {
     }
 }
 
-/// Puts a state together from its parts, with the checks that a snapshot gets.
+/// Builds a state from leases and records, with the validation that loading a snapshot does.
 pub(crate) struct Assembly(Progress);
 
 impl Assembly {
-    /// Begins the state of a cluster with these members, at that place of its log.
+    /// Starts the state of a cluster with these members, at the log position `meta`.
     pub(crate) fn begin(
         cluster_id: ClusterId,
         members: &[Member],
@@ -201,17 +202,17 @@ impl Assembly {
         Assembly(Progress { header, store, section, last_lease: None, last_record: None, dangling: 0 })
     }
 
-    /// The next lease, by id; nothing if it makes no sense.
+    /// Adds a lease; leases must come in ID order. Returns `None` if it is invalid.
     pub(crate) fn lease(&mut self, id: i64, ttl_s: i64, remaining_s: i64) -> Option<()> {
         self.0.lease(LeaseId(id), ttl_s, remaining_s, LogIndex(0))
     }
 
-    /// The next record, by its place; nothing if it makes no sense.
+    /// Adds a record; records must come in revision order. Returns `None` if it is invalid.
     pub(crate) fn record(&mut self, record: &Contents<'_>) -> Option<()> {
         self.0.record(record)
     }
 
-    /// The state; nothing if a key hangs on a lease that does not exist.
+    /// Returns the state, or `None` if a key is attached to a lease that does not exist.
     pub(crate) fn finish(self) -> Option<StateMachine> {
         (self.0.dangling == 0).then(|| StateMachine::from_store(self.0.store))
     }

@@ -1,4 +1,5 @@
-//! Checkpoints: the whole state as bytes, in chunks that check themselves.
+//! The snapshot format: the whole replicated state as a sequence of checksummed chunks. It is used both for checkpoint
+//! files and for snapshots sent to peers.
 //!
 //! ```text
 //! chunk   := length u32 | number u64 | payload | crc32c u32      length of the payload; all numbers little-endian
@@ -6,9 +7,9 @@
 //! kinds   := 1 header, once, first | 5 users, if there ever were any | 2 leases | 3 records | 4 trailer, once, last
 //! ```
 //!
-//! Sections come in this order, each sorted, so that equal states give equal bytes. The trailer holds the totals and
-//! the state's digest. A snapshot replaces what was there; nothing is ever merged with it, or members that
-//! were removed would come back (the bug zombie-member).
+//! The sections come in this order and each is sorted, so equal states produce equal bytes. The trailer holds the item
+//! counts and the state digest. A snapshot always replaces the existing state; merging the two would bring back removed
+//! members (the planted bug zombie-member).
 
 mod auth;
 mod codec;
@@ -40,10 +41,10 @@ const CHUNK_TAIL_BYTES: usize = 4;
 /// What the header begins with: names the format and its version.
 const MAGIC: &[u8; 8] = b"detcdck4";
 
-/// The same of a state that has, or has had, users or roles.
+/// The magic bytes of a state that has, or has had, users or roles.
 const MAGIC_WITH_USERS: &[u8; 8] = b"detcdck5";
 
-/// The same, as long as the cluster has members of the first version: without what was settled since.
+/// The magic bytes of a cluster at version 1, whose header lacks the fields added since.
 const MAGIC_OF_VERSION_1: &[u8; 8] = b"detcdck3";
 
 /// What a chunk contains.
@@ -56,32 +57,32 @@ enum ChunkKind {
     Auth = 5,
 }
 
-/// Why some bytes are no snapshot. Nothing was loaded.
+/// The reason why a snapshot could not be loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// They end before the trailer does.
+    /// The data ends before the trailer.
     Incomplete,
-    /// They begin like no snapshot of this version.
+    /// The data does not start with a snapshot header of a supported version.
     NotASnapshot,
-    /// A chunk is damaged.
+    /// A chunk is corrupt.
     Damaged {
-        /// Its number, from 0.
+        /// The number of the chunk, from 0.
         chunk: u64,
-        /// Where it begins, in bytes from the start.
+        /// The byte offset of the chunk.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: &'static str,
     },
-    /// All chunks are whole, but they do not add up to the state that was written.
+    /// Every chunk is valid, but the loaded state does not match the trailer.
     Inconsistent {
-        /// What does not fit.
+        /// A description of the mismatch.
         what: &'static str,
     },
 }
 
 impl SnapshotError {
-    /// Why a checkpoint cannot be loaded from this file.
+    /// Converts the error into the halt reason for a corrupt checkpoint `file`.
     pub(crate) fn in_file(&self, file: &str) -> HaltReason {
         let offset = if let SnapshotError::Damaged { offset, .. } = self { *offset } else { 0 };
         HaltReason::Damaged { file: file.to_owned(), offset, what: self.to_string() }

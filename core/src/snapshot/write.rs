@@ -1,4 +1,4 @@
-//! Writes a state as a snapshot, a bounded piece at a time.
+//! Serializes a state as a snapshot, one bounded chunk at a time.
 
 use std::ops::ControlFlow;
 
@@ -44,24 +44,24 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// A writer of `view`, which must be the state exactly at `meta.index`, of the cluster `cluster_id`.
+    /// Creates a writer for `view`, which must be the state of cluster `cluster_id` at exactly `meta.index`.
     pub fn new(view: StoreView, meta: SnapshotMeta, cluster_id: ClusterId) -> SnapshotWriter {
         assert_eq!(view.applied(), meta.index, "a snapshot is of one state");
         assert_eq!(view.cluster_id(), cluster_id, "a snapshot is of one cluster");
         SnapshotWriter { view, meta, next: Next::Header, chunk: 0, records_bytes: 0 }
     }
 
-    /// What is being written.
+    /// Returns the metadata of the snapshot being written.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// Gives the state back; it may be the last hold on much that is old.
+    /// Returns the view. It may hold the last reference to a lot of old data, so dropping it can be slow.
     pub fn into_view(self) -> StoreView {
         self.view
     }
 
-    /// The next chunk: about as long as asked for, longer only for one long record. `None` after the last.
+    /// Returns the next chunk, or `None` after the last one. A chunk exceeds `about_bytes` by at most one record.
     pub fn next_chunk(&mut self, about_bytes: usize) -> Option<Bytes> {
         // One long record may come after the bytes that were asked for.
         let mut chunk = Encoder::with_capacity(self.bytes_left_max().min(about_bytes + RECORD_BYTES_USUAL));

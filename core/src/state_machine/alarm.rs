@@ -1,4 +1,4 @@
-//! Alarms: what keeps a cluster from taking writes until somebody has looked (contract, section 1.5).
+//! The NOSPACE and CORRUPT alarms, which block writes until an operator clears them (contract, section 1.5).
 
 use im::OrdSet;
 
@@ -8,10 +8,10 @@ use crate::digest::Digest;
 use crate::proto::etcdserverpb as pb;
 use crate::types::NodeId;
 
-/// An alarm: its kind, and whose it is.
+/// An alarm's type and the member that it is raised for.
 pub(crate) type Alarm = (i32, NodeId);
 
-/// The alarms that are on.
+/// The set of active alarms.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Alarms {
     on: OrdSet<Alarm>,
@@ -19,14 +19,14 @@ pub(crate) struct Alarms {
 }
 
 impl Alarms {
-    /// Puts an alarm on, if it is not yet.
+    /// Activates an alarm. Does nothing if it is already active.
     pub(crate) fn activate(&mut self, alarm: Alarm) {
         if self.on.insert(alarm).is_none() {
             self.contents = self.contents.with(alarm_digest(alarm));
         }
     }
 
-    /// Puts an alarm off; whether it was on.
+    /// Deactivates an alarm, and returns whether it was active.
     pub(crate) fn deactivate(&mut self, alarm: Alarm) -> bool {
         let was_on = self.on.remove(&alarm).is_some();
         if was_on {
@@ -35,7 +35,7 @@ impl Alarms {
         was_on
     }
 
-    /// Whether this alarm is on.
+    /// Returns whether this alarm is active.
     pub(crate) fn is_on(&self, alarm: Alarm) -> bool {
         self.on.contains(&alarm)
     }
@@ -46,12 +46,12 @@ impl Alarms {
         self.on.range(first..=(first.0, NodeId(u64::MAX))).next().is_some()
     }
 
-    /// The alarms, by kind and member.
+    /// Returns the active alarms, ordered by type and member.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Alarm> + '_ {
         self.on.iter().copied()
     }
 
-    /// Does what a request asks; the alarms that it speaks of, as they are told.
+    /// Executes an alarm request, and returns the alarms for its response.
     pub(crate) fn request(&mut self, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
         use pb::alarm_request::AlarmAction;
         let alarm = (request.alarm, NodeId(request.member_id));
@@ -68,14 +68,14 @@ impl Alarms {
         if is_reported { vec![to_alarm_member(alarm)] } else { Vec::new() }
     }
 
-    /// The alarms of one kind, or of all.
+    /// Lists the active alarms of one type, or all of them if `kind` is NONE.
     pub(crate) fn list(&self, kind: i32) -> Vec<pb::AlarmMember> {
         let all = kind == i32::from(pb::AlarmType::None);
         self.iter().filter(|alarm| all || alarm.0 == kind).map(to_alarm_member).collect()
     }
 
-    /// Whether an entry may have its effect in spite of the alarms that are on. Decided where it is applied, by state
-    /// and entry alone: members that are told of an alarm late refuse the same entries.
+    /// Rejects an entry that an active alarm blocks. This is decided at apply time from the state and the entry alone,
+    /// so every member rejects the same entries.
     pub(crate) fn admit(&self, entry: &pb::InternalRaftRequest) -> Result<(), Status> {
         if self.on.is_empty() {
             return Ok(());
@@ -90,7 +90,7 @@ impl Alarms {
         self.admit_write(is_clients, Request::cost_bytes_of_entry(entry))
     }
 
-    /// The same for a put.
+    /// Rejects a put that an active alarm blocks.
     pub(crate) fn admit_put(&self, put: &Put<'_>) -> Result<(), Status> {
         if self.on.is_empty() {
             return Ok(());

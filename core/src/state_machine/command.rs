@@ -1,4 +1,4 @@
-//! What a Raft entry asks of the state machine, in etcd's encoding.
+//! Commands: the decoded form of Raft log entries, which use etcd's encoding.
 
 use std::fmt;
 
@@ -14,91 +14,91 @@ use crate::log::{Entry, EntryKind};
 use crate::proto::{etcdserverpb as pb, raftpb};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
-/// What an entry asks for.
+/// The decoded payload of a log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command<'a> {
-    /// Nothing: the entry that opens a leader's term, or one that leaves a joint configuration.
+    /// A no-op: a new leader's empty entry, or an entry that leaves a joint configuration.
     Empty,
-    /// A put and nothing else, read from the bytes of its entry: most entries are one.
+    /// A single put, borrowed from the entry's bytes. This is the fast path for the most common entry.
     Put(PlainPut<'a>),
-    /// Another write of a client's, or a member's own, or one that is not read from an entry.
+    /// Any other request from a client or a member, or a request that was not decoded from an entry.
     Request(Box<pb::InternalRaftRequest>),
-    /// A change of the members.
+    /// A membership change.
     ConfChange(MemberChange),
 }
 
-/// A put that is all that its entry asks for.
+/// A log entry that contains only a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainPut<'a> {
-    /// Who proposed it; 0 if that does not stand there.
+    /// The member that proposed the entry, or 0 if it is not recorded.
     pub proposer: NodeId,
-    /// Under which id; 0 for none.
+    /// The request ID, or 0 if there is none.
     pub request_id: u64,
-    /// Who asked for it; empty for nobody.
+    /// The user that made the request; empty if unauthenticated.
     pub user: &'a str,
-    /// The revision of the users and roles at which that was established.
+    /// The auth revision at which the user was authenticated.
     pub auth_revision: u64,
     /// The put.
     pub put: Put<'a>,
 }
 
 impl From<pb::InternalRaftRequest> for Command<'_> {
-    /// What the entry of this request asks for.
+    /// Wraps a request as a command.
     fn from(request: pb::InternalRaftRequest) -> Self {
         Command::Request(Box::new(request))
     }
 }
 
-/// The bytes of an entry that asks for this.
+/// Encodes a request as the payload of a log entry.
 pub(crate) fn encode_request(request: &pb::InternalRaftRequest) -> Bytes {
     plain_put::encode(request).unwrap_or_else(|| request.encode_to_vec()).into()
 }
 
-/// A change of the members: etcd's `ConfChange` with its context.
+/// A membership change: etcd's `ConfChange` with its decoded context.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberChange {
-    /// Who proposed it; 0 if that does not stand there.
+    /// The member that proposed the change, or 0 if it is not recorded.
     pub proposer: NodeId,
-    /// Names the proposal.
+    /// The request ID.
     pub id: u64,
-    /// Which member.
+    /// The member to change.
     pub node_id: NodeId,
-    /// What becomes of it.
+    /// The change to make.
     pub action: MemberAction,
-    /// Who asked for it.
+    /// The client that requested the change.
     pub caller: Caller,
 }
 
-/// What becomes of a member.
+/// The kind of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberAction {
-    /// It joins and votes.
+    /// Add the member as a voter.
     AddVoter(MemberAttributes),
-    /// It joins as a learner.
+    /// Add the member as a learner.
     AddLearner(MemberAttributes),
-    /// The learner becomes a voter.
+    /// Promote the learner to a voter.
     Promote,
-    /// It leaves for good.
+    /// Remove the member permanently.
     Remove,
-    /// Its peers reach it elsewhere.
+    /// Change the member's peer URLs.
     Update {
-        /// Where.
+        /// The new peer URLs.
         peer_urls: Vec<String>,
     },
 }
 
-/// What is known of a member when it joins.
+/// The attributes of a member that is being added.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberAttributes {
-    /// Where its peers reach it.
+    /// The URLs at which peers reach the member.
     pub peer_urls: Vec<String>,
-    /// Its name; empty until it has started.
+    /// The member name, which is empty until the member has started.
     pub name: String,
-    /// Where clients reach it.
+    /// The URLs at which clients reach the member.
     pub client_urls: Vec<String>,
 }
 
-/// Why an entry has no meaning here. Whoever cannot read what others apply must not go on.
+/// An error from decoding a log entry. A member that cannot decode a committed entry must halt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandError {
     what: String,
@@ -117,7 +117,7 @@ fn unreadable(what: impl fmt::Display) -> CommandError {
 }
 
 impl<'a> Command<'a> {
-    /// What an entry of this kind with this payload asks for. The same answer on every member.
+    /// Decodes a log entry's payload. The result is the same on every member.
     pub fn decode(kind: EntryKind, data: &'a Bytes) -> Result<Command<'a>, CommandError> {
         match kind {
             EntryKind::Normal | EntryKind::ConfChangeV2 if data.is_empty() => Ok(Command::Empty),
@@ -130,7 +130,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// What a member says of itself in an entry; cheaper than to decode all that entries carry.
+    /// Returns the member attributes that an entry publishes, if any. This is cheaper than decoding the whole entry.
     pub fn publication(entry: &Entry) -> Option<pb::ClusterMemberAttrSetRequest> {
         if entry.kind != EntryKind::Normal {
             return None;
@@ -138,7 +138,8 @@ impl<'a> Command<'a> {
         pb::Publication::decode(entry.data.clone()).ok()?.cluster_member_attr_set
     }
 
-    /// Whether this version knows what it asks for. What a later one has comes without any field that is known.
+    /// Returns whether this version supports the command. A request from a later version decodes with no known field
+    /// set.
     pub fn is_known(&self) -> bool {
         self.request().is_none_or(|request| {
             let pb::InternalRaftRequest {
@@ -183,7 +184,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Who proposed it, and under which id; 0 for what does not stand there.
+    /// Returns the proposing member and the request ID. Each is 0 if the entry does not record it.
     pub fn origin(&self) -> (NodeId, u64) {
         match self {
             Command::Put(put) => (put.proposer, put.request_id),
@@ -193,7 +194,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Who asked for it.
+    /// Returns the identity of the client that made the request.
     pub fn caller(&self) -> Caller {
         match self {
             Command::Put(put) => Caller::of(put.user, put.auth_revision),
@@ -206,24 +207,25 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// The compaction that it asks for.
+    /// Returns the compaction request, if the command is one.
     pub fn compaction(&self) -> Option<&pb::CompactionRequest> {
         self.request()?.compaction.as_ref()
     }
 
-    /// What it asks of users, roles and tokens.
+    /// Returns the change to users, roles or tokens, if the command is one.
     pub fn auth_change(&self) -> Option<&pb::AuthChange> {
         self.request()?.auth.as_ref()
     }
 
-    /// How many records it asks to be swept.
+    /// Returns the number of records that the command asks to sweep, or 0 if it is not a sweep.
     pub fn swept_records(&self) -> usize {
         let sweep = self.request().and_then(|request| request.sweep.as_ref());
         sweep.map_or(0, |sweep| sweep.records as usize)
     }
 
-    /// Whether it adds no data of a client's to the store: it deletes, compacts or revokes, or is about members,
-    /// alarms or the remaining times of leases. Or it is a login, without which nobody could make room.
+    /// Returns whether the command adds no client data to the store. This holds for deletions, compactions,
+    /// revocations, lease checkpoints, and changes to members and alarms. It also holds for logins, which clients need
+    /// in order to free space.
     pub fn adds_no_data(&self) -> bool {
         use pb::AuthChange::{RoleAdd, RoleGrantPermission, UserAdd};
         let adds = |change: &pb::AuthChange| matches!(change, UserAdd(_) | RoleAdd(_) | RoleGrantPermission(_));
@@ -319,7 +321,7 @@ impl MemberJson {
 }
 
 impl MemberChange {
-    /// Reads etcd's `ConfChange` and its context, which have to agree.
+    /// Decodes etcd's `ConfChange` and its context, which must name the same member.
     pub fn decode(data: &Bytes) -> Result<MemberChange, CommandError> {
         let change = raftpb::ConfChange::decode(data.clone()).map_err(unreadable)?;
         let node_id = NodeId(change.node_id());
@@ -353,7 +355,7 @@ impl MemberChange {
         Ok(MemberChange { proposer, id: change.id(), node_id, action, caller })
     }
 
-    /// Writes etcd's `ConfChange` with its context.
+    /// Encodes the change as etcd's `ConfChange` with its context.
     pub fn encode(&self) -> Bytes {
         let none = MemberAttributes::default();
         let (kind, member) = match &self.action {
@@ -388,8 +390,8 @@ fn encode_conf_change(id: u64, kind: i32, node_id: NodeId, context: Option<Bytes
     change.encode_to_vec().into()
 }
 
-/// The entries that every founder begins with: the conf changes that add the members, by id, at indexes 1..=n of
-/// term 1, as etcd writes them. [`super::StateMachine::genesis`] is the state after them.
+/// Returns the first log entries of a new cluster, as etcd writes them: one conf change per initial member, in ID
+/// order, at indexes 1..=n of term 1. [`super::StateMachine::genesis`] is the state after them.
 pub fn bootstrap_entries(_cluster_id: ClusterId, members: &[Member]) -> Vec<Entry> {
     let entry = |(index, member): (u64, &Member)| {
         let attributes = MemberAttributes {
@@ -408,7 +410,7 @@ pub fn bootstrap_entries(_cluster_id: ClusterId, members: &[Member]) -> Vec<Entr
     (1..).zip(by_id(members)).map(entry).collect()
 }
 
-/// The founders, by id.
+/// Returns the members sorted by ID.
 pub(crate) fn by_id(members: &[Member]) -> Vec<&Member> {
     let mut sorted: Vec<&Member> = members.iter().collect();
     sorted.sort_by_key(|member| member.id);

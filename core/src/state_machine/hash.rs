@@ -1,4 +1,4 @@
-//! Hashes that members compare to find out that they differ (contract, section 1.5).
+//! The hashes that members compare in order to detect corruption (contract, section 1.5).
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,12 +13,12 @@ use crate::types::Revision;
 /// The name of what etcd keeps keys in; its hash begins with it.
 const KEYS: &[u8] = b"key";
 
-/// etcd's `HashKV`: the CRC-32C of the records up to `revision`, the current one if that is 0, in order, each as
-/// etcd stores it. What the sweep of a compaction has still to remove does not count. Gives the revision with
-/// it. Takes a time in proportion to the history.
+/// Computes etcd's `HashKV`: the CRC-32C of all records up to `revision` (0 for the current one), in order and in
+/// etcd's storage format. Compacted records are excluded even if they are not swept yet. Returns the hash and the
+/// revision used. Takes time linear in the history size.
 ///
 /// # Errors
-/// The revision is compacted, or does not exist yet.
+/// Fails if the revision is compacted or does not exist yet.
 pub(crate) fn hash_kv(mvcc: &Mvcc, revision: Revision) -> Result<(u32, Revision), Status> {
     if revision > 0 && revision < mvcc.compacted() {
         return Err(Status::Compacted);
@@ -31,7 +31,7 @@ pub(crate) fn hash_kv(mvcc: &Mvcc, revision: Revision) -> Result<(u32, Revision)
     Ok((hash_up_to(mvcc, revision), revision))
 }
 
-/// The same for a revision that can be read.
+/// Computes the `HashKV` hash up to `revision`, which must be readable.
 pub(crate) fn hash_up_to(mvcc: &Mvcc, revision: Revision) -> u32 {
     let mut crc = crc32c::crc32c(KEYS);
     let mut stored = Vec::new();
@@ -53,7 +53,7 @@ fn counts(mvcc: &Mvcc, record: &Record, revision: Revision) -> bool {
         || mvcc.get(record.key(), ReadAt::Revision(revision)).is_some_and(|newest| newest.at() == record.at())
 }
 
-/// Appends key and value of a record in etcd's database; gives the length of the key.
+/// Appends a record's key and value in etcd's database format, and returns the length of the key.
 pub(crate) fn store_record(record: &Record, out: &mut Vec<u8>) -> usize {
     let start = out.len();
     let Position { revision, sub } = record.at();
@@ -74,8 +74,8 @@ pub(crate) fn store_record(record: &Record, out: &mut Vec<u8>) -> usize {
     key_bytes
 }
 
-/// A hash of everything that clients have written: keys, leases and alarms, but not who the members are, nor how many
-/// entries made it, since an entry may do nothing. So it is the same after a restart. O(1).
+/// Returns a hash of the keys, leases and alarms, in O(1). It excludes the members and the applied index, which no-op
+/// entries advance, so a restart does not change it.
 pub(crate) fn hash(store: &Store) -> u32 {
     let contents = store.mvcc.digest().with(store.leases.digest()).with(store.alarms.digest());
     crc32c::crc32c(&contents.0.to_le_bytes())

@@ -1,4 +1,4 @@
-//! All records in the order in which they were written, which is the order of events, too.
+//! All MVCC records in write order, which is also the order of watch events.
 
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const ROW: usize = 32;
 /// Records that were written one after the other, in order, without those that were swept.
 type Row = Vec<Record>;
 
-/// The record of a key before another one: where it stands, and its own predecessors.
+/// The position and lineage of the previous version of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Predecessor {
     pub at: Position,
@@ -32,7 +32,7 @@ impl Predecessor {
     }
 }
 
-/// All records that are stored, with their digest and their size.
+/// All stored records, with their total digest and size.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     /// By the place of the first record that each row had. No row is empty.
@@ -46,7 +46,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Adds a record at the end; `previous` is the one of the same key before it.
+    /// Appends a record. `previous` is the preceding version of the same key.
     pub(crate) fn append(&mut self, contents: &Contents<'_>, previous: Option<Predecessor>) -> Record {
         let at = contents.at;
         let lineage = previous.map_or(Lineage::default(), |previous| self.lineage_after(previous));
@@ -111,14 +111,14 @@ impl History {
         self.logical_bytes -= record.logical_bytes();
     }
 
-    /// The next record on the way from a newer one to what was there at `revision`: as far back as is sure not to miss
-    /// it. What is newer than `revision` is there; what is not may have been swept, and did not exist then.
+    /// Takes one step from `record` towards the key's version at `revision`, skipping as far back as is safe. Returns
+    /// `None` if there is no such record, or it was swept; the key did not exist at `revision` then.
     pub(crate) fn hop(&self, record: &Record, revision: Revision) -> Option<&Record> {
         let Lineage { previous, jump, .. } = record.lineage();
         self.get(if jump.revision > revision { jump } else { previous })
     }
 
-    /// The first record that stands at `at` or later.
+    /// Returns the first record at or after `at`.
     pub(crate) fn next_from(&self, at: Position) -> Option<&Record> {
         self.range(at..).next()
     }
@@ -153,12 +153,12 @@ impl History {
         })
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// What all records take by the replicated measure.
+    /// Returns the total logical size of all records.
     pub(crate) fn logical_bytes(&self) -> i64 {
         self.logical_bytes
     }
@@ -168,7 +168,7 @@ impl History {
         self.digest
     }
 
-    /// The same, computed from the records; makes sure that their order, number and size agree with them.
+    /// Recomputes the digest from the records, and asserts that their order, count and size are consistent.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let (mut digest, mut len, mut logical_bytes) = (Digest::default(), 0, 0);
         let mut before = Position::default();

@@ -1,4 +1,4 @@
-//! Keys as the indexes of the store have them.
+//! The key type of the store's indexes, which stores short keys inline.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 /// one.
 const SHORT_BYTES_MAX: usize = 23;
 
-/// A key in an index. A search compares it with some twenty others: it costs little only if those stand side by side.
+/// A key in an index. A lookup compares about twenty keys, so short ones are stored inline for cache locality.
 #[derive(Clone, Debug)]
 pub(super) enum IndexKey {
     Short { len: u8, bytes: [u8; SHORT_BYTES_MAX] },
@@ -28,7 +28,7 @@ impl IndexKey {
 }
 
 impl IndexKey {
-    /// A key to look for without a search through its bytes, if it is short.
+    /// Returns the inline form of `key`, which is faster to compare, or `None` if the key is too long.
     #[inline]
     pub fn short(key: &[u8]) -> Option<IndexKey> {
         let mut bytes = [0; SHORT_BYTES_MAX];

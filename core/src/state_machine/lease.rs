@@ -1,4 +1,4 @@
-//! Leases: what is replicated of them. Deadlines are the leader's own business (contract, section 1.3).
+//! The replicated part of leases: TTLs and attached keys. Deadlines exist only on the leader (contract, section 1.3).
 
 use bytes::Bytes;
 use im::{OrdMap, OrdSet};
@@ -8,31 +8,31 @@ pub use crate::contract::validate::LEASE_TTL_MAX_S;
 use crate::digest::Digest;
 use crate::types::{LeaseId, LogIndex};
 
-/// A lease as all members know it. Cheap to clone.
+/// The replicated state of a lease. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRecord {
-    /// How long it lives without being renewed, in seconds.
+    /// The granted TTL, in seconds.
     pub ttl_s: i64,
-    /// How long it has left at least for a leader that takes it over, in seconds: what the last checkpoint says. 0 for
-    /// its full time.
+    /// The remaining TTL from the last lease checkpoint, in seconds. A new leader gives the lease at least this long; 0
+    /// means the full TTL.
     pub remaining_s: i64,
-    /// The entry that granted it: a lease that has the same id later is another one.
+    /// The index of the entry that granted the lease. It distinguishes leases that reuse an ID.
     pub granted: LogIndex,
-    /// The keys that die with it.
+    /// The attached keys, which are deleted when the lease ends.
     pub keys: OrdSet<Bytes>,
 }
 
-/// How long a lease has, as all members know it.
+/// The replicated TTLs of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
-    /// How long it lives without being renewed, in seconds.
+    /// The granted TTL, in seconds.
     pub ttl_s: i64,
-    /// How long it has left for a leader that takes it over, in seconds; 0 for its full time.
+    /// The checkpointed remaining TTL that a new leader starts from, in seconds; 0 means the full TTL.
     pub remaining_s: i64,
 }
 
 impl LeaseRecord {
-    /// How long it has.
+    /// Returns the lease's granted and checkpointed TTLs.
     pub(crate) fn time(&self) -> LeaseTime {
         LeaseTime { ttl_s: self.ttl_s, remaining_s: self.remaining_s }
     }
@@ -62,11 +62,10 @@ impl Leases {
         Ok(())
     }
 
-    /// A checkpoint of a lease's remaining time, in seconds, made by a leader that had applied the entry `seen`; 0 for
-    /// its full time. Whether that is news.
+    /// Checkpoints a lease's remaining TTL in seconds (0 for the full TTL), and returns whether it changed. `seen` is
+    /// the leader's applied index when it proposed the checkpoint.
     ///
-    /// Between a checkpoint's proposal and its application the lease may have been revoked and its id granted anew.
-    /// That one is left alone: it was promised its own full time.
+    /// A lease granted after `seen` is left unchanged: it reuses the ID of a revoked lease, and is owed its full TTL.
     pub(crate) fn checkpoint(&mut self, id: LeaseId, remaining_s: i64, seen: LogIndex) -> bool {
         let Some(lease) = self.leases.get_mut(&id) else { return false };
         let news = (0..lease.ttl_s).contains(&remaining_s) && lease.granted <= seen && remaining_s != lease.remaining_s;
@@ -78,7 +77,7 @@ impl Leases {
         news
     }
 
-    /// Takes a lease away and returns what it was. Its keys are the caller's to delete.
+    /// Removes a lease and returns it. The caller must delete its keys.
     pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<LeaseRecord, Status> {
         let lease = self.leases.remove(&id).ok_or(Status::LeaseNotFound)?;
         self.contents = self.contents.without(lease_digest(id, &lease));
@@ -88,7 +87,7 @@ impl Leases {
         Ok(lease)
     }
 
-    /// Moves a key from one lease to another; 0 is none. A lease that is gone has nothing to detach.
+    /// Moves a key from lease `from` to lease `to`, where 0 means none. `from` may no longer exist.
     pub(crate) fn attach(&mut self, key: &[u8], from: i64, to: i64) {
         if from == to {
             return;
@@ -106,7 +105,7 @@ impl Leases {
         }
     }
 
-    /// Takes a key from its lease, if that lease is still there.
+    /// Detaches a key from lease `from`, if that lease still exists.
     pub(crate) fn detach(&mut self, key: &[u8], from: i64) {
         let id = LeaseId(from);
         if let Some(lease) = self.leases.get_mut(&id)

@@ -1,4 +1,4 @@
-//! The members of the cluster as clients see them (contract, section 1.4).
+//! The replicated member list that clients see (contract, section 1.4).
 
 use im::{OrdMap, OrdSet};
 
@@ -9,7 +9,7 @@ use crate::digest::Digest;
 use crate::proto::etcdserverpb as pb;
 use crate::types::NodeId;
 
-/// Who belongs to the cluster, and who never may again.
+/// The current members, and the IDs of removed members, which can never be used again.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Members {
     members: OrdMap<NodeId, pb::Member>,
@@ -33,7 +33,8 @@ impl Members {
         members
     }
 
-    /// Checks a change and makes it; on an error nothing is changed, and the Raft configuration must not be either.
+    /// Validates and applies a membership change. On an error nothing changes, and the caller must not change the Raft
+    /// configuration either.
     pub(crate) fn apply(&mut self, change: &MemberChange) -> Result<(), Status> {
         let id = change.node_id;
         if self.removed.contains(&id) {
@@ -76,7 +77,7 @@ impl Members {
         Ok(())
     }
 
-    /// The peers of a member reach it elsewhere. On an error nothing is changed.
+    /// Changes a member's peer URLs. On an error nothing changes.
     pub(crate) fn update(&mut self, id: NodeId, peer_urls: &[String]) -> Result<(), Status> {
         let member = self.members.get(&id).ok_or(Status::MemberNotFound)?.clone();
         self.check_peer_urls(id, peer_urls)?;
@@ -84,7 +85,7 @@ impl Members {
         Ok(())
     }
 
-    /// A member published its name and client URLs. One that is unknown, or was removed, has nothing to publish.
+    /// Records the name and client URLs that a member published. Unknown and removed members are ignored.
     pub(crate) fn publish(&mut self, id: NodeId, attributes: &pb::MemberAttributes) {
         if let Some(member) = self.members.get(&id) {
             self.set(pb::Member {
@@ -95,7 +96,7 @@ impl Members {
         }
     }
 
-    /// A member has the data directory with this number; 0 for none.
+    /// Records the ID of a member's data directory; 0 clears it.
     pub(crate) fn set_directory(&mut self, id: NodeId, directory: u64) {
         let former = if directory == 0 { self.directories.remove(&id) } else { self.directories.insert(id, directory) };
         if let Some(former) = former {
@@ -106,12 +107,12 @@ impl Members {
         }
     }
 
-    /// The number of a member's data directory; 0 if it told none.
+    /// Returns the ID of a member's data directory, or 0 if it has not published one.
     pub(crate) fn directory(&self, id: NodeId) -> u64 {
         self.directories.get(&id).copied().unwrap_or(0)
     }
 
-    /// All of those numbers, by member.
+    /// Returns all published data directory IDs, ordered by member.
     pub(crate) fn directories(&self) -> impl ExactSizeIterator<Item = (NodeId, u64)> + '_ {
         self.directories.iter().map(|(id, directory)| (*id, *directory))
     }
@@ -122,7 +123,7 @@ impl Members {
         if taken { Err(Status::PeerUrlExists) } else { Ok(()) }
     }
 
-    /// Puts a member in, in place of the one with its id.
+    /// Inserts a member, replacing any member with the same ID.
     pub(crate) fn set(&mut self, member: pb::Member) {
         let added = member_digest(&member);
         if let Some(former) = self.members.insert(NodeId(member.id), member) {
@@ -138,12 +139,12 @@ impl Members {
         }
     }
 
-    /// Whether somebody belongs to the cluster.
+    /// Returns whether `id` is a current member.
     pub(crate) fn has(&self, id: NodeId) -> bool {
         self.members.contains_key(&id)
     }
 
-    /// Whether somebody belonged to the cluster, and never will again.
+    /// Returns whether `id` was removed from the cluster.
     pub(crate) fn has_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
     }

@@ -1,6 +1,7 @@
-//! The replicated state: a function of the entries applied, and of nothing else.
+//! The replicated state machine: MVCC keys, leases, alarms, members and users. Its state is a deterministic function of
+//! the applied entries.
 //!
-//! Knows revision, key, lease, member, user; does not know term, leader, peer, disk or time.
+//! This module knows nothing about terms, leaders, peers, disks or time.
 
 pub(crate) mod alarm;
 pub(crate) mod auth;
@@ -43,50 +44,51 @@ use crate::types::{ClusterId, LeaseId, LogIndex};
 use members::Members;
 use store::Store;
 
-/// What applying an entry gave.
+/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// What whoever proposed the entry is told. The header carries only the revision. An entry that asks for nothing
-    /// is answered with the members.
+    /// The response for the proposer. Only the revision of its header is set. An entry without a client request gets a
+    /// member list as a placeholder.
     pub result: Result<Response, Status>,
-    /// What happened to leases, in order; the leader's clock wants to know.
+    /// The lease changes, in order, for the leader's lease clock.
     pub leases: Vec<LeaseChange>,
 }
 
-/// Whether whoever proposed an entry waits where it is applied. Every member applies it, and one of them answers.
+/// Whether a client on this member is waiting for an entry's response. Every member applies the entry, but only the
+/// proposer responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// The answer will be sent.
+    /// A client is waiting here, so the full response is built.
     Waits,
-    /// Nobody hears it: what it would say of former values and of what was read is left out.
+    /// No client is waiting here, so previous values and read results are left out of the response.
     IsElsewhere,
 }
 
-/// What happened to a lease.
+/// A change to a lease, caused by applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// It was granted.
+    /// The lease was granted.
     Granted {
         /// The lease.
         id: LeaseId,
-        /// How long it lives without being renewed, in seconds.
+        /// The TTL, in seconds.
         ttl_s: i64,
     },
-    /// A checkpoint of its remaining time was applied.
+    /// The lease's remaining TTL was checkpointed.
     Checkpointed {
         /// The lease.
         id: LeaseId,
-        /// What a leader that takes it over grants it, in seconds; 0 for its full time.
+        /// The TTL that a new leader starts from, in seconds; 0 means the full TTL.
         remaining_s: i64,
     },
-    /// It was revoked, with its keys.
+    /// The lease was revoked, and its keys were deleted.
     Gone {
         /// The lease.
         id: LeaseId,
     },
 }
 
-/// The replicated state machine. **The law of apply**: what an entry does depends on the state and the entry alone.
+/// The replicated state machine. **Invariant:** the effect of an entry depends only on the state and the entry.
 #[derive(Clone, Debug)]
 pub struct StateMachine {
     /// Written in place while nobody else holds it, else copied where it is written.
@@ -101,14 +103,15 @@ impl Default for StateMachine {
 }
 
 impl StateMachine {
-    /// The state in which every founder begins: that after [`bootstrap_entries`], without applying them.
+    /// Returns the initial state of a new cluster. It equals the result of applying [`bootstrap_entries`].
     pub fn genesis(cluster_id: ClusterId, members: &[Member]) -> StateMachine {
         let applied = LogIndex(members.len() as u64);
         let members = Members::founded_by(members);
         StateMachine::from_store(Store { cluster_id, applied, members, ..Store::default() })
     }
 
-    /// What a member has that joins: nothing but whom it was told of. The first snapshot takes the place of that.
+    /// Returns the placeholder state of a joining member, which has only the member list. The first snapshot replaces
+    /// it.
     pub(crate) fn introduced(cluster_id: ClusterId, members: &[Member]) -> StateMachine {
         StateMachine::from_store(Store { cluster_id, members: Members::founded_by(members), ..Store::default() })
     }
@@ -117,12 +120,13 @@ impl StateMachine {
         StateMachine { digest: store.digest(), view: StoreView { store: Arc::new(store) } }
     }
 
-    /// Applies the entry at `index`, which must be the one after the last; panics otherwise, for that is our mistake.
+    /// Applies the entry at `index`. Panics unless `index` directly follows the applied index.
     pub fn apply(&mut self, index: LogIndex, command: &Command<'_>) -> Applied {
         self.apply_for(index, command, Asker::Waits)
     }
 
-    /// The same, with an answer that is whole only if somebody waits for it here. The state does not depend on that.
+    /// Applies an entry like [`StateMachine::apply`], but builds the full response only if a client is waiting on this
+    /// member. The resulting state does not depend on `asker`.
     pub fn apply_for(&mut self, index: LogIndex, command: &Command<'_>, asker: Asker) -> Applied {
         let store = Arc::make_mut(&mut self.view.store);
         let applied = store.apply(index, command, asker);
@@ -130,27 +134,27 @@ impl StateMachine {
         applied
     }
 
-    /// The state as it is now, for good: O(1).
+    /// Returns an immutable view of the current state, in O(1).
     pub fn view(&self) -> StoreView {
         self.view.clone()
     }
 
-    /// The state as it is now, until the next entry is applied. Who keeps a clone of it makes that entry dearer.
+    /// Borrows the current state. Keeping a clone of it forces the next apply to copy what it modifies.
     pub(crate) fn as_view(&self) -> &StoreView {
         &self.view
     }
 
-    /// The last entry applied.
+    /// Returns the applied index.
     pub fn applied(&self) -> LogIndex {
         self.view.store.applied
     }
 
-    /// The digest of the state: equal on all members at the same applied index. O(1).
+    /// Returns the state digest, which is equal on all members at the same applied index. O(1).
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// The same digest, computed from the contents. O(n).
+    /// Recomputes the state digest from the contents, to verify [`StateMachine::digest`]. O(n).
     pub fn recompute_digest(&self) -> Digest {
         self.view.store.recompute_digest()
     }

@@ -1,8 +1,8 @@
-//! The versions of all keys, on persistent maps.
+//! The MVCC store: all versions of all keys, in persistent (copy-on-write) maps.
 //!
-//! All records are in the history, in the order in which they were written, which is the order of events, too. The
-//! newest record of each key is also in `live`, or in `deleted` if it is a deletion; from there older ones are reached
-//! by their lineage, in few hops however many there are.
+//! The history holds every record in write order. The newest record of each key is also indexed in `live`, or in
+//! `deleted` if it is a tombstone. Older versions are found from there through skip pointers (the record's lineage),
+//! which takes few hops however many versions there are.
 
 use bytes::Bytes;
 use im::OrdMap;
@@ -19,16 +19,16 @@ use crate::types::Revision;
 /// on the writers; small enough to leave a step short.
 pub(super) const SWEEP_RECORDS_PER_ENTRY: u32 = 16;
 
-/// How many records an entry may ask to be swept, at most.
+/// The maximum number of records that one entry may sweep (physically remove after a compaction).
 pub const SWEEP_RECORDS_MAX: u32 = 10_000;
 
 /// What [`Mvcc::compacted`] is before the first compaction, as in etcd: it lets a transaction read at −1.
 const NEVER_COMPACTED: Revision = -1;
 
-/// At which revision to read.
+/// The revision at which to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadAt {
-    /// The newest, with what the transaction in progress has written.
+    /// The newest state, including the writes of the transaction in progress.
     Latest,
     /// As of this revision.
     Revision(Revision),
@@ -69,9 +69,9 @@ impl Default for Mvcc {
 
 // Writing.
 impl Mvcc {
-    /// Writes a version of `key` and returns the version that it supersedes, with the lease of that. Without `value` or
-    /// `lease`, the former ones are kept. Whoever proposes makes sure that there are any; should an entry ask for them
-    /// where there are none, all members take an empty value and no lease.
+    /// Writes a new version of `key`, and returns the previous version and its lease. If `value` or `lease` is `None`,
+    /// the previous one is kept. Callers check that the key exists in that case; if it does not, every member uses an
+    /// empty value and no lease.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, lease: Option<i64>) -> Option<(Record, i64)> {
         let at = self.next_position();
         let newest = match IndexKey::short(key) {
@@ -146,7 +146,7 @@ impl Mvcc {
         at
     }
 
-    /// Ends the transaction in progress: if it wrote, its revision is now the current one.
+    /// Commits the transaction in progress, which increments the revision if it wrote anything.
     pub(crate) fn commit(&mut self) {
         if self.written > 0 {
             self.revision += 1;
@@ -157,9 +157,10 @@ impl Mvcc {
 
 // Compaction.
 impl Mvcc {
-    /// Makes revisions before `revision` unreadable at once; the sweep removes their records later.
+    /// Makes the revisions before `revision` unreadable immediately. The sweep removes their records later.
     ///
-    /// `Compacted` if that already holds, `FutureRevision` if the revision does not exist yet (contract, section 1.1).
+    /// Fails with `Compacted` if the store is already compacted that far, and with `FutureRevision` if the revision
+    /// does not exist yet (contract, section 1.1).
     pub(crate) fn compact(&mut self, revision: Revision) -> Result<(), Status> {
         assert_eq!(self.written, 0, "compaction is never part of a transaction");
         if revision <= self.compacted {
@@ -174,8 +175,8 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Looks at so many records, or at the most that is allowed, and removes those that no reader and no watcher can
-    /// ask for any more.
+    /// Examines up to `records` records (at most [`SWEEP_RECORDS_MAX`]), and removes those that compaction has made
+    /// unreachable for readers and watchers.
     #[inline]
     pub(crate) fn sweep(&mut self, records: u32) {
         // Every entry asks, and most of the time there is nothing to do.
@@ -199,7 +200,7 @@ impl Mvcc {
         }
     }
 
-    /// Whether records wait to be removed.
+    /// Returns whether compacted records are still waiting to be removed.
     pub(crate) fn is_sweeping(&self) -> bool {
         self.sweep_next.revision <= self.compacted
     }
@@ -223,7 +224,7 @@ impl Mvcc {
 
 // Reading.
 impl Mvcc {
-    /// What all records take, and what the live ones among them take, in bytes by the replicated measure.
+    /// Returns the logical size of all records and that of the live ones, in bytes.
     pub(crate) fn logical_bytes(&self) -> (i64, i64) {
         (self.history.logical_bytes(), self.live_bytes)
     }
@@ -243,12 +244,12 @@ impl Mvcc {
         self.compacted
     }
 
-    /// The first place that the sweep has not passed.
+    /// Returns the first position that the sweep has not examined yet.
     pub(crate) fn sweep_next(&self) -> Position {
         self.sweep_next
     }
 
-    /// The key's record at a revision, unless it does not exist there.
+    /// Returns the key's record at a revision, or `None` if the key does not exist at that revision.
     pub(crate) fn get(&self, key: &[u8], at: ReadAt) -> Option<&Record> {
         let revision = match at {
             ReadAt::Latest => return self.live.get(key),
@@ -309,7 +310,7 @@ impl Mvcc {
         }
     }
 
-    /// How many keys of `range` exist at a revision.
+    /// Returns the number of keys in `range` at a revision.
     pub(crate) fn count(&self, range: &KeyRange, at: ReadAt) -> usize {
         if at == ReadAt::Latest && matches!(range, KeyRange::From(start) if start.as_ref() <= [0].as_slice()) {
             return self.live.len();
@@ -322,7 +323,7 @@ impl Mvcc {
         count
     }
 
-    /// The records of the revisions `first..=last`, in order. None before the compacted revision.
+    /// Returns the records of the revisions `first..=last` in order, omitting those before the compacted revision.
     pub(crate) fn events(&self, first: Revision, last: Revision) -> impl Iterator<Item = &Record> {
         let first = Position::first_of(first.max(self.compacted));
         let last = Position::last_of(last.min(self.revision));
@@ -333,12 +334,12 @@ impl Mvcc {
 
 // Contents, for snapshots and digests.
 impl Mvcc {
-    /// The digest of everything in here, kept up to date by each change.
+    /// Returns the digest of the MVCC store, which is maintained incrementally.
     pub(crate) fn digest(&self) -> Digest {
         self.history.digest().with(self.scalars_digest())
     }
 
-    /// The same, computed from the contents; makes sure that indexes and sizes agree with them.
+    /// Recomputes the digest from the contents, and asserts that the indexes and sizes are consistent.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let mut newest = 0;
         for record in self.records_after(None) {
@@ -369,17 +370,17 @@ impl Mvcc {
         self.history.range((start, Bound::Unbounded))
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.history.len()
     }
 
-    /// An empty store with these scalars, to be filled from a snapshot.
+    /// Creates an empty store with these revisions and sweep position, to load a snapshot into.
     pub(crate) fn with_scalars(revision: Revision, compacted: Revision, sweep_next: Position) -> Mvcc {
         Mvcc { revision, compacted, sweep_next, ..Mvcc::default() }
     }
 
-    /// Puts a record of a snapshot back, after all that were written before it.
+    /// Adds a record from a snapshot. Records must be restored in write order.
     pub(crate) fn restore(&mut self, contents: &Contents<'_>) {
         if contents.is_tombstone() {
             self.bury(contents);

@@ -1,4 +1,4 @@
-//! The numbers of a record, packed: most are small, or near another one.
+//! The compact encoding of a record's metadata as varints, with revisions stored as deltas.
 
 use super::record::{Lineage, Position};
 use crate::types::Revision;
@@ -6,7 +6,7 @@ use crate::types::Revision;
 /// More than the packed numbers ever take, with a head before them, in bytes.
 const BYTES_MAX: usize = 88;
 
-/// What a record holds beside key, value and revision.
+/// A record's metadata: everything except its key, value and revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Numbers {
     pub sub: u32,
@@ -16,14 +16,14 @@ pub(super) struct Numbers {
     pub lineage: Lineage,
 }
 
-/// Numbers on their way into a record, and what stands before them.
+/// A buffer with a record's header and its encoded metadata.
 pub(super) struct Packed {
     bytes: [u8; BYTES_MAX],
     len: usize,
 }
 
 impl Packed {
-    /// Packs the numbers of a record at `revision`, behind a head of so many bytes, which are still 0.
+    /// Encodes the metadata of a record at `revision`, after a zeroed header of `head_bytes`.
     pub fn new(head_bytes: usize, numbers: &Numbers, revision: Revision) -> Packed {
         let Numbers { sub, create_revision, version, lease, lineage } = *numbers;
         let mut packed = Packed { bytes: [0; BYTES_MAX], len: head_bytes };
@@ -60,13 +60,13 @@ impl Packed {
     }
 }
 
-/// The place in its transaction of a record with these packed numbers.
+/// Decodes only the sub-revision from packed metadata.
 #[inline]
 pub(super) fn sub(mut packed: &[u8]) -> u32 {
     next(&mut packed) as u32
 }
 
-/// The numbers of a record at `revision` from what [`Packed::new`] made.
+/// Decodes the metadata that [`Packed::new`] encoded for a record at `revision`.
 pub(super) fn unpack(packed: &[u8], revision: Revision) -> Numbers {
     let (visible, mut packed) = unpack_visible(packed, revision);
     let depth = next(&mut packed) as u32;
@@ -81,7 +81,7 @@ pub(super) fn unpack(packed: &[u8], revision: Revision) -> Numbers {
 // These are inlined, so that what nobody asks for is not put together; and a slice whose address is given away would be
 // read from memory and written back there at each number.
 
-/// The same without the lineage, of which only the store itself has to know; and what comes behind, which is that.
+/// Decodes the metadata except for the lineage, and also returns the remaining bytes, which encode the lineage.
 #[inline(always)]
 pub(super) fn unpack_visible(mut packed: &[u8], revision: Revision) -> (Numbers, &[u8]) {
     let sub = next(&mut packed) as u32;

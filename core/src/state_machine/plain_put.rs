@@ -1,4 +1,4 @@
-//! A put as it stands in an entry, read and written by hand: most entries are one, and each is read on every member.
+//! A hand-written codec for entries that contain a single put. Most entries do, and every member decodes each of them.
 
 use prost::encoding::encoded_len_varint;
 
@@ -39,7 +39,7 @@ fn is_plain(request: &pb::InternalRaftRequest) -> bool {
     true
 }
 
-/// The entry of a request as the generated code would write it, if it is plain.
+/// Encodes a request exactly as the generated code would, or returns `None` unless it is a single put.
 pub(super) fn encode(request: &pb::InternalRaftRequest) -> Option<Vec<u8>> {
     let put = request.put.as_ref().filter(|_| is_plain(request))?;
     let mut behind = Head::<{ 4 * 11 }>::new();
@@ -78,9 +78,8 @@ fn field_bytes(bytes: &[u8]) -> usize {
     if bytes.is_empty() { 0 } else { 1 + encoded_len_varint(bytes.len() as u64) + bytes.len() }
 }
 
-/// The put of an entry that is one and nothing else, as the generated code would read it. `None` for one whose fields
-/// come in another order than [`encode`] has, or that has others, and for what is malformed: that is for the generated
-/// code.
+/// Decodes an entry that contains a single put, exactly as the generated code would. Returns `None` if the entry has
+/// other fields, has another field order than [`encode`] writes, or is malformed; the generated code handles those.
 #[inline]
 pub(super) fn decode(mut rest: &[u8]) -> Option<PlainPut<'_>> {
     let proposer = NodeId(number_if_next(PROPOSER_TAG, &mut rest).ok()?.unwrap_or(0));

@@ -1,21 +1,21 @@
-//! A put as the store takes it.
+//! The borrowed form of a put request that the store applies.
 
 use crate::proto::etcdserverpb as pb;
 
-/// What a put asks for. It stands where it came in: most are read from an entry and applied without a copy of anything.
+/// A put request that borrows its key and value, so that it can be applied directly from a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The value that it gets.
+    /// The new value.
     pub value: &'a [u8],
-    /// The lease that it is to hang on; 0 for none.
+    /// The lease to attach the key to, or 0 for none.
     pub lease: i64,
-    /// Whether the answer is to tell what was there before.
+    /// Whether the response includes the previous key-value pair.
     pub prev_kv: bool,
-    /// Whether the key keeps the value that it has.
+    /// Whether to keep the key's current value.
     pub ignore_value: bool,
-    /// Whether the key keeps the lease that it has.
+    /// Whether to keep the key's current lease.
     pub ignore_lease: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Executing a `Range` (contract, section 1.1).
+//! Executes `Range` requests (contract, section 1.1).
 
 use std::cmp::Ordering;
 
@@ -29,8 +29,8 @@ pub(crate) fn range(mvcc: &Mvcc, request: &pb::RangeRequest) -> Result<pb::Range
     Ok(pb::RangeResponse { header, kvs, more, count })
 }
 
-/// The first keys of a range without order and filters, `keys_max` at most, and whether there are more. Takes a time in
-/// proportion to what it gives, however large the range is.
+/// Returns up to `keys_max` keys from the start of a range, without sorting or filtering, and whether more follow.
+/// Takes time proportional to the result, not to the size of the range.
 pub(crate) fn range_uncounted(
     mvcc: &Mvcc,
     request: &pb::RangeRequest,
@@ -48,7 +48,7 @@ pub(crate) fn range_uncounted(
     Ok((kvs, more))
 }
 
-/// How many keys a range has.
+/// Returns the number of keys in a range.
 pub(crate) fn count(mvcc: &Mvcc, request: &pb::RangeRequest) -> Result<i64, Status> {
     let at = read_at(mvcc, request.revision)?;
     Ok(mvcc.count(&KeyRange::new(&request.key, &request.range_end), at) as i64)

@@ -1,4 +1,4 @@
-//! One version of one key.
+//! MVCC records. A record is one version of one key, or a tombstone.
 
 use std::sync::Arc;
 
@@ -9,63 +9,63 @@ use crate::digest::Digest;
 use crate::proto::mvccpb;
 use crate::types::Revision;
 
-/// Where a record stands in the store's history: the transaction that wrote it, and its place in there.
+/// The position of a record in the history: etcd's main revision and sub-revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// The revision that the transaction made.
+    /// The revision of the transaction that wrote the record.
     pub revision: Revision,
-    /// The place among the writes of that transaction, from 0.
+    /// The index of the write within that transaction, from 0.
     pub sub: u32,
 }
 
 impl Position {
-    /// The first place of a revision.
+    /// Returns the first position of a revision.
     pub const fn first_of(revision: Revision) -> Position {
         Position { revision, sub: 0 }
     }
 
-    /// The last place of a revision.
+    /// Returns the last possible position of a revision.
     pub const fn last_of(revision: Revision) -> Position {
         Position { revision, sub: u32::MAX }
     }
 
-    /// The place after this one in the same revision.
+    /// Returns the next position in the same revision.
     pub const fn next(self) -> Position {
         Position { revision: self.revision, sub: self.sub + 1 }
     }
 }
 
-/// Where a record's predecessors of the same key stand. Follows from the records themselves and is part of no digest;
-/// what stands there may be compacted away.
+/// Pointers from a record to earlier versions of its key. They are derived data and not part of any digest, and their
+/// targets may have been compacted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// How many predecessors there were, as far as was known when the record was written.
+    /// The number of earlier versions known when the record was written.
     pub depth: u32,
-    /// The record before; the default position if there is none.
+    /// The previous version, or the default position if there is none.
     pub previous: Position,
-    /// One further back, so that old ones are found in few hops; the default position if there is none.
+    /// A skip pointer to an older version, or the default position if there is none.
     pub jump: Position,
 }
 
-/// What is written: a value that a key gets, or its deletion. A [`Record`] keeps it.
+/// The fields of a [`Record`], in borrowed form: a new version of a key, or its deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contents<'a> {
     /// The key.
     pub key: &'a [u8],
     /// The value; empty for a deletion.
     pub value: &'a [u8],
-    /// Where it is written.
+    /// The position of the write.
     pub at: Position,
-    /// The revision that created the key, this time; 0 for a deletion.
+    /// The revision at which the key was last created; 0 for a deletion.
     pub create_revision: Revision,
     /// How many times the key was written since it was created; 0 for a deletion.
     pub version: i64,
-    /// The lease that the key hangs on; 0 for none.
+    /// The lease that the key is attached to, or 0 for none.
     pub lease: i64,
 }
 
 impl<'a> Contents<'a> {
-    /// A deletion.
+    /// Returns the contents of a tombstone that deletes `key`.
     pub fn tombstone(key: &'a [u8], at: Position) -> Contents<'a> {
         Contents { key, value: &[], at, create_revision: 0, version: 0, lease: 0 }
     }
@@ -75,7 +75,7 @@ impl<'a> Contents<'a> {
         self.version == 0
     }
 
-    /// The digest of all of this.
+    /// Returns the digest of all fields.
     pub fn digest(&self) -> Digest {
         let mut bytes = [0u8; 72];
         bytes[0..8].copy_from_slice(&self.at.revision.to_le_bytes());
@@ -90,13 +90,12 @@ impl<'a> Contents<'a> {
     }
 }
 
-/// A value that a key got, or its deletion. Immutable; shared by the store, its views and whoever reads them: a clone
-/// is another hold on it.
+/// One version of a key, or its deletion. Records are immutable and reference-counted, and are shared by the store, its
+/// views and readers.
 ///
-/// There is one for every version of every key, so that its size is most of what the store takes, and that to find it
-/// in memory is most of what a write costs. All of it stands in one piece, since a slice of a request would keep the
-/// whole buffer that it came in; its numbers, most of which are small, stand where it begins, so that whoever writes
-/// the next version of the key need not look at the rest.
+/// Records make up most of the store's memory, and cache misses on them are most of the cost of a write. Each is
+/// therefore a single allocation, copied from the request so that it does not keep the request's buffer alive. The
+/// packed metadata comes first, so that writing the next version of the key touches only the start of the record.
 #[derive(Clone, Debug)]
 pub struct Record {
     /// The head; the packed numbers; the key; the value.
@@ -110,7 +109,7 @@ const HEAD_BYTES: usize = 8 + 4 + 1;
 const SHORT_BYTES_MAX: usize = 512;
 
 impl Record {
-    /// A record of these contents, whose predecessors stand where `lineage` says.
+    /// Creates a record from its contents and the pointers to earlier versions.
     pub fn new(contents: &Contents<'_>, lineage: Lineage) -> Record {
         let Contents { key, value, at, create_revision, version, lease } = *contents;
         let numbers = Numbers { sub: at.sub, create_revision, version, lease, lineage };
@@ -137,7 +136,7 @@ impl Record {
         Record { data }
     }
 
-    /// What was written.
+    /// Returns the record's fields.
     pub fn contents(&self) -> Contents<'_> {
         let Numbers { sub, create_revision, version, lease, .. } = self.visible_numbers();
         let at = Position { revision: self.revision(), sub };
@@ -164,12 +163,12 @@ impl Record {
         &self.data[HEAD_BYTES..self.key_start()]
     }
 
-    /// Everything but key, value and revision: who needs several of them asks once.
+    /// Decodes all metadata at once, which is faster than calling several accessors.
     pub(super) fn numbers(&self) -> Numbers {
         packed::unpack(self.packed(), self.revision())
     }
 
-    /// The same without the lineage.
+    /// Decodes the metadata except for the lineage.
     #[inline]
     fn visible_numbers(&self) -> Numbers {
         packed::unpack_visible(self.packed(), self.revision()).0
@@ -187,13 +186,13 @@ impl Record {
         &self.data[self.value_start()..]
     }
 
-    /// Where it was written.
+    /// Returns the record's position in the history.
     #[inline]
     pub fn at(&self) -> Position {
         Position { revision: self.revision(), sub: packed::sub(self.packed()) }
     }
 
-    /// The revision that created the key, this time; 0 for a deletion.
+    /// Returns the revision at which the key was last created; 0 for a deletion.
     pub fn create_revision(&self) -> Revision {
         self.visible_numbers().create_revision
     }
@@ -203,7 +202,7 @@ impl Record {
         self.visible_numbers().version
     }
 
-    /// The lease that the key hangs on; 0 for none.
+    /// Returns the lease that the key is attached to, or 0 for none.
     pub fn lease(&self) -> i64 {
         self.visible_numbers().lease
     }
@@ -213,30 +212,29 @@ impl Record {
         self.version() == 0
     }
 
-    /// Where its predecessors stand.
+    /// Returns the pointers to earlier versions of the key.
     pub fn lineage(&self) -> Lineage {
         self.numbers().lineage
     }
 
-    /// The digest of what was written.
+    /// Returns the digest of the record's contents, which excludes the lineage.
     pub fn digest(&self) -> Digest {
         self.contents().digest()
     }
 
-    /// Whether both are the same, byte by byte: then what was written is, too, and nothing is unpacked to see it.
-    /// Of the same that was written, members may have records that are not, if one of them knows of fewer predecessors.
+    /// Returns whether two records are byte-identical, which implies equal contents without decoding them. The converse
+    /// does not hold: two members may store the same contents with different lineages.
     pub fn is_copy_of(&self, other: &Record) -> bool {
         self.data == other.data
     }
 
-    /// What this record takes by the measure that all members share, in bytes: key, value and a flat share for the
-    /// rest.
+    /// Returns the record's logical size, which is the same on all members: its key and value plus a fixed overhead.
     pub fn logical_bytes(&self) -> i64 {
         const FLAT_BYTES: usize = 64;
         i64::try_from(self.data.len() - self.key_start() + FLAT_BYTES).expect("a record fits in memory")
     }
 
-    /// The record as clients see it; of a deletion only key and revision (contract, section 1.2).
+    /// Converts the record to a `KeyValue`. A deletion has only its key and revision (contract, section 1.2).
     pub fn to_key_value(&self) -> mvccpb::KeyValue {
         let Numbers { create_revision, version, lease, .. } = self.visible_numbers();
         // They keep the record, so that a long value is not copied.
@@ -251,7 +249,7 @@ impl Record {
         }
     }
 
-    /// The record as watchers see it, without the previous value.
+    /// Converts the record to a watch event, without the previous value.
     pub fn to_event(&self) -> mvccpb::Event {
         let kind = if self.is_tombstone() { mvccpb::event::EventType::Delete } else { mvccpb::event::EventType::Put };
         mvccpb::Event { r#type: kind.into(), kv: Some(self.to_key_value()), prev_kv: None }

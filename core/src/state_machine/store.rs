@@ -1,4 +1,4 @@
-//! The whole replicated state, and how entries change it.
+//! The complete replicated state, and the code that applies entries to it.
 
 use std::sync::Arc;
 
@@ -18,17 +18,17 @@ use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision};
 
-/// A response's header as the state machine knows it: the node adds cluster, member and term.
+/// Returns a response header with only the revision set. The node adds the cluster ID, member ID and term.
 pub(crate) fn header(revision: Revision) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { revision, ..pb::ResponseHeader::default() })
 }
 
-/// What the members of a cluster have agreed on about it.
+/// The cluster-wide settings that the members have agreed on through the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
-    /// Everybody knows what this version has.
+    /// The cluster version, which all members support.
     pub(crate) version: u64,
-    /// The number of the cluster's founding; 0 before version 2.
+    /// The cluster incarnation ID; 0 before cluster version 2.
     pub(crate) founding: u64,
 }
 
@@ -141,8 +141,8 @@ impl Store {
         Ok(Response::Put(response))
     }
 
-    /// Runs a put that [`txn::check_put`] let pass, in the transaction in progress; what was there before, if that is
-    /// to be told.
+    /// Executes a put that passed [`txn::check_put`], as part of the current transaction. Returns the previous version
+    /// if the response needs it.
     pub(crate) fn put(&mut self, put: &Put<'_>, asker: Asker) -> Option<Record> {
         let value = (!put.ignore_value).then_some(put.value);
         let lease = (!put.ignore_lease).then_some(put.lease);
@@ -153,14 +153,14 @@ impl Store {
         previous.filter(|_| put.prev_kv && asker == Asker::Waits)
     }
 
-    /// The answer to a put that has just run. Apart from it: it is put together where it goes.
+    /// Builds the response to the put that was just executed. It is a separate function so that it is built in place.
     #[inline]
     pub(crate) fn put_response(&self, previous: Option<Record>) -> pb::PutResponse {
         let prev_kv = previous.map(|previous| previous.to_key_value());
         pb::PutResponse { header: header(self.mvcc.newest_revision()), prev_kv }
     }
 
-    /// Runs a deletion in the transaction in progress.
+    /// Executes a range deletion as part of the current transaction.
     pub(crate) fn delete_range(&mut self, request: &pb::DeleteRangeRequest, asker: Asker) -> pb::DeleteRangeResponse {
         let deleted = self.mvcc.delete_range(&KeyRange::new(&request.key, &request.range_end));
         for record in deleted.iter().filter(|record| record.lease() != 0) {
@@ -232,18 +232,18 @@ impl Store {
         self.members.iter().cloned().collect()
     }
 
-    /// The members; responses about the cluster leave the revision unset (contract, section 1).
+    /// Returns a member list response. Responses about the cluster leave the revision unset (contract, section 1).
     pub(crate) fn member_list(&self) -> Response {
         Response::MemberList(pb::MemberListResponse { header: header(0), members: self.member_vec() })
     }
 
-    /// The digest of everything in here: equal on all members at the same applied index.
+    /// Returns the state digest, which is equal on all members at the same applied index.
     pub(crate) fn digest(&self) -> Digest {
         let contents = self.mvcc.digest().with(self.leases.digest()).with(self.alarms.digest());
         contents.with(self.members.digest()).with(self.auth.digest()).with(self.scalars_digest())
     }
 
-    /// The same, computed from the contents.
+    /// Recomputes the state digest from the contents.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let contents = self.mvcc.recompute_digest().with(self.leases.recompute_digest());
         let contents = contents.with(self.alarms.recompute_digest()).with(self.auth.recompute_digest());

@@ -1,7 +1,7 @@
-//! Executing a transaction (contract, section 1.1).
+//! Executes transactions (contract, section 1.1).
 //!
-//! Which branches run, and whether every operation in them can, is decided on the state before the transaction; only
-//! then is anything written, so that a transaction that fails changes nothing.
+//! All compares are evaluated, and all operations in the chosen branches are validated, against the state before the
+//! transaction. Writes start only after that, so a transaction that fails changes nothing.
 
 use std::cmp::Ordering;
 
@@ -129,8 +129,8 @@ fn check_range(store: &Store, request: &pb::RangeRequest) -> Result<(), Status> 
     }
 }
 
-/// Whether a put can run on the present state: its lease exists, and its key, if something of it is to be kept. As in
-/// etcd, the lease is asked for first.
+/// Checks that a put can be executed: its lease must exist, and so must its key if it keeps the current value or lease.
+/// As in etcd, the lease is checked first.
 pub(crate) fn check_put(store: &Store, put: &Put<'_>) -> Result<(), Status> {
     if put.lease != 0 && store.leases.get(LeaseId(put.lease)).is_none() {
         return Err(Status::LeaseNotFound);

@@ -1,8 +1,8 @@
-//! Reads the log that a stopped etcd left, behind what its database has. Nothing is written.
+//! Reads the WAL of a stopped etcd, to get the entries that its database has not applied. Nothing is written.
 //!
-//! Names, framing and checksums are those of our own log. What differs: no marks tell how far it was durable, fields
-//! may be missing that ours always have, and a new commit index alone waits in memory for the next entry. So a member
-//! that was killed may have acknowledged more than its log calls committed.
+//! File names, framing and checksums are those of detcd's WAL. However, etcd has no durability watermark, omits fields
+//! that detcd always writes, and buffers a new commit index until the next entry. A killed etcd may therefore have
+//! acknowledged entries beyond the commit index in its WAL.
 
 use bytes::Bytes;
 
@@ -18,12 +18,12 @@ use super::recover::{ReadFile, damaged, read_failed};
 use super::segment::segments_of;
 use super::{NUMBER_MAX, WAL_DIR};
 
-/// What the log of an etcd has behind the last entry that its database has.
+/// The entries in an etcd's WAL that follow the last one applied to its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EtcdsLog {
-    /// The entries, without gap.
+    /// The entries, with consecutive indexes.
     pub(crate) entries: Vec<Entry>,
-    /// The term of the last one, or of the entry before if there is none; 0 if that is not known.
+    /// The term of the last entry, or of the last applied one if `entries` is empty; 0 if unknown.
     pub(crate) last_term: Term,
 }
 
@@ -43,10 +43,10 @@ struct Reader {
     term_here: Option<Term>,
 }
 
-/// Reads what the log has behind the entry at `after`, whose term may be unknown, 0.
+/// Reads the entries that follow `after`, the index and term (0 if unknown) of the last applied entry.
 ///
 /// # Errors
-/// It is damaged, or it does not go on from there.
+/// Fails if the WAL is corrupt or does not continue from that entry.
 pub(crate) fn read_etcds_log(
     listing: &Listing,
     after: (LogIndex, Term),

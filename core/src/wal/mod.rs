@@ -1,64 +1,66 @@
-//! The write-ahead log as bytes: records, segments, durable marks, recovery. Knows no files.
+//! The write-ahead log (WAL): its record format, segments, durability watermark and crash recovery. This module does no
+//! I/O itself; it turns values into disk actions and bytes back into values.
+//!
+//! Two things here are called a "mark" in file names and public identifiers. The *durability watermark* records how far
+//! the WAL is known to be durable. A *snapshot record* is a WAL record stating that a checkpoint is durable.
 //!
 //! # Files
 //!
-//! * `member/wal/{seq:016x}-{index:016x}.wal`: the segments, in etcd's framing (contract, section 7), so that tools
-//!   that read an etcd data directory can read ours. The second number is the first index that may begin in it.
-//! * `member/wal/durable.marks`: two checksummed slots that say how far the log is known to be durable, which segment
-//!   is the first that counts, how often the node was opened, and in which terms it may have acted.
-//! * `member/wal/*.tmp`: files that are being prepared; they never count and are removed when the node is opened.
+//! - `member/wal/{seq:016x}-{index:016x}.wal`: the segments, in etcd's framing (contract, section 7), so that tools for
+//!   etcd data directories can read them. The second number is the first entry index that the segment may contain.
+//! - `member/wal/durable.marks`: the watermark, in two checksummed slots. It also records the first live segment, the
+//!   number of boots, and the highest term in which the member may have acted.
+//! - `member/wal/*.tmp`: files in preparation. They are never read, and are removed at startup.
 //!
-//! # What the end of a log can tell
+//! # Distinguishing a torn tail from corruption
 //!
-//! Records are written in order, and several writes may be on their way at once, up to a number of bytes that each
-//! mark names. A write counts as in flight until a sync that was issued after it completes; nothing is acknowledged
-//! before that. A commit index that nobody waits for is written without a sync, and counts as in flight until the next
-//! write has one. When the machine dies, any of the sectors in flight may be lost, in any subset and order, each as a
-//! whole; where they were to be there are zeros, because room is taken and zeroed before it is written to, and a tail
-//! that is cut is zeroed and synced before anything goes there again. When only the process dies, what was written
-//! stays; a write that was under way may have come to nothing, or up to some page.
+//! Records are written in order. Several writes may be in flight at once, up to a byte limit that each watermark
+//! records. A write is in flight until an fsync issued after it completes, and nothing is acknowledged before then. A
+//! commit index that nothing waits for is written without an fsync, and stays in flight until the next write's fsync.
 //!
-//! So of the first record that is not intact, behind all that is:
+//! A power failure may lose any subset of the sectors in flight, each as a whole. A lost sector reads as zeros, because
+//! space is preallocated with zeros, and a truncated tail is zeroed and fsynced before it is reused. A process crash
+//! loses no completed write, but a write in progress may be missing or may end at a page boundary.
 //!
-//! * *A mark behind it* proves that it was durable: the mark was written after the sync. Whether the mark itself was
-//!   synced does not matter, as long as it is whole. The node refuses to open.
-//! * *Intact records behind it* prove that only if they are further away than all that may have been in flight.
-//!   Nearer ones prove nothing: they may have been in flight beside it and been luckier. There have to be two, and
-//!   the second has to continue the checksum of the first, as values may contain anything. The node refuses to open.
-//! * *Nothing lost* proves that no crash did it: a record that a crash tore lacks at least one of the pieces into which
-//!   sectors divide it, in that piece are only zeros, and the others are as they were written. So a flipped bit in a
-//!   record of which every piece has something other than zeros is rot. It may have been acknowledged or not; the tail
-//!   is cut, and the member is in repair ([`crate::consensus`]), or refuses if it cannot be repaired.
-//! * *A lost piece* is what a crash leaves, and what is left is cut as never acknowledged.
+//! Recovery classifies the first invalid record as follows:
 //!
-//! The last rule is where the knowledge ends. The bytes of a record that was acknowledged, and of which a disk later
-//! gave back zeros for a whole sector, are the same as those of a record of which that sector never arrived. Between
-//! the two lies the completion of a sync, which is known to memory alone until something is written about it, and
-//! then that has to be durable too. So it cannot be told without a second sync before each acknowledgement. What can
-//! be done cheaply is to write about it soon: at every tick in which the log became longer a mark is written without a
-//! sync, and with one every ten ticks and every so many bytes. Beyond the reach of proof are then sectors that were
-//! acknowledged and turned to zeros, if they were written in the last tick before the process died, or since the
-//! newest mark that survived when the power went, some ten ticks at most. The same goes for records whose part in one
-//! sector is all zeros by itself: there a flipped bit elsewhere in the record passes for torn.
+//! - *A watermark lies beyond it.* The record was durable, because a watermark is written only after the fsync that it
+//!   describes. The watermark itself need not have been fsynced, as long as its checksum is valid. Recovery fails.
+//! - *Valid records follow it*, further away than the in-flight limit. This also proves that it was durable, and
+//!   recovery fails. Closer records prove nothing, since they may have been in flight at the same time. Two consecutive
+//!   records with chained checksums are required, because a value can contain arbitrary bytes.
+//! - *No sector of it is missing.* In a torn record, at least one sector's share is all zeros and the rest is as
+//!   written. So if every share has non-zero bytes, the record is corrupt rather than torn, and it may have been
+//!   acknowledged. The tail is truncated and the member enters repair (see the `consensus` module), or halts if repair
+//!   is impossible.
+//! - *A sector of it is missing.* This is what a crash leaves. The tail is truncated as never acknowledged.
 //!
-//! Which terms a member may have acted in is known in spite of any loss: no hard state is written before a synced mark
-//! allows its term, and no message of a term leaves before its hard state is durable.
+//! The last rule has a blind spot. An acknowledged record of which the disk later zeroes a whole sector looks exactly
+//! like a record whose sector was never written. The only difference is whether the fsync completed, and recording that
+//! durably would take a second fsync before every acknowledgement. Instead, the window is kept short: a watermark is
+//! written without an fsync on every tick in which the WAL grew, and with an fsync every ten ticks and after a
+//! configured number of bytes. A zeroed sector therefore goes undetected only if it was written in the last tick before
+//! a process crash, or after the newest watermark that survived a power failure (about ten ticks at most). Within that
+//! window, a bit flip also passes for a torn write if the record's share of some sector is legitimately all zeros.
 //!
-//! # Order of calls
+//! The terms in which a member may have acted are known despite any data loss: no hard state is written before an
+//! fsynced watermark allows its term, and no message is sent in a term before its hard state is durable.
 //!
-//! 1. [`Recovery::new`] with the listing; then [`Recovery::next_read`] and [`Recovery::feed`] until no read is left;
-//!    then [`Recovery::finish`]. Nothing is written so far, whatever was found.
-//! 2. The caller picks the newest of [`Recovered::marks`] for which it has a checkpoint and for which
-//!    [`Recovered::continues_from`] holds, and takes [`Recovered::entries_after`] it.
-//! 3. [`Writer::open`] with [`Recovered::start`] writes. It records the loss in a synced mark before it cuts a rotten
-//!    tail. Then it removes leftovers, zeroes what is behind the end, writes again what no mark proves durable (it may
-//!    have been read from a cache, after a sync that failed), syncs that and counts the boot. The node serves once
-//!    [`Writer::is_open`]; appends before that are kept.
-//! 4. [`Writer::append`] as consensus wants, [`Writer::flush`] at the end of each step, and every `DiskDone` first to
-//!    [`Writer::on_disk_done`]. [`Writer::retry_allocate`] on a timer.
-//! 5. After a checkpoint is durable: [`Writer::append`] with its mark; when that write is durable and the checkpoint
-//!    is the oldest that is kept, [`Writer::release_before`].
-//! 6. [`Writer::stop`], then wait for [`Writer::is_stopped`].
+//! # Call order
+//!
+//! 1. Call [`Recovery::new`] with the directory listing, then [`Recovery::next_read`] and [`Recovery::feed`] until no
+//!    read is left, then [`Recovery::finish`]. Nothing is written up to this point, whatever was found.
+//! 2. Pick the newest of [`Recovered::marks`] whose checkpoint exists and for which [`Recovered::continues_from`]
+//!    holds, and take the [`Recovered::entries_after`] it.
+//! 3. Call [`Writer::open`] with [`Recovered::start`]. Before truncating a corrupt tail, it records the loss in an
+//!    fsynced watermark. It then removes temporary files, zeroes the space after the last record, rewrites the records
+//!    beyond the watermark (after a failed fsync they may exist only in the page cache), fsyncs, and increments the
+//!    boot count. The node may serve once [`Writer::is_open`]; earlier appends are buffered.
+//! 4. Call [`Writer::append`] as Raft requires and [`Writer::flush`] at the end of each step. Pass every `DiskDone` to
+//!    [`Writer::on_disk_done`] first. Call [`Writer::retry_allocate`] on a timer.
+//! 5. When a checkpoint is durable, [`Writer::append`] its snapshot record. When that write is durable and the
+//!    checkpoint is the oldest one kept, call [`Writer::release_before`].
+//! 6. To shut down, call [`Writer::stop`] and wait for [`Writer::is_stopped`].
 
 pub(crate) mod etcds_log;
 mod payload;
@@ -79,42 +81,42 @@ pub(crate) use recover::{Anew, read_failed};
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
 pub use writer::{Claim, Progress, Writer, WriterStart};
 
-/// The directory of the log, relative to the data directory.
+/// The WAL directory, relative to the data directory.
 pub const WAL_DIR: &str = "member/wal";
 
-/// The file with the durable marks, relative to the data directory. A driver that syncs it beside the segments keeps
-/// writes of the log from waiting for marks.
+/// The durability watermark file, relative to the data directory. A driver should fsync it concurrently with the
+/// segments, so that WAL writes do not wait for it.
 pub const MARKS_FILE: &str = "member/wal/durable.marks";
 
-/// Every offset and size that torn writes are judged by is a multiple of this (contract, section 7).
+/// The sector size assumed when detecting torn writes (contract, section 7).
 const SECTOR_BYTES: u64 = 512;
 
 /// No index, sequence number or offset that is read may be larger, so that counting on cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX as u64;
 
-/// What the log needs to know of a node's configuration.
+/// The WAL's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalConfig {
-    /// Whose log it is.
+    /// The member that owns the WAL.
     pub node_id: NodeId,
-    /// Of which cluster, if the log is yet to be created.
+    /// The cluster ID to write if the WAL has to be created.
     pub cluster_id: ClusterId,
-    /// Segments are allocated with this many bytes, rounded up to whole sectors.
+    /// The preallocated size of a segment in bytes, rounded up to whole sectors.
     pub segment_bytes: u64,
-    /// How many writes may be on their way to the disk at once; at least 1.
+    /// The maximum number of writes in flight at once; at least 1.
     pub writes_in_flight_max: usize,
-    /// One write carries at most this many bytes, or one record.
+    /// The maximum size of one write in bytes, unless a single record is larger.
     pub write_bytes_max: usize,
-    /// No record is expected to be longer than this.
+    /// The maximum expected size of a record, in bytes.
     pub record_bytes_max: u64,
-    /// A durable mark is due when the log has become durable for this many bytes since the last one.
+    /// A new durability watermark is due when this many more bytes have become durable.
     pub mark_interval_bytes: u64,
-    /// Recovery reads at most this many bytes at once.
+    /// The maximum size of one read during recovery, in bytes.
     pub read_bytes_max: u64,
 }
 
 impl WalConfig {
-    /// The part of a node's configuration that concerns its log.
+    /// Extracts the WAL settings from a node's configuration.
     pub fn of(config: &NodeConfig) -> WalConfig {
         WalConfig {
             node_id: config.node_id,

@@ -1,7 +1,7 @@
-//! What records carry: metadata, entries, hard states and snapshot marks, in etcd's encoding.
+//! The payloads of WAL records in etcd's encoding: metadata, entries, hard states and snapshot records.
 //!
-//! Every field is always present, the data of an entry too, even if it is empty. So the record types cannot be taken
-//! for one another: the checksum does not cover the type, and an entry without data would read as a hard state.
+//! Every field is always written, even an entry's empty data, so that one record type cannot be mistaken for another.
+//! The checksum does not cover the type, and an entry without a data field would decode as a hard state.
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,17 +17,17 @@ use super::record::{RecordKind, framed_bytes_max, put_record};
 /// Three keys and varints, and the key and length of the data.
 const ENTRY_HEAD_BYTES_MAX: usize = 2 + 11 + 11 + 1 + 10;
 
-/// One value on its way into the log.
+/// A value to be written to the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Payload {
     Entry(Entry),
     HardState(HardState),
-    /// Apart, as it is large and rare.
+    /// A snapshot record. Boxed, because it is large and rare.
     Snapshot(Box<SnapshotMeta>),
 }
 
 impl Payload {
-    /// An upper bound of the framed size.
+    /// Returns an upper bound on the size of the framed record.
     pub(super) fn framed_bytes_max(&self) -> u64 {
         framed_bytes_max(match self {
             Payload::Entry(entry) => ENTRY_HEAD_BYTES_MAX + entry.data.len(),
@@ -57,9 +57,10 @@ impl Payload {
     }
 }
 
-/// Appends the header of a segment: the running checksum, whose log it is, and what must not be forgotten.
+/// Appends a segment header: the running checksum, the member and cluster IDs, and the state to carry over.
 ///
-/// The first segment of all starts with the mark {0, 0}; the others with the hard state at the cut, if there is one.
+/// The very first segment starts with a snapshot record at index 0 and term 0. Later ones start with the current hard
+/// state, if there is one.
 pub(super) fn put_header(
     out: &mut Vec<u8>,
     running_crc: &mut u32,
@@ -124,7 +125,7 @@ fn snapshot_message(snapshot: &SnapshotMeta) -> raftpb::SnapshotMark {
     raftpb::SnapshotMark { index: Some(snapshot.index.0), term: Some(snapshot.term.0), conf_state }
 }
 
-/// Decodes a message that has to be exactly what we would encode: nothing unknown, nothing twice, nothing longer.
+/// Decodes a message, and returns `None` if it has unknown, repeated or overlong fields.
 pub(super) fn decode<M: Message + Default>(data: Bytes) -> Option<M> {
     let data_bytes = data.len();
     let message = M::decode(data).ok()?;
@@ -136,7 +137,7 @@ fn log_index(number: u64) -> Option<LogIndex> {
     (number <= NUMBER_MAX).then_some(LogIndex(number))
 }
 
-/// Decodes the owner of a log.
+/// Decodes the member and cluster IDs of a metadata record.
 pub(super) fn decode_metadata(data: Bytes) -> Option<(NodeId, ClusterId)> {
     let message: raftpb::Metadata = decode(data)?;
     Some((NodeId(message.node_id?), ClusterId(message.cluster_id?)))
@@ -160,7 +161,7 @@ pub(super) fn decode_hard_state(data: Bytes) -> Option<HardState> {
     Some(HardState { term: Term(message.term?), vote: NodeId(message.vote?), commit: LogIndex(message.commit?) })
 }
 
-/// Decodes a snapshot mark. Only the mark {0, 0} has no configuration.
+/// Decodes a snapshot record. Only the one at index 0 and term 0 may lack a configuration.
 pub(super) fn decode_snapshot(data: Bytes) -> Option<SnapshotMeta> {
     let message: raftpb::SnapshotMark = decode(data)?;
     let (index, term) = (log_index(message.index?)?, Term(message.term?));

@@ -1,11 +1,11 @@
-//! The framing of records, as etcd writes them (contract, section 7).
+//! WAL record framing, identical to etcd's (contract, section 7).
 //!
-//! A frame is eight bytes, little endian: the low 56 bits say how long the record is, the top byte is `0x80 | padding`
-//! if zeros follow to fill up eight bytes. The record is the protobuf message {type, crc, data}; `crc` is the CRC-32C
-//! of all data since the first record of the log, including its own.
+//! A frame starts with a little-endian 64-bit word. Its low 56 bits are the record length, and its top byte is `0x80 |
+//! padding` if the record is zero-padded to a multiple of eight bytes. The record is the protobuf message {type, crc,
+//! data}, where `crc` is the CRC-32C of all `data` from the start of the WAL through this record.
 //!
-//! The checksum covers only `data`. So that no changed byte goes unseen, decoding takes nothing but the exact bytes
-//! that encoding gives: fields in order, shortest varints, the right padding, all of it zero.
+//! The checksum covers only `data`. To detect changes in the other bytes, the decoder accepts only the canonical
+//! encoding: fields in order, shortest varints, and zero padding of the right length.
 
 use bytes::Bytes;
 use prost::encoding::encoded_len_varint;
@@ -19,10 +19,10 @@ pub(super) const FRAME_BYTES: u64 = 8;
 /// Type and checksum with their field keys, the key of the data, and the longest varint for its length.
 const FIELDS_BYTES_MAX: usize = 2 + 6 + 1 + 10;
 
-/// What a record's data means; the numbers are etcd's.
+/// The type of a record, with etcd's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordKind {
-    /// Whose log it is; the second record of each segment.
+    /// The member and cluster IDs; the second record of each segment.
     Metadata = 1,
     /// An entry of the Raft log.
     Entry = 2,
@@ -30,7 +30,7 @@ pub(super) enum RecordKind {
     HardState = 3,
     /// The running checksum so far; the first record of each segment.
     Crc = 4,
-    /// A checkpoint that is durable.
+    /// A snapshot record, which states that a checkpoint is durable.
     Snapshot = 5,
 }
 
@@ -47,12 +47,12 @@ impl RecordKind {
     }
 }
 
-/// An upper bound of the framed size of a record with this many bytes of data.
+/// Returns an upper bound on the framed size of a record with `data_bytes` of data.
 pub(super) fn framed_bytes_max(data_bytes: usize) -> u64 {
     FRAME_BYTES + ((FIELDS_BYTES_MAX + data_bytes) as u64).next_multiple_of(8)
 }
 
-/// Appends a framed record to `out` and moves the running checksum on. `put_data` appends the data, so many bytes.
+/// Appends a framed record to `out` and updates the running checksum. `put_data` must append exactly `data_bytes`.
 pub(super) fn put_record(
     out: &mut Vec<u8>,
     running_crc: &mut u32,
@@ -98,14 +98,14 @@ fn length_field(record_bytes: u64) -> u64 {
     }
 }
 
-/// What stands at some place of a segment.
+/// The result of parsing a frame at some offset of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     /// A length of zero: the log of this segment ends here.
     End,
-    /// Only this many bytes, from the start of the frame, would show what stands here.
+    /// More input is needed: this many bytes from the start of the frame.
     Needs(u64),
-    /// No record that we could have written.
+    /// An invalid frame, with the reason.
     Broken(&'static str),
     /// A well-formed record whose checksum is not yet compared.
     Record {
@@ -120,7 +120,7 @@ pub(super) enum Frame {
     },
 }
 
-/// Says what stands at the start of `bytes`. Total: any bytes give an answer, and nothing is allocated.
+/// Parses the frame at the start of `bytes`. Accepts any input without panicking or allocating.
 pub(super) fn parse_frame(bytes: &[u8]) -> Frame {
     let Some((field, rest)) = bytes.split_first_chunk::<8>() else {
         return Frame::Needs(FRAME_BYTES);
@@ -176,11 +176,12 @@ fn parse_fields(head: &[u8], record_bytes: usize) -> Result<(RecordKind, u32, st
     if is_rest { Ok((kind, crc, at..record_bytes)) } else { Err(Unread::Malformed) }
 }
 
-/// Why no crash can have left this at `offset` of a segment, where a record was to begin; nothing if one can.
+/// Decides whether the invalid record at `offset` of a segment is torn or corrupt. Returns `None` if a crash can
+/// explain it, and otherwise a description of the corruption.
 ///
-/// `tail` is what stands there; behind it are zeros, up to the end of the file. A crash keeps or loses whole sectors
-/// of a write, and nothing but zeros stood there before. So a record that a crash tore lacks at least one of the
-/// pieces into which sectors divide it, that piece is all zero, and all others are as they were written.
+/// `tail` holds the bytes from `offset` on; the rest of the file, `room_bytes` from `offset`, is zeros. A crash keeps
+/// or loses whole sectors, and the space was zeroed beforehand. So in a torn record, at least one sector's share is all
+/// zeros and the others are as written.
 pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Option<&'static str> {
     let is_zero = |bytes: &[u8]| bytes.iter().all(|&byte| byte == 0);
     let first_piece_bytes = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
@@ -259,7 +260,7 @@ fn take_varint(bytes: &[u8], at: &mut usize) -> Result<u64, Unread> {
     Err(Unread::Malformed)
 }
 
-/// Whether two records stand one after the other here, the second of which continues the checksum of the first.
+/// Returns whether `bytes` starts with two records, of which the second continues the checksum of the first.
 pub(super) fn two_records_at(bytes: &[u8]) -> bool {
     let Frame::Record { crc: first, frame_bytes, .. } = parse_frame(bytes) else { return false };
     let rest = &bytes[frame_bytes..];
@@ -269,7 +270,7 @@ pub(super) fn two_records_at(bytes: &[u8]) -> bool {
     }
 }
 
-/// Cuts a record's data out of its frame without copying.
+/// Returns a record's data as a slice of its frame, without copying.
 pub(super) fn data_of(frame: &Bytes, data: std::ops::Range<usize>) -> Bytes {
     frame.slice(data)
 }

@@ -1,9 +1,8 @@
-//! Reads a log back, piece by piece, and judges what it finds. Nothing is written.
+//! WAL recovery: reads the WAL incrementally and validates it. Nothing is written.
 //!
-//! What a crash can leave behind: in the last segment, behind what was known to be durable, any subset of the sectors
-//! that were in flight; files under temporary names; segments that were released. Everything else is damage. Damage
-//! in what was durable is named, never repaired; behind that, it is cut off and told. See [`super`] for what the end of
-//! a log can tell, and for the order of calls.
+//! A crash can leave temporary files, released segments, and any subset of the in-flight sectors at the end of the last
+//! segment. Anything else is corruption. Corruption before the durability watermark is an error; after the watermark,
+//! the tail is truncated and the loss is reported. See [`super`] for the rules and the call order.
 
 mod anew;
 mod log;
@@ -30,10 +29,11 @@ use log::LogBuilder;
 pub use salvage::{LogPart, Salvaged, salvage};
 use segment_reader::{SegmentOutcome, SegmentReader};
 
-/// Gives so many bytes of a file from an offset on; fewer only at its end.
+/// A callback that reads from a file, given its name, an offset and a length. It returns fewer bytes only at the end of
+/// the file.
 pub type ReadFile<'a> = &'a dyn Fn(&str, u64, u64) -> Result<Bytes, DiskError>;
 
-/// A log on its way from the disk.
+/// The state of a WAL recovery in progress.
 #[derive(Debug)]
 pub struct Recovery {
     config: WalConfig,
@@ -51,7 +51,7 @@ pub struct Recovery {
 
 #[derive(Debug)]
 enum RecoveryStage {
-    /// The durable marks are read.
+    /// The watermark file is being read.
     Watermarks,
     /// This one of the segments is read.
     Segment(usize, Box<SegmentReader>),
@@ -59,61 +59,63 @@ enum RecoveryStage {
     Done(TailStart, Option<&'static str>),
 }
 
-/// A log that was read back.
+/// The contents of a recovered WAL.
 #[derive(Clone, Debug)]
 pub struct Recovered {
-    /// Whether there was no log: the directory is fresh, or its creation was never completed.
+    /// Whether no WAL was found, because the directory is new or the WAL's creation never completed.
     pub fresh: bool,
-    /// Whose log it is. It decides, whatever the configuration says; that is for a fresh directory.
+    /// The member ID stored in the WAL. The configured ID is used only if there was no WAL.
     pub node_id: NodeId,
-    /// Of which cluster; likewise.
+    /// The cluster ID stored in the WAL. The configured ID is used only if there was no WAL.
     pub cluster_id: ClusterId,
-    /// The number of this life of the node, counted from 1; it counts once [`super::Writer::is_open`].
+    /// The number of this boot, counted from 1. It is durable once [`super::Writer::is_open`].
     pub boot: u64,
-    /// The newest hard state. Its term and commit index are at least those that entries and marks prove.
+    /// The newest hard state, with its term and commit index raised to what the entries and snapshot records prove.
     pub hard_state: HardState,
-    /// The log goes on without a gap from here: the first entry, or the next one if there is none.
+    /// The index of the first entry, or of the next entry to append if there are none.
     pub first_index: LogIndex,
-    /// The entries, all that the remaining segments hold, without gap.
+    /// All entries in the live segments, with consecutive indexes.
     pub entries: Vec<Entry>,
-    /// The marks of durable checkpoints, in the order in which they were written; the first may be {0, 0}.
+    /// The snapshot records in write order, one per durable checkpoint. The first may be at index 0 and term 0.
+    #[doc(alias = "snapshot_records")]
     pub marks: Vec<SnapshotMeta>,
-    /// What will be zeroed at the end of the log, if anything.
+    /// The invalid tail that will be zeroed, if there is one.
     pub cut: Option<CutTail>,
-    /// In terms up to this one, the member may have acknowledged entries that are not in this log, because they were
-    /// cut off now or in a life before. Nothing if it has an entry of a later term: then it has got them back.
+    /// If set, the member may have acknowledged entries in terms up to this one that were truncated in this boot or an
+    /// earlier one. It is `None` once the log has an entry of a later term, which completes the repair.
     pub lost_until: Option<Term>,
-    /// What [`super::Writer::open`] needs.
+    /// The argument for [`super::Writer::open`].
     pub start: WriterStart,
 }
 
-/// What stands behind the end of a log.
+/// The torn or corrupt bytes after the last valid record of a WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutTail {
-    /// The segment.
+    /// The segment file.
     pub file: FileName,
-    /// The end of the last intact record.
+    /// The end of the last valid record.
     pub offset: u64,
-    /// Everything before this will be zeroed; behind it are zeros only.
+    /// The end of the range that will be zeroed. The file has only zeros after it.
     pub zero_until: u64,
-    /// Nothing if a crash can have torn it. Otherwise why none can: it was whole once, and may have been acknowledged.
+    /// `None` if a crash can have torn the tail. Otherwise a description of the corruption; the record was then fully
+    /// written once, and may have been acknowledged.
     pub rot: Option<&'static str>,
 }
 
 impl Recovered {
-    /// The last index of the log: that of the last entry, or of the checkpoint on which it goes on.
+    /// Returns the index of the last entry, or of the checkpoint that the log continues from if it has no entries.
     pub fn last_index(&self) -> LogIndex {
         LogIndex(self.first_index.0 - 1 + self.entries.len() as u64)
     }
 
-    /// Whether a checkpoint at this index and term, together with the entries after it, is a whole log.
+    /// Returns whether the log continues without a gap or conflict from a checkpoint at this index and term.
     pub fn continues_from(&self, index: LogIndex, term: Term) -> bool {
         let is_within = self.first_index.0 <= index.0 + 1 && index <= self.last_index();
         let entry = index.0.checked_sub(self.first_index.0).and_then(|at| self.entries.get(at as usize));
         is_within && entry.is_none_or(|entry| entry.term == term)
     }
 
-    /// The newest checkpoint that the log goes on from, of those whose file is there.
+    /// Returns the newest checkpoint that the log continues from, among those for which `is_there` finds the file.
     pub fn newest_checkpoint(&self, is_there: impl Fn(&SnapshotMeta) -> bool) -> Option<&SnapshotMeta> {
         let is_usable = |mark: &&SnapshotMeta| {
             mark.index > LogIndex(0) && self.continues_from(mark.index, mark.term) && is_there(mark)
@@ -121,7 +123,7 @@ impl Recovered {
         self.marks.iter().rev().find(is_usable)
     }
 
-    /// The entries after `index`, from which the log has to continue.
+    /// Returns the entries after `index`. The log must continue from that index.
     pub fn entries_after(&self, index: LogIndex) -> &[Entry] {
         let skipped = (index.0 + 1).checked_sub(self.first_index.0).expect("the log continues from the checkpoint");
         &self.entries[skipped as usize..]
@@ -129,10 +131,10 @@ impl Recovered {
 }
 
 impl Recovery {
-    /// Reads the whole log of a data directory at once.
+    /// Recovers the whole WAL of a data directory synchronously.
     ///
     /// # Errors
-    /// As for a member that opens it.
+    /// Fails if a file cannot be read, or is corrupt in a way that would fail a member's recovery.
     pub fn read(config: WalConfig, listing: &Listing, read: ReadFile<'_>) -> Result<Recovered, HaltReason> {
         let mut recovery = Recovery::new(config, listing);
         while let Some(DiskAction::Read { file, offset, len }) = recovery.next_read() {
@@ -141,7 +143,7 @@ impl Recovery {
         recovery.finish()
     }
 
-    /// Begins with the names and sizes of the files of the data directory. Files that are not the log's are ignored.
+    /// Starts a recovery from the data directory's listing. Files that do not belong to the WAL are ignored.
     pub fn new(config: WalConfig, listing: &Listing) -> Recovery {
         let is_leftover = |file: &&str| file.strip_prefix(WAL_DIR).is_some_and(|name| name.ends_with(".tmp"));
         let files = listing.files.iter().map(|(file, _)| file.as_str());
@@ -171,7 +173,7 @@ impl Recovery {
         recovery
     }
 
-    /// The next read, unless one is under way or nothing is left to read.
+    /// Returns the next read to perform, or `None` if one is outstanding or recovery has read everything.
     pub fn next_read(&mut self) -> Option<DiskAction> {
         if self.asked.is_some() {
             return None;
@@ -188,7 +190,7 @@ impl Recovery {
         Some(DiskAction::Read { file, offset, len })
     }
 
-    /// Takes the bytes of the read that was asked for; fewer only if the file ends there.
+    /// Processes the result of the outstanding read. `bytes` may be short only at the end of the file.
     pub fn feed(&mut self, bytes: Bytes) -> Result<(), HaltReason> {
         let asked = self.asked.take().expect("bytes come for a read that was asked for");
         let is_end = (bytes.len() as u64) < asked.end - asked.start;
@@ -210,12 +212,12 @@ impl Recovery {
         }
     }
 
-    /// Whether everything is read, so that [`Recovery::finish`] may be called.
+    /// Returns whether everything has been read, so that [`Recovery::finish`] may be called.
     pub fn is_done(&self) -> bool {
         matches!(self.stage, RecoveryStage::Done(..))
     }
 
-    /// Bytes read so far, and bytes to read at most; the end of the last segment is not read if it is empty.
+    /// Returns the bytes read so far and an upper bound on the total. The unused end of the last segment is not read.
     pub fn progress(&self) -> (u64, u64) {
         (self.read_bytes, self.total_bytes)
     }
@@ -290,7 +292,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Without marks no node ever served from here, so there can be nothing but a header, whole or not.
+    /// Without a watermark file, no node has ever served from this WAL, so it may hold at most a (possibly torn)
+    /// header.
     fn check_unfinished(&self, tail: &TailStart) -> Result<(), HaltReason> {
         let is_first = self.segments.len() == 1 && self.segments[0].0.seq == 0;
         let mut header = Vec::new();
@@ -302,7 +305,7 @@ impl Recovery {
         Err(damaged(&watermark_file(), 0, "the durability watermark file is missing"))
     }
 
-    /// What was read. Call it when no read is left; it fails if the parts do not fit together.
+    /// Returns the recovered WAL, or an error if its contents are inconsistent. Call it once [`Recovery::is_done`].
     pub fn finish(self) -> Result<Recovered, HaltReason> {
         let RecoveryStage::Done(tail, rot) = self.stage else { unreachable!("the log is not yet read") };
         let segments: Vec<SegmentName> = self.segments.iter().map(|(name, _)| *name).collect();
@@ -364,7 +367,7 @@ impl Recovery {
     }
 }
 
-/// Why a log cannot be read whose file the disk does not give.
+/// Returns the halt reason for a failed read of `file`.
 pub(crate) fn read_failed(file: &str, error: DiskError) -> HaltReason {
     HaltReason::of_disk(format!("read {file}"), &error)
 }

@@ -1,4 +1,4 @@
-//! Names of segments, as etcd forms them (contract, section 7).
+//! WAL segment file names, in etcd's format (contract, section 7).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,24 +9,24 @@ use crate::types::LogIndex;
 
 use super::{NUMBER_MAX, WAL_DIR};
 
-/// Which segment: its place in the log, and the first index that may begin in it.
+/// The name of a segment: its sequence number and the first entry index that it may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SegmentName {
     /// Counted up by one from 0.
     pub(super) seq: u64,
-    /// One more than the last index when the segment was begun; 0 for the first segment of all. Every entry at or
-    /// after it that counts is in this segment or a later one. Overwritten entries can make it smaller than that of
-    /// the segment before.
+    /// The log's last index plus one when the segment was started; 0 for the very first segment. Every live entry from
+    /// this index on is in this segment or a later one. It can be lower than the previous segment's if entries were
+    /// overwritten.
     pub(super) index: LogIndex,
 }
 
 impl SegmentName {
-    /// The file's name, relative to the data directory.
+    /// Returns the file name, relative to the data directory.
     pub(super) fn file(self) -> FileName {
         format!("{WAL_DIR}/{self}").into()
     }
 
-    /// Reads a name without its directory; nothing for any other name.
+    /// Parses a file name without its directory. Returns `None` if it is not a segment name.
     pub(super) fn parse(name: &str) -> Option<SegmentName> {
         let (seq, index) = name.strip_suffix(".wal")?.split_once('-')?;
         let parsed = SegmentName {
@@ -44,7 +44,7 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// The segments among the files of a data directory, oldest first, with their sizes.
+/// Returns the segments in a directory listing with their sizes, oldest first.
 pub(super) fn segments_of(listing: &Listing) -> Vec<(SegmentName, u64)> {
     let name_of = |file: &str| SegmentName::parse(file.strip_prefix(WAL_DIR)?.strip_prefix('/')?);
     let mut segments: Vec<(SegmentName, u64)> =
@@ -53,7 +53,7 @@ pub(super) fn segments_of(listing: &Listing) -> Vec<(SegmentName, u64)> {
     segments
 }
 
-/// The segments of a log, oldest first. Records go to the last one; its file is named with every write.
+/// The live segments of a WAL, oldest first. Records are appended to the last one, whose file name is cached.
 #[derive(Debug, Default)]
 pub(super) struct Segments {
     names: VecDeque<SegmentName>,
@@ -62,7 +62,7 @@ pub(super) struct Segments {
 }
 
 impl Segments {
-    /// These segments, oldest first.
+    /// Creates the list from segment names, oldest first.
     pub(super) fn new(names: Vec<SegmentName>) -> Segments {
         Segments { file: names.last().map(|name| name.file()), names: names.into() }
     }
@@ -85,36 +85,36 @@ impl Segments {
         *self.names.front().expect("an open log has a segment")
     }
 
-    /// The segment that records go to.
+    /// Returns the segment that records are appended to.
     ///
     /// # Panics
-    /// There is none.
+    /// Panics if there are no segments.
     pub(super) fn last(&self) -> SegmentName {
         *self.names.back().expect("an open log has a segment")
     }
 
-    /// Its file.
+    /// Returns the file name of the last segment.
     ///
     /// # Panics
-    /// There is none.
+    /// Panics if there are no segments.
     pub(super) fn last_file(&self) -> FileName {
         self.file.clone().expect("an open log has a segment")
     }
 
-    /// From here on records go to this segment.
+    /// Adds a segment, to which records are appended from now on.
     pub(super) fn push(&mut self, name: SegmentName) {
         self.names.push_back(name);
         self.file = Some(name.file());
     }
 
-    /// Takes the oldest segment away, if a later one begins at `index` or before it.
+    /// Removes and returns the oldest segment if the next one starts at or before `index`.
     pub(super) fn pop_before(&mut self, index: LogIndex) -> Option<SegmentName> {
         let holds_nothing_else = self.names.get(1).is_some_and(|second| second.index <= index);
         if holds_nothing_else { self.names.pop_front() } else { None }
     }
 }
 
-/// The name of the file that will become segment `seq`.
+/// Returns the temporary file name under which segment `seq` is prepared.
 pub(super) fn temporary_file(seq: u64) -> FileName {
     format!("{WAL_DIR}/{seq:016x}.tmp").into()
 }

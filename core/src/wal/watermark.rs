@@ -1,9 +1,12 @@
-//! The durable marks: how far the log is known to be durable, and how often the node was opened.
+//! The durability watermark file, which records how far the WAL is known to be durable and how often the node has
+//! booted.
 //!
-//! etcd's framing alone cannot tell a rotten tail from a torn one. Two slots in a file of their own say how far the log
-//! was durable, each written after the sync that it describes: any slot that is whole tells the truth, and the newest
-//! one is a lower bound. Some marks are synced and some are not. A mark never goes to the slot of the newest synced
-//! one, so that slot is always whole; the other one takes all unsynced marks until the next synced one.
+//! etcd's framing alone cannot distinguish a corrupt tail from a torn one. The watermark is therefore kept in two slots
+//! of a separate file, and each is written only after the fsync that it describes. Any slot with a valid checksum is
+//! thus correct, and the newer one is a lower bound on what is durable.
+//!
+//! Only some watermarks are fsynced. The slot of the newest fsynced watermark is never overwritten, so it is always
+//! valid; all watermarks up to and including the next fsynced one go to the other slot.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,7 +16,7 @@ use crate::types::{LogIndex, Term};
 
 use super::{MARKS_FILE, NUMBER_MAX};
 
-/// Where the second slot starts: on a page of its own, so that no torn write reaches both.
+/// The offset of the second slot. It is on its own page, so that a torn write cannot affect both slots.
 const SLOT_STRIDE_BYTES: u64 = 4096;
 /// How long the file is.
 pub(super) const WATERMARK_FILE_BYTES: u64 = 2 * SLOT_STRIDE_BYTES;
@@ -22,17 +25,17 @@ const SLOT_BYTES: usize = 12 * 8;
 /// "detcdwal", the first number of a slot, little endian.
 const MAGIC: u64 = u64::from_le_bytes(*b"detcdwal");
 
-/// The name of the file with the marks.
+/// Returns the name of the watermark file.
 pub(super) fn watermark_file() -> FileName {
     MARKS_FILE.into()
 }
 
-/// The name under which the file with the marks is prepared.
+/// Returns the temporary name under which the watermark file is created.
 pub(super) fn watermark_temporary_file() -> FileName {
     format!("{MARKS_FILE}.tmp").into()
 }
 
-/// A place in the log, with the last entry that was written before it.
+/// A position in the WAL, with the last entry written before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
     /// The segment.
@@ -45,39 +48,39 @@ pub(super) struct Position {
     pub(super) last_term: Term,
 }
 
-/// One mark.
+/// The contents of one watermark slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Watermark {
-    /// Counted up by one with each mark; its parity says in which slot it is.
+    /// Increases with each watermark. Its parity selects the slot.
     pub(super) sequence: u64,
-    /// In which life of the node it was written, counted from 1.
+    /// The boot in which it was written, counted from 1.
     pub(super) boot: u64,
-    /// The first segment that counts; those before it are released.
+    /// The first live segment. Earlier ones have been released.
     pub(super) first_segment: u64,
     /// Everything before this is durable.
     pub(super) durable: Position,
-    /// How many bytes behind it that life may have in flight at once.
+    /// The maximum number of bytes that this boot may have in flight beyond `durable`.
     pub(super) in_flight_bytes_max: u64,
-    /// The member acts in no later term than this one before a synced mark allows more.
+    /// The member does not act in a later term until an fsynced watermark raises this limit.
     pub(super) term_max: Term,
-    /// In terms up to this one, the member may have acknowledged what its disk lost since; 0 if it lost nothing.
+    /// The member may have lost entries that it acknowledged in terms up to this one; 0 if it lost nothing.
     pub(super) lost_until: Term,
 }
 
 impl Watermark {
-    /// Where in the file this mark is written.
+    /// Returns the file offset of this watermark's slot.
     pub(super) fn slot_offset(&self) -> u64 {
         self.sequence % 2 * SLOT_STRIDE_BYTES
     }
 
-    /// The number of the next mark if this is the newest synced one and `written` the newest one at all: greater than
-    /// both, and for the slot that is not this one's.
+    /// Returns the sequence number of the next watermark, given that `self` is the newest fsynced one and `written` is
+    /// the newest written. The result exceeds both and selects the other slot than `self`'s.
     pub(super) fn next_sequence(&self, written: u64) -> u64 {
         let next = self.sequence.max(written) + 1;
         next + u64::from(next % 2 == self.sequence % 2)
     }
 
-    /// The bytes of its slot.
+    /// Encodes the watermark as the bytes of a slot.
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(SLOT_BYTES);
         for number in [
@@ -125,18 +128,18 @@ impl Watermark {
     }
 }
 
-/// What the file with the marks says.
+/// The decoded watermark file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WatermarksRead {
-    /// The newest mark that is whole.
+    /// The newest valid watermark.
     pub(super) newest: Watermark,
-    /// The number of the life that opens the file now. No life before it that served had this number.
+    /// The number of the current boot. No earlier boot that served requests had this number.
     pub(super) next_boot: u64,
-    /// Whether a slot was written and is not whole; it may have been newer.
+    /// Whether one slot was written but is invalid. It may have been the newer one.
     pub(super) is_one_lost: bool,
 }
 
-/// Reads the file. Nothing if neither slot is whole.
+/// Decodes the watermark file. Returns `None` if neither slot is valid.
 pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     let slots = [0, SLOT_STRIDE_BYTES as usize].map(|start| bytes.get(start..).unwrap_or_default());
     let watermarks = slots.map(Watermark::decode);

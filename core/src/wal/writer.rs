@@ -1,7 +1,8 @@
-//! Turns what consensus wants durable into disk actions, many appends to one write and one sync (group commit).
+//! The WAL writer. It turns appends into disk actions, batching many of them into one write and one fsync (group
+//! commit).
 //!
-//! A write is durable when a sync completes that was issued after it; the next segment is only begun when everything
-//! in the current one is durable, so "durable" is a prefix of the log at any time. An error is never retried.
+//! A write is durable when an fsync issued after it completes. A new segment is used only once everything in the
+//! current one is durable, so the durable part is always a prefix of the WAL. A failed write or fsync is never retried.
 
 mod cut;
 mod opening;
@@ -30,32 +31,32 @@ pub use opening::WriterStart;
 pub(super) use opening::{FIRST_SEGMENT, TailStart};
 use watermarking::Watermarks;
 
-/// What a completion meant to the log.
+/// What changed in the WAL as a result of a disk completion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Whether the log had asked for the operation.
+    /// Whether the operation was issued by the WAL writer.
     pub ours: bool,
-    /// If more is durable now: every write up to and including this one.
+    /// The newest durable write, if it advanced. All earlier writes are durable too.
     pub durable: Option<WriteId>,
-    /// Whether the log goes on in a new segment from now on.
+    /// Whether the WAL switched to a new segment.
     pub rotated: bool,
-    /// Whether the disk gave the next segment the room that it had refused before.
+    /// Whether the next segment was allocated after an earlier attempt had found the disk full.
     pub regained_room: bool,
 }
 
-/// What room in the log is wanted for, while the disk refuses more. The room that is left then is kept for what matters
-/// most: each kind leaves more of it to those that come after.
+/// The priority of a write when the disk is full. The remaining WAL space is rationed: each variant may use more of it
+/// than the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// A client's write that this member proposes as leader.
+    /// A client write that this member proposes as leader.
     Proposal,
-    /// Entries of a leader who has room.
+    /// Entries replicated from a leader that still has disk space.
     Replication,
-    /// What frees space, or what the cluster cannot go on without.
+    /// Entries that free space, or that the cluster needs in order to make progress.
     Relief,
 }
 
-/// The end of the log that is written.
+/// Appends records to the WAL, and tracks which of them are durable.
 #[derive(Debug)]
 pub struct Writer {
     config: WalConfig,
@@ -102,12 +103,12 @@ pub struct Writer {
     last_index: LogIndex,
     /// The last entry record as written.
     last_entry: (LogIndex, Term),
-    /// The newest mark, unless an entry that was written after it is durable. Then the entry that it names has to
-    /// stay, as only its term tells whether the mark replaced the entries behind it.
+    /// The index of the newest snapshot record, until an entry written after it is durable. Until then the entry at
+    /// that index must be kept, because only its term shows whether the snapshot replaced the entries after it.
     trailing_snapshot: Option<LogIndex>,
-    /// The segment in which this life wrote its newest mark.
+    /// The segment that holds the newest snapshot record written in this boot.
     snapshot_segment: Option<u64>,
-    /// Room for the first segment and the marks that the disk refused.
+    /// The allocations of the first segment and the watermark file that failed for lack of space.
     denied: Vec<(FileName, u64)>,
 }
 
@@ -130,7 +131,7 @@ struct Write {
     id: WriteId,
     bytes: u64,
     end: Position,
-    /// Whether an entry stands in it, and no mark after that.
+    /// Whether it contains an entry that no snapshot record follows.
     ends_with_entry: bool,
 }
 
@@ -164,20 +165,20 @@ enum OpKind {
     NextHeader,
     NextRename,
     NextSyncDir,
-    /// A mark is written and synced, two operations.
+    /// The write or the fsync of a watermark.
     Watermark,
     UnsyncedWatermark,
     Release,
 }
 
 impl Writer {
-    /// The number of this life of the node, counted from 1. Unique once [`Writer::is_open`]: no other life that
-    /// served has it.
+    /// Returns the number of this boot, counted from 1. Once [`Writer::is_open`], no other boot that served requests
+    /// has the same number.
     pub fn boot(&self) -> u64 {
         self.boot
     }
 
-    /// Whether the log is ready: everything that was read is durable, and this boot is counted.
+    /// Returns whether startup is complete: all recovered records and the new boot count are durable.
     pub fn is_open(&self) -> bool {
         self.is_ready() && self.durable_id >= self.open_id
     }
@@ -187,7 +188,7 @@ impl Writer {
         self.stage == Stage::Open
     }
 
-    /// Whether a stop has been carried out.
+    /// Returns whether the shutdown requested by [`Writer::stop`] is complete.
     pub fn is_stopped(&self) -> bool {
         self.stopping
             && if self.is_ready() {
@@ -197,36 +198,36 @@ impl Writer {
             }
     }
 
-    /// Every write up to and including this one is durable.
+    /// Returns the newest durable write. All earlier writes are durable too.
     pub fn durable(&self) -> WriteId {
         self.durable_id
     }
 
-    /// How many bytes of appends wait for a write, at most.
+    /// Returns an upper bound on the bytes that were appended but not yet written.
     pub fn pending_bytes(&self) -> u64 {
         self.pending_bytes
     }
 
-    /// The files of the segments that count, oldest first; for tests and tools.
+    /// Returns the file names of the live segments, oldest first. For tests and tools.
     pub fn segment_files(&self) -> impl Iterator<Item = FileName> + '_ {
         self.segments.iter().map(|segment| segment.file())
     }
 
-    /// Whether proposals may be accepted: false if the disk refused room for the next segment and the current one
-    /// cannot take the reserve any more. [`Writer::retry_allocate`] asks for it again.
+    /// Returns whether there is space for new proposals. There is none if the next segment could not be allocated and
+    /// the current one has less than the reserve left. [`Writer::retry_allocate`] retries the allocation.
     pub fn has_room(&self) -> bool {
         self.has_room_for(0, Claim::Proposal)
     }
 
-    /// Whether the disk refused room when it was asked last. Then what is appended has to fit into what is left; see
-    /// [`Writer::has_room_for`].
+    /// Returns whether the last allocation failed because the disk is full. Appends must then fit into the current
+    /// segment; see [`Writer::has_room_for`].
     pub fn lacks_room(&self) -> bool {
         if self.is_ready() { self.next.lacks_room() } else { self.is_denied_opening() }
     }
 
-    /// Whether records of so many bytes in all may be appended, beside what is pending. Room is taken before it is
-    /// promised: without a next segment they have to fit into the current one, and leave there what is kept for
-    /// others. The last quarter of the reserve is for votes and marks, which are never refused.
+    /// Returns whether `bytes` of records may be appended in addition to those pending. If the next segment could not
+    /// be allocated, they must fit into the current one and leave the reserve for higher-priority claims. The last
+    /// quarter of the reserve is for votes and snapshot records, which are never rejected.
     pub fn has_room_for(&self, bytes: u64, claim: Claim) -> bool {
         if !self.is_ready() {
             return !self.is_denied_opening();
@@ -249,13 +250,14 @@ impl Writer {
         self.config.segment_bytes.next_multiple_of(SECTOR_BYTES)
     }
 
-    /// Takes over what has to become durable: a mark of a durable checkpoint, then entries, then the hard state.
+    /// Queues a snapshot record for a durable checkpoint, then entries, then the hard state.
     ///
-    /// Gives the write to wait for; compare it with [`Writer::durable`] at once, as there may be nothing to wait for:
-    /// a changed commit index alone is not synced (contract, section 7); it rides along with the next write.
+    /// Returns the write to wait for. Compare it with [`Writer::durable`] immediately, because it may be durable
+    /// already: a change of only the commit index is not fsynced (contract, section 7), and goes out with the next
+    /// write.
     ///
-    /// Entries whose index was written before overwrite it and everything after it. A mark whose index lies behind
-    /// the last entry, or has another term than the entry there, replaces the whole log before it.
+    /// An entry at an existing index overwrites that entry and all later ones. A snapshot record replaces the whole log
+    /// if its index is beyond the last entry, or if its term differs from that of the entry at its index.
     pub fn append(
         &mut self,
         entries: impl IntoIterator<Item = Entry, IntoIter: ExactSizeIterator>,
@@ -285,7 +287,7 @@ impl Writer {
         self.last_id
     }
 
-    /// Makes the newest hard state durable although only its commit index may have changed, as somebody waits for that.
+    /// Queues the newest hard state for an fsync, even if only its commit index changed. Returns the write to wait for.
     pub fn sync_state(&mut self) -> WriteId {
         self.last_id.0 += 1;
         self.push(Payload::HardState(self.appended_state), true);
@@ -305,8 +307,8 @@ impl Writer {
         self.pending.push_back(Pending { id: self.last_id, payload, bytes_max, must_sync });
     }
 
-    /// Issues one append and one sync for what is pending, as often as the limits allow. Call it at the end of each
-    /// step; appends that do not fit now stay pending.
+    /// Issues writes and fsyncs for the pending records, as far as the in-flight limits allow. Call it at the end of
+    /// each step. Records that do not fit stay pending.
     pub fn flush(&mut self, disk: &mut DiskQueue) {
         while self.wants_write() && self.writes.len() < self.config.writes_in_flight_max {
             let first = &self.pending[0];
@@ -330,14 +332,14 @@ impl Writer {
         self.advance(disk);
     }
 
-    /// Writes what nobody waits for, and what would otherwise go with the next entry: how far the log is committed. A
-    /// member that dies knows it in its next life. Room that may be needed for more than that is not taken, and no sync
-    /// is made for it, for which the next entry would have to wait.
+    /// Lets the next flush write a pending commit index that would otherwise wait for the next entry, so that it
+    /// survives a process crash. The write is skipped if the disk is full, and is not fsynced, so as not to delay the
+    /// next entry.
     pub fn write_rest(&mut self) {
         self.rest_is_due = !self.pending.is_empty() && !self.lacks_room();
     }
 
-    /// Whether fewer writes are in flight than may be, so that what is appended now need not wait for any of them.
+    /// Returns whether a new append could be written without waiting for a write in flight or a segment rotation.
     pub fn is_free(&self) -> bool {
         self.writes.len() < self.config.writes_in_flight_max && !self.next.is_cutting()
     }
@@ -429,9 +431,10 @@ impl Writer {
         self.segments.last_file()
     }
 
-    /// Takes the completion of a disk operation, in any order. Operations of others are let pass.
+    /// Handles the completion of a disk operation. Completions may arrive in any order, and those of operations that
+    /// the writer did not issue are ignored.
     ///
-    /// An error is a reason to halt; the writer must not be used after it.
+    /// After an error, the node must halt and the writer must not be used again.
     pub fn on_disk_done(
         &mut self,
         op: DiskOp,
@@ -511,7 +514,7 @@ impl Writer {
         self.advance_watermarks(disk);
     }
 
-    /// Tries again to get the room that was refused. Harmless at any time.
+    /// Retries the allocations that failed because the disk was full. Safe to call at any time.
     pub fn retry_allocate(&mut self, disk: &mut DiskQueue) {
         self.retry_stage(disk);
         if self.next.is_denied() && !self.yields {
@@ -519,30 +522,32 @@ impl Writer {
         }
     }
 
-    /// While it yields, the log takes no room for another segment, as if the disk had none: what is being written will
-    /// make some.
+    /// Sets whether the WAL leaves the free disk space to another writer, such as a checkpoint that will free more.
+    /// While set, it allocates no new segment and behaves as if the disk were full.
     pub fn yield_room(&mut self, yields: bool) {
         self.yields = yields;
     }
 
-    /// Writes how far the log is durable, if that is not yet written, and syncs it. Marks are also written by
-    /// themselves, after every so many bytes; call this now and then when little is written.
+    /// Writes and fsyncs the durability watermark if it is out of date. The writer also does this by itself after every
+    /// `mark_interval_bytes`; call this periodically to cover times of low traffic.
+    #[doc(alias = "sync_watermark")]
     pub fn write_mark(&mut self, disk: &mut DiskQueue) {
         self.watermarks.is_due |= !self.watermarks.is_current();
         self.advance(disk);
     }
 
-    /// Writes how far the log is durable, if that is not yet written. It is not synced: it outlives the process at
-    /// once, and a loss of power when the operating system has come round to it.
+    /// Writes the durability watermark without an fsync if it is out of date. It then survives a process crash, and
+    /// also a power failure once the operating system has flushed it.
+    #[doc(alias = "write_watermark")]
     pub fn note_mark(&mut self, disk: &mut DiskQueue) {
         if self.is_ready() {
             self.put_unsynced_watermark(disk);
         }
     }
 
-    /// Writes everything that is pending, makes it durable, then writes the mark of that. Takes no appends any more.
+    /// Starts a shutdown: writes and fsyncs all pending records, then the watermark. No appends are allowed afterwards.
     ///
-    /// What finds no room on the disk is dropped: it was never reported durable.
+    /// Records for which there is no disk space are dropped; they were never reported as durable.
     pub fn stop(&mut self, disk: &mut DiskQueue) {
         self.stopping = true;
         self.flush(disk);
@@ -553,7 +558,7 @@ impl Writer {
             self.pending.clear();
             self.pending_bytes = 0;
         }
-        // What a mark on its way says is known when it is durable.
+        // A watermark in flight is compared with the WAL only once it is durable.
         if self.is_idle() && !self.watermarks.is_writing() {
             self.watermarks.is_due |= !self.watermarks.is_current();
         }

@@ -1,9 +1,9 @@
-//! Bounds how much the hub does at once.
+//! Limits how much work the watch hub does in one slice.
 
 /// How many bytes of responses are made in one slice, about.
 const SLICE_BYTES: usize = 256 << 10;
 
-/// What one slice of work may still cost.
+/// The events and bytes that the current slice of work may still process.
 #[derive(Debug)]
 pub(super) struct Budget {
     events: usize,
@@ -11,7 +11,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// All of a slice of so many events and watchers.
+    /// Returns the full budget of a slice that may process `events` events and watchers.
     pub fn of_a_slice(events: usize) -> Budget {
         Budget { events, bytes: SLICE_BYTES }
     }
@@ -21,12 +21,12 @@ impl Budget {
         self.events == 0 || self.bytes == 0
     }
 
-    /// So many events, or watchers, were looked at.
+    /// Charges the budget for examined events or watchers.
     pub fn spend_events(&mut self, events: usize) {
         self.events = self.events.saturating_sub(events);
     }
 
-    /// So many bytes of responses were made.
+    /// Charges the budget for bytes of responses.
     pub fn spend_bytes(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
     }

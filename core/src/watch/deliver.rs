@@ -1,4 +1,4 @@
-//! Sends events to the watchers that lag behind the cursor, in turn.
+//! Sends events to lagging watchers, round-robin.
 
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! Moves the cursor after the store, and finds the watchers of each event.
+//! Advances the hub's cursor to the store's revision, and finds the watchers of each event.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::types::Revision;
 /// Room for so many listed watchers is kept for the next event.
 const ANNOUNCED_KEPT: usize = 4096;
 
-/// A watcher that has to hear of an event: the cursor has met it, and the watcher's turn to fall behind comes.
+/// A watcher that matches an event at the cursor, and has yet to be marked as lagging.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Announced {
     revision: Revision,
@@ -22,11 +22,11 @@ pub(super) struct Announced {
 }
 
 impl WatchHub {
-    /// Moves the cursor towards the store's revision, and makes laggards of those whose events it meets.
+    /// Advances the cursor towards the store's revision, and marks the watchers of the events that it passes as
+    /// lagging.
     ///
-    /// Finding the watchers of an event only lists them, however many there are; they fall behind in slices, and only
-    /// then come those of the next event. Until the last has fallen behind, the cursor does not move on, and no
-    /// progress is told.
+    /// All watchers of an event are listed at once, and then marked in slices before the next event is looked up. Until
+    /// the last one is marked, the cursor stays where it is and no progress notification is sent.
     pub(super) fn follow(&mut self, view: &StoreView, budget: &mut Budget, out: &mut Outputs) {
         loop {
             self.announce_some(budget);

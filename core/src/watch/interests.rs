@@ -1,4 +1,4 @@
-//! Who waits for which key: finds the synced watchers of an event without looking at the others.
+//! An index from keys to watchers, which finds the synced watchers of an event without scanning the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::span::Span;
 use super::span_map::SpanMap;
 use crate::key_range::KeyRange;
 
-/// The ranges of all watchers, and who of their watchers is synced.
+/// The key ranges of all watchers, each with the set of its synced watchers.
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     keys: BTreeMap<Bytes, Interest>,
@@ -49,19 +49,19 @@ impl Interests {
         }
     }
 
-    /// A watcher of `range` waits for the next event from now on.
+    /// Marks a watcher of `range` as synced, so that the next event in the range finds it.
     pub fn wait(&mut self, range: &KeyRange, watcher: WatcherKey) {
         let fresh = self.interest(range).synced.insert(watcher);
         assert!(fresh, "a watcher that waits does not begin to wait");
     }
 
-    /// A watcher of `range` waits no more: it lags behind.
+    /// Marks a watcher of `range` as lagging, so that further events skip it.
     pub fn lag(&mut self, range: &KeyRange, watcher: WatcherKey) {
         let waited = self.interest(range).synced.remove(&watcher);
         assert!(waited, "only a watcher that waits can fall behind");
     }
 
-    /// Tells `found` the synced watchers whose range contains `key`.
+    /// Calls `found` for each synced watcher whose range contains `key`.
     pub fn waiting_for(&self, key: &[u8], found: &mut impl FnMut(WatcherKey)) {
         if let Some(interest) = self.keys.get(key) {
             interest.synced.iter().copied().for_each(&mut *found);

@@ -1,28 +1,29 @@
-//! Per-node delivery of watch events (contract, section 1.2): positions, credit, batches.
+//! Delivers watch events to the clients of one node, with flow control and batching (contract, section 1.2).
 //!
-//! A watcher is a *position*: the revision up to which it has everything. Events are never queued for it; they are read
-//! from the store when there is credit to send them. So a slow client costs nothing but its own delay, a snapshot that
-//! replaces the store changes nothing for anybody whose position is still readable, and a position that was compacted
-//! away is seen for what it is: the watcher is canceled with the compacted revision, never moved on.
+//! A watcher is only a *position*: the revision up to which it has received all events. Events are never queued for it.
+//! They are read from the store when its stream has *credit*, the number of bytes that the driver can accept. As a
+//! result, a slow client delays only itself, and installing a snapshot does not affect watchers whose position is still
+//! readable. A watcher whose position was compacted is canceled with the compacted revision, and never skips events.
 //!
-//! The hub follows the store with one cursor. A watcher is *synced* if it has everything up to the cursor; it takes no
-//! part in anything until the cursor meets an event of its range, found by an index over keys and spans. Then it
-//! *lags*, at that event's revision, and gets its turn: streams with credit in turn, and in a stream its watchers in
-//! turn.
+//! The hub follows the store with a single cursor. A watcher is *synced* if it has all events up to the cursor. It
+//! costs nothing until the cursor reaches an event in its range, which an index over keys and ranges detects. The
+//! watcher then *lags* at that event's revision until it is served. Streams with credit are served round-robin, and so
+//! are the watchers of each stream.
 //!
-//! What clients see, where the contract leaves a choice:
-//! - The revision in the header of events is how far that watcher has everything with this response: at least the last
-//!   event's, at most the store's, and equal to the store's once it has caught up. etcd names the store's even if more
-//!   batches follow; whoever resumes after the header's revision would then miss events.
-//! - A progress response is made at the moment it is sent, and only if then no watcher of it lags. A request for
-//!   progress that comes while events wait for credit is answered behind them, once for all such requests; etcd
-//!   answers it behind the events that it has queued, or not at all. With a watcher that starts in the future, or
-//!   without any watcher, there is no answer.
-//! - Created and canceled replies wait for credit like everything. A client that has [`CONTROL_REPLIES_MAX`] of them
-//!   waiting asks without reading, and its stream is ended with "too many requests". etcd stops reading the client's
-//!   requests instead; a driver that hands in no more requests while its own write side is stuck does the same.
+//! Where the contract leaves a choice, clients see the following:
 //!
-//! What this module does *not* know: Raft, leases, permissions, other members.
+//! - The header revision of an event response is the revision up to which the watcher is complete: at least that of the
+//!   last event, at most the store's, and equal to the store's once the watcher has caught up. etcd sends the store's
+//!   revision even if more batches follow, so a client that resumes from the header's revision can miss events.
+//! - A progress response is built when it is sent, and only if none of the watchers that it covers lags. Progress
+//!   requests that arrive while events wait for credit get a single response after those events; etcd responds after
+//!   the events that it has queued, or not at all. There is no response if the stream has no watchers, or has one that
+//!   starts at a future revision.
+//! - Created and canceled responses also wait for credit. If more than [`CONTROL_REPLIES_MAX`] are waiting, the client
+//!   is sending without reading, and its stream is closed with "too many requests". etcd stops reading the client's
+//!   requests instead; a driver can do likewise by not delivering requests while its writes are blocked.
+//!
+//! This module knows nothing about Raft, leases, permissions or other members.
 
 mod budget;
 mod deliver;
@@ -56,9 +57,9 @@ use crate::time::{Instant, nanos};
 use crate::types::{Revision, StreamId};
 pub use crate::watch_message::{SharedEvent, WatchMessage};
 
-/// How many created and canceled replies may wait for credit on one stream before it is ended.
+/// The maximum number of created and canceled responses that may wait for credit before their stream is closed.
 pub const CONTROL_REPLIES_MAX: usize = 1024;
-/// Progress notifications do not come more often than this (contract, section 1.2).
+/// The minimum interval between progress notifications (contract, section 1.2).
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The id of responses that are about no watcher, or about all of a stream.
 const NO_WATCHER: WatchId = -1;
@@ -77,11 +78,10 @@ struct WatcherKey {
     id: WatchId,
 }
 
-/// All watch streams of a node.
+/// All watch streams and watchers of a node.
 ///
-/// Whatever is told to the hub is followed by one slice of delivery, bounded in events read and bytes sent. The calls
-/// that deliver return whether more could be delivered at once: then [`WatchHub::pump`] wants to be called again soon,
-/// after other work had its turn.
+/// Each method that delivers events does one slice of work, bounded in events read and bytes sent, and returns whether
+/// more work is ready. If so, call [`WatchHub::pump`] again soon, after letting other work run.
 #[derive(Debug)]
 pub struct WatchHub {
     batch_bytes: usize,
@@ -110,11 +110,11 @@ pub struct WatchHub {
 }
 
 impl WatchHub {
-    /// A hub without streams.
+    /// Creates a hub without streams.
     ///
-    /// A response carries about `batch_bytes` of events, and at least one revision. A watcher that asked for it, and
-    /// had nothing to tell, is told the revision every `progress_interval` (at least [`PROGRESS_INTERVAL_MIN`]) and up
-    /// to a tenth more.
+    /// Each response carries about `batch_bytes` of events, and at least one revision. Idle watchers that requested
+    /// progress notifications get one every `progress_interval` (at least [`PROGRESS_INTERVAL_MIN`]), plus up to 10%
+    /// jitter.
     pub fn new(batch_bytes: usize, progress_interval: Duration) -> WatchHub {
         WatchHub {
             batch_bytes: batch_bytes.max(1),
@@ -135,38 +135,37 @@ impl WatchHub {
         }
     }
 
-    /// The same hub with another length, in bytes, from which on messages are cut in pieces for watchers that allow it:
-    /// the longest request and 512 KiB.
+    /// Sets the response size, in bytes, from which responses are fragmented for watchers that allow it. The default is
+    /// etcd's request size limit plus 512 KiB.
     pub fn with_fragment_bytes(mut self, fragment_bytes: usize) -> WatchHub {
         self.fragment_bytes = fragment_bytes.max(1);
         self
     }
 
-    /// The same hub with another size of its slices of work, in events and watchers, of which it looks at about so many
-    /// at once.
+    /// Sets the approximate number of events and watchers processed in one slice of work.
     pub fn with_slice_events(mut self, slice_events: usize) -> WatchHub {
         self.slice_events = slice_events.max(1);
         self
     }
 
-    /// How many watchers there are, in O(1).
+    /// Returns the number of watchers, in O(1).
     pub fn watcher_count(&self) -> usize {
         self.watchers.len()
     }
 
-    /// How many watchers there are, and how many of them lag behind the store.
+    /// Returns the total number of watchers and the number that lag behind the store.
     pub fn watchers(&self) -> (usize, usize) {
         let lagging = self.streams.values().map(|stream| stream.lagging.len()).sum();
         (self.watchers.len(), lagging)
     }
 
-    /// A client opened a stream. It starts without credit.
+    /// Registers a stream that a client opened. It starts without credit.
     pub fn open(&mut self, stream: StreamId) {
         let old = self.streams.insert(stream, Stream::default());
         assert!(old.is_none(), "a stream is opened once");
     }
 
-    /// The driver can take `bytes` more of encoded responses of a stream.
+    /// Grants a stream `bytes` more credit for encoded responses, and delivers. Returns whether more work is ready.
     pub fn credit(
         &mut self,
         stream: StreamId,
@@ -183,7 +182,7 @@ impl WatchHub {
         self.pump(view, header, now, out)
     }
 
-    /// The client of a stream is gone. Unknown streams are ignored: the hub may have ended it itself.
+    /// Removes a stream whose client is gone. An unknown stream is ignored, since the hub may have closed it already.
     pub fn close(&mut self, stream: StreamId) {
         let all = WatcherKey { stream, id: WatchId::MIN }..=WatcherKey { stream, id: WatchId::MAX };
         let keys: Vec<_> = self.watchers.range(all).map(|(key, _)| *key).collect();
@@ -194,7 +193,8 @@ impl WatchHub {
         self.ready.remove(stream);
     }
 
-    /// The client of a stream asks for something. Unknown streams are ignored, as are requests without content.
+    /// Handles a create, cancel or progress request, and delivers. Unknown streams and empty requests are ignored.
+    /// Returns whether more work is ready.
     pub fn request(
         &mut self,
         stream: StreamId,
@@ -217,7 +217,7 @@ impl WatchHub {
         self.pump(view, header, now, out)
     }
 
-    /// A client asked for a watcher that it may not have. It is told with the next [`WatchHub::pump`].
+    /// Rejects a create request that failed authorization. The response is sent by the next [`WatchHub::pump`].
     pub(crate) fn forbid(
         &mut self,
         stream: StreamId,
@@ -242,19 +242,19 @@ impl WatchHub {
         }
     }
 
-    /// Entries were applied, or a snapshot took the place of the store: positions make it the same.
+    /// Delivers new events after entries were applied or a snapshot was installed. Returns whether more work is ready.
     ///
-    /// Events that a compaction makes unreadable before the hub has seen them are lost for watchers of their range, who
-    /// are canceled for it. So call it before a compaction is applied, too, if there were writes since the last call.
+    /// If a compaction removes events before the hub has seen them, the affected watchers are canceled. So if there
+    /// were writes since the last call, also call this before applying a compaction.
     pub fn applied(&mut self, view: &StoreView, header: &ResponseHeader, now: Instant, out: &mut Outputs) -> bool {
         self.pump(view, header, now, out)
     }
 
-    /// One slice of work: the cursor follows the store, progress that is due is noted, and streams with credit get what
-    /// they wait for.
+    /// Does one slice of work: advances the cursor, schedules due progress notifications, and sends responses on
+    /// streams that have credit.
     ///
-    /// `header` names cluster, member and term; revisions are the hub's business. Returns whether more could be done at
-    /// once.
+    /// `header` supplies the cluster ID, member ID and term; the hub sets the revision. Returns whether more work is
+    /// ready.
     pub fn pump(&mut self, view: &StoreView, header: &ResponseHeader, now: Instant, out: &mut Outputs) -> bool {
         self.look(view);
         // This is asked at every step of the node; most of the time nothing is to be done.
@@ -275,7 +275,7 @@ impl WatchHub {
         self.deliver(view, header, &mut Budget::of_a_slice(self.slice_events), out);
     }
 
-    /// Whether [`WatchHub::pump`] could do something at once.
+    /// Returns whether [`WatchHub::pump`] has work to do now.
     pub fn has_work(&self) -> bool {
         !self.has_arrived() || !self.ready.is_empty()
     }
@@ -285,18 +285,18 @@ impl WatchHub {
         self.cursor == self.head && self.announced.is_empty() && self.meeting.is_empty()
     }
 
-    /// When [`WatchHub::wake`] is wanted next, for progress notifications.
+    /// Returns when [`WatchHub::wake`] should next be called for progress notifications.
     pub fn next_wakeup(&self) -> Option<Instant> {
         self.ticks.first().map(|(at, _)| *at)
     }
 
-    /// The time that [`WatchHub::next_wakeup`] named has come: watchers that asked for it, and had nothing to tell
-    /// since the last time, get a progress notification.
+    /// Handles the timer from [`WatchHub::next_wakeup`]: sends progress notifications to the watchers that requested
+    /// them and got no events since the last tick. Returns whether more work is ready.
     pub fn wake(&mut self, now: Instant, view: &StoreView, header: &ResponseHeader, out: &mut Outputs) -> bool {
         self.pump(view, header, now, out)
     }
 
-    /// The node stops: ends every stream with "server stopped".
+    /// Closes every stream with "server stopped", because the node is shutting down.
     pub fn stop(&mut self, out: &mut Outputs) {
         let streams: Vec<_> = self.streams.keys().copied().collect();
         for stream in streams {
@@ -309,7 +309,7 @@ impl WatchHub {
         self.streams.contains_key(&stream)
     }
 
-    /// Ends a stream from this side.
+    /// Closes a stream from the server side with the given error.
     pub(crate) fn end(&mut self, stream: StreamId, status: Status, out: &mut Outputs) {
         self.close(stream);
         out.effects.push(Effect::EndStream { stream, status });

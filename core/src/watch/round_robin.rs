@@ -1,12 +1,12 @@
-//! A queue in which everybody gets a turn.
+//! A round-robin scheduler.
 
 use std::collections::BTreeSet;
 
-/// A set whose members get their turns in order, round and round, whoever joins or leaves meanwhile.
+/// A set whose members take turns in ascending order. Members may be added and removed at any time.
 #[derive(Debug)]
 pub(super) struct RoundRobin<T> {
     members: BTreeSet<T>,
-    /// Who had the last turn.
+    /// The member that had the last turn.
     last: Option<T>,
 }
 
@@ -17,27 +17,27 @@ impl<T> Default for RoundRobin<T> {
 }
 
 impl<T: Ord + Copy> RoundRobin<T> {
-    /// Lets one take part.
+    /// Adds a member.
     pub fn insert(&mut self, member: T) {
         self.members.insert(member);
     }
 
-    /// Lets one take part no more.
+    /// Removes a member.
     pub fn remove(&mut self, member: T) {
         self.members.remove(&member);
     }
 
-    /// Whether nobody takes part.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// How many take part.
+    /// Returns the number of members.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whose turn it is now.
+    /// Returns the member whose turn is next, and advances.
     pub fn turn(&mut self) -> Option<T> {
         use std::ops::Bound::{Excluded, Unbounded};
         let after = self.last.and_then(|last| self.members.range((Excluded(last), Unbounded)).next());

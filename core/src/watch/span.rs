@@ -1,4 +1,4 @@
-//! Spans of keys, in an order in which a tree can keep them.
+//! Key intervals, with an ordering that lets a search tree store them.
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ pub(super) enum SpanEnd {
 }
 
 impl SpanEnd {
-    /// Whether `key` comes before this end.
+    /// Returns whether `key` is less than this end.
     pub fn is_behind(&self, key: &[u8]) -> bool {
         match self {
             SpanEnd::Before(end) => key < end.as_ref(),

@@ -1,5 +1,5 @@
-//! A map from spans of keys that finds those which contain a key: an AVL tree over (start, end) in which every node
-//! knows how far its subtree reaches.
+//! An interval tree that finds the key ranges containing a key. It is an AVL tree ordered by (start, end), in which
+//! every node stores the greatest end in its subtree.
 
 use super::span::{Span, SpanEnd};
 

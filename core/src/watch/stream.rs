@@ -1,4 +1,4 @@
-//! One watch stream and one watcher: what the hub remembers of them. Nothing here grows with the events.
+//! The hub's state for one watch stream and one watcher. None of it grows with the number of events.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -44,12 +44,12 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// Whether there is something to send, or to find out, once there is credit.
+    /// Returns whether the stream has work to do once it has credit.
     pub fn is_pending(&self) -> bool {
         !self.control.is_empty() || !self.lagging.is_empty() || self.progress_asked || !self.progress_due.is_empty()
     }
 
-    /// Whether a watcher of the stream starts after `revision`: no progress is told then, as in etcd 3.7.
+    /// Returns whether a watcher starts after `revision`. As in etcd 3.7, the stream then gets no progress response.
     pub fn waits_for_the_future(&mut self, revision: Revision) -> bool {
         while let Some(&(start, _)) = self.future.first()
             && start <= revision
@@ -59,7 +59,7 @@ impl Stream {
         !self.future.is_empty()
     }
 
-    /// A compaction has ended a watcher.
+    /// Remembers that a compaction canceled the watcher `id`, so that a later cancel request still gets a response.
     pub fn remember_compacted(&mut self, id: WatchId) {
         self.compacted.insert(id);
         if self.compacted.len() > COMPACTED_MAX {
@@ -102,12 +102,12 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// Whether the watcher gets this event, if it is not too old for it.
+    /// Returns whether the event matches the watcher's range and filters. The revision is not checked.
     pub fn wants(&self, event: &Event) -> bool {
         !self.filters(window::is_delete(event)) && self.range.contains(window::key_of(event))
     }
 
-    /// Whether the watcher does without deletions, or without puts.
+    /// Returns whether the watcher filters out deletions (if `is_delete`) or puts (otherwise).
     pub fn filters(&self, is_delete: bool) -> bool {
         if is_delete { self.no_delete } else { self.no_put }
     }

@@ -1,4 +1,4 @@
-//! A piece of history, read once for all the watchers that need it.
+//! A cached range of the event history, read once and shared by all watchers that need it.
 
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
@@ -17,8 +17,8 @@ const WINDOW_BYTES: usize = 256 << 10;
 /// Events with previous values are kept for all their watchers as long as they are not longer than this together.
 const PREVIOUS_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 
-/// The events of the revisions `first..=last`, whole. What it holds stays true for ever: history does not change, and
-/// whoever reads it has asked first whether it is compacted away.
+/// All events of the revisions `first..=last`. The cache never goes stale, because history is immutable and readers
+/// check for compaction first.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     first: Revision,
@@ -28,7 +28,7 @@ pub(super) struct Window {
     previous_bytes: Cell<usize>,
 }
 
-/// An event of a window, in the forms in which watchers are told it.
+/// An event in a window, cached with and without its previous value.
 #[derive(Debug)]
 pub(super) struct WindowEvent {
     bare: SharedEvent,
@@ -89,7 +89,7 @@ impl Window {
         &self.events
     }
 
-    /// The places of the events of the first revision from `first` on that has some; none if none has.
+    /// Returns the indexes of the events of the first revision from `first` on that has any; empty if there is none.
     pub fn revision_from(&self, first: Revision) -> Range<usize> {
         let rest = self.since(first);
         let start = self.events.len() - rest.len();
@@ -97,7 +97,7 @@ impl Window {
         start..start + of_first.map_or(0, <[WindowEvent]>::len)
     }
 
-    /// One of its events as it goes to a watcher, with the previous value or not.
+    /// Returns an event of this window as it is sent to a watcher, with the previous value if `prev_kv` is set.
     pub fn shared(&self, cached: &WindowEvent, prev_kv: bool, view: &StoreView) -> SharedEvent {
         cached.shared(prev_kv, view, &self.previous_bytes)
     }
@@ -108,7 +108,7 @@ impl Window {
         &self.events[skip..]
     }
 
-    /// Reads it anew, from `first`, which must be readable, as far as its limits and the store's revision allow.
+    /// Reloads the window from revision `first`, which must be readable, up to its size limits or the store's revision.
     pub fn load(&mut self, view: &StoreView, first: Revision) {
         assert!(first >= view.compacted(), "compacted events are not read");
         assert!(first <= view.revision(), "the future is not read");

@@ -1,11 +1,12 @@
-//! Whether a cluster can go back to an older version.
+//! Validation of `Downgrade` requests.
 
 use super::Limits;
 use crate::contract::{CLUSTER_PROTOCOL, Status};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 
-/// Only to the minor version before; and then it is not done, as no older etcd reads what a member of ours has written.
+/// Accepts only the previous minor version as a target, and rejects enabling the downgrade even then, because no older
+/// etcd can read detcd's data.
 pub(in crate::contract) fn downgrade(request: &pb::DowngradeRequest, _: &Limits) -> Result<(), Status> {
     let action = DowngradeAction::try_from(request.action).map_err(|_| Status::UnknownMethod)?;
     if action == DowngradeAction::Cancel {
@@ -25,7 +26,7 @@ fn minor_version(text: &str) -> Option<(i64, i64)> {
     semantic(text).or_else(|| semantic(&format!("{text}.0")))
 }
 
-/// The same of a whole semantic version, such as `3.6.1-rc.0+linux`.
+/// Parses the major and minor number of a full semantic version, such as `3.6.1-rc.0+linux`.
 fn semantic(text: &str) -> Option<(i64, i64)> {
     let (text, build) = text.split_once('+').unwrap_or((text, ""));
     let (numbers, release) = text.split_once('-').unwrap_or((text, ""));

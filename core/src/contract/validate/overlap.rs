@@ -1,5 +1,4 @@
-//! No key may be written twice in one transaction (contract, section 1.1;
-//! `scenarios/bugs/txn-overlap-unchecked`).
+//! Rejects transactions that write a key twice (contract, section 1.1; `scenarios/bugs/txn-overlap-unchecked`).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Contract, sections 1.1 and 1.3.
+//! Tests of request validation (contract, sections 1.1 and 1.3).
 
 use bytes::Bytes;
 

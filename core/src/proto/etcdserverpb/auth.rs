@@ -1,4 +1,4 @@
-//! Users and roles, whether they are checked, and how one logs in.
+//! The messages of the Auth service: users, roles, permissions and login.
 
 use bytes::Bytes;
 use prost::Message;

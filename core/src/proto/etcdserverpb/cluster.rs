@@ -1,4 +1,4 @@
-//! Members.
+//! The messages of the Cluster service.
 
 use prost::Message;
 
@@ -36,7 +36,7 @@ pub struct MemberAddRequest {
     #[prost(bool, tag = "2")]
     #[doc(alias = "isLearner")]
     pub is_learner: bool,
-    /// Not etcd's: the id of the new member. The server that is asked chooses it, whatever a client says.
+    /// detcd extension: the ID of the new member. The receiving server sets it, and ignores any value from the client.
     #[prost(uint64, tag = "10000")]
     #[doc(alias = "ID")]
     pub id: u64,

@@ -1,4 +1,4 @@
-//! What an entry of the log carries.
+//! The payloads of Raft log entries: etcd's `InternalRaftRequest`, with detcd's extensions.
 
 use bytes::Bytes;
 use prost::Message;
@@ -32,7 +32,7 @@ pub struct ClusterMemberAttrSetRequest {
     pub member_id: u64,
     #[prost(message, optional, tag = "2")]
     pub member_attributes: Option<MemberAttributes>,
-    /// Not etcd's: the number of the member's data directory.
+    /// detcd extension: the ID of the member's data directory.
     #[prost(uint64, tag = "10000")]
     pub directory: u64,
 }
@@ -61,16 +61,16 @@ pub struct InternalRaftRequest {
     pub lease_checkpoint: Option<LeaseCheckpointRequest>,
     #[prost(message, optional, tag = "1301")]
     pub cluster_member_attr_set: Option<ClusterMemberAttrSetRequest>,
-    /// Not etcd's, whose members sweep each for itself.
+    /// detcd extension. In etcd, each member removes compacted records on its own.
     #[prost(message, optional, tag = "10000")]
     pub sweep: Option<SweepRequest>,
-    /// Not etcd's, whose members raise alarms without a condition.
+    /// detcd extension. In etcd, members raise the alarm unconditionally.
     #[prost(message, optional, tag = "10001")]
     pub quota_reached: Option<QuotaReached>,
-    /// Not etcd's, whose version is a text.
+    /// detcd extension. etcd's cluster version is a string.
     #[prost(message, optional, tag = "10002")]
     pub cluster_version: Option<ClusterVersion>,
-    /// Not etcd's, where it is a conf change. Who votes does not change with a member's URLs.
+    /// detcd extension. etcd uses a conf change, but changing a member's URLs does not affect the voters.
     #[prost(message, optional, tag = "10003")]
     pub member_update: Option<MemberUpdateRequest>,
     #[prost(
@@ -80,7 +80,7 @@ pub struct InternalRaftRequest {
     pub auth: Option<AuthChange>,
 }
 
-/// What an entry does to users, roles and tokens.
+/// A change to users, roles or tokens.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Oneof)]
 pub enum AuthChange {
     #[prost(message, tag = "1000")]
@@ -105,15 +105,15 @@ pub enum AuthChange {
     RoleGrantPermission(super::AuthRoleGrantPermissionRequest),
     #[prost(message, tag = "1204")]
     RoleRevokePermission(super::AuthRoleRevokePermissionRequest),
-    /// Not etcd's, which writes the token itself into its log.
+    /// detcd extension. etcd writes the token itself into its log.
     #[prost(message, tag = "10004")]
     Login(LoginRequest),
-    /// Not etcd's, whose members forget tokens each for itself.
+    /// detcd extension. In etcd, each member expires tokens on its own.
     #[prost(message, tag = "10005")]
     Tokens(TokenUpkeep),
 }
 
-/// The caller has shown the right password, and is known by a simple token from here on.
+/// Registers the hash of a simple token for a caller whose password was verified.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct LoginRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -126,41 +126,41 @@ pub struct LoginResponse {
     pub header: Option<ResponseHeader>,
 }
 
-/// Which simple tokens stay, and which end.
+/// Refreshes the simple tokens that are in use, and expires idle ones.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct TokenUpkeep {
-    /// The hashes of those that were used.
+    /// The hashes of the tokens that were used.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub used: Vec<Bytes>,
-    /// Those end of which nothing was said after the entry with this index.
+    /// Tokens whose last recorded use is at or before this log index expire.
     #[prost(uint64, tag = "2")]
     pub idle_since: u64,
 }
 
-/// An [`InternalRaftRequest`] of which only what a member says of itself is read, and the rest is passed over.
+/// A partial [`InternalRaftRequest`] that decodes only the published member attributes and skips all other fields.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Publication {
     #[prost(message, optional, tag = "1301")]
     pub cluster_member_attr_set: Option<ClusterMemberAttrSetRequest>,
 }
 
-/// From here on the cluster has what this version has, and members that do not know it are not listened to.
+/// Raises the cluster version. Members that do not support the new version are rejected from then on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct ClusterVersion {
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    /// A number for the founding of the cluster. The first one stays.
+    /// A proposed cluster incarnation ID. The first one applied is kept.
     #[prost(uint64, tag = "2")]
     pub founding: u64,
 }
 
-/// What the leader's clock says of leases, so that the next leader's goes on from there.
+/// Records the remaining TTLs on the leader's clock, so that the next leader can resume from them.
 #[derive(Clone, PartialEq, Message)]
 pub struct LeaseCheckpointRequest {
     #[prost(message, repeated, tag = "1")]
     pub checkpoints: Vec<LeaseCheckpoint>,
-    /// Not etcd's, whose checkpoint of a lease can hit a later one of the same id: the last entry that the leader had
-    /// applied when it looked at its clock. Leases granted by later entries are not meant.
+    /// detcd extension: the leader's applied index when it read its clock. Leases granted by later entries are not
+    /// affected. In etcd, a checkpoint can hit a later lease with the same ID.
     #[prost(uint64, tag = "10000")]
     pub seen_index: u64,
 }
@@ -169,19 +169,19 @@ pub struct LeaseCheckpointRequest {
 pub struct LeaseCheckpoint {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// In seconds; 0 for the full time.
+    /// The remaining TTL in seconds; 0 means the full TTL.
     #[prost(int64, tag = "2")]
     pub remaining_ttl: i64,
 }
 
-/// Raises the alarm NOSPACE of a member, if the store is still that large when it is applied.
+/// Raises a member's NOSPACE alarm, if the quota is still reached when the entry is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct QuotaReached {
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
     #[prost(int64, tag = "2")]
     pub quota_bytes: i64,
-    /// What the write would have added.
+    /// The quota cost of the rejected write.
     #[prost(int64, tag = "3")]
     pub cost_bytes: i64,
 }
@@ -189,7 +189,7 @@ pub struct QuotaReached {
 /// Removes records that a compaction has made unreadable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct SweepRequest {
-    /// How many to look at, at most.
+    /// The maximum number of records to examine.
     #[prost(uint32, tag = "1")]
     pub records: u32,
 }

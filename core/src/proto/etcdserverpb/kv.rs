@@ -1,4 +1,4 @@
-//! Keys: ranges, writes, transactions, compaction.
+//! The messages of the KV service: ranges, puts, deletions, transactions and compaction.
 
 use bytes::Bytes;
 use prost::Message;
@@ -63,7 +63,7 @@ pub struct RangeResponse {
     pub count: i64,
 }
 
-/// A part of a range. Only the last has a header, the count, and says whether there is more.
+/// One chunk of a range. Only the last chunk has the header, `count` and `more`.
 #[derive(Clone, PartialEq, Message)]
 pub struct RangeStreamResponse {
     #[prost(message, optional, tag = "1")]

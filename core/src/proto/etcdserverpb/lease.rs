@@ -1,4 +1,4 @@
-//! Leases.
+//! The messages of the Lease service.
 
 use bytes::Bytes;
 use prost::Message;

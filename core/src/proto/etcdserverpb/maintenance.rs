@@ -1,4 +1,4 @@
-//! Status, alarms, hashes, backups.
+//! The messages of the Maintenance service: status, alarms, hashes, leadership transfer, downgrades and backups.
 
 use bytes::Bytes;
 use prost::Message;
@@ -47,7 +47,7 @@ pub struct StatusResponse {
     pub downgrade_info: Option<DowngradeInfo>,
 }
 
-/// etcd says here which downgrade is under way. None ever is in a cluster of ours.
+/// etcd reports a downgrade in progress here. detcd never has one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct DowngradeInfo {}
 
@@ -55,7 +55,7 @@ pub struct DowngradeInfo {}
 pub struct AlarmRequest {
     #[prost(enumeration = "alarm_request::AlarmAction", tag = "1")]
     pub action: i32,
-    /// Whose alarm it is; without meaning when alarms are listed.
+    /// The member that the alarm is for. Ignored when listing alarms.
     #[prost(uint64, tag = "2")]
     #[doc(alias = "memberID")]
     pub member_id: u64,
@@ -112,7 +112,7 @@ pub struct HashResponse {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct HashKvRequest {
-    /// 0 means the current one.
+    /// The revision to hash up to; 0 means the current one.
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
@@ -146,7 +146,7 @@ pub struct MoveLeaderResponse {
 pub struct DowngradeRequest {
     #[prost(enumeration = "downgrade_request::DowngradeAction", tag = "1")]
     pub action: i32,
-    /// The version to go back to; without meaning when that is canceled.
+    /// The target version. Ignored when canceling a downgrade.
     #[prost(string, tag = "2")]
     pub version: String,
 }
@@ -177,12 +177,12 @@ enumeration!(AlarmType {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct SnapshotRequest {}
 
-/// A part of the file, which ends with the SHA-256 of all before.
+/// One chunk of a backup stream. The stream ends with the SHA-256 of the preceding bytes.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct SnapshotResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
-    /// How much of the file follows, without the checksum.
+    /// The number of bytes still to come, excluding the checksum.
     #[prost(uint64, tag = "2")]
     pub remaining_bytes: u64,
     #[prost(bytes = "bytes", tag = "3")]

@@ -1,4 +1,4 @@
-//! The client contract: etcd's packages, names and numbers.
+//! The messages of etcd's client API, with etcd's names and field numbers.
 
 use prost::Message;
 

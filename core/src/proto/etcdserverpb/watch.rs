@@ -1,4 +1,4 @@
-//! Watches.
+//! The messages of the Watch service.
 
 use bytes::Bytes;
 use prost::Message;

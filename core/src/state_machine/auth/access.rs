@@ -1,7 +1,7 @@
-//! Who may do what (contract, section 1.6): the rules that the table of requests names.
+//! Authorization (contract, section 1.6): the permission rules that the request table refers to.
 //!
-//! A request is judged on the state on which it has its effect: a write where it is applied, a read on the view that it
-//! reads, a renewal where the lease's clock is, a watcher when it is created.
+//! A request is authorized against the state on which it takes effect: a write when it is applied, a read on the view
+//! that it reads, a lease renewal on the leader, and a watcher when it is created.
 
 use std::ops::Bound;
 
@@ -47,7 +47,7 @@ impl Store {
         rule(&Access { auth, leases: &self.leases, user, is_stale })
     }
 
-    /// Whether who asked for an entry may have its effect.
+    /// Checks that the caller stored in an entry is authorized for its command.
     #[inline]
     pub(crate) fn permits_entry(&self, command: &Command<'_>) -> Authorization {
         if !self.auth.is_enabled {
@@ -63,23 +63,23 @@ impl Store {
 }
 
 impl StoreView {
-    /// Whether a caller may ask for this in this state.
+    /// Checks that `caller` is authorized for `request` in this state.
     ///
     /// # Errors
-    /// What the caller is told.
+    /// Returns the authentication or permission error to send to the client.
     pub fn permits(&self, caller: &Caller, request: &Request) -> Result<(), Status> {
         self.store.authorize(caller, |access| access.request(request))
     }
 
-    /// Whether a caller may have all of this state, the hashes of passwords included.
+    /// Checks that `caller` may take a backup, which exposes all data including password hashes. This requires root.
     ///
     /// # Errors
-    /// What the caller is told.
+    /// Returns the authentication or permission error to send to the client.
     pub fn permits_backup(&self, caller: &Caller) -> Result<(), Status> {
         self.store.authorize(caller, |access| access.root(&()))
     }
 
-    /// Whether a caller may read this here.
+    /// Checks that `caller` is authorized for a read on this view.
     pub(crate) fn permits_read(&self, caller: &Caller, read: &ReadRequest) -> Authorization {
         self.store.authorize(caller, |access| match read {
             ReadRequest::Range(request) => access.readers(request),
@@ -97,17 +97,17 @@ impl StoreView {
         })
     }
 
-    /// Whether a caller may read the keys of all leases. O(leases).
+    /// Checks that `caller` may read the keys of all leases. O(leases).
     pub(crate) fn permits_all_leases(&self, caller: &Caller) -> Authorization {
         self.store.authorize(caller, |access| self.leases().try_for_each(|lease| access.lease(Use::Read, lease.0)))
     }
 
-    /// Whether a caller may renew a lease.
+    /// Checks that `caller` may renew a lease.
     pub(crate) fn permits_renewal(&self, caller: &Caller, LeaseId(id): LeaseId) -> Authorization {
         self.store.authorize(caller, |access| access.renewers(&pb::LeaseKeepAliveRequest { id }))
     }
 
-    /// Whether a caller may have this watcher.
+    /// Checks that `caller` may read the range that a new watcher asks for.
     pub(crate) fn permits_watcher(&self, caller: &Caller, create: &pb::WatchCreateRequest) -> Authorization {
         let key = if create.key.is_empty() { &[0][..] } else { &create.key };
         self.store.authorize(caller, |access| access.keys(Use::Read, key, &create.range_end))
@@ -153,7 +153,8 @@ impl Access<'_> {
         self.put(&Put::from(request))
     }
 
-    /// Who puts a key on a lease could keep its owner from renewing it.
+    /// A put with a lease also needs write access to that lease's keys. Otherwise it could stop the owner from renewing
+    /// it.
     fn put(&self, put: &Put<'_>) -> Authorization {
         self.change(put.key, &[], put.prev_kv)?;
         self.lease(Use::Write, put.lease)

@@ -1,4 +1,4 @@
-//! What entries do to users, roles and tokens. On an error nothing has changed.
+//! Applies changes to users, roles and tokens. A change that fails has no effect.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::proto::etcdserverpb::{self as pb, AuthChange};
 use crate::types::LogIndex;
 
 impl Auth {
-    /// Does what the entry at `index` asks for in the name of `user`, who may ask for it. The answer has no header.
+    /// Applies the change in the entry at `index` on behalf of `user`, who is already authorized. The response has no
+    /// header.
     pub(crate) fn change(&mut self, change: &AuthChange, user: &str, index: LogIndex) -> Result<Response, Status> {
         fn answer<M: Default>(done: Result<(), Status>, response: fn(M) -> Response) -> Result<Response, Status> {
             done.map(|()| response(M::default()))
@@ -87,7 +88,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Who has no password gets none.
+    /// Changes a user's password and revokes the user's tokens. A user created without a password stays without one.
     fn set_password(&mut self, request: &pb::AuthUserChangePasswordRequest) -> Result<(), Status> {
         let user = self.user(&request.name).ok_or(Status::UserNotFound)?.clone();
         let password_hash = user.password_hash.map(|_| hash_in(&request.hashed_password)).transpose()?;

@@ -1,7 +1,7 @@
-//! Users, roles and simple tokens: plain replicated state (contract, section 1.6).
+//! Users, roles and simple tokens, stored as ordinary replicated state (contract, section 1.6).
 //!
-//! Nothing is kept beside it that could be stale after a snapshot or a restart: what a role allows is made with the
-//! role, and a user's roles are looked up for each request.
+//! There is no separate permission cache that could go stale after a snapshot or a restart. Each role holds its own
+//! merged key ranges, and a user's roles are looked up for every request.
 
 mod access;
 mod change;
@@ -24,7 +24,7 @@ use crate::digest::Digest;
 /// The user who has to be there, and the role that may do everything.
 const ROOT: &str = "root";
 
-/// Who there is, and who may do what. Cloning is O(1).
+/// The replicated users, roles and tokens. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub struct Auth {
     is_enabled: bool,
@@ -60,22 +60,22 @@ fn after<K: Ord + Clone, V>(map: &OrdMap<K, V>, key: Option<K>) -> impl Iterator
 }
 
 impl Auth {
-    /// The beginning of a state that is loaded; nothing if there can be none with these values.
+    /// Returns an empty auth state to load a snapshot into, or `None` if `revision` is invalid.
     pub(crate) fn with_scalars(is_enabled: bool, revision: u64) -> Option<Auth> {
         (2..u64::MAX / 2).contains(&revision).then(|| Auth { is_enabled, changes: revision - 1, ..Auth::default() })
     }
 
-    /// Whether users are checked.
+    /// Returns whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// The revision of users and roles: 1, and one more for each change.
+    /// Returns the auth revision, which starts at 1 and increases with each change to users or roles.
     pub fn revision(&self) -> u64 {
         self.changes + 1
     }
 
-    /// Another one when somebody may have lost a permission.
+    /// Returns a value that changes whenever a user may have lost a permission.
     pub(crate) fn standing(&self) -> (bool, u64) {
         (self.is_enabled, self.changes)
     }
@@ -85,7 +85,7 @@ impl Auth {
         self.changes > 0
     }
 
-    /// The user of this name.
+    /// Returns the user with this name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(Arc::as_ref)
     }
@@ -94,17 +94,17 @@ impl Auth {
         self.roles.get(name).map(Arc::as_ref).ok_or(Status::RoleNotFound)
     }
 
-    /// The users behind one, or all, by name.
+    /// Returns the users after `name` in name order, or all users if it is `None`.
     pub(crate) fn users_after(&self, name: Option<Arc<str>>) -> impl Iterator<Item = &Arc<User>> {
         after(&self.users, name)
     }
 
-    /// The same of roles.
+    /// Returns the roles after `name` in name order, or all roles if it is `None`.
     pub(crate) fn roles_after(&self, name: Option<Arc<str>>) -> impl Iterator<Item = &Arc<Role>> {
         after(&self.roles, name)
     }
 
-    /// The user whose token a caller has shown, as of now. Any other caller stays who it is.
+    /// Resolves a valid simple token to its user at the current auth revision. Any other caller is returned unchanged.
     pub fn identify(&self, caller: &Caller) -> Caller {
         match caller {
             Caller::Token(hash) if let Some(token) = self.tokens.get(hash) => {
@@ -114,7 +114,7 @@ impl Auth {
         }
     }
 
-    /// Puts a user in, in the place of the one with its name.
+    /// Inserts a user, replacing any user with the same name.
     pub(crate) fn set_user(&mut self, user: User) {
         self.sum.add(&user.counted());
         if let Some(former) = self.users.insert(Arc::clone(&user.name), Arc::new(user)) {
@@ -122,7 +122,7 @@ impl Auth {
         }
     }
 
-    /// The same for a role.
+    /// Inserts a role, replacing any role with the same name.
     pub(crate) fn set_role(&mut self, role: Role) {
         self.sum.add(&role.counted());
         if let Some(former) = self.roles.insert(Arc::clone(&role.name), Arc::new(role)) {
@@ -130,7 +130,7 @@ impl Auth {
         }
     }
 
-    /// What all of it takes in a checkpoint, at most.
+    /// Returns an upper bound on the size of the auth state in a checkpoint.
     pub(crate) fn stored_bytes(&self) -> u64 {
         2 * (self.sum.bytes + self.tokens.sum.bytes)
     }

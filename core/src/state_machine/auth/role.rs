@@ -1,4 +1,4 @@
-//! A role, and how far its permissions reach.
+//! Roles, and the key ranges that their permissions cover.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use prost::Message;
 use crate::proto::authpb::permission::Type;
 use crate::proto::authpb::{self, Permission};
 
-/// What is done to keys.
+/// The kind of access to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Use {
     Read,
@@ -22,7 +22,7 @@ pub(super) enum End {
     Never,
 }
 
-/// Permissions with a name.
+/// A named set of permissions.
 #[derive(Debug)]
 pub(crate) struct Role {
     pub(crate) name: Arc<str>,
@@ -38,18 +38,18 @@ impl Role {
         Role { name, spans: [Type::Read, Type::Write].map(|kind| spans(&permissions, kind)), permissions }
     }
 
-    /// Reads a role as etcd stores it.
+    /// Decodes a role from etcd's storage format.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Role> {
         let authpb::Role { name, key_permission } = authpb::Role::decode(bytes).ok()?;
         Some(Role::new(str::from_utf8(&name).ok()?.into(), key_permission))
     }
 
-    /// As etcd stores it.
+    /// Encodes the role in etcd's storage format.
     pub(crate) fn encode(&self) -> Vec<u8> {
         authpb::Role { name: self.name.to_string().into(), key_permission: self.permissions.clone() }.encode_to_vec()
     }
 
-    /// Its permissions as clients are told. The role root has all, whatever it was granted.
+    /// Returns the permissions to report to clients. The root role reports all keys, whatever it was granted.
     pub(crate) fn shown(&self) -> Vec<Permission> {
         if &*self.name != super::ROOT {
             return self.permissions.clone();
@@ -57,14 +57,14 @@ impl Role {
         vec![Permission { perm_type: Type::Readwrite.into(), key: Bytes::new(), range_end: "\0".into() }]
     }
 
-    /// If it allows this use of `key`: up to where it allows that of the keys behind it, too.
+    /// If the role permits `wanted` on `key`, returns the end of the contiguous permitted range that contains the key.
     pub(super) fn reach(&self, wanted: Use, key: &[u8]) -> Option<&End> {
         let spans = &self.spans[wanted as usize];
         let (_, end) = spans[..spans.partition_point(|(start, _)| start <= key)].last()?;
         (!matches!(end, End::Before(end) if end <= key)).then_some(end)
     }
 
-    /// What counts for the digest.
+    /// Returns the bytes that represent the role in the state digest.
     pub(super) fn counted(&self) -> Vec<u8> {
         [&b"rol1"[..], &self.encode()].concat()
     }

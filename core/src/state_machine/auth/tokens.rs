@@ -1,4 +1,5 @@
-//! Simple tokens, by their hashes. Their age is a place in the log; what that is in seconds, members' clocks know.
+//! Simple tokens, stored by hash. A token's last use is recorded as a log index, which members map to time with their
+//! own clocks.
 
 use std::sync::Arc;
 
@@ -12,23 +13,23 @@ use crate::types::LogIndex;
 /// So many there are at most; then the one goes that was not used for the longest time, and its client logs in again.
 const TOKENS_MAX: usize = 65_536;
 
-/// A token that counts.
+/// A valid simple token.
 #[derive(Clone, Debug)]
 pub(crate) struct Token {
     pub(crate) hash: Bytes,
     pub(crate) user: Arc<str>,
-    /// The entry that made it, or the last one that said that it was used.
+    /// The index of the entry that created the token or last recorded its use.
     pub(crate) used: LogIndex,
 }
 
 impl Token {
-    /// What counts for the digest.
+    /// Returns the bytes that represent the token in the state digest.
     pub(super) fn counted(&self) -> Vec<u8> {
         [&b"tok1"[..], &self.used.0.to_le_bytes(), &self.hash, self.user.as_bytes()].concat()
     }
 }
 
-/// All of them.
+/// The set of valid simple tokens.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tokens {
     by_hash: OrdMap<Bytes, Token>,
@@ -41,17 +42,17 @@ impl Tokens {
         self.by_hash.get(hash)
     }
 
-    /// Those behind a hash, or all.
+    /// Returns the tokens after `hash` in hash order, or all tokens if it is `None`.
     pub(crate) fn after(&self, hash: Option<Bytes>) -> impl Iterator<Item = &Token> {
         after(&self.by_hash, hash)
     }
 
-    /// The one that was not used for the longest time, if nothing was said of it after this entry.
+    /// Returns the hash of the least recently used token, if its last use is at or before `index`.
     pub(crate) fn idle_since(&self, index: LogIndex) -> Option<Bytes> {
         self.by_age.get_min().filter(|(used, _)| *used <= index).map(|(_, hash)| hash.clone())
     }
 
-    /// Puts a token in, in the place of the one with its hash.
+    /// Inserts a token, replacing any token with the same hash. Evicts the least recently used one if the set is full.
     pub(crate) fn set(&mut self, token: Token) {
         self.remove(&token.hash);
         if self.by_hash.len() >= TOKENS_MAX
@@ -71,14 +72,15 @@ impl Tokens {
         Some(token)
     }
 
-    /// Those of a user end.
+    /// Revokes all tokens of `user`.
     pub(super) fn end_those_of(&mut self, user: &str) {
         for token in self.by_hash.clone().values().filter(|token| &*token.user == user) {
             self.remove(&token.hash);
         }
     }
 
-    /// Does what the entry at `index` says. One that has ended does not come back.
+    /// Applies the entry at `index`, which refreshes used tokens and expires idle ones. It never revives an expired
+    /// token.
     pub(super) fn keep_up(&mut self, upkeep: &TokenUpkeep, index: LogIndex) {
         for hash in &upkeep.used {
             if let Some(token) = self.remove(hash) {

@@ -1,4 +1,4 @@
-//! A user.
+//! A user account, and its encoding in etcd's storage format.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,21 +8,21 @@ use prost::Message;
 
 use crate::proto::authpb;
 
-/// Somebody who may be let in.
+/// A user account.
 #[derive(Clone)]
 pub struct User {
     /// The name, not empty.
     pub name: Arc<str>,
-    /// bcrypt's hash of the password; none for who comes by certificate alone.
+    /// The bcrypt hash of the password, or `None` for a user that can only authenticate by certificate.
     pub password_hash: Option<Bytes>,
     /// The names of the roles, sorted.
     pub roles: Vec<String>,
-    /// The revision of users and roles since which it has this password. Who was established before is somebody else.
+    /// The auth revision at which the password was set. Callers authenticated before that revision are rejected.
     pub since: u64,
 }
 
 impl User {
-    /// Reads a user as etcd stores it.
+    /// Decodes a user from etcd's storage format.
     pub(crate) fn decode(bytes: &[u8], since: u64) -> Option<User> {
         let authpb::User { name, password, mut roles, options } = authpb::User::decode(bytes).ok()?;
         let name = str::from_utf8(&name).ok().filter(|name| !name.is_empty())?.into();
@@ -32,7 +32,7 @@ impl User {
         Some(User { name, password_hash, roles, since })
     }
 
-    /// As etcd stores it.
+    /// Encodes the user in etcd's storage format.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let stored = authpb::User {
             name: self.name.to_string().into(),
@@ -47,19 +47,19 @@ impl User {
         self.roles.iter().any(|role| role == name)
     }
 
-    /// Whether it may do everything.
+    /// Returns whether the user has the root role.
     pub(crate) fn is_root(&self) -> bool {
         self.has_role(super::ROOT)
     }
 
-    /// The same user without a role.
+    /// Returns a copy of the user without the role `name`.
     pub(super) fn without(&self, name: &str) -> User {
         let mut user = self.clone();
         user.roles.retain(|role| role != name);
         user
     }
 
-    /// What counts for the digest.
+    /// Returns the bytes that represent the user in the state digest.
     pub(super) fn counted(&self) -> Vec<u8> {
         [&b"usr1"[..], &self.since.to_le_bytes(), &self.encode()].concat()
     }

@@ -1,4 +1,4 @@
-//! What entries mean.
+//! Tests of encoding and decoding log entries as commands.
 
 use prost::Message;
 

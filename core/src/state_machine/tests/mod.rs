@@ -1,4 +1,4 @@
-//! The contract, a sentence at a time.
+//! Tests of the state machine against the individual rules of the contract.
 
 mod alarms;
 mod commands;

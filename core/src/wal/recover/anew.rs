@@ -1,9 +1,9 @@
-//! A log that begins anew in the place of a damaged one, whose member gets everything back from the others.
+//! Replaces a corrupt WAL with an empty one, so that the member can rebuild its state from its peers.
 //!
-//! What the member may have promised is bounded by the terms in which it may have acted, and these the marks tell,
-//! whatever the damage is. It goes on in a later term, as one does that lost the end of its log ([`super::super`]);
-//! here the end is all of it. The damaged files stay until it has everything back: if the others are damaged, too,
-//! they may hold the only copy.
+//! The durability watermark bounds the terms in which the member may have voted or acknowledged entries, regardless of
+//! the damage. The member restarts in a later term, as it does after losing the tail of its WAL (see [`super::super`]);
+//! here the whole WAL is lost. The corrupt files are kept until the rebuild completes, because they may hold the only
+//! copy if the peers are damaged too.
 
 use crate::log::{ConfState, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
@@ -13,7 +13,7 @@ use super::super::watermark::{Watermark, WatermarksRead};
 use super::super::writer::{TailStart, WriterStart};
 use super::{Recovered, Recovery};
 
-/// What has to be known of a damaged log to begin anew.
+/// The information from a corrupt WAL that is needed to start an empty one in its place.
 #[derive(Clone, Debug)]
 pub(crate) struct Anew {
     owner: (NodeId, ClusterId),
@@ -22,19 +22,19 @@ pub(crate) struct Anew {
     /// The newest term that stands in what was read.
     seen: Term,
     last_segment: u64,
-    /// Who voted last, as far as it was read.
+    /// The newest Raft configuration that could be read.
     pub(crate) conf: Option<ConfState>,
 }
 
-/// Who voted at the newest of these checkpoints.
+/// Returns the Raft configuration of the newest of these snapshot records.
 fn newest_conf(marks: &[SnapshotMeta]) -> Option<ConfState> {
     marks.iter().rev().find(|mark| mark.index > LogIndex(0)).map(|mark| mark.conf_state.clone())
 }
 
 impl Recovery {
-    /// What this log leaves to begin with, wherever it is damaged. Nothing if no mark bounds the terms in which the
-    /// member may have acted. Whose log it is the configuration says if the log does not: if that is wrong, nobody
-    /// listens to the member.
+    /// Returns what is needed to replace this WAL with an empty one, or `None` if no valid watermark bounds the terms
+    /// in which the member may have acted. If the WAL's metadata is unreadable, the configured IDs are used; should
+    /// those be wrong, the peers reject the member.
     pub(crate) fn anew(&self) -> Option<Anew> {
         let WatermarksRead { newest: watermark, next_boot, is_one_lost } = self.watermarks?;
         let (last, _) = self.segments.last()?;
@@ -50,7 +50,7 @@ impl Recovery {
 }
 
 impl Recovered {
-    /// The same of a log that is whole, and goes on from something that is not.
+    /// Returns what is needed to replace this WAL with an empty one, when it is valid but its checkpoint is not.
     pub(crate) fn anew(&self) -> Option<Anew> {
         Some(Anew {
             owner: (self.node_id, self.cluster_id),
@@ -62,19 +62,19 @@ impl Recovered {
         })
     }
 
-    /// Whether the member has nothing yet of what it may have had.
+    /// Returns whether the member is rebuilding from its peers and has not got any committed entry back yet.
     pub(crate) fn is_anew(&self) -> bool {
         self.lost_until.is_some() && self.hard_state.commit == LogIndex(0)
     }
 
-    /// Whether a segment belongs to this log.
+    /// Returns whether `file` is a segment of this WAL.
     pub(crate) fn has_segment(&self, file: &str) -> bool {
         self.start.segments.iter().chain([&self.start.first_segment]).any(|segment| *segment.file() == *file)
     }
 }
 
 impl Anew {
-    /// The log that begins.
+    /// Returns the empty WAL that replaces the corrupt one.
     pub(crate) fn into_recovered(self) -> Recovered {
         let Anew { owner: (node_id, cluster_id), watermark, next_boot, seen, last_segment, conf: _ } = self;
         let lost = watermark.lost_until.max(watermark.term_max).max(seen);

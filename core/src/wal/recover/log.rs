@@ -1,4 +1,4 @@
-//! Puts the log together from its records, and checks that they fit together.
+//! Rebuilds the Raft log from WAL records, and checks that they are consistent.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use super::super::record::RecordKind;
 use super::super::segment::SegmentName;
 use super::damaged;
 
-/// The log as far as it is read.
+/// The log as recovered so far.
 #[derive(Debug)]
 pub(super) struct LogBuilder {
     /// Whose log it is, and of which cluster, once it has said so.
@@ -25,7 +25,7 @@ pub(super) struct LogBuilder {
     pub(super) snapshots: Vec<SnapshotMeta>,
     /// The last entry record, if there was one.
     pub(super) last_entry: Option<(LogIndex, Term)>,
-    /// The last mark, if no entry record came after it.
+    /// The index of the last snapshot record, if no entry record follows it.
     pub(super) trailing_snapshot: Option<LogIndex>,
 }
 
@@ -44,7 +44,7 @@ impl Default for LogBuilder {
     }
 }
 
-/// A place in a segment, for messages.
+/// The file and offset of a record, for error messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordLocation<'a> {
     pub(super) file: &'a FileName,
@@ -58,7 +58,7 @@ impl RecordLocation<'_> {
 }
 
 impl LogBuilder {
-    /// Begins with the first segment that counts; entries before the index in its name need not be in it.
+    /// Starts at the first live segment, which need not contain entries before the index in its name.
     pub(super) fn begin(&mut self, first: SegmentName) {
         self.first_index = first.index.max(LogIndex(1));
     }
@@ -67,27 +67,27 @@ impl LogBuilder {
         LogIndex(self.first_index.0 - 1 + self.entries.len() as u64)
     }
 
-    /// The term of the last entry, or of the checkpoint on which the log goes on; 0 if neither is known.
+    /// Returns the term of the last entry, or of the last snapshot record if there are no entries; otherwise 0.
     pub(super) fn last_term(&self) -> Term {
         let snapshot = self.snapshots.last().map_or(Term(0), |snapshot| snapshot.term);
         self.entries.last().map_or(snapshot, |entry| entry.term)
     }
 
-    /// Leaves every term up to this one behind, so that nothing is done in them again.
+    /// Raises the hard state's term above `term`, so that the member never acts in that term or an earlier one again.
     pub(super) fn begin_term_after(&mut self, term: Term) {
         if self.hard_state.term <= term {
             self.hard_state = HardState { term: term.next(), vote: NodeId(0), ..self.hard_state };
         }
     }
 
-    /// Whether nothing was found that a header of the first segment does not hold.
+    /// Returns whether nothing but the header of the first segment was found.
     pub(super) fn is_untouched(&self) -> bool {
         self.entries.is_empty()
             && self.hard_state == HardState::default()
             && self.snapshots.iter().all(|snapshot| *snapshot == SnapshotMeta::default())
     }
 
-    /// Takes a record whose checksum is right and which may stand where it stands.
+    /// Applies a record whose checksum and position in the segment have been verified.
     pub(super) fn take(
         &mut self,
         kind: RecordKind,
@@ -164,8 +164,8 @@ impl LogBuilder {
         self.snapshots.push(snapshot);
     }
 
-    /// The whole log. Term and commit index are raised to what entries and marks prove: the hard state that belongs
-    /// to them follows them in the same write, and a crash may have torn it off.
+    /// Finishes the log, and raises the term and commit index to what the entries and snapshot records prove. This is
+    /// needed because the hard state follows them in the same write, and a crash may have torn it off.
     pub(super) fn finish(mut self, file: Option<FileName>, offset: u64) -> Result<LogBuilder, HaltReason> {
         let last_term = self.entries.last().map_or(Term(0), |entry| entry.term);
         let snapshot_term = self.snapshots.iter().map(|snapshot| snapshot.term).max().unwrap_or_default();

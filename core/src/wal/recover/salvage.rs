@@ -1,8 +1,8 @@
-//! What is intact of a log that does not open. Nothing is written.
+//! Extracts the intact records from a WAL that fails recovery. Nothing is written.
 //!
-//! Each record continues the checksum of the one before, so two that do prove themselves wherever they stand: that is
-//! how the log is found again behind damage. A value may hold the copy of a log, though. So what was found by searching
-//! counts only if it goes on to the end of its segment, which no value reaches.
+//! Each record's checksum continues that of its predecessor, so two consecutive records can be validated at any offset.
+//! This is how the scan resynchronizes after corruption. Because a value could contain a copy of a WAL, a run of
+//! records found by scanning is accepted only if it extends to the end of its segment, which no value does.
 
 use bytes::Bytes;
 
@@ -16,28 +16,28 @@ use super::super::segment::{SegmentName, segments_of};
 use super::log::{LogBuilder, RecordLocation};
 use super::{ReadFile, Recovered};
 
-/// What was found of a log.
+/// The intact parts of a WAL.
 #[derive(Clone, Debug, Default)]
 pub struct Salvaged {
-    /// Whose log it is, and of which cluster, if that is known.
+    /// The member and cluster IDs, if they could be read.
     pub owner: Option<(NodeId, ClusterId)>,
-    /// The parts between the damaged places, in their order.
+    /// The runs of valid records between the corrupt areas, in order.
     pub parts: Vec<LogPart>,
 }
 
-/// A part of a log without damage inside.
+/// A run of valid records in a WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPart {
-    /// The first entry, or the one that would come next if there is none.
+    /// The index of the first entry, or of the next one if there are none.
     pub first_index: LogIndex,
-    /// The entries, without gap.
+    /// The entries, with consecutive indexes.
     pub entries: Vec<Entry>,
-    /// The newest hard state in it.
+    /// The newest hard state in this part.
     pub hard_state: HardState,
 }
 
 impl From<Recovered> for Salvaged {
-    /// All of a log that does open.
+    /// Converts a fully recovered WAL into a single part.
     fn from(log: Recovered) -> Salvaged {
         let Recovered { node_id, cluster_id, first_index, entries, hard_state, fresh, .. } = log;
         let parts = if fresh { Vec::new() } else { vec![LogPart { first_index, entries, hard_state }] };
@@ -46,8 +46,9 @@ impl From<Recovered> for Salvaged {
 }
 
 impl Salvaged {
-    /// The most entries that go on from the state at this index and term. What is not known to be committed is taken
-    /// from the end of the log alone, as elsewhere the damage may hide what has overwritten it.
+    /// Returns the longest run of entries that continues from the given index and term. Entries not known to be
+    /// committed are taken only from the last part, because elsewhere the corruption may hide records that overwrote
+    /// them.
     pub fn entries_after(&self, index: LogIndex, term: Term) -> &[Entry] {
         let follow = |(at, part): (usize, &'_ LogPart)| {
             let skipped = usize::try_from((index.0 + 1).checked_sub(part.first_index.0)?).ok()?;
@@ -64,7 +65,7 @@ impl Salvaged {
     }
 }
 
-/// Reads every record that proves itself, in all segments there are.
+/// Reads every record that can be validated, from all segments in the listing.
 pub fn salvage(listing: &Listing, read: ReadFile<'_>) -> Salvaged {
     let mut search = Search::default();
     for (name, size_bytes) in segments_of(listing) {

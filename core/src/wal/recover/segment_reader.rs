@@ -1,4 +1,4 @@
-//! Reads one segment: takes its records while they are intact, and judges what follows the last intact one.
+//! Reads one WAL segment: accepts records while they are valid, then classifies what follows the last valid one.
 
 use bytes::{Bytes, BytesMut};
 
@@ -10,16 +10,17 @@ use super::super::watermark::Watermark;
 use super::TailStart;
 use super::log::{LogBuilder, RecordLocation};
 
-/// What a segment came to.
+/// The result of feeding bytes to a [`SegmentReader`].
 #[derive(Debug)]
 pub(super) enum SegmentOutcome {
     /// More of it has to be read.
     More,
-    /// It is read, and this is its end; and why no crash can have left what stands there, if none can.
+    /// The segment is fully read. Holds its tail, and a description of the corruption if a crash cannot explain that
+    /// tail.
     End(TailStart, Option<&'static str>),
 }
 
-/// A segment on its way from the disk.
+/// Incrementally parses one segment.
 #[derive(Debug)]
 pub(super) struct SegmentReader {
     file: FileName,
@@ -35,9 +36,9 @@ pub(super) struct SegmentReader {
     offset: u64,
     /// How many bytes of `unread` would show what stands at `offset`.
     needs_bytes: u64,
-    /// Whether the place of the durable mark was met.
+    /// Whether the reader has passed the offset in the durability watermark.
     is_watermark_passed: bool,
-    /// Of the last segment, the records behind that place.
+    /// In the last segment, the records after the watermark.
     unproven: BytesMut,
     tail: Option<Tail>,
 }
@@ -77,13 +78,13 @@ impl SegmentReader {
         }
     }
 
-    /// What to read next.
+    /// Returns the byte range to read next.
     pub(super) fn next_range(&self, bytes_max: u64) -> std::ops::Range<u64> {
         let start = self.offset + self.unread.len() as u64;
         start..self.size_bytes.min(start + bytes_max.max(1)).max(start)
     }
 
-    /// Takes the next bytes; `is_end` if the file ends with them, though it was listed as longer.
+    /// Parses the next bytes. `is_end` means that the file ends after them, although it was listed as longer.
     pub(super) fn feed(
         &mut self,
         bytes: &Bytes,
@@ -175,7 +176,7 @@ impl SegmentReader {
         Ok(true)
     }
 
-    /// The durable mark has to stand at the end of a record, and to know the entry before it.
+    /// Checks that the watermark points at a record boundary, and names the last entry before it.
     fn check_watermark(&mut self, log: &LogBuilder) -> Result<(), HaltReason> {
         let Some(Watermark { durable, .. }) = self.watermark else { return Ok(()) };
         if durable.segment != self.seq || self.offset < durable.offset {
@@ -198,7 +199,8 @@ impl SegmentReader {
         }
     }
 
-    /// Says whether an end of the log may be here. A break may be only where a crash can have torn something.
+    /// Checks that the records may end at this offset. An invalid record is allowed only where a crash can have torn
+    /// it.
     fn check_stop(&self, stop: Stop) -> Result<&'static str, HaltReason> {
         let what = match stop {
             Stop::End => "end of the log",
@@ -248,8 +250,8 @@ impl SegmentReader {
         Ok(SegmentOutcome::End(start, rot))
     }
 
-    /// Two records that follow each other, further behind the damage than anything that may have been in flight,
-    /// prove that the damaged place was durable: writes go out in order, and so far ahead of it none went out.
+    /// Fails if two valid records follow the invalid one at a distance beyond the in-flight limit. Writes are issued in
+    /// order, so this proves that the invalid record had been durable.
     fn check_tail(&self, in_flight_bytes_max: u64) -> Result<(), HaltReason> {
         let tail = self.tail.as_ref().expect("the tail was read");
         let start = in_flight_bytes_max.checked_next_multiple_of(8).unwrap_or(u64::MAX);

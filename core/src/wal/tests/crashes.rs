@@ -1,5 +1,5 @@
-//! Random lives, ended by crashes, against a plain list of what was appended: what was durable is there, what is
-//! there was appended, and in order.
+//! Random writes and crashes, checked against a list of what was appended: everything durable is recovered, and
+//! everything recovered was appended, in order.
 
 use proptest::prelude::*;
 

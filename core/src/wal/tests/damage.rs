@@ -1,4 +1,4 @@
-//! Damage that no crash explains is named and refused; what a crash explains is cut.
+//! Tests that recovery reports and rejects corruption, and truncates only what a crash can explain.
 
 use super::*;
 use crate::log::HardState;

@@ -1,4 +1,4 @@
-//! The log that a stopped etcd leaves: made here as etcd makes it, without the fields that are 0 or empty.
+//! Tests of reading a stopped etcd's WAL. The WAL is built as etcd writes it, omitting zero and empty fields.
 
 use proptest::prelude::*;
 use prost::Message;

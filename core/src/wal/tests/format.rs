@@ -1,4 +1,4 @@
-//! The bytes: against a log that etcd wrote, and against arbitrary ones.
+//! Tests of the record format against a WAL written by etcd, and against arbitrary bytes.
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Drives writer and recovery against a disk that forgets.
+//! Tests of the WAL writer and recovery on a model disk that loses unsynced writes.
 
 mod crashes;
 mod damage;

@@ -1,4 +1,5 @@
-//! A disk that forgets: what is not synced may be lost, kept or torn at sectors; names are durable by `SyncDir` only.
+//! A model disk. A crash may keep, lose or tear unsynced writes at sector boundaries, and file names are durable only
+//! after `SyncDir`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Behind the last durable mark: what a crash can have torn is told from what was whole once.
+//! Tests that recovery distinguishes torn writes from bit rot beyond the durability watermark.
 
 use super::*;
 use crate::log::HardState;

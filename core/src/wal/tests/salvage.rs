@@ -1,4 +1,4 @@
-//! What is found of a damaged log: everything but what the damage hit, and nothing that was never in it.
+//! Tests that salvaging a corrupt WAL finds every undamaged record, and nothing that was never written.
 
 use super::*;
 use crate::log::HardState;

@@ -1,4 +1,4 @@
-//! The writer: group commit, completions in any order, segments, room, errors.
+//! Tests of the WAL writer: group commit, out-of-order completions, segment rotation, full disks and I/O errors.
 
 use super::*;
 use crate::input::DiskError;

@@ -1,8 +1,9 @@
-//! The next segment: its room is taken ahead of time, and it is begun when the current one is full and durable.
+//! Segment rotation. The next segment is preallocated, and is used once the current one is full and durable.
 //!
-//! A segment exists once its header is written and synced, its file renamed and the directory synced, each after the
-//! other and after everything in the segment before it is durable. So no crash leaves a gap, or a segment without
-//! header; and no failed write either, as the sync may be reported before a write that then fails.
+//! The new segment's header is written and fsynced, then the file is renamed, then the directory is fsynced. Each step
+//! waits for the one before, and the rename also waits until the previous segment is durable. A crash therefore never
+//! leaves a gap or a segment without a header. The rename waits for the header's write as well as its fsync, because
+//! the fsync may be reported before a write that then fails.
 
 use bytes::Bytes;
 
@@ -15,7 +16,7 @@ use super::super::watermark::Position;
 use super::super::{SECTOR_BYTES, WAL_DIR};
 use super::{Current, OpKind, WalConfig, Writer};
 
-/// How far the next segment is.
+/// The state of the next segment's preparation.
 #[derive(Debug, Default)]
 pub(super) struct NextSegment {
     size_bytes: u64,
@@ -48,12 +49,12 @@ impl NextSegment {
         matches!(self.state, NextState::Denied)
     }
 
-    /// Whether the disk had no room for it when it was asked last.
+    /// Returns whether the last allocation failed because the disk is full.
     pub(super) fn lacks_room(&self) -> bool {
         self.lacks_room
     }
 
-    /// Whether the current segment takes no more writes.
+    /// Returns whether a rotation is in progress, so that the current segment accepts no more writes.
     pub(super) fn is_cutting(&self) -> bool {
         matches!(self.state, NextState::Header { .. } | NextState::Renaming { .. } | NextState::SyncingDir { .. })
     }
@@ -70,7 +71,7 @@ impl NextSegment {
 }
 
 impl Writer {
-    /// Takes room for the next segment as soon as the current one is begun.
+    /// Preallocates the next segment as soon as the current one is in use.
     pub(super) fn allocate_ahead(&mut self, disk: &mut DiskQueue) {
         if matches!(self.next.state, NextState::Absent) && !self.stopping {
             self.next.size_bytes = self.segment_bytes();
@@ -89,7 +90,7 @@ impl Writer {
         self.next.state = NextState::Allocating;
     }
 
-    /// Begins the next segment, in which a record of this size has to fit, if its room is taken.
+    /// Starts a rotation if the next segment is allocated and can hold `record_bytes`; otherwise allocates it.
     pub(super) fn begin_cut(&mut self, record_bytes: u64, disk: &mut DiskQueue) {
         let needed_bytes = (header_bytes_max() + record_bytes).next_multiple_of(SECTOR_BYTES);
         match self.next.state {
@@ -118,7 +119,7 @@ impl Writer {
         self.next.state = NextState::Header { name, begun };
     }
 
-    /// Gives the next segment its name when it and everything before it is durable.
+    /// Renames the next segment once its header and all earlier writes are durable.
     pub(super) fn advance_cut(&mut self, disk: &mut DiskQueue) {
         let NextState::Header { name, begun } = self.next.state else { return };
         if !self.writes.is_empty() || self.is_under_way(OpKind::NextHeader) {
@@ -137,7 +138,7 @@ impl Writer {
         self.next.state = NextState::SyncingDir { name, begun };
     }
 
-    /// From here on records go to the new segment.
+    /// Switches to the new segment, whose name is now durable.
     pub(super) fn on_next_durable(&mut self) {
         let NextState::SyncingDir { name, begun } = std::mem::take(&mut self.next.state) else {
             unreachable!("a segment's name was becoming durable")

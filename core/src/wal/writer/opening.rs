@@ -1,6 +1,6 @@
-//! Makes a log ready to be written: cleans up behind a crash, or creates it, and counts the boot.
+//! Opens the WAL for writing: cleans up after a crash or creates a new WAL, and increments the boot count.
 //!
-//! Nothing is ordered on a disk but by waiting, so each stage begins when the one before it is complete.
+//! The only way to order disk operations is to wait for them, so each stage starts when the previous one has completed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -26,14 +26,14 @@ const ZEROS_BYTES: u64 = 64 << 10;
 /// The first segment of all.
 pub(in super::super) const FIRST_SEGMENT: SegmentName = SegmentName { seq: 0, index: LogIndex(0) };
 
-/// What recovery found, as far as writing goes on from there.
+/// The results of recovery that [`Writer::open`] needs in order to resume writing.
 #[derive(Clone, Debug)]
 pub struct WriterStart {
-    /// The number of this life of the node.
+    /// The number of this boot.
     pub(in super::super) boot: u64,
     /// Files to remove before anything else.
     pub(in super::super) leftovers: Vec<FileName>,
-    /// Segments that the newest mark says are released; they go once that mark is known to be durable.
+    /// Segments that the newest watermark has released. They are removed once it is known to be durable.
     pub(in super::super) released: Vec<SegmentName>,
     /// The segments that count, oldest first; none if the log is to be created.
     pub(in super::super) segments: Vec<SegmentName>,
@@ -41,23 +41,23 @@ pub struct WriterStart {
     pub(in super::super) first_segment: SegmentName,
     /// The end of the last segment.
     pub(in super::super) tail: TailStart,
-    /// The newest mark, with what this opening has to add to what may be lost.
+    /// The newest watermark, with any loss that this recovery found added to it.
     pub(in super::super) watermark: Watermark,
-    /// Whether it has to add something: then that becomes durable before the traces go.
+    /// Whether this recovery found a new loss, which must be durable before the corrupt tail is zeroed.
     pub(in super::super) records_loss: bool,
     /// The newest hard state.
     pub(in super::super) hard_state: HardState,
-    /// The newest hard state that has a record; the other one may be raised by what entries and marks prove.
+    /// The newest hard state that has a record. `hard_state` may be higher, from entries and snapshot records.
     pub(in super::super) recorded_state: HardState,
     /// The last index of the log.
     pub(in super::super) last_index: LogIndex,
     /// The last entry record of the log.
     pub(in super::super) last_entry: (LogIndex, Term),
-    /// The newest mark, if no entry was written after it.
+    /// The index of the newest snapshot record, if no entry follows it.
     pub(in super::super) trailing_snapshot: Option<LogIndex>,
 }
 
-/// Where writing goes on.
+/// The position at which writing resumes.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct TailStart {
     /// The segment's allocated size.
@@ -68,22 +68,22 @@ pub(in super::super) struct TailStart {
     pub(in super::super) crc: u32,
     /// What has to be zeroed first.
     pub(in super::super) torn: Range<u64>,
-    /// The records before the end of which no mark says that they are durable.
+    /// The records after the watermark, which are not proven durable.
     pub(in super::super) unproven: Bytes,
 }
 
 /// What opening waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The mark that was read becomes durable, to be followed by another one.
+    /// The recovered watermark is being fsynced, before the other slot is overwritten.
     SyncingWatermark,
-    /// That the member may have lost something is written down, before a rotten tail goes.
+    /// The possible loss of entries is being recorded, before the corrupt tail is zeroed.
     RecordingLoss,
     /// Leftovers go, and what was read becomes durable.
     Cleaning,
     /// That becomes durable.
     SyncingCleaned,
-    /// Room for the first segment and the marks is taken.
+    /// The first segment and the watermark file are being allocated.
     Allocating,
     /// They are written.
     Creating,
@@ -91,9 +91,9 @@ pub(super) enum Stage {
     NamingSegment,
     /// Its name becomes durable.
     SyncingSegment,
-    /// The marks get their name, last of all: with it, the log exists.
+    /// The watermark file is being renamed. This comes last, because it makes the WAL exist.
     NamingWatermarkFile,
-    /// Their name becomes durable.
+    /// The watermark file's name is being made durable.
     SyncingWatermarkName,
     /// The boot is counted.
     CountingBoot,
@@ -102,8 +102,8 @@ pub(super) enum Stage {
 }
 
 impl Writer {
-    /// Begins to make a log ready from what recovery found. Ready once [`Writer::is_open`]; until then appends are
-    /// kept. The driver creates the directory of a file together with the file.
+    /// Starts opening the WAL from the results of recovery. Appends are buffered until [`Writer::is_open`]. The driver
+    /// must create a file's parent directory when it creates the file.
     pub fn open(config: WalConfig, start: WriterStart, disk: &mut DiskQueue) -> Writer {
         let mut writer = Writer {
             config,
@@ -175,10 +175,10 @@ impl Writer {
         Stage::Cleaning
     }
 
-    /// Writes records again that were read and that no mark proves durable. What was read may be in a cache only: of a
-    /// process that was killed, or of one whose sync failed. After a failed sync systems take what they could not write
-    /// for clean, so that reading gives it and another sync succeeds and does nothing ("Can Applications Recover from
-    /// fsync Failures?", Rebello and others, ATC 2020). Where the disk has the same bytes, nothing can be torn.
+    /// Rewrites the recovered records after the watermark. They may exist only in the page cache, after a process crash
+    /// or a failed fsync. After a failed fsync, operating systems mark the unwritten pages clean, so that reads return
+    /// them and another fsync succeeds without writing ("Can Applications Recover from fsync Failures?", Rebello et
+    /// al., ATC 2020). Rewriting bytes that are already on disk cannot tear them.
     fn rewrite_unproven(&mut self, disk: &mut DiskQueue) {
         let bytes = std::mem::take(&mut self.unproven);
         if !bytes.is_empty() {
@@ -187,7 +187,7 @@ impl Writer {
         }
     }
 
-    /// Writes the mark that was read again, for the same reason, and syncs it.
+    /// Rewrites and fsyncs the recovered watermark, which may also exist only in the page cache.
     fn rewrite_watermark(&mut self, disk: &mut DiskQueue) {
         let watermark = self.watermarks.newest;
         let (file, offset, bytes) = (watermark_file(), watermark.slot_offset(), watermark.encode());
@@ -223,7 +223,7 @@ impl Writer {
         self.enter_next_stages(disk);
     }
 
-    /// Keeps an allocation that was refused, to be tried again.
+    /// Remembers an allocation that failed because the disk is full, for a later retry.
     pub(super) fn deny_stage(&mut self, op: Op) {
         let OpKind::Stage { allocate_bytes } = op.kind else { unreachable!("a stage allocated") };
         self.denied.push((op.file, allocate_bytes));
@@ -250,7 +250,7 @@ impl Writer {
         let sync_dir = DiskAction::SyncDir { dir: WAL_DIR.into() };
         match stage {
             Stage::SyncingWatermark => {
-                // All else that the mark says still holds for the tail that is there.
+                // All else that the watermark says still holds for the tail that is there.
                 let found = self.watermarks.newest;
                 self.put_watermark(Watermark { sequence: found.next_sequence(0), boot: self.boot, ..found }, disk);
                 Stage::RecordingLoss
@@ -295,7 +295,7 @@ impl Writer {
         }
     }
 
-    /// Writes the first segment's header and the first mark, both under temporary names.
+    /// Writes the first segment's header and the first watermark, both under temporary names.
     fn create(&mut self, disk: &mut DiskQueue) {
         let mut header = Vec::new();
         let mut crc = 0;
@@ -316,7 +316,7 @@ impl Writer {
         self.watermarks.begin(watermark);
     }
 
-    /// Opening waits for some marks.
+    /// Advances the opening stages that wait for a durable watermark.
     pub(super) fn on_opening_watermark_durable(&mut self, disk: &mut DiskQueue) {
         match self.stage {
             Stage::RecordingLoss => self.enter_next_stages(disk),

@@ -1,4 +1,4 @@
-//! Lets go of segments that a checkpoint has made superfluous.
+//! Releases WAL segments that a checkpoint has made obsolete.
 
 use crate::disk_queue::DiskQueue;
 use crate::types::LogIndex;
@@ -6,11 +6,11 @@ use crate::types::LogIndex;
 use super::Writer;
 
 impl Writer {
-    /// Lets go of the segments that hold only entries before `index`, oldest first; the one that contains it stays, and
-    /// so does the one with the newest mark.
+    /// Releases the segments that hold only entries before `index`, oldest first. The segment that contains `index` and
+    /// the one with the newest snapshot record are kept.
     ///
-    /// The files go once a mark that says so is durable. Call it only when a checkpoint at `index` or later, and its
-    /// mark in the log, are durable.
+    /// The files are removed once a watermark that excludes them is durable. Call this only when a checkpoint at or
+    /// after `index` and its snapshot record are both durable.
     pub fn release_before(&mut self, index: LogIndex, disk: &mut DiskQueue) {
         let index = self.trailing_snapshot.map_or(index, |snapshot| index.min(snapshot));
         while self.snapshot_segment.is_none_or(|snapshot| self.segments.first().seq < snapshot)
@@ -21,20 +21,20 @@ impl Writer {
         self.advance(disk);
     }
 
-    /// Lets go of what [`Writer::release_before`] had to keep until an entry followed the newest mark, if one does, and
-    /// this life has written that mark.
+    /// Releases the segments that [`Writer::release_before`] had to keep until an entry followed the newest snapshot
+    /// record. Does nothing unless such an entry is durable and the record was written in this boot.
     pub fn release_rest(&mut self, index: LogIndex, disk: &mut DiskQueue) {
         if self.trailing_snapshot.is_none() && self.is_before_snapshot() {
             self.release_before(index, disk);
         }
     }
 
-    /// Whether a segment may be kept until an entry follows the newest mark.
+    /// Returns whether a segment may be waiting for release until an entry follows the newest snapshot record.
     pub fn waits_for_entry(&self) -> bool {
         self.trailing_snapshot.is_some() && self.is_before_snapshot()
     }
 
-    /// Whether the oldest segment stands before the newest mark, as far as this life has written it.
+    /// Returns whether the oldest segment precedes the newest snapshot record written in this boot.
     fn is_before_snapshot(&self) -> bool {
         self.snapshot_segment.is_some_and(|snapshot| self.segments.first().seq < snapshot)
     }

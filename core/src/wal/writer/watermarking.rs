@@ -1,4 +1,4 @@
-//! Writes durable marks, one at a time, and removes segments once a synced mark says that they do not count.
+//! Writes durability watermarks, one at a time, and removes released segments once an fsynced watermark excludes them.
 
 use std::collections::VecDeque;
 
@@ -11,44 +11,44 @@ use super::super::segment::SegmentName;
 use super::super::watermark::{Position, Watermark, watermark_file};
 use super::{OpKind, Writer};
 
-/// When a mark has to allow a later term, it allows so many more, so that elections seldom wait for a mark.
+/// A watermark that raises the term limit raises it by this many extra terms, so that elections rarely wait for one.
 const TERMS_AHEAD: u64 = 16;
 
-/// The marks of a log that is written.
+/// The writer's watermark state.
 #[derive(Debug, Default)]
 pub(super) struct Watermarks {
     /// How far the log is durable.
     pub(super) durable: Position,
-    /// The newest mark that is synced.
+    /// The newest fsynced watermark.
     pub(super) newest: Watermark,
     /// Whether a synced one has to be written whatever the interval says.
     pub(super) is_due: bool,
     writing: Option<Watermark>,
-    /// The number of the newest mark that was handed to the disk, and what it says.
+    /// The sequence number and position of the newest watermark issued to the disk.
     written: (u64, Position),
     /// Segments that do not count any more and whose files are still there, oldest first.
     released: VecDeque<SegmentName>,
 }
 
 impl Watermarks {
-    /// Goes on from the newest mark; what it released goes when the next one is durable.
+    /// Continues from the recovered watermark. The `released` segments are removed once the next one is durable.
     pub(super) fn after(newest: Watermark, released: Vec<SegmentName>) -> Watermarks {
         let written = (newest.sequence, newest.durable);
         Watermarks { newest, written, released: released.into(), ..Watermarks::default() }
     }
 
-    /// The first mark of a log that is being created.
+    /// Sets the first watermark of a new WAL.
     pub(super) fn begin(&mut self, watermark: Watermark) {
         self.newest = watermark;
         self.written = (watermark.sequence, watermark.durable);
     }
 
-    /// Whether the newest synced mark says all that there is to say of how far the log is durable.
+    /// Returns whether the newest fsynced watermark is up to date.
     pub(super) fn is_current(&self) -> bool {
         self.newest.durable == self.durable
     }
 
-    /// A mark that is not to be synced is written.
+    /// Handles the completed write of a watermark that is not fsynced.
     pub(super) fn on_unsynced(&mut self) {
         self.writing = None;
     }
@@ -68,7 +68,7 @@ impl Watermarks {
 }
 
 impl Writer {
-    /// A mark of the current state of the log.
+    /// Returns a watermark for the current state of the WAL.
     pub(super) fn current_watermark(&self) -> Watermark {
         let newest = &self.watermarks.newest;
         let term = self.appended_state.term;
@@ -83,12 +83,12 @@ impl Writer {
         }
     }
 
-    /// Whether this may not be written yet: nothing is done in a term before a synced mark allows it.
+    /// Returns whether `payload` must wait, because it is a hard state in a term that no fsynced watermark allows yet.
     pub(super) fn is_barred(&self, payload: &Payload) -> bool {
         matches!(payload, Payload::HardState(state) if state.term > self.watermarks.newest.term_max)
     }
 
-    /// Writes a mark if one is due and none is on its way.
+    /// Writes a watermark if one is due and none is in flight.
     pub(super) fn advance_watermarks(&mut self, disk: &mut DiskQueue) {
         let is_due = self.watermarks.is_due
             || self.watermarks.is_interval_over(self.config.mark_interval_bytes)
@@ -98,14 +98,14 @@ impl Writer {
         }
     }
 
-    /// Issues a mark and its sync.
+    /// Issues the write and the fsync of a watermark.
     pub(super) fn put_watermark(&mut self, watermark: Watermark, disk: &mut DiskQueue) {
         self.append_watermark(OpKind::Watermark, watermark, disk);
         self.issue(OpKind::Watermark, DiskAction::Sync { file: watermark_file() }, disk);
         self.watermarks.is_due = false;
     }
 
-    /// Issues a mark without a sync, if it says more than the newest one and none is on its way.
+    /// Issues the write of a watermark without an fsync, if it has advanced and none is in flight.
     pub(super) fn put_unsynced_watermark(&mut self, disk: &mut DiskQueue) {
         if !self.watermarks.is_writing() && self.watermarks.written.1 != self.watermarks.durable {
             self.append_watermark(OpKind::UnsyncedWatermark, self.current_watermark(), disk);
@@ -122,8 +122,9 @@ impl Writer {
         self.watermarks.writing = Some(watermark);
     }
 
-    /// A mark's write or its sync is done. The mark counts when both are, as the write may still fail after the sync is
-    /// reported: what it releases would be gone, and the slot of the one before it would be given up.
+    /// Handles the completion of a watermark's write or fsync. The watermark takes effect only when both have
+    /// completed, because the write may still fail after the fsync is reported. Acting earlier could remove live
+    /// segments and overwrite the only valid slot.
     pub(super) fn on_watermark_done(&mut self, disk: &mut DiskQueue) {
         if self.is_under_way(OpKind::Watermark) {
             return;

@@ -1,4 +1,4 @@
-//! Contract, section 1.2, and the planted bugs (`scenarios/bugs`) that are about watches.
+//! Tests of the watch rules (contract, section 1.2), and of the planted watch bugs in `scenarios/bugs`.
 
 use super::*;
 

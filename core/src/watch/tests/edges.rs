@@ -1,4 +1,4 @@
-//! Just at the limits: where one more or one less makes another answer.
+//! Tests of the watch hub's limits at their exact boundaries.
 
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! Tests of the hub on a real state machine: the contract point by point, and against a plain model.
+//! Tests of the watch hub on a real state machine: each rule of the contract, and a comparison with a simple model.
 
 mod contract;
 mod edges;

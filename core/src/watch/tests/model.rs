@@ -1,4 +1,4 @@
-//! The hub against a plain model: a model that keeps the whole history and looks at every response as a client would.
+//! Compares the watch hub with a simple model that keeps the whole history and checks every response as a client would.
 
 use std::collections::VecDeque;
 

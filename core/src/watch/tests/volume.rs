@@ -1,4 +1,4 @@
-//! Many watchers, long histories: work comes in bounded slices and everybody gets a share.
+//! Tests with many watchers and long histories: work is done in bounded slices, and no watcher starves.
 
 use super::*;
 
