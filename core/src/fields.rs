@@ -100,8 +100,7 @@ pub(crate) fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
     Ok(value)
 }
 
-/// Splits a number, of more than two bytes, off the beginning of `bytes`. Apart, as there are many places that read
-/// one.
+/// Reads a varint of more than two bytes. It is kept out of line, because [`varint`] is inlined in many places.
 #[inline(never)]
 fn long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     // Most are indexes, and most of those have three bytes.
@@ -153,7 +152,7 @@ pub(crate) fn bytes_if_next<'a>(tag: Tag, rest: &mut &'a [u8]) -> Result<Option<
     if cut_key(tag << 3 | BYTES, rest) { delimited(rest).map(Some) } else { Ok(None) }
 }
 
-/// Cuts a key of one byte off `rest`, if it is this one.
+/// Consumes the one-byte field key `key` if it is next in `rest`, and returns whether it was.
 #[inline(always)]
 fn cut_key(key: u64, rest: &mut &[u8]) -> bool {
     debug_assert!(key < 0x80, "a longer key begins with another byte");

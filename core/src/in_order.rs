@@ -121,7 +121,7 @@ impl<T, N: Number> InOrder<T, N> {
         self.slots.into_iter().filter_map(|(number, item)| Some((number, item?)))
     }
 
-    /// Where a number stands, or should.
+    /// Returns the slot of `number`, or the slot at which to insert it.
     fn find(&self, number: N) -> Result<usize, usize> {
         // Most often numbers follow each other without gaps, or with few.
         let guess = self.slots.front().map_or(0, |(first, _)| number.places_behind(*first));

@@ -99,7 +99,8 @@ marks! {
         SnapshotNotNeeded = "snapshot: fetched and not needed any more",
         /// A follower abandoned a snapshot transfer after waiting four election timeouts for a chunk.
         SnapshotSenderGivenUp = "snapshot: its sender was given up",
-        /// A snapshot transfer was ended because the follower was continuing an earlier transfer of the same snapshot.
+        /// A snapshot transfer was restarted, because the follower was continuing an earlier transfer of the same
+        /// snapshot.
         SnapshotAttemptOutdated = "snapshot: an attempt was ended because its follower was ahead of it",
         /// A follower installed a snapshot, and its log did not extend beyond it.
         SnapshotInstalled = "snapshot: installed",

@@ -58,7 +58,7 @@ pub(crate) fn encode_raft(speaker: &Speaker, to: NodeId, message: &[&[u8]]) -> B
     encode_around(speaker, to, RAFT_TAG, message)
 }
 
-/// Encodes one frame around the body that `tag` numbers, which comes in parts.
+/// Encodes a frame whose body, the field `tag`, is given in parts.
 fn encode_around(speaker: &Speaker, to: NodeId, tag: Tag, body: &[&[u8]]) -> Bytes {
     let body_len = body.iter().map(|part| part.len()).sum();
     let mut head = Head::<{ 5 * 11 }>::new();
@@ -78,8 +78,7 @@ fn encode_around(speaker: &Speaker, to: NodeId, tag: Tag, body: &[&[u8]]) -> Byt
     Bytes::from(frame)
 }
 
-/// Reads a frame around its body, if it is encoded as [`encode`] does it; gives the number of the body and where it
-/// stands, too.
+/// Parses a frame in the layout that [`encode`] writes, and returns its header and the tag and byte range of its body.
 fn decode_around(frame: &[u8]) -> Option<(pb::Frame, Tag, Range<usize>)> {
     let mut head = pb::Frame::default();
     let mut rest = frame;
@@ -100,7 +99,7 @@ fn decode_around(frame: &[u8]) -> Option<(pb::Frame, Tag, Range<usize>)> {
     rest.is_empty().then_some((head, tag, end - body.len()..end))
 }
 
-/// Reads a frame, the most frequent ones by hand.
+/// Decodes a frame, with a hand-written fast path for Raft messages and forwarded proposals.
 fn decode_frame(frame: Bytes) -> Result<pb::Frame, prost::DecodeError> {
     let body = match decode_around(&frame) {
         Some((head, RAFT_TAG, body)) => {

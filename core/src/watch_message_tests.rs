@@ -1,3 +1,5 @@
+//! Tests of encoding and fragmenting watch responses.
+
 use prost::Message;
 
 use super::*;

@@ -159,7 +159,7 @@ pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHead
     }
 }
 
-/// The leases that exist, in the order of their ends as far as these are known, then by id.
+/// Lists the existing leases: those with a known deadline in deadline order, then the others by ID.
 fn all_leases(view: &StoreView, by_deadline: &OrdSet<(Instant, LeaseId)>) -> Vec<pb::LeaseStatus> {
     let ordered: BTreeSet<LeaseId> = by_deadline.iter().map(|(_, id)| *id).collect();
     let known = by_deadline.iter().map(|(_, id)| *id).filter(|id| view.lease_time(*id).is_some());
@@ -167,7 +167,7 @@ fn all_leases(view: &StoreView, by_deadline: &OrdSet<(Instant, LeaseId)>) -> Vec
     known.chain(others).map(|id| pb::LeaseStatus { id: id.0 }).collect()
 }
 
-/// An unknown lease has a TTL of −1 and is no error (contract, section 1.3).
+/// Builds a `LeaseTimeToLive` response. An unknown lease is not an error and has TTL −1 (contract, section 1.3).
 fn time_to_live(
     view: &StoreView,
     request: &pb::LeaseTimeToLiveRequest,

@@ -127,7 +127,7 @@ impl RangeChunks {
         Ok(chunk)
     }
 
-    /// The next chunk is to be nearer to the size that chunks should have.
+    /// Doubles or halves the number of keys per chunk if `chunk` was far from the target size.
     fn fit(&mut self, chunk: &pb::RangeResponse) {
         self.chunk_keys = match chunk.encoded_len() {
             len if len < self.chunk_bytes / 2 => self.chunk_keys.saturating_mul(2),

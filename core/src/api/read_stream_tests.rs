@@ -1,3 +1,5 @@
+//! Tests of streaming a range in chunks.
+
 use super::*;
 use crate::proto::mvccpb::KeyValue;
 use crate::state_machine::{Command, StateMachine};

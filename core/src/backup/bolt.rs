@@ -6,7 +6,7 @@
 
 /// How long a page is.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// How long the head of a page is, and how long each of its elements.
+/// The size of a page header; `ELEMENT_BYTES` is the size of each element header.
 pub(super) const HEAD_BYTES: usize = 16;
 pub(super) const ELEMENT_BYTES: usize = 16;
 
@@ -19,10 +19,10 @@ const FREE_LIST: u16 = 16;
 pub(super) const MAGIC: u32 = 0xed0c_daed;
 pub(super) const FORMAT: u32 = 2;
 
-/// An element whose value is a bucket.
+/// The flag of an element whose value is a bucket.
 pub(super) const IS_BUCKET: u32 = 1;
 
-/// The tree of a bucket.
+/// The page layout of a bucket's B+tree.
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     leaves: Vec<Leaf>,
@@ -45,14 +45,14 @@ impl Leaf {
     }
 }
 
-/// Learns the shape of a tree from the elements of its bucket, in order.
+/// Computes the page layout of a B+tree from the sizes of its elements, which are added in key order.
 #[derive(Debug, Default)]
 pub(super) struct Shape {
     leaves: Vec<Leaf>,
 }
 
 impl Shape {
-    /// The next element has this key and a value of this length.
+    /// Adds the next element, given its key and the length of its value.
     pub(super) fn add(&mut self, key: &[u8], value_bytes: usize) {
         let bytes = ELEMENT_BYTES + key.len() + value_bytes;
         match self.leaves.last_mut() {
@@ -64,7 +64,7 @@ impl Shape {
         }
     }
 
-    /// The tree whose pages begin with number `first`.
+    /// Returns the finished layout, with pages numbered from `first`.
     pub(super) fn tree(mut self, first: u64) -> Tree {
         if self.leaves.is_empty() {
             self.leaves.push(Leaf { first_key: Box::default(), elements: 0, bytes: HEAD_BYTES });
@@ -93,23 +93,23 @@ impl Shape {
 }
 
 impl Tree {
-    /// How many pages it takes.
+    /// Returns the number of pages in the tree.
     pub(super) fn pages(&self) -> u64 {
         self.leaves.iter().map(Leaf::pages).sum::<u64>() + (self.branches.len() / PAGE_BYTES) as u64
     }
 
-    /// How many leaves it has.
+    /// Returns the number of leaves.
     pub(super) fn leaves(&self) -> usize {
         self.leaves.len()
     }
 
-    /// How many elements the leaf at this place has.
+    /// Returns the number of elements in the leaf with this index.
     pub(super) fn elements_at(&self, leaf: usize) -> usize {
         self.leaves[leaf].elements
     }
 }
 
-/// How many of these children fit into one page. Their keys are short.
+/// Returns how many of these children fit into one branch page. Their keys must be short.
 fn fits_a_branch(children: &[(&[u8], u64)]) -> usize {
     let mut bytes = HEAD_BYTES;
     let fits = |(key, _): &&(&[u8], u64)| {
@@ -134,7 +134,7 @@ fn branch(page: u64, children: &[(&[u8], u64)]) -> Vec<u8> {
     padded(bytes)
 }
 
-/// A bucket that is at hand as a whole: its tree, whose pages begin with number `first`, and their bytes.
+/// Encodes an in-memory bucket into pages numbered from `first`, and returns its layout and bytes.
 pub(super) fn bucket(first: u64, elements: &[(Vec<u8>, Vec<u8>)]) -> (Tree, Vec<u8>) {
     let mut shape = Shape::default();
     elements.iter().for_each(|(key, value)| shape.add(key, value.len()));
@@ -150,12 +150,12 @@ pub(super) fn bucket(first: u64, elements: &[(Vec<u8>, Vec<u8>)]) -> (Tree, Vec<
     (tree, bytes)
 }
 
-/// A leaf with these keys and values; `page` is its number.
+/// Encodes a leaf with these keys and values as page number `page`.
 pub(super) fn leaf(page: u64, elements: &[(&[u8], &[u8])]) -> Vec<u8> {
     leaf_of(page, 0, elements)
 }
 
-/// The leaf that names the buckets, by their names and the numbers of their roots.
+/// Encodes the root leaf, which maps bucket names to their root pages.
 pub(super) fn buckets(page: u64, buckets: &[(&str, u64)]) -> Vec<u8> {
     let roots: Vec<[u8; 16]> = buckets.iter().map(|(_, root)| u128::from(*root).to_le_bytes()).collect();
     let elements: Vec<(&[u8], &[u8])> =
@@ -182,8 +182,8 @@ fn leaf_of(page: u64, flags: u32, elements: &[(&[u8], &[u8])]) -> Vec<u8> {
     padded(bytes)
 }
 
-/// The first pages of a file with so many pages in all: two that say where its buckets are named, and an empty list of
-/// free ones. Then come the others, from number 3 on.
+/// Encodes pages 0 to 2 of a file of `pages` pages: two meta pages that point to the root leaf `buckets`, and an empty
+/// free list.
 pub(super) fn first_pages(buckets: u64, pages: u64) -> Vec<u8> {
     let meta = |page: u64| {
         let mut bytes = head(page, META, 0, PAGE_BYTES);

@@ -111,8 +111,8 @@ pub fn restore_stopped_etcd(
     Ok(BroughtIn { state: StateMachine::from_store(store), last: (log.last_term, last) })
 }
 
-/// Whether etcd applies an entry where detcd might refuse its caller. It looks for the revision of users and roles only
-/// where keys are named, and judges some requests before they enter the log alone.
+/// Returns whether etcd applies an entry that detcd's authorization might reject. etcd checks the auth revision only
+/// for requests that name keys, and authorizes some requests only before proposing them.
 fn etcd_lets_pass(store: &Store, request: &pb::InternalRaftRequest) -> bool {
     let user = request.header.as_ref().and_then(|header| store.auth.user(&header.username));
     let is_root = user.is_some_and(|user| user.is_root());
@@ -125,7 +125,7 @@ fn etcd_lets_pass(store: &Store, request: &pb::InternalRaftRequest) -> bool {
     }
 }
 
-/// What a database says beside its keys and leases.
+/// The applied index, term and alarms stored in an etcd database.
 #[derive(Default)]
 struct EtcdMeta {
     /// The last entry that it has, and its term; 0 where that is not said.
@@ -158,7 +158,7 @@ impl EtcdMeta {
     }
 }
 
-/// What an entry asks of keys, leases, alarms and users; nothing if it is about something else, such as members.
+/// Decodes an etcd entry that changes keys, leases, alarms or users. Returns `None` for others, such as conf changes.
 fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalRaftRequest>, StoppedEtcdError> {
     let unknown = || StoppedEtcdError::Unknown(entry.index);
     match entry.kind {
@@ -207,7 +207,7 @@ enum Subject {
     Other,
 }
 
-/// Looks for the one field that says what an entry asks for. Nothing if there is none, or none that is known.
+/// Classifies an etcd entry by its request field. Returns `None` unless it has exactly one known request field.
 fn subject(mut data: &[u8]) -> Option<Subject> {
     const ID: Tag = 1;
     const HEADER: Tag = 100;
@@ -235,7 +235,7 @@ fn subject(mut data: &[u8]) -> Option<Subject> {
     subject
 }
 
-/// Does to the revisions what was asked for.
+/// Applies the requested revision bump and compaction mark to the restored store.
 fn bump_revision(store: &mut Store, revisions: Revisions) -> Result<(), RestoreError> {
     let Revisions { bump, mark_compacted } = revisions;
     let before = &store.mvcc;

@@ -1,3 +1,5 @@
+//! Tests of importing the entries of a stopped etcd's WAL.
+
 use bytes::Bytes;
 use proptest::prelude::*;
 

@@ -118,7 +118,7 @@ pub(super) fn load(
     loader.finish().map_err(|error| error.in_file(file))
 }
 
-/// Applies what follows a checkpoint, or all since the founding if there is none.
+/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint.
 fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged) -> Option<Newest> {
     let is_founding = base.is_none();
     let (SnapshotMeta { index, mut term, .. }, mut state) = base.unwrap_or_else(|| {

@@ -115,7 +115,7 @@ impl BackupWriter {
     }
 }
 
-/// Everything but the keys.
+/// Returns the contents of all buckets except `key`.
 fn small_buckets(view: &StoreView, term: Term) -> Small {
     let members: Vec<&pb::Member> = view.members().collect();
     let text = |text: &str| text.as_bytes().to_vec();
@@ -166,7 +166,7 @@ fn small_buckets(view: &StoreView, term: Term) -> Small {
     ]
 }
 
-/// A revision as etcd writes it.
+/// Encodes a revision as a key of etcd's database.
 fn revision_key(revision: Revision) -> Vec<u8> {
     [&revision.to_be_bytes()[..], b"_", &0i64.to_be_bytes()].concat()
 }

@@ -14,7 +14,7 @@ const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// No tree is deeper.
 const DEPTH_MAX: usize = 64;
 
-/// A file, as its newest whole meta page describes it.
+/// An open bbolt file, as described by its newest valid meta page.
 pub(super) struct Reader<'a> {
     read: ReadAt<'a>,
     page_bytes: u64,
@@ -47,7 +47,7 @@ fn slice(bytes: &[u8], at: u64, len: u64) -> Option<&[u8]> {
 type Take<'t> = &'t mut dyn FnMut(u64, &[u8], &[u8]) -> Result<(), RestoreError>;
 
 impl<'a> Reader<'a> {
-    /// Finds the newer one of the two meta pages that are whole.
+    /// Opens the file, using the newer of its valid meta pages.
     pub(super) fn open(read: ReadAt<'a>) -> Result<Reader<'a>, RestoreError> {
         let meta = |at: u64| {
             let bytes = read(at + HEAD_BYTES as u64, META_BYTES)?;
@@ -66,7 +66,7 @@ impl<'a> Reader<'a> {
         Ok(Reader { read, page_bytes, pages, root, unseen: Cell::default() })
     }
 
-    /// The bucket of this name.
+    /// Finds the bucket with this name.
     pub(super) fn bucket(&self, name: &str) -> Result<Option<BucketRoot>, RestoreError> {
         let mut found = None;
         self.each(&BucketRoot::Page(self.root), &mut |flags, key, value| {

@@ -110,7 +110,7 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
     assembly.finish().ok_or(RestoreError::Damaged("a key is attached to a lease that does not exist"))
 }
 
-/// Users and roles. Tokens are in no backup: clients log in again.
+/// Reads the users and roles. Backups contain no tokens, so clients have to log in again.
 fn users(file: &Reader<'_>) -> Result<Auth, RestoreError> {
     let damaged = || RestoreError::Damaged("invalid users or roles");
     let (mut is_enabled, mut revision) = (false, 1);
@@ -135,16 +135,16 @@ fn users(file: &Reader<'_>) -> Result<Auth, RestoreError> {
     Ok(auth)
 }
 
-/// What takes an element: its key and value.
+/// A callback that receives an element's key and value.
 pub(super) type Take<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), RestoreError>;
 
-/// Takes the elements of a bucket that need not be there.
+/// Calls `take` for each element of the bucket `name`, if that bucket exists.
 pub(super) fn each(file: &Reader<'_>, name: &str, take: Take<'_>) -> Result<(), RestoreError> {
     let Some(root) = file.bucket(name)? else { return Ok(()) };
     file.each(&root, &mut |_, key, value| take(key, value))
 }
 
-/// Where a record stands by its key, and whether that is a deletion's.
+/// Parses a key of etcd's `key` bucket into a position and a tombstone flag.
 fn position(key: &[u8]) -> Result<(Position, bool), RestoreError> {
     let wrong = || RestoreError::Damaged("cannot decode a revision");
     let number =

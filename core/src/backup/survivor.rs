@@ -90,7 +90,7 @@ impl Survivor {
     }
 }
 
-/// The state that the member had, and all that follows in its log.
+/// Loads the member's newest checkpoint and applies all later entries of its WAL.
 fn newest_state(log: &Recovered, listing: &Listing, read: ReadFile<'_>) -> Result<StateMachine, HaltReason> {
     let file_of = |mark: &SnapshotMeta| {
         let name = checkpoint_name(mark.term, mark.index);

@@ -12,12 +12,12 @@ pub const GRANT_BYTES: i64 = 64;
 /// The default storage quota, in bytes.
 pub use crate::config::QUOTA_BYTES as DEFAULT_BYTES;
 
-/// What a request costs that adds no data, in bytes.
+/// Returns the quota cost of a request that adds no data, which is 0.
 pub(super) fn nothing<R>(_: &R) -> i64 {
     0
 }
 
-/// What a lease costs, in bytes.
+/// Returns the quota cost of a lease grant, in bytes.
 pub(super) fn of_grant(_: &pb::LeaseGrantRequest) -> i64 {
     GRANT_BYTES
 }

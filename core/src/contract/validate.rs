@@ -47,7 +47,7 @@ pub fn validate(request: &Request, limits: &Limits) -> Result<(), Status> {
     request.check(limits)
 }
 
-/// Whatever comes is right.
+/// Accepts every request.
 pub(super) fn anything<R>(_: &R, _: &Limits) -> Result<(), Status> {
     Ok(())
 }
@@ -66,59 +66,59 @@ pub fn check_size(encoded_bytes: usize, limits: &Limits) -> Result<(), Status> {
     if encoded_bytes > limits.request_bytes_max { Err(Status::RequestTooLarge) } else { Ok(()) }
 }
 
-/// Checks a range.
+/// Validates a range request.
 pub(super) fn range(request: &pb::RangeRequest, _: &Limits) -> Result<(), Status> {
     check_range(request)
 }
 
-/// Checks a put.
+/// Validates a put request.
 pub(super) fn put(request: &pb::PutRequest, _: &Limits) -> Result<(), Status> {
     check_put(request)
 }
 
-/// Checks a deletion.
+/// Validates a delete request.
 pub(super) fn delete_range(request: &pb::DeleteRangeRequest, _: &Limits) -> Result<(), Status> {
     check_delete_range(request)
 }
 
-/// Checks a transaction with all that is nested in it.
+/// Validates a transaction, including its nested transactions.
 pub(super) fn txn(request: &pb::TxnRequest, limits: &Limits) -> Result<(), Status> {
     check_txn(request, limits.txn_ops_max, TXN_DEPTH_MAX)?;
     overlap::check(&request.success)?;
     overlap::check(&request.failure)
 }
 
-/// Checks a lease that is asked for.
+/// Rejects a lease grant whose TTL is too large.
 pub(super) fn lease_grant(request: &pb::LeaseGrantRequest, _: &Limits) -> Result<(), Status> {
     if request.ttl > LEASE_TTL_MAX_S { Err(Status::LeaseTtlTooLarge) } else { Ok(()) }
 }
 
-/// Checks a member that is to be added.
+/// Validates the peer URLs of a member to add.
 pub(super) fn member_add(request: &pb::MemberAddRequest, _: &Limits) -> Result<(), Status> {
     check_peer_urls(&request.peer_ur_ls)
 }
 
-/// Checks where a member's peers are to reach it.
+/// Validates the new peer URLs of a member.
 pub(super) fn member_update(request: &pb::MemberUpdateRequest, _: &Limits) -> Result<(), Status> {
     check_peer_urls(&request.peer_ur_ls)
 }
 
-/// Checks a new user.
+/// Rejects a new user whose password is not hashed.
 pub(super) fn user_add(request: &pb::AuthUserAddRequest, _: &Limits) -> Result<(), Status> {
     check_hashed(&request.password)
 }
 
-/// Checks a user's new password.
+/// Rejects a new password that is not hashed.
 pub(super) fn user_change_password(request: &pb::AuthUserChangePasswordRequest, _: &Limits) -> Result<(), Status> {
     check_hashed(&request.password)
 }
 
-/// Whoever drives a node hashes passwords. One that comes in the clear all the same does not get into the log.
+/// Rejects a plaintext password, so that it never reaches the log. The driver is responsible for hashing passwords.
 fn check_hashed(password: &str) -> Result<(), Status> {
     if password.is_empty() { Ok(()) } else { Err(Status::InvalidAuthManagement) }
 }
 
-/// What a URL has to look like depends on who dials it, and is judged there; but there has to be one.
+/// Requires at least one peer URL, and no empty one. URL syntax depends on the transport, which validates it.
 fn check_peer_urls(urls: &[String]) -> Result<(), Status> {
     if urls.is_empty() || urls.iter().any(String::is_empty) { Err(Status::MemberBadUrls) } else { Ok(()) }
 }
@@ -153,7 +153,7 @@ fn check_delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Status> {
     if request.key.is_empty() { Err(Status::EmptyKey) } else { Ok(()) }
 }
 
-/// Nested transactions get what the ones around them leave of the operations.
+/// Validates a transaction recursively. Nested transactions get what their parents leave of `ops_max`.
 fn check_txn(request: &pb::TxnRequest, ops_max: usize, depth_max: usize) -> Result<(), Status> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     if ops > ops_max || depth_max == 0 {
@@ -215,7 +215,7 @@ pub fn propose(request: Request, caller: &Caller, proposal: Proposal) -> Option<
     Some(entry)
 }
 
-/// An open id gets the drawn one, a short TTL is raised (contract, section 1.3).
+/// Fills in a random lease ID if the client chose none, and raises a TTL below the minimum (contract, section 1.3).
 fn normalise_grant(grant: pb::LeaseGrantRequest, proposal: Proposal) -> pb::LeaseGrantRequest {
     let id = if grant.id == 0 { proposal.drawn_lease.0 } else { grant.id };
     assert!(grant.id != 0 || id > 0, "a drawn lease id is positive");

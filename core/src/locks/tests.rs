@@ -1,3 +1,5 @@
+//! Unit tests of the Lock and Election services.
+
 use super::requests::{key_of, prefix_of, watch_prefix};
 
 /// Contract, section 1.7: the lease as etcd prints it, which is Go's `%x` of a signed number.

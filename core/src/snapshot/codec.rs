@@ -2,14 +2,14 @@
 
 use bytes::BufMut;
 
-/// Appends values.
+/// Appends encoded values to a buffer.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     pub(super) bytes: Vec<u8>,
 }
 
 impl Encoder {
-    /// Room for about so many bytes; more makes it grow.
+    /// Creates an encoder with an initial capacity of `bytes`.
     pub(super) fn with_capacity(bytes: usize) -> Encoder {
         Encoder { bytes: Vec::with_capacity(bytes) }
     }
@@ -111,7 +111,7 @@ impl<'a> Decoder<'a> {
         self.take(usize::try_from(len).ok()?)
     }
 
-    /// A sorted list of ids, none twice.
+    /// Reads a list of IDs, which must be strictly ascending.
     pub(super) fn ids(&mut self) -> Option<Vec<u64>> {
         let len = usize::try_from(self.u32()?).ok()?;
         let bytes = self.take(len.checked_mul(8)?)?;

@@ -219,7 +219,8 @@ impl Assembly {
 }
 
 impl Progress {
-    /// Sections come in order; each of the inner ones may take several chunks, and at least one.
+    /// Returns whether a chunk of `section` may come next. Sections are ordered, and each inner one has one or more
+    /// chunks.
     fn may_follow(&self, section: ChunkKind) -> bool {
         use ChunkKind::{Auth, Header, Leases, Records, Trailer};
         match self.section {
@@ -283,7 +284,7 @@ impl Progress {
         dated && numbered && !record.key.is_empty()
     }
 
-    /// A newer record of a key takes it from one lease, as far as that exists, to another; 0 is none.
+    /// Moves a key from lease `from` to lease `to` (0 for none), and counts attachments to leases that do not exist.
     fn attach(&mut self, key: &[u8], from: i64, to: i64) {
         if from == to {
             return;
@@ -425,7 +426,7 @@ fn decode_members(decoder: &mut Decoder<'_>) -> Option<Members> {
     Some(members)
 }
 
-/// What the cluster has agreed on about itself, and the numbers of its members' data directories.
+/// Decodes the cluster version, the cluster incarnation ID and the members' data directory IDs.
 fn decode_settled(decoder: &mut Decoder<'_>, members: &mut Members) -> Option<Settled> {
     let settled = Settled { version: decoder.u64()?, founding: decoder.u64()? };
     let mut last = None;

@@ -79,7 +79,7 @@ impl SnapshotWriter {
         Some(seal(chunk))
     }
 
-    /// How much a chunk of the kind that comes next may take. It stays in memory, and on a disk, as long as it is made.
+    /// Returns an upper bound on the size of the next chunk, so that its buffer is not allocated larger than needed.
     fn bytes_left_max(&self) -> usize {
         let store = &self.view.store;
         let payload = match &self.next {

@@ -250,7 +250,7 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Whether a transaction may put something, on either branch. Its nesting was checked when it was proposed.
+/// Returns whether either branch of a transaction contains a put. The nesting depth was checked before it was proposed.
 fn puts(txn: &pb::TxnRequest) -> bool {
     use pb::request_op::Request;
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {

@@ -45,9 +45,9 @@ pub(crate) fn hash_up_to(mvcc: &Mvcc, revision: Revision) -> u32 {
     crc
 }
 
-/// Whether a record counts: all that the compaction left alone do, and of the older ones those that their keys still
-/// are at `revision`. A compaction keeps these, and more; but only these are what etcd counts, unless there are none,
-/// when it counts whatever its sweep has left; that is not copied.
+/// Returns whether a record is included in the hash. Records after the compacted revision are; an older one is only if
+/// it is still its key's current version at `revision`. This matches etcd, except when no older record qualifies: etcd
+/// then hashes whatever its compaction has left, which detcd does not reproduce.
 fn counts(mvcc: &Mvcc, record: &Record, revision: Revision) -> bool {
     record.at().revision > mvcc.compacted()
         || mvcc.get(record.key(), ReadAt::Revision(revision)).is_some_and(|newest| newest.at() == record.at())

@@ -70,10 +70,10 @@ impl History {
         row.get(index_in_row(row, at)?)
     }
 
-    /// The lineage of a record that follows `previous`. Every eighth record of a key is a milestone. The others jump to
-    /// the milestone before them, which they have from `previous`. The milestone of number m jumps to that whose number
-    /// is m without its lowest bit, over the jumps of the milestones between: to look at them costs a search each, but
-    /// on average there is one in every eight records.
+    /// Computes the lineage of a record that follows `previous`. Every eighth version of a key is a milestone, and
+    /// other versions jump to the preceding milestone. Milestone m jumps to the milestone numbered m without its lowest
+    /// set bit, found by following the jumps in between. Each of those costs a lookup, on average one per eight
+    /// records.
     fn lineage_after(&self, previous: Predecessor) -> Lineage {
         let Predecessor { at: previous, lineage: before } = previous;
         let depth = before.depth.saturating_add(1);
@@ -188,7 +188,7 @@ impl History {
     }
 }
 
-/// Where the record that stands at `at` is in its row.
+/// Returns the index in `row` of the record at position `at`.
 fn index_in_row(row: &Row, at: Position) -> Option<usize> {
     // Most revisions are one record, and most of those are there.
     let first = row.first()?.at().revision;

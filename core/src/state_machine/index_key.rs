@@ -84,7 +84,7 @@ impl Ord for IndexKey {
     }
 }
 
-/// The bytes of a short key as numbers that are ordered as they are; those at the seam are in two of them.
+/// Converts an inline key to three integers that sort like its bytes. The last two overlap by one byte.
 #[inline]
 fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> [u64; 3] {
     let word = |from: usize| u64::from_be_bytes(bytes[from..from + 8].try_into().expect("eight bytes"));

@@ -15,8 +15,8 @@ use crate::digest::Digest;
 use crate::key_range::KeyRange;
 use crate::types::Revision;
 
-/// How many records any applied entry sweeps at most. Well above what an entry usually writes, so that the sweep gains
-/// on the writers; small enough to leave a step short.
+/// The maximum number of compacted records that every applied entry sweeps. It is well above what an entry usually
+/// writes, so that the sweep outpaces the writers, and small enough to keep a step short.
 pub(super) const SWEEP_RECORDS_PER_ENTRY: u32 = 16;
 
 /// The maximum number of records that one entry may sweep (physically remove after a compaction).
@@ -131,7 +131,7 @@ impl Mvcc {
         self.bury(&Contents::tombstone(record.key(), at));
     }
 
-    /// Adds a deletion; there may be nothing to delete, if it comes from a snapshot.
+    /// Adds a tombstone. The key may already be absent if the tombstone comes from a snapshot.
     fn bury(&mut self, tombstone: &Contents<'_>) {
         let former = self.live.remove(tombstone.key);
         self.live_bytes -= former.as_ref().map_or(0, |former| former.logical_bytes());
@@ -205,9 +205,10 @@ impl Mvcc {
         self.sweep_next.revision <= self.compacted
     }
 
-    /// Every record goes when its successor is swept: so the cost of compaction is bounded by what was written, not by
-    /// what is stored. What stands exactly at the compacted revision, also a deletion, stays watchable
-    /// (`scenarios/bugs/compact-eats-tombstone`, `compact-batch-crash`).
+    /// Removes the predecessor of `record`, and `record` itself if it is a compacted tombstone. Removing each record
+    /// via its successor makes compaction cost proportional to what was written, not to what is stored. Records exactly
+    /// at the compacted revision, including tombstones, stay watchable (`scenarios/bugs/compact-eats-tombstone`,
+    /// `compact-batch-crash`).
     fn sweep_record(&mut self, record: &Record) {
         let previous = record.lineage().previous;
         if previous.revision < self.compacted {
@@ -259,7 +260,7 @@ impl Mvcc {
         self.as_of(newest, revision)
     }
 
-    /// What the key of `newest`, its newest record, had at a revision that is not compacted.
+    /// Returns the version of a key at `revision`, starting from its newest record. The revision must not be compacted.
     fn as_of<'a>(&'a self, newest: &'a Record, revision: Revision) -> Option<&'a Record> {
         assert!(revision >= self.compacted, "what is compacted is not asked for: checked before");
         let mut record = newest;

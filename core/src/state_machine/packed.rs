@@ -91,7 +91,7 @@ pub(super) fn unpack_visible(mut packed: &[u8], revision: Revision) -> (Numbers,
     (Numbers { sub, create_revision, version, lease, lineage: Lineage::default() }, packed)
 }
 
-/// How far before `revision` another one is; whatever it is, [`back`] finds it again.
+/// Encodes `other` as a wrapping delta from `revision`; [`back`] is the inverse.
 fn distance(other: Revision, revision: Revision) -> u64 {
     revision.wrapping_sub(other) as u64
 }

@@ -93,7 +93,7 @@ pub(super) fn decode(mut rest: &[u8]) -> Option<PlainPut<'_>> {
     rest.is_empty().then_some(PlainPut { proposer, request_id, user, auth_revision, put })
 }
 
-/// The put that stands in `rest`.
+/// Decodes a `PutRequest`.
 #[inline]
 fn put(mut rest: &[u8]) -> Option<Put<'_>> {
     let key = bytes_if_next(1, &mut rest).ok()?.unwrap_or_default();
@@ -104,7 +104,7 @@ fn put(mut rest: &[u8]) -> Option<Put<'_>> {
     rest.is_empty().then_some(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
 }
 
-/// What a header says: the request's id, the user who made it, and when that was established.
+/// Decodes a request header into the request ID, user name and auth revision.
 #[inline]
 fn header(mut rest: &[u8]) -> Option<(u64, &str, u64)> {
     let id = number_if_next(1, &mut rest).ok()?.unwrap_or(0);

@@ -54,7 +54,7 @@ pub(crate) fn count(mvcc: &Mvcc, request: &pb::RangeRequest) -> Result<i64, Stat
     Ok(mvcc.count(&KeyRange::new(&request.key, &request.range_end), at) as i64)
 }
 
-/// Which revision a plain `Range` means: 0 and below is the latest.
+/// Resolves the revision of a `Range` request, where 0 or less means the latest.
 fn read_at(mvcc: &Mvcc, revision: Revision) -> Result<ReadAt, Status> {
     if revision > mvcc.newest_revision() {
         return Err(Status::FutureRevision);
@@ -68,7 +68,7 @@ fn read_at(mvcc: &Mvcc, revision: Revision) -> Result<ReadAt, Status> {
     Ok(ReadAt::Revision(revision))
 }
 
-/// The records that pass the filters, at least as many as are wanted, and the number of keys without any filter.
+/// Returns the records that pass the filters (at least as many as the limit needs), and the unfiltered key count.
 fn collect<'a>(mvcc: &'a Mvcc, keys: &KeyRange, at: ReadAt, request: &pb::RangeRequest) -> (Vec<&'a Record>, i64) {
     // One more than the limit shows whether there is more. A sort or a filter has to see all; but without an order the
     // limit comes before the sort, as in etcd.
@@ -132,8 +132,8 @@ fn sort(records: &mut [&Record], request: &pb::RangeRequest) {
     }
 }
 
-/// A record as the request wants it. Without values etcd 3.7 answers from its index, which knows no leases, unless the
-/// values decide the order (contract, section 0).
+/// Converts a record to the `KeyValue` for a response. With `keys_only`, etcd 3.7 reads only its index and so omits the
+/// lease, unless it sorts by value (contract, section 0).
 fn present(record: &Record, request: &pb::RangeRequest) -> mvccpb::KeyValue {
     let mut key_value = record.to_key_value();
     if request.keys_only {

@@ -131,7 +131,7 @@ impl Store {
         }
     }
 
-    /// A put that is no part of a transaction.
+    /// Applies a put that is not part of a transaction.
     fn put_alone(&mut self, put: &Put<'_>, asker: Asker) -> Result<Response, Status> {
         self.alarms.admit_put(put)?;
         txn::check_put(self, put)?;
@@ -180,8 +180,8 @@ impl Store {
         Ok(Response::LeaseGrant(pb::LeaseGrantResponse { header, id: id.0, ttl: ttl_s, error: String::new() }))
     }
 
-    /// The remaining times of leases, as their leader's clock had them; no revision comes of it. Leases that are gone
-    /// are passed over. The leader hears of every other one, also that it changed nothing: it waits for that.
+    /// Applies the leader's checkpoints of remaining lease TTLs, without creating a revision. Missing leases are
+    /// skipped. Every other lease is reported in `changes` even if it is unchanged, because the leader waits for that.
     fn checkpoint_leases(&mut self, request: &pb::LeaseCheckpointRequest, changes: &mut Vec<LeaseChange>) {
         for checkpoint in &request.checkpoints {
             let id = LeaseId(checkpoint.id);
@@ -192,7 +192,7 @@ impl Store {
         }
     }
 
-    /// A lease ends and its keys with it, in byte order and in one revision (contract, section 1.3;
+    /// Revokes a lease and deletes its keys, in byte order and in one revision (contract, section 1.3;
     /// `scenarios/bugs/lease-delete-order`).
     fn revoke(&mut self, request: &pb::LeaseRevokeRequest, changes: &mut Vec<LeaseChange>) -> Result<Response, Status> {
         let id = LeaseId(request.id);
@@ -206,7 +206,7 @@ impl Store {
         Ok(Response::LeaseRevoke(pb::LeaseRevokeResponse { header: header(self.mvcc.revision()) }))
     }
 
-    /// A member with a quota saw the store so large; it may have shrunk since.
+    /// Raises a member's NOSPACE alarm, unless the store has shrunk below the quota since the entry was proposed.
     fn quota_reached(&mut self, reached: &pb::QuotaReached) {
         let (logical_bytes, _) = self.mvcc.logical_bytes();
         if logical_bytes.saturating_add(reached.cost_bytes) >= reached.quota_bytes {

@@ -60,8 +60,8 @@ fn branch(request: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }
 
-/// Whether a compare holds: for every key in its range, or against zeros if there is none; but a value that does not
-/// exist equals, and differs from, nothing.
+/// Evaluates a compare, which must hold for every key in its range. If there is no key, it is evaluated against zeros,
+/// except that a value compare always fails.
 fn holds(store: &Store, compare: &pb::Compare) -> bool {
     let mut found = false;
     let mut all = true;
@@ -73,8 +73,8 @@ fn holds(store: &Store, compare: &pb::Compare) -> bool {
     if found { all } else { compare.target() != CompareTarget::Value && matches(compare, None) }
 }
 
-/// A target or result that etcd does not know compares as equal, or holds; an operand of another kind than the target
-/// counts as zero.
+/// Evaluates a compare for one record. As in etcd, an unknown target compares as equal, an unknown result succeeds, and
+/// an operand of the wrong type counts as zero.
 fn matches(compare: &pb::Compare, record: Option<&Record>) -> bool {
     let number = |field: fn(&Record) -> i64| record.map_or(0, field);
     let operand = compare.target_union.as_ref();
@@ -104,7 +104,7 @@ fn matches(compare: &pb::Compare, record: Option<&Record>) -> bool {
     }
 }
 
-/// Whether every operation that will run can: the first that cannot, in order, names the error.
+/// Validates the operations of the chosen branches, and returns the error of the first one that would fail.
 fn check(store: &Store, request: &pb::TxnRequest, path: &mut impl Iterator<Item = bool>) -> Result<(), Status> {
     let succeeded = path.next().expect("the path has a turn for every transaction");
     for operation in branch(request, succeeded) {
@@ -118,8 +118,8 @@ fn check(store: &Store, request: &pb::TxnRequest, path: &mut impl Iterator<Item 
     Ok(())
 }
 
-/// Inside a transaction only 0 means the latest revision; what lies before the first readable one is compacted, and
-/// before any compaction that is −1.
+/// Validates the revision of a range inside a transaction. Only 0 means the latest here; anything below the compacted
+/// revision (−1 before the first compaction) is rejected as compacted.
 fn check_range(store: &Store, request: &pb::RangeRequest) -> Result<(), Status> {
     match request.revision {
         0 => Ok(()),

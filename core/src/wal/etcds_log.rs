@@ -87,7 +87,7 @@ pub(crate) fn read_etcds_log(
 }
 
 impl Reader {
-    /// Takes the records of a segment. Only the newest one may end with a torn record, and etcd cuts that off, too.
+    /// Reads the records of a segment. Only the last segment may end with a torn record, which etcd also truncates.
     fn segment(&mut self, file: &FileName, bytes: &Bytes, is_last: bool) -> Result<(), HaltReason> {
         let mut at = 0;
         loop {
@@ -113,7 +113,7 @@ impl Reader {
         }
     }
 
-    /// Whether a record has the checksum that has to follow here.
+    /// Advances the running checksum, and returns whether the record's checksum matches it.
     fn continues(&mut self, kind: RecordKind, crc: u32, data: &[u8]) -> bool {
         let expected = match (kind, self.crc) {
             (RecordKind::Crc, before) => before.unwrap_or(crc),
@@ -124,7 +124,7 @@ impl Reader {
         is_right
     }
 
-    /// Takes a record whose checksum is right; or says what is wrong with it.
+    /// Applies a record with a valid checksum, or describes what is wrong with it.
     fn take(&mut self, kind: RecordKind, data: Bytes) -> Result<(), String> {
         let malformed = || "record has a valid checksum but an invalid payload".to_string();
         match kind {
@@ -143,7 +143,7 @@ impl Reader {
         Ok(())
     }
 
-    /// An entry at or before the last one overwrites it and everything after it.
+    /// Adds an entry. One at an existing index overwrites that entry and all later ones.
     fn take_entry(&mut self, entry: Entry) -> Result<(), String> {
         let (after, _) = self.after;
         self.last = entry.index;
@@ -187,8 +187,8 @@ impl Reader {
     }
 }
 
-/// An entry, in which etcd leaves out what is 0 or empty. A change of members is never empty, so that no hard state is
-/// read as one: the checksum does not cover what a record says to be.
+/// Decodes an etcd entry, which omits zero and empty fields. A conf change without data is rejected, so that a hard
+/// state is not mistaken for one; the checksum does not cover the record type.
 fn decode_entry(data: Bytes) -> Option<Entry> {
     let message: raftpb::Entry = decode(data)?;
     let kind = match message.r#type() {

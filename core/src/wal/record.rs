@@ -159,8 +159,7 @@ enum Unread {
     Malformed,
 }
 
-/// The fields of a record of this length, if it is exactly as we encode it. `head` is how it begins; more of it than
-/// comes before its data is not looked at.
+/// Parses the fields of a canonically encoded record of `record_bytes`. `head` is its start; the data is not examined.
 fn parse_fields(head: &[u8], record_bytes: usize) -> Result<(RecordKind, u32, std::ops::Range<usize>), Unread> {
     let mut at = 0;
     take_key(head, &mut at, 0x08)?;
@@ -221,7 +220,7 @@ pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Op
     (!is_zero(padding)).then_some("non-zero record padding")
 }
 
-/// Whether a record of this length may begin so.
+/// Returns whether `head` is a valid prefix of a record of `record_bytes`.
 fn begins_a_record(head: &[u8], record_bytes: usize) -> bool {
     match parse_fields(head, record_bytes) {
         Ok(_) => true,

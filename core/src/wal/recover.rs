@@ -233,7 +233,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Segments before the first that counts were released; a crash may have kept any of them.
+    /// Sets aside the released segments before `first_segment`. A crash may have prevented their removal.
     fn drop_released(&mut self, first_segment: u64) {
         let released = self.segments.iter().take_while(|(name, _)| name.seq < first_segment).count();
         for (name, size_bytes) in self.segments.drain(..released) {
@@ -242,7 +242,7 @@ impl Recovery {
         }
     }
 
-    /// The segments have to follow each other without gap, from the first that counts to the durable one at least.
+    /// Checks that the segments are consecutive, from the first live one to at least the one with the watermark.
     fn check_names(&self, watermark: &Watermark) -> Result<(), HaltReason> {
         for (at, (name, _)) in self.segments.iter().enumerate() {
             let expected = watermark.first_segment + at as u64;

@@ -77,10 +77,10 @@ impl Segments {
         self.names.iter().copied()
     }
 
-    /// The oldest segment.
+    /// Returns the oldest segment.
     ///
     /// # Panics
-    /// There is none.
+    /// Panics if there are no segments.
     pub(super) fn first(&self) -> SegmentName {
         *self.names.front().expect("an open log has a segment")
     }

@@ -241,7 +241,7 @@ impl Writer {
         !self.lacks_room() || room_bytes >= self.pending_bytes + bytes + reserve_bytes
     }
 
-    /// What has to fit into the current segment while there is no next one.
+    /// Returns the space reserved in the current segment for when no next segment can be allocated.
     fn reserve_bytes(&self) -> u64 {
         self.config.in_flight_bytes_max().min(self.segment_bytes() / 4)
     }
@@ -349,7 +349,8 @@ impl Writer {
         self.is_ready() && is_due && !self.pending.is_empty() && !self.next.is_cutting()
     }
 
-    /// How long the next write may be, so that everything in flight stays within what recovery takes for torn.
+    /// Returns the size limit of the next write, which keeps the bytes in flight within the limit that recovery
+    /// assumes.
     fn write_limit_bytes(&self) -> u64 {
         let in_flight_bytes = self.writes.iter().map(|write| write.bytes).sum::<u64>() + self.unsynced_bytes;
         let room_bytes = self.current.size_bytes - self.current.offset;
@@ -480,13 +481,14 @@ impl Writer {
         }
     }
 
-    /// Whether an operation of this kind is not reported yet, so that it may still fail.
+    /// Returns whether an operation of this kind is outstanding, and so may still fail.
     fn is_under_way(&self, kind: OpKind) -> bool {
         self.ops.values().any(|op| op.kind == kind)
     }
 
-    /// A sync covers every write that was issued before it. An older sync may still complete after it, and so may the
-    /// writes themselves: one that is not reported may yet fail, and nothing from it on counts until then.
+    /// Advances the durable position after an fsync. An fsync covers every earlier write, but completions may be
+    /// reordered: a write that is still outstanding may yet fail, so nothing from that write on is durable until it
+    /// completes.
     fn on_log_sync(&mut self, op: DiskOp) {
         self.synced = self.synced.max(op);
         let unreported = self.ops.iter().find(|(_, open)| open.kind == OpKind::LogAppend).map(|(append, _)| *append);
@@ -501,7 +503,7 @@ impl Writer {
         }
     }
 
-    /// Does whatever has become possible, but writes nothing that is pending.
+    /// Advances segment rotation, preallocation, shutdown and the watermark. Does not write pending records.
     fn advance(&mut self, disk: &mut DiskQueue) {
         if !self.is_ready() {
             return;
@@ -564,7 +566,7 @@ impl Writer {
         }
     }
 
-    /// Whether nothing waits or is on its way into the log.
+    /// Returns whether nothing is pending, unsynced or in flight.
     fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.writes.is_empty() && self.unsynced_bytes == 0 && !self.next.is_cutting()
     }

@@ -22,7 +22,7 @@ struct Gathered {
 }
 
 impl WatchHub {
-    /// A laggard whose `next` is behind the cursor is synced again.
+    /// Marks a lagging watcher as synced, once its `next` revision has passed the cursor.
     fn catch_up(&mut self, key: WatcherKey) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         watcher.lagging = false;
@@ -30,7 +30,7 @@ impl WatchHub {
         self.streams.get_mut(&key.stream).expect("a watcher's stream is open").lagging.remove(key.id);
     }
 
-    /// Gives turns to the streams that have credit and something pending, until the budget is spent.
+    /// Serves the streams that have credit and pending work, round-robin, until the budget is spent.
     pub(super) fn deliver(
         &mut self,
         view: &StoreView,
@@ -51,7 +51,7 @@ impl WatchHub {
         }
     }
 
-    /// One turn of a stream: about one batch of responses, as long as there is credit. Returns whether it moved on.
+    /// Sends about one batch of responses on a stream, as far as its credit allows. Returns whether it made progress.
     fn serve(
         &mut self,
         stream: StreamId,
@@ -89,7 +89,7 @@ impl WatchHub {
         moved
     }
 
-    /// One step of a laggard: its next events, or its end if they are compacted away, or nothing but a new position.
+    /// Advances a lagging watcher: sends its next events if there are any, or cancels it if they are compacted.
     fn advance(
         &mut self,
         key: WatcherKey,
@@ -141,7 +141,7 @@ impl WatchHub {
         }
     }
 
-    /// Tells progress, of one watcher or of the stream, when nobody lags: what is claimed is sent.
+    /// Sends one progress notification, for a watcher or for the whole stream. No watcher of the stream may be lagging.
     fn send_progress(&mut self, stream: StreamId, header: &ResponseHeader, batch: &mut Vec<WatchMessage>) {
         assert!(self.has_arrived(), "progress is told when the cursor has arrived");
         let state = self.streams.get_mut(&stream).expect("a stream with a turn is open");
@@ -161,7 +161,7 @@ impl WatchHub {
     }
 }
 
-/// The events that a laggard gets from a window, in whole revisions, up to the cursor or about `bytes_max`.
+/// Collects a lagging watcher's events from a window in whole revisions, up to the cursor or about `bytes_max`.
 fn gather(watcher: &Watcher, window: &Window, cursor: Revision, bytes_max: usize, view: &StoreView) -> Gathered {
     let mut gathered = Gathered { events: Vec::new(), through: window.last().min(cursor), examined: 0 };
     let (mut bytes, mut current) = (0, 0);

@@ -46,7 +46,7 @@ impl WatchHub {
         }
     }
 
-    /// Moves the cursor to the next revision that has events, or to where it can see that there are none.
+    /// Moves the cursor to the next revision with events, or to the end of the window if it has none.
     fn move_on(&mut self, view: &StoreView, out: &mut Outputs) {
         let first = self.cursor + 1;
         if first < view.compacted() {
@@ -63,7 +63,7 @@ impl WatchHub {
         self.meeting = met;
     }
 
-    /// Lists the synced watchers of an event of the live window.
+    /// Lists the synced watchers that match the event at `index` of the live window.
     fn find(&mut self, index: usize) {
         let WatchHub { live, interests, announced, .. } = self;
         let event = live.events()[index].event();
@@ -73,8 +73,7 @@ impl WatchHub {
         });
     }
 
-    /// Makes laggards of those that are listed, if they are still there and synced and want the event, until the budget
-    /// is spent.
+    /// Marks listed watchers as lagging if they still exist, are synced and want the event, until the budget is spent.
     fn announce_some(&mut self, budget: &mut Budget) {
         while !budget.is_spent()
             && let Some(Announced { revision, is_delete, watcher: key }) = self.announced.pop_front()
@@ -94,8 +93,8 @@ impl WatchHub {
         }
     }
 
-    /// Moves the cursor over revisions that it can no longer read: whoever had to see one of them lags now, and will be
-    /// canceled in its turn.
+    /// Moves the cursor past compacted revisions. Watchers that needed one of them become lagging, and are canceled
+    /// when they are served.
     fn skip_compacted(&mut self, compacted: Revision) {
         let first = self.cursor + 1;
         let lost: Vec<_> = self
@@ -113,7 +112,7 @@ impl WatchHub {
         self.cursor = compacted - 1;
     }
 
-    /// A synced watcher lags from now on, at its `next`.
+    /// Marks a synced watcher as lagging at its `next` revision.
     fn fall_behind(&mut self, key: WatcherKey) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         watcher.lagging = true;

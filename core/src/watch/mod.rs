@@ -233,7 +233,7 @@ impl WatchHub {
         }
     }
 
-    /// A stream may have one more reply waiting. It ends if its client asks and does not read.
+    /// Reschedules a stream after a control response was queued, or closes it if too many are waiting.
     fn replied(&mut self, stream: StreamId, out: &mut Outputs) {
         if self.streams[&stream].control.len() > CONTROL_REPLIES_MAX {
             self.end(stream, Status::TooManyRequests, out);
@@ -280,7 +280,7 @@ impl WatchHub {
         !self.has_arrived() || !self.ready.is_empty()
     }
 
-    /// Whether the cursor is at the store's revision, and everybody knows what it has met.
+    /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
     fn has_arrived(&self) -> bool {
         self.cursor == self.head && self.announced.is_empty() && self.meeting.is_empty()
     }
@@ -315,7 +315,7 @@ impl WatchHub {
         out.effects.push(Effect::EndStream { stream, status });
     }
 
-    /// Takes note of the store's revision.
+    /// Updates `head` to the store's revision. Without watchers, the cursor jumps there too.
     fn look(&mut self, view: &StoreView) {
         assert!(view.revision() >= self.head, "a store does not go back");
         self.head = view.revision();
@@ -326,7 +326,7 @@ impl WatchHub {
         }
     }
 
-    /// Creates a watcher, or says why not.
+    /// Creates a watcher, or queues a response that rejects it.
     fn create(&mut self, stream: StreamId, create: WatchCreateRequest, header: &ResponseHeader, now: Instant) {
         if create.start_revision < 0 {
             return self.refuse(stream, Status::Compacted.message(), header);
@@ -378,7 +378,8 @@ impl WatchHub {
         self.watchers.insert(key, watcher);
     }
 
-    /// The id of a new watcher: the one that the client wants, or the next free one. Nothing if it is taken.
+    /// Returns the ID for a new watcher: `wanted`, or the next free one if that is 0. Returns `None` if `wanted` is
+    /// taken.
     fn choose_id(&mut self, stream: StreamId, wanted: WatchId) -> Option<WatchId> {
         if wanted != 0 {
             let free = !self.watchers.contains_key(&WatcherKey { stream, id: wanted });
@@ -393,7 +394,7 @@ impl WatchHub {
         Some(id)
     }
 
-    /// Says that a watcher was not created.
+    /// Queues the response that rejects a create request.
     fn refuse(&mut self, stream: StreamId, reason: &str, header: &ResponseHeader) {
         let reply = WatchResponse {
             created: true,
@@ -404,8 +405,8 @@ impl WatchHub {
         self.streams.get_mut(&stream).expect("the stream is open").control.push_back(reply);
     }
 
-    /// Cancels a watcher at its client's wish; an unknown one is ignored. One that a compaction has ended is known
-    /// until then, as a client may wait for the reply.
+    /// Handles a cancel request, ignoring unknown watchers. A watcher that a compaction canceled is still acknowledged,
+    /// because the client may be waiting for the response.
     fn cancel(&mut self, stream: StreamId, id: WatchId, header: &ResponseHeader) {
         let key = WatcherKey { stream, id };
         let is_there = self.watchers.contains_key(&key);
@@ -419,7 +420,7 @@ impl WatchHub {
         }
     }
 
-    /// Remembers that the client wants to know the progress of the stream, unless it will not be told.
+    /// Records a progress request, unless the stream has no watchers or has one that starts in the future.
     fn ask_for_progress(&mut self, stream: StreamId) {
         let state = self.streams.get_mut(&stream).expect("the stream is open");
         if state.watchers > 0 && !state.waits_for_the_future(self.head) {
@@ -427,7 +428,8 @@ impl WatchHub {
         }
     }
 
-    /// The progress tick of a stream: owes a notification to each watcher that had no events since the last one.
+    /// Handles a stream's progress timer: schedules a notification for each watcher that got no events since the last
+    /// tick.
     fn tick(&mut self, stream: StreamId, now: Instant) {
         let state = self.streams.get_mut(&stream).expect("a stream that ticks is open");
         let at = state.tick.take().expect("a stream that ticks has a tick");
@@ -458,7 +460,7 @@ impl WatchHub {
         }
     }
 
-    /// Brings the list of streams to be served up to date for one of them.
+    /// Adds a stream to the ready set if it has credit and pending work, and removes it otherwise.
     fn refresh(&mut self, stream: StreamId) {
         match self.streams.get(&stream) {
             Some(state) if state.credit > 0 && state.is_pending() => self.ready.insert(stream),
@@ -467,13 +469,13 @@ impl WatchHub {
     }
 }
 
-/// A response about a watcher at a revision, to be filled.
+/// Returns an empty response for watcher `id` at `revision`.
 fn response(header: &ResponseHeader, revision: Revision, id: WatchId) -> WatchResponse {
     let header = ResponseHeader { revision, ..*header };
     WatchResponse { header: Some(header), watch_id: id, ..WatchResponse::default() }
 }
 
-/// `interval` and up to a tenth more, the same for a stream every time, so that not all of them tick at once.
+/// Adds up to 10% jitter to `interval`, fixed per stream, so that the streams' timers do not all fire together.
 fn jittered(interval: Duration, stream: StreamId) -> Duration {
     interval + Duration::from_nanos(draw_below(0, &[stream.0], nanos(interval) / 10))
 }

@@ -33,7 +33,7 @@ impl SpanEnd {
 }
 
 impl Span {
-    /// The span of a range that is more than one key.
+    /// Converts a key range to a span, or returns `None` if it is a single key.
     pub fn of(range: &KeyRange) -> Option<Span> {
         match range {
             KeyRange::One(_) => None,
@@ -43,8 +43,7 @@ impl Span {
     }
 }
 
-/// The range that a create request means, or nothing if it is empty (contract, section 1.2): an empty key is the
-/// smallest one, `\0`.
+/// Returns the range of a create request, or `None` if it is empty. An empty key means `\0` (contract, section 1.2).
 pub(super) fn watched_range(key: &Bytes, range_end: &Bytes) -> Option<KeyRange> {
     let smallest = Bytes::from_static(&[0]);
     let range = KeyRange::new(if key.is_empty() { &smallest } else { key }, range_end);

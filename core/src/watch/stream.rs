@@ -67,7 +67,7 @@ impl Stream {
         }
     }
 
-    /// Forgets a watcher in all its lists.
+    /// Removes a watcher from all of the stream's sets.
     pub fn forget(&mut self, id: WatchId, start: Revision) {
         self.watchers -= 1;
         self.lagging.remove(id);
@@ -77,7 +77,7 @@ impl Stream {
     }
 }
 
-/// A watcher: a position, never a buffer.
+/// A watcher's range, options and position. It never buffers events.
 #[derive(Debug)]
 pub(super) struct Watcher {
     /// What it watches.

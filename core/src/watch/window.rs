@@ -46,8 +46,8 @@ impl WindowEvent {
         self.bare.event()
     }
 
-    /// The event as it goes to a watcher, with the previous value or not; kept for the others of its window, as long as
-    /// those that are kept, in bytes, are not too many.
+    /// Returns the event for a watcher, with the previous value if `prev_kv` is set. That form is cached for other
+    /// watchers while `kept_bytes` stays within its limit.
     fn shared(&self, prev_kv: bool, view: &StoreView, kept_bytes: &Cell<usize>) -> SharedEvent {
         // Who comes when the previous value is compacted away does not get it, whoever got it before.
         let was_compacted = revision_of(self.event()) <= view.compacted();
@@ -69,22 +69,22 @@ impl WindowEvent {
 }
 
 impl Window {
-    /// Whether the revision is in it.
+    /// Returns whether the window contains `revision`.
     pub fn covers(&self, revision: Revision) -> bool {
         revision >= self.first && revision <= self.last
     }
 
-    /// Its last revision.
+    /// Returns the last revision in the window.
     pub fn last(&self) -> Revision {
         self.last
     }
 
-    /// How many events it has.
+    /// Returns the number of events in the window.
     pub fn len(&self) -> usize {
         self.events.len()
     }
 
-    /// Its events.
+    /// Returns all events in the window.
     pub fn events(&self) -> &[WindowEvent] {
         &self.events
     }
@@ -102,7 +102,7 @@ impl Window {
         cached.shared(prev_kv, view, &self.previous_bytes)
     }
 
-    /// The events of its revisions from `first` on.
+    /// Returns the window's events from revision `first` on.
     pub fn since(&self, first: Revision) -> &[WindowEvent] {
         let skip = self.events.partition_point(|cached| revision_of(cached.event()) < first);
         &self.events[skip..]

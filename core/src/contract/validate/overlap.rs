@@ -16,8 +16,8 @@ struct Writes<'a> {
     deletes: Vec<KeyRange>,
 }
 
-/// Checks one branch: no key is put twice, and none is put that is deleted too, however deep. Of the two branches of
-/// one nested transaction only one runs, so these may overlap; and deletions may overlap.
+/// Rejects a branch that puts a key twice, or both puts and deletes it, at any nesting depth. Deletions may overlap,
+/// and so may the two branches of a nested transaction, since only one of them runs.
 pub(super) fn check(operations: &[pb::RequestOp]) -> Result<(), Status> {
     writes(operations).map(|_| ())
 }

@@ -15,10 +15,10 @@ use crate::state_machine::store::Store;
 use crate::state_machine::{Command, Put, StoreView};
 use crate::types::LeaseId;
 
-/// Whether something is allowed, or what its caller is told.
+/// The result of an authorization check: success, or the error for the client.
 type Authorization = Result<(), Status>;
 
-/// A caller in front of a state in which users are checked.
+/// The context for authorizing one caller while authentication is enabled.
 struct Access<'a> {
     auth: &'a Auth,
     leases: &'a Leases,
@@ -169,7 +169,7 @@ impl Access<'_> {
         if returns_previous { self.keys(Use::Read, key, range_end) } else { Ok(()) }
     }
 
-    /// Both branches count, on all levels.
+    /// Authorizes every compare and operation in both branches of a transaction, recursively.
     fn all_its_parts(&self, txn: &pb::TxnRequest) -> Authorization {
         self.users(txn)?;
         txn.compare.iter().try_for_each(|compare| self.keys(Use::Read, &compare.key, &compare.range_end))?;
@@ -193,7 +193,8 @@ impl Access<'_> {
         if request.keys { self.lease(Use::Read, request.id) } else { self.users(request) }
     }
 
-    /// All keys of a lease. It may have a million, so those that one permission covers are passed at once.
+    /// Checks access to all keys attached to a lease. There may be millions, so keys covered by one permission are
+    /// skipped together.
     fn lease(&self, wanted: Use, id: i64) -> Authorization {
         let is_root = self.user?.is_some_and(User::is_root);
         let Some(lease) = self.leases.get(LeaseId(id)).filter(|_| !is_root) else { return Ok(()) };
@@ -206,7 +207,7 @@ impl Access<'_> {
         Ok(())
     }
 
-    /// All keys of a range, whether they exist or not. Permissions of several roles may cover it together.
+    /// Checks access to a whole key range, whether or not its keys exist. Several roles may cover it together.
     fn keys(&self, wanted: Use, key: &[u8], range_end: &[u8]) -> Authorization {
         let mut reach = self.reach(wanted, key)?;
         while let End::Before(end) = reach
@@ -217,7 +218,7 @@ impl Access<'_> {
         Ok(())
     }
 
-    /// Up to where one role allows the caller the keys from this one on.
+    /// Returns the furthest end of a range that contains `key` and that one of the caller's roles permits.
     fn reach(&self, wanted: Use, key: &[u8]) -> Result<&End, Status> {
         let user = self.user?.ok_or(Status::PermissionDenied)?;
         if self.is_stale {
@@ -239,7 +240,8 @@ macro_rules! define_rules {
                 match request { $(Request::$variant(request) => self.$who(request),)+ }
             }
 
-            /// What no request stands for, only members propose.
+            /// Authorizes the client request in an entry. Other fields need no check, because only members propose
+            /// them.
             fn entry(&self, entry: &pb::InternalRaftRequest) -> Authorization {
                 $(rule!(self, $who, entry, $($by)+);)+
                 Ok(())

@@ -43,7 +43,7 @@ impl Auth {
         }
     }
 
-    /// As with etcd, this makes no revision.
+    /// Enables authentication. As in etcd, this does not change the auth revision.
     fn enable(&mut self) -> Result<(), Status> {
         if !self.user(ROOT).ok_or(Status::RootUserMissing)?.is_root() {
             return Err(Status::RootRoleMissing);
@@ -59,7 +59,7 @@ impl Auth {
         }
     }
 
-    /// While users are checked, somebody has to be left who can manage them.
+    /// Rejects a change that would remove root's access while authentication is enabled.
     fn protect(&self, is_about_root: bool) -> Result<(), Status> {
         if self.is_enabled && is_about_root { Err(Status::InvalidAuthManagement) } else { Ok(()) }
     }
@@ -98,7 +98,7 @@ impl Auth {
         Ok(())
     }
 
-    /// The role root need not have been added.
+    /// Grants a role to a user. The root role can be granted without having been added.
     fn grant_role(&mut self, request: &pb::AuthUserGrantRoleRequest) -> Result<(), Status> {
         let mut user = self.user(&request.user).ok_or(Status::UserNotFound)?.clone();
         if request.role != ROOT {
@@ -135,7 +135,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Its users lose it, so that a later role of that name gives them nothing.
+    /// Deletes a role and revokes it from all users, so that a later role with the same name grants them nothing.
     fn delete_role(&mut self, name: &str) -> Result<(), Status> {
         self.protect(name == ROOT)?;
         let role = self.roles.remove(name).ok_or(Status::RoleNotFound)?;
@@ -147,7 +147,7 @@ impl Auth {
         Ok(())
     }
 
-    /// A permission takes the place of those on the same keys.
+    /// Grants a permission to a role, replacing any permission on the same key range.
     fn grant(&mut self, request: &pb::AuthRoleGrantPermissionRequest) -> Result<(), Status> {
         let Permission { perm_type, key, range_end } = request.perm.as_ref().ok_or(Status::PermissionNotGiven)?;
         if key.is_empty() || KeyRange::new(key, range_end).is_empty() {
@@ -188,7 +188,7 @@ impl Auth {
     }
 }
 
-/// The hash of a password that stands in a request. The error is etcd's.
+/// Decodes the base64 password hash of a request. The error is the one that etcd returns.
 fn hash_in(base64: &str) -> Result<Bytes, Status> {
     BASE64_STANDARD.decode(base64).map(Bytes::from).map_err(|_| Status::NoPasswordUser)
 }

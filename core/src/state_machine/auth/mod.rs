@@ -54,7 +54,7 @@ impl Sum {
     }
 }
 
-/// The values of a map behind a key, or all.
+/// Returns the values of `map` after `key`, or all of them if it is `None`.
 fn after<K: Ord + Clone, V>(map: &OrdMap<K, V>, key: Option<K>) -> impl Iterator<Item = &V> {
     map.range((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, value)| value)
 }
@@ -146,7 +146,8 @@ impl Auth {
         all.fold(self.scalars_digest(), |digest, item| digest.with(Digest::of(&item)))
     }
 
-    /// A state that never had users has the digest that it has in versions without them.
+    /// Hashes the enabled flag and revision. The result is zero if users never existed, so that digests match older
+    /// versions.
     fn scalars_digest(&self) -> Digest {
         if !self.is_used() {
             return Digest::default();

@@ -15,7 +15,7 @@ pub(super) enum Use {
     Write,
 }
 
-/// Where some keys end. The later end is the greater one.
+/// The exclusive end of a key range. `Never` is greater than any key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum End {
     Before(Bytes),
@@ -70,7 +70,7 @@ impl Role {
     }
 }
 
-/// Merges the permissions that include this kind. One of a kind that is not known allows nothing.
+/// Merges the permissions that allow `kind` into sorted, disjoint ranges. Permissions of an unknown type allow nothing.
 fn spans(permissions: &[Permission], kind: Type) -> Vec<(Bytes, End)> {
     let kinds = [kind, Type::Readwrite].map(i32::from);
     let mut spans: Vec<(Bytes, End)> = Vec::new();

@@ -122,7 +122,7 @@ impl LogBuilder {
         Err(HaltReason::Foreign { what })
     }
 
-    /// An entry at or before the last one overwrites it and everything after it.
+    /// Adds an entry. One at an existing index overwrites that entry and all later ones.
     fn take_entry(&mut self, entry: Entry, location: RecordLocation<'_>) -> Result<(), HaltReason> {
         let next = self.last_index().next();
         if entry.index > next || entry.index == LogIndex(0) {
@@ -151,8 +151,8 @@ impl LogBuilder {
         Ok(())
     }
 
-    /// A checkpoint behind the end of the log, or with another term than the entry there, came from a leader: what
-    /// was in the log before it is void.
+    /// Adds a snapshot record. One beyond the end of the log, or with a different term than the entry at its index,
+    /// came from a leader and discards the log before it.
     fn take_snapshot(&mut self, snapshot: SnapshotMeta) {
         let entry = snapshot.index.0.checked_sub(self.first_index.0).and_then(|at| self.entries.get(at as usize));
         let is_replaced = snapshot.index > self.last_index() || entry.is_some_and(|entry| entry.term != snapshot.term);

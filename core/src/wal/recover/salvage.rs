@@ -77,7 +77,7 @@ pub fn salvage(listing: &Listing, read: ReadFile<'_>) -> Salvaged {
     search.found
 }
 
-/// Whose log it is, as the second record of a segment says.
+/// Returns the member and cluster IDs from a segment's metadata record.
 fn owner_of(segment: &Bytes) -> Option<(NodeId, ClusterId)> {
     let Frame::Record { frame_bytes, .. } = parse_frame(segment) else { return None };
     match parse_frame(&segment[frame_bytes..]) {
@@ -135,7 +135,7 @@ impl Search {
         self.is_doubtful = false;
     }
 
-    /// Takes a record, if its checksum is right and it fits to what is before it.
+    /// Adds a record if its checksum is valid and it is consistent with the preceding ones, and returns whether it did.
     fn takes(&mut self, kind: RecordKind, crc: u32, data: Bytes, location: RecordLocation<'_>) -> bool {
         let Some(before) = self.crc else { return false };
         if crc32c::crc32c_append(before, &data) != crc {
@@ -153,7 +153,7 @@ impl Search {
         is_taken
     }
 
-    /// What comes now does not go on from what was before.
+    /// Ends the current run of records, and keeps it unless it may be a copy inside a value.
     fn end_part(&mut self) {
         let LogBuilder { hard_state, first_index, entries, .. } = std::mem::take(&mut self.part);
         if !entries.is_empty() && !self.is_doubtful {

@@ -109,7 +109,7 @@ impl SegmentReader {
         RecordLocation { file: &self.file, offset: self.offset }
     }
 
-    /// Takes records until one is not intact, and says what is there; or until more bytes are needed.
+    /// Consumes records until one is invalid, and describes that one. Returns `None` if more bytes are needed.
     fn take_records(&mut self, log: &mut LogBuilder) -> Result<Option<&'static str>, HaltReason> {
         loop {
             self.check_watermark(log)?;
@@ -138,7 +138,7 @@ impl SegmentReader {
         }
     }
 
-    /// Takes a well-formed record, unless its checksum is wrong.
+    /// Consumes a well-formed record. Returns false if its checksum is wrong.
     fn take_record(
         &mut self,
         kind: RecordKind,
@@ -222,8 +222,8 @@ impl SegmentReader {
         }
     }
 
-    /// Looks for the last byte of the tail that is not zero. Stops at the end of the file, or when more zeros follow
-    /// than a crash can leave between two things that were in flight.
+    /// Finds the last non-zero byte of the tail, and classifies the tail. The scan stops at the end of the file, or
+    /// after more consecutive zeros than the in-flight limit.
     fn look_at_tail(&mut self, log: &LogBuilder) -> Result<SegmentOutcome, HaltReason> {
         let tail = self.tail.as_mut().expect("the tail is being read");
         let fresh = &self.unread[tail.seen_bytes as usize..];

@@ -72,7 +72,7 @@ pub(in super::super) struct TailStart {
     pub(in super::super) unproven: Bytes,
 }
 
-/// What opening waits for.
+/// The stage that opening the WAL is waiting to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The recovered watermark is being fsynced, before the other slot is overwritten.
@@ -155,7 +155,7 @@ impl Writer {
         writer
     }
 
-    /// Removes leftovers and zeroes what stands behind the end of the log.
+    /// Removes temporary files, and zeroes the space after the last valid record.
     fn clean(&mut self, disk: &mut DiskQueue) -> Stage {
         let leftovers = std::mem::take(&mut self.leftovers);
         if self.segments.is_empty() && leftovers.is_empty() {
@@ -195,8 +195,8 @@ impl Writer {
         self.issue_stage(DiskAction::Sync { file }, disk);
     }
 
-    /// Where something may stand that a crash left, whether it was read or not: a life before this one may have zeroed
-    /// it, and its sync may have failed.
+    /// Returns the range to zero after the last record. It covers everything that may have been in flight, even if it
+    /// read as zeros: an earlier boot may have zeroed it only in the page cache, and its fsync may have failed.
     fn behind_the_end(&self) -> Range<u64> {
         let in_flight_end = self.torn.start.saturating_add(self.watermarks.newest.in_flight_bytes_max);
         self.torn.start..self.torn.end.max(in_flight_end.min(self.current.size_bytes))
@@ -239,7 +239,7 @@ impl Writer {
         }
     }
 
-    /// Goes on to the next stage while nothing of the current one is under way.
+    /// Advances through the stages until one has outstanding operations or the WAL is open.
     fn enter_next_stages(&mut self, disk: &mut DiskQueue) {
         while self.ops.is_empty() && self.denied.is_empty() && !self.is_ready() {
             self.stage = self.enter_stage_after(self.stage, disk);
