@@ -1,4 +1,4 @@
-//! Tests of encoding and fragmenting watch responses.
+//! Tests of encoding and decoding watch responses with shared events.
 
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! Unit tests of the Lock and Election services.
+//! Tests of the key and prefix format of locks and elections.
 
 use super::requests::{key_of, prefix_of, watch_prefix};
 
