@@ -6,7 +6,8 @@
 //! response. Only membership changes beyond the commit index are discarded.
 //!
 //! The new cluster starts one entry later, in a higher term and with a new cluster incarnation ID. If the former
-//! members come back, their messages are rejected, so the two histories never mix (see ARCHITECTURE.md).
+//! members come back, their messages are rejected, so the two histories never mix (ARCHITECTURE.md,
+//! "Member identity").
 
 use super::inspect::{load, lost};
 use super::write::{Perform, write_state};
