@@ -12,10 +12,10 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// How many copies of a frame of this kind arrive.
+/// Returns how many copies of a frame of the given kind are delivered.
 type Filter = Box<dyn FnMut(&'static str) -> usize>;
 
-/// Members by their place; member `at` has the id `at + 1`.
+/// A test cluster. Members are addressed by index; the member at index `at` has the ID `at + 1`.
 pub struct Cluster {
     pub nodes: Vec<Option<Node>>,
     pub disks: Vec<BTreeMap<String, Vec<u8>>>,
@@ -24,23 +24,23 @@ pub struct Cluster {
     pub notes: Vec<Vec<Note>>,
     pub answers: BTreeMap<CallId, Result<Response, Status>>,
     pub writes: usize,
-    /// Completions of this member's disk are kept until they are released.
+    /// Per member, whether disk completions are withheld until [`Cluster::release`].
     pub held: Vec<bool>,
-    /// This member's disk has no room.
+    /// Per member, whether the disk is full.
     pub full: Vec<bool>,
-    /// So much goes onto each disk, in bytes.
+    /// The capacity of each disk, in bytes.
     pub room_bytes: usize,
-    /// How long each sync takes, on every disk. What is behind it on the same thread of the server waits for it.
+    /// The duration of every fsync. Later operations on the same disk thread wait for it, as in the server.
     pub sync_ms: u64,
-    /// What each member gave away to be dropped.
+    /// The views that each member has emitted as garbage to be dropped.
     pub discarded: Vec<Vec<StoreView>>,
-    /// No hash is taken until it is released.
+    /// Whether hash computations are withheld until [`Cluster::release_hashes`].
     pub holds_hashes: bool,
-    /// Those that are held, and whose they are.
+    /// The withheld hash computations, with the index of their member.
     pub hashing: Vec<(usize, HashWork)>,
-    /// Who was removed is told so when it speaks.
+    /// Whether a removed member is notified of its removal when it sends a message.
     pub tells_removed: bool,
-    /// Who makes the calls.
+    /// The identity with which requests are made.
     pub caller: crate::api::Caller,
     pub now_ms: u64,
     /// Completions that are withheld, oldest first.
@@ -55,7 +55,7 @@ pub struct Cluster {
     last_call: u64,
 }
 
-/// Members that soon have a checkpoint, forget the log before it, and send it in many chunks.
+/// Configures a member to checkpoint early, truncate its log, and send snapshots in many small chunks.
 pub fn snapshots_soon(config: &mut NodeConfig) {
     config.checkpoint_entries = 20;
     config.catchup_entries = 5;
@@ -103,7 +103,7 @@ impl Cluster {
         cluster
     }
 
-    /// Opens a member on what its disk holds.
+    /// Starts a member from the contents of its disk.
     pub fn open(&mut self, at: usize) {
         let files = self.disks[at].iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
         let mut out = Outputs::default();
@@ -113,7 +113,8 @@ impl Cluster {
         self.perform(at, out);
     }
 
-    /// A member more, on a machine of its own, to be opened. It is told of the members that `of` lists.
+    /// Adds a joining member with an empty disk, configured with the member list of member `of`. Returns its index; the
+    /// caller still has to open it.
     pub fn join(&mut self, of: usize, adjust: impl Fn(&mut NodeConfig)) -> usize {
         let at = self.nodes.len();
         let (id, name) = (NodeId(at as u64 + 1), format!("m{at}"));
@@ -135,7 +136,7 @@ impl Cluster {
         at
     }
 
-    /// The member is gone with its memory; its instant disk keeps everything.
+    /// Kills a member. Its memory is lost, but its disk keeps everything that was written.
     pub fn kill(&mut self, at: usize) {
         self.nodes[at] = None;
         self.inbox.retain(|(to, _)| *to != at);
@@ -152,19 +153,19 @@ impl Cluster {
         self.filter = Box::new(filter);
     }
 
-    /// Tells a member of the oldest completions of its disk that are withheld.
+    /// Delivers the oldest `count` withheld disk completions to a member.
     pub fn release(&mut self, at: usize, count: usize) {
         let released = self.withheld[at].drain(..count).map(|input| (at, input));
         self.inbox.extend(released);
     }
 
-    /// Takes the hashes that were held, and holds none any more.
+    /// Runs the withheld hash computations, and stops withholding them.
     pub fn release_hashes(&mut self) {
         self.holds_hashes = false;
         self.inbox.extend(self.hashing.drain(..).map(|(at, work)| (at, work.execute())));
     }
 
-    /// Lets time go by.
+    /// Runs the cluster for `ms` milliseconds of simulated time.
     pub fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now_ms += 1;
@@ -210,7 +211,7 @@ impl Cluster {
         self.inbox.push_back((at, input));
     }
 
-    /// Calls, and waits for the answer.
+    /// Sends a request to a member, and runs the cluster until the response arrives.
     pub fn ask(&mut self, at: usize, request: Request) -> Result<Response, Status> {
         let call = self.call(at, request);
         for _ in 0..100 {
@@ -222,7 +223,7 @@ impl Cluster {
         panic!("no answer to call {call}");
     }
 
-    /// Waits for a leader.
+    /// Runs the cluster until there is a leader, and returns its index.
     pub fn leader(&mut self) -> usize {
         for _ in 0..200 {
             self.run_ms(50);
@@ -287,7 +288,7 @@ impl Cluster {
         }
     }
 
-    /// What the files of a member take.
+    /// Returns the total size of a member's files.
     pub fn used_bytes(&self, at: usize) -> usize {
         self.disks[at].values().map(Vec::len).sum()
     }
@@ -298,7 +299,7 @@ impl Cluster {
         self.full[at] || self.used_bytes(at).saturating_add(grows) > self.room_bytes
     }
 
-    /// When an action is done that is asked for now.
+    /// Returns the time at which an action issued now completes.
     fn done_at_ms(&mut self, at: usize, action: &DiskAction) -> u64 {
         let (thread, takes_ms) = match action {
             DiskAction::Sync { file } => (thread_of(file), self.sync_ms),
@@ -314,7 +315,7 @@ impl Cluster {
         *until
     }
 
-    /// Does to the disk of a member what it is told.
+    /// Performs a disk action on a member's disk.
     pub fn disk(&mut self, at: usize, action: DiskAction) -> DiskReply {
         let disk = &mut self.disks[at];
         self.writes += usize::from(!matches!(action, DiskAction::Read { .. }));
@@ -343,7 +344,7 @@ impl Cluster {
     }
 }
 
-/// The thread of the server's disk that works on a file: each folder has one, and so have the marks of the log.
+/// Returns the server's disk thread for a file: there is one per directory, and one for the durability watermark.
 fn thread_of(file: &str) -> &str {
     if file.contains("durable.marks") {
         return "marks";

@@ -22,14 +22,14 @@ use prost::Message;
 const LIMITS: Limits = Limits { txn_ops_max: 128, request_bytes_max: 1_572_864 };
 const PROPOSAL: Proposal = Proposal { id: 1, drawn_lease: LeaseId(77), lease_ttl_min_s: 2 };
 
-/// How far bytes got.
+/// How far an input got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// They are no request.
+    /// The input could not be decoded.
     Undecodable,
-    /// A check that needs no store refused it.
+    /// Stateless validation rejected the request.
     Refused(Status),
-    /// The store answered, well or not.
+    /// The store executed the request, successfully or not.
     Answered,
 }
 
@@ -66,7 +66,7 @@ fn store() -> StateMachine {
     machine
 }
 
-/// A client's call: the first byte says which, the others are its request.
+/// Runs a client request. The first byte selects the RPC, and the rest is its encoded request.
 pub fn call(data: &[u8]) -> Fate {
     let Some((kind, bytes)) = data.split_first() else { return Fate::Undecodable };
     let Ok(request) = decode(*kind, Bytes::copy_from_slice(bytes)) else { return Fate::Undecodable };
@@ -116,7 +116,7 @@ fn answer(result: Result<Response, Status>) -> Fate {
     Fate::Answered
 }
 
-/// A client's requests on a watch stream, each with a length of one byte before it.
+/// Runs a sequence of watch requests, each prefixed with a one-byte length.
 pub fn watch(mut data: &[u8]) -> Fate {
     let machine = store();
     let (view, header, now) = (machine.view(), pb::ResponseHeader::default(), Instant::default());
@@ -137,7 +137,7 @@ pub fn watch(mut data: &[u8]) -> Fate {
     fate
 }
 
-/// A frame of another member, or of somebody who says so.
+/// Processes `data` as a frame from a peer.
 pub fn frame(data: &[u8]) -> Fate {
     match peer::decode(ClusterId(1), NodeId(2), NodeId(1), Bytes::copy_from_slice(data)) {
         Ok(_) => Fate::Answered,
@@ -145,13 +145,13 @@ pub fn frame(data: &[u8]) -> Fate {
     }
 }
 
-/// A frame from member 2 to this one, with this for a raft message.
+/// Returns a valid frame from member 2 that carries `raft` as its Raft message.
 pub fn valid_frame(raft: Vec<u8>) -> Vec<u8> {
     let speaker = Speaker { cluster: ClusterId(1), member: NodeId(2), ..Speaker::default() };
     peer::encode(&speaker, NodeId(1), Body::Raft(raft.into())).into()
 }
 
-/// A checkpoint of the store in chunks of about so many bytes, as [`checkpoint`] takes it.
+/// Returns a valid input for [`checkpoint`], with chunks of about `chunk_bytes`.
 pub fn valid_checkpoint(chunk_bytes: usize) -> Vec<u8> {
     let conf_state = ConfState { voters: vec![NodeId(1)], ..Default::default() };
     let meta = SnapshotMeta { index: store().applied(), term: Term(1), conf_state };
@@ -163,7 +163,7 @@ pub fn valid_checkpoint(chunk_bytes: usize) -> Vec<u8> {
     bytes
 }
 
-/// A checkpoint, in pieces whose length is the first byte.
+/// Loads a checkpoint. The first byte sets the size of the pieces in which the rest is fed.
 pub fn checkpoint(data: &[u8]) -> Fate {
     let Some((len, bytes)) = data.split_first() else { return Fate::Undecodable };
     let mut loader = SnapshotLoader::new();
@@ -181,7 +181,7 @@ pub fn checkpoint(data: &[u8]) -> Fate {
     }
 }
 
-/// A backup of the store.
+/// Returns a valid backup of the sample store.
 pub fn valid_backup() -> Vec<u8> {
     let mut writer = BackupWriter::new(store().view(), Term(1));
     let mut bytes = Vec::new();
@@ -192,7 +192,7 @@ pub fn valid_backup() -> Vec<u8> {
     bytes
 }
 
-/// A backup, as it is brought in.
+/// Restores `data` as a backup.
 pub fn backup(data: &[u8]) -> Fate {
     let read = |offset: u64, len: usize| {
         let start = usize::try_from(offset).ok()?;
