@@ -74,8 +74,8 @@ impl CheckReport {
                 self.acknowledged += 1;
                 match response {
                     Range(_) | Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_) => {}
-                    MemberList(_) | Status(_) => self.skip("member list and status responses"),
-                    _ if self.by_key.is_some() => self.skip("lease and maintenance responses"),
+                    MemberList(_) | Status(_) => self.skip("answers about members"),
+                    _ if self.by_key.is_some() => self.skip("answers about leases and maintenance"),
                     _ => {}
                 }
             }
@@ -84,7 +84,7 @@ impl CheckReport {
             HistoryEvent::Revision { .. } => self.revisions += 1,
             HistoryEvent::WatchReceive { response, .. } => self.events += response.events.len() as u64,
             HistoryEvent::WatchOpen { .. } if self.by_key.is_some() => {
-                self.skip("watchers, for missed events that no other client saw");
+                self.skip("watchers, for events whose revision nobody else has");
             }
             _ => {}
         }
@@ -178,7 +178,7 @@ fn check_in_one_pass(mut reader: Reader<impl BufRead>) -> Result<CheckReport, Ba
             }
             created = gaps.created_before(event).map(|event| Line { at: line.at, what: What::History(event) });
         }
-        created.iter().for_each(|_| checked.skip("start revisions of watchers without a created response"));
+        created.iter().for_each(|_| checked.skip("beginnings of watchers without a created response"));
         if let Err(violation) = created.iter().chain([&line]).try_for_each(|line| checker.take(line)) {
             let is_revision = |line: Line| matches!(line.what, What::History(HistoryEvent::Revision { .. }));
             if checked.revisions > 0 || gaps.newest <= 1 || reader.by_ref().map_while(Result::ok).any(is_revision) {
@@ -203,14 +203,14 @@ fn check_in_one_pass(mut reader: Reader<impl BufRead>) -> Result<CheckReport, Ba
         });
     }
     checked.unjudged.extend(checker.passed_over());
-    checked.unjudged.extend(reader.header().has_users.then_some(("permissions of operations", checked.ops)));
+    checked.unjudged.extend(reader.header().has_users.then_some(("operations, for who may do what", checked.ops)));
     Ok(checked.with_verdict(violation))
 }
 
 fn by_key(mut checked: CheckReport, header: &Header, lines: &[Line], numbers: &[u64]) -> CheckReport {
     lines.iter().for_each(|line| checked.count(line));
-    checked.unjudged.insert("versions, counts and key order in responses", checked.acknowledged);
-    checked.unjudged.insert("error codes of rejected requests", checked.refused);
+    checked.unjudged.insert("answers, for their versions, counts and order of keys", checked.acknowledged);
+    checked.unjudged.insert("reasons of refusals", checked.refused);
     let proof = linearizability::check_revisions(lines).err().or_else(|| {
         let operations = linearizability::of_history(header, lines, &mut checked.unjudged);
         linearizability::find_non_linearizable(&operations, None, &mut checked.unjudged)

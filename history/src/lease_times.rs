@@ -151,6 +151,6 @@ impl Checker for LeaseTimes {
     }
 
     fn passed_over(&self) -> Option<(&'static str, u64)> {
-        Some(("lease expiries that overlap a grant or delete of unknown outcome", self.unjudged))
+        Some(("ends of leases beside a grant or a deletion of unknown outcome", self.unjudged))
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Counterexample {
 }
 
 /// The entry in [`Unchecked`] that counts the keys on which the search gave up.
-pub(crate) const UNDECIDED: &str = "keys on which the search reached its work limit";
+pub(crate) const UNDECIDED: &str = "keys with too many possible orders";
 
 /// Returns the earliest operation that cannot be linearized on one of its keys. All keys start with the value
 /// `initial`.
@@ -59,7 +59,7 @@ pub(crate) fn find_non_linearizable(
             calls.entry(key).or_insert(Call { number, invoked, returned, steps: Vec::new() }).steps.push(step.clone());
         }
         let has_many = returned.is_some() && calls.len() > 1;
-        *unjudged.entry("atomicity of operations on several keys").or_default() += u64::from(has_many);
+        *unjudged.entry("operations of several keys, for being one step").or_default() += u64::from(has_many);
         calls.into_iter().for_each(|(key, call)| by_key.entry(key).or_default().push(call));
     }
     let proofs = by_key.into_iter().filter_map(|(key, calls)| match search::search(calls, initial) {

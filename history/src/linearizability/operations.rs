@@ -87,7 +87,7 @@ pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Uncheck
             if let Part::Range(range, Some(_)) = part
                 && (range.revision > 0 || range.count_only || !is_linearizable(call.request))
             {
-                *unjudged.entry("count-only, serializable and historical reads").or_default() += 1;
+                *unjudged.entry("counts, and reads that may be stale or are of the past").or_default() += 1;
             } else if is_certain {
                 certain.extend(steps(part, call.revision(), &keys));
             } else if !matches!(part, Part::Range(..)) {
