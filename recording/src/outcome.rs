@@ -26,6 +26,18 @@ pub struct Outcome {
     pub done: Vec<Done>,
 }
 
+impl Outcome {
+    /// Returns whether both outcomes halt the member, and differ at most in the halt message, which builds may word
+    /// differently.
+    pub(crate) fn is_same_halt(&self, other: &Outcome) -> bool {
+        let halts = |done: &Done| matches!(done, Done::Over(Some(_)));
+        self.status == other.status
+            && self.done.iter().any(halts)
+            && self.done.len() == other.done.len()
+            && self.done.iter().zip(&other.done).all(|(one, other)| one == other || (halts(one) && halts(other)))
+    }
+}
+
 /// One action of a member in a recorded step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Done {
@@ -163,4 +175,20 @@ fn take_done(kind: u64, from: &mut Bytes) -> Option<Done> {
         11 => Done::Over(Some(from.text()?)),
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_wording_of_a_halt_may_differ_between_builds() {
+        let outcome = |done: &[Done]| Outcome { status: None, done: done.to_vec() };
+        let halt = |reason: &str| Done::Over(Some(reason.into()));
+        let recorded = outcome(&[Done::Installed, halt("data directory does not fit")]);
+        assert!(recorded.is_same_halt(&outcome(&[Done::Installed, halt("data directory mismatch")])));
+        assert!(!recorded.is_same_halt(&outcome(&[Done::Installed, Done::Over(None)])));
+        assert!(!recorded.is_same_halt(&outcome(&[Done::Ended(StreamId(1)), halt("data directory mismatch")])));
+        assert!(!recorded.is_same_halt(&outcome(&[Done::Installed])));
+    }
 }

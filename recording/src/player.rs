@@ -12,7 +12,7 @@ use detcd_core::{Input, Instant, Listing, Node, NodeStatus, Outputs, Phase, Stor
 use crate::file::Reader;
 use crate::keys::PrivateKey;
 use crate::outcome::{self, Done, Outcome};
-use crate::record::{self, Beginning, Record};
+use crate::record::{self, Beginning, Record, SOURCE};
 use crate::store::Store;
 use crate::watchers::Watchers;
 
@@ -235,7 +235,11 @@ impl Player {
         if now == *then {
             return Ok(());
         }
-        Err(self.diverged(&difference(&step.was, &outcome::take(now.into()).unwrap_or_default())))
+        let replayed = outcome::take(now.into()).unwrap_or_default();
+        if step.since.source != SOURCE && step.was.is_same_halt(&replayed) {
+            return Ok(());
+        }
+        Err(self.diverged(&difference(&step.was, &replayed)))
     }
 
     /// Reads blocks until one has a record. Returns `false` at the end of the recording.
