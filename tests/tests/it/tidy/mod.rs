@@ -8,6 +8,7 @@ mod imports;
 mod marks;
 mod sizes;
 mod source;
+mod targets;
 mod words;
 
 /// Fails with one line for each offence.

@@ -9,6 +9,22 @@ const UNFINISHED: [&str; 4] = ["todo!", "unimplemented!", "dbg!", "#[ignore"];
 /// Names that say nothing. The field's own terms exist for everything here.
 const EMPTY_NAMES: [&str; 4] = ["manager", "helper", "util", "handler"];
 
+/// Retired words, each with its replacement.
+const RETIRED: [(&str, &str); 9] = [
+    ("patience", "timeout"),
+    ("stranger", "unauthenticated client"),
+    ("processor time", "CPU time"),
+    ("hands on", "transfers leadership"),
+    ("handover", "leadership transfer"),
+    ("anew", "again"),
+    ("luck", "randomness"),
+    ("how dear", "cost"),
+    ("no room", "no disk space"),
+];
+
+/// Pages that list released names, which keep the retired words.
+const LISTS_RELEASED_NAMES: [&str; 2] = ["docs/glossary.md", "docs/coverage-marks.md"];
+
 /// What introduces a name in Rust.
 const INTRODUCERS: [&str; 7] = ["struct ", "enum ", "trait ", "mod ", "fn ", "type ", "union "];
 
@@ -84,6 +100,28 @@ fn paths_of_machines(tree: &[Source]) -> Vec<String> {
         }
     }
     offences
+}
+
+/// Retired words in Markdown pages and module comments, outside backticks.
+fn retired_words(tree: &[Source]) -> Vec<String> {
+    let mut offences = Vec::new();
+    for source in tree.iter().filter(|source| !LISTS_RELEASED_NAMES.contains(&source.path.as_str())) {
+        let is_prose = |line: &str| source.path.ends_with(".md") || (source.is_rust() && line.starts_with("//!"));
+        for (number, line) in (1..).zip(source.text.lines()).filter(|(_, line)| is_prose(line)) {
+            let prose = format!(" {}", line.split('`').step_by(2).collect::<String>().to_lowercase());
+            for (word, replacement) in RETIRED.into_iter().filter(|(word, _)| prose.contains(&format!(" {word}"))) {
+                offences.push(format!("{}:{number}: write {replacement}, not {word}", source.path));
+            }
+        }
+    }
+    offences
+}
+
+#[test]
+fn prose_uses_the_terms_of_the_field() {
+    let tree = [Source::new("docs/a.md", "The mark `no room`.\nIts Patience ends.\n")];
+    assert_eq!(retired_words(&tree), ["docs/a.md:2: write timeout, not patience"]);
+    expect_none("retired words", &retired_words(&super::source::tree()));
 }
 
 #[test]
