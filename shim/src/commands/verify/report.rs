@@ -241,7 +241,7 @@ mod tests {
         let location = json!({ "file": "f", "offset": 7, "what": "it is torn", "repairable": true });
         assert_eq!(repairable.json()["damage"], location);
         let unknown = report(Problem::Unknown(LogIndex(9)));
-        assert!(unknown.lines().starts_with("damaged     entry 9 of the log is of a later version: start that one"));
+        assert!(unknown.lines().starts_with("damaged     log entry 9 requires a newer version of detcd"));
         assert_eq!(unknown.json()["damage"]["file"], Value::Null);
     }
 }
