@@ -155,7 +155,7 @@ pub(crate) fn bytes_if_next<'a>(tag: Tag, rest: &mut &'a [u8]) -> Result<Option<
 /// Consumes the one-byte field key `key` if it is next in `rest`, and returns whether it was.
 #[inline(always)]
 fn cut_key(key: u64, rest: &mut &[u8]) -> bool {
-    debug_assert!(key < 0x80, "a longer key begins with another byte");
+    assert!(key < 0x80, "a longer key begins with another byte");
     match *rest {
         [first, behind @ ..] if u64::from(*first) == key => {
             *rest = behind;

@@ -216,6 +216,6 @@ fn seal(mut chunk: Encoder) -> Bytes {
     chunk.bytes[..4].copy_from_slice(&length.to_le_bytes());
     let crc = crc32c::crc32c(&chunk.bytes);
     chunk.u32(crc);
-    debug_assert_eq!(chunk.bytes.len(), CHUNK_HEAD_BYTES + payload + CHUNK_TAIL_BYTES);
+    assert_eq!(chunk.bytes.len(), CHUNK_HEAD_BYTES + payload + CHUNK_TAIL_BYTES);
     Bytes::from(chunk.bytes)
 }

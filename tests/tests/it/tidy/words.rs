@@ -4,7 +4,7 @@ use crate::tidy::expect_none;
 use crate::tidy::source::{Source, tree};
 
 /// Code that promises what it does not do.
-const UNFINISHED: [&str; 4] = ["todo!", "unimplemented!", "dbg!", "#[ignore"];
+const UNFINISHED: [&str; 5] = ["todo!", "unimplemented!", "dbg!", "#[ignore", "debug_assert"];
 
 /// Names that say nothing. The field's own terms exist for everything here.
 const EMPTY_NAMES: [&str; 4] = ["manager", "helper", "util", "handler"];
