@@ -40,7 +40,9 @@ section_format() {
 
 # Also checks that the bans of clippy.toml take effect, on a crate that violates them.
 section_lint() {
-    cargo clippy --workspace --all-targets --locked -- -D warnings
+    CARGO_INCREMENTAL=0 cargo clippy --workspace --all-targets --locked -- -D warnings
+    # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
+    cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
     go -C tests/etcd vet ./...
     heading "lint: the bans of clippy.toml"
     local bad=target/ci/bans output banned
@@ -68,12 +70,14 @@ RUST
 }
 
 section_docs() {
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+    CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
 }
 
 # The README's test command.
 section_test() {
-    cargo test --workspace --locked --no-fail-fast
+    local TIMEFORMAT='took %0R s, with %0U s of user and %0S s of system CPU time'
+    time cargo test --workspace --locked --no-run
+    time cargo test --workspace --locked --no-fail-fast
 }
 
 # A few seeds of each scenario, with the binary that `test` has built. The seeds are fixed, so a failure is due to the
