@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn numbers_that_cannot_be_are_told_what_can() {
         for (option, wrong, right) in
-            [("--from-ms", "-1", "milliseconds from 0 to"), ("--to-ms", "x", "from 0 to"), ("--node", "0", "m1, m2")]
+            [("--from-ms", "-1", "milliseconds from 0 to"), ("--to-ms", "x", "from 0 to"), ("--node", "0", "m1 or m2")]
         {
             let line = ["detcd-sim", "crashpoints", "calm", "--seed", "1", option, wrong];
             let line = UsageError::from(Cli::try_parse_from(line).expect_err("it cannot be")).to_string();

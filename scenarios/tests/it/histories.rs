@@ -105,7 +105,7 @@ fn keys_that_go_before_their_lease_is_over_need_somebody_who_asked_for_that() {
     let revoke = |answer| call(3, "lease_revoke", json!({"ID": 7}), answer);
     let delete = |key: &str| call(3, "delete_range", json!({"key": key}), Value::Null);
     expect(&[leased(10), told.clone()], 1, "lease 7 ended 4990 ms too early");
-    expect(&[leased(10), delete("k"), told.clone()], 0, "not checked: lease expiries");
+    expect(&[leased(10), delete("k"), told.clone()], 0, "not checked: ends of leases");
     for gone in [told, get(4, "")] {
         expect(&[leased(5), gone.clone()], 0, "ok");
         for (other, status) in [(revoke(Value::Null), 0), (revoke("no route".into()), 1), (delete("j"), 1)] {

@@ -145,7 +145,7 @@ fn braced(rest: &str) -> Option<&str> {
     None
 }
 
-/// The first two names of each path that comes after a `crate::tidy::`, be it one path or several in braces.
+/// The first two names of each path that comes after a `crate::`, be it one path or several in braces.
 fn heads(rest: &str) -> Vec<[&str; 2]> {
     let tails = |rest| match braced(rest) {
         Some(list) => split_top(list),
@@ -166,7 +166,7 @@ fn heads(rest: &str) -> Vec<[&str; 2]> {
 fn roots_used(source: &Source, code: &str) -> Vec<(usize, [String; 2])> {
     let mut used = Vec::new();
     let mut add = |at, rest| used.extend(heads(rest).into_iter().map(|path| (at, path.map(str::to_owned))));
-    for (at, _) in code.match_indices("crate::tidy::") {
+    for (at, _) in code.match_indices("crate::") {
         add(at, &code[at + 7..]);
     }
     // How many modules deep the file is: `super` that many times is the root.
@@ -226,7 +226,7 @@ fn modules_of_others(tree: &[Source]) -> Vec<String> {
         let code = source.code();
         let tests = source.text.find("#[cfg(test)]\nmod tests {").unwrap_or(code.len());
         for (at, [first, _]) in roots_used(source, &code[..tests]) {
-            // `crate::tidy::Role` and `crate::tidy::node_status::Role` are the same.
+            // `crate::Role` and `crate::node_status::Role` are the same.
             let used = passed_on.get(&first).unwrap_or(&first);
             if let Some(why) = objection(module, used) {
                 let line = source.line_of(at);
@@ -319,12 +319,12 @@ fn modules_use_each_other_in_one_direction() {
 fn a_circle_is_found_with_the_uses_that_close_it() {
     let tree = [
         Source::new("sim/src/lib.rs", "pub use run::{go, Options};\n"),
-        Source::new("sim/src/run.rs", "use crate::tidy::world::World;\n"),
-        Source::new("sim/src/world/mod.rs", "use crate::tidy::{disk::Disk, plan};\n"),
+        Source::new("sim/src/run.rs", "use crate::world::World;\n"),
+        Source::new("sim/src/world/mod.rs", "use crate::{disk::Disk, plan};\n"),
         Source::new("sim/src/world/host.rs", "use super::World;\nuse super::super::disk::Disk;\n"),
-        Source::new("sim/src/plan.rs", "\nuse crate::tidy::Options;\n"),
-        Source::new("sim/src/disk.rs", "#[cfg(test)]\nmod tests {\nuse crate::tidy::run::go;\n}\n"),
-        Source::new("core/src/disk.rs", "use crate::tidy::world;\n"),
+        Source::new("sim/src/plan.rs", "\nuse crate::Options;\n"),
+        Source::new("sim/src/disk.rs", "#[cfg(test)]\nmod tests {\nuse crate::run::go;\n}\n"),
+        Source::new("core/src/disk.rs", "use crate::world;\n"),
     ];
     let expected = [
         "sim/src/plan.rs:2: plan uses run",
@@ -386,18 +386,12 @@ fn forbidden_uses_are_found() {
         Source::new("core/src/lib.rs", "pub use node::{Node, Phase};\npub use time::Instant;\n"),
         Source::new(
             "core/src/state_machine/lease.rs",
-            "use crate::tidy::{types, wal::{record, writer}};\nuse crate::tidy::Phase;\n",
+            "use crate::{types, wal::{record, writer}};\nuse crate::Phase;\n",
         ),
-        Source::new(
-            "core/src/state_machine/mod.rs",
-            "use super::{types, peer};\nuse crate::tidy::types::{Term, NodeId};\n",
-        ),
+        Source::new("core/src/state_machine/mod.rs", "use super::{types, peer};\nuse crate::types::{Term, NodeId};\n"),
         Source::new("core/src/wal/record.rs", "use super::super::consensus::X;\nuse super::node;\n"),
-        Source::new("core/src/consensus/mod.rs", "use crate::tidy::{node::Node, wal::Writer, types::WriteId};\n"),
-        Source::new(
-            "core/src/node/mod.rs",
-            "use crate::tidy::{wal, consensus};\nuse raft::RawNode;\nuse raftpb::raft::X;\n",
-        ),
+        Source::new("core/src/consensus/mod.rs", "use crate::{node::Node, wal::Writer, types::WriteId};\n"),
+        Source::new("core/src/node/mod.rs", "use crate::{wal, consensus};\nuse raft::RawNode;\nuse raftpb::raft::X;\n"),
         Source::new("shim/Cargo.toml", "[dependencies]\ndetcd-sim.workspace = true\n"),
         Source::new("sim/Cargo.toml", "[dependencies]\ntokio.workspace = true\n[dev-dependencies]\ntempfile = \"3\"\n"),
     ];
