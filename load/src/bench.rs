@@ -57,7 +57,7 @@ pub struct BenchOptions {
     /// Number of keys to write to each cluster before measuring.
     #[arg(long, default_value_t = 0)]
     pub preload: u64,
-    /// Sizes of values, ranges and preload batches.
+    /// Sizes of values, ranges and preload batches, and the number of watch streams.
     #[command(flatten)]
     pub shape: Shape,
     /// Comma-separated list of watcher counts. The `watch` operation is benchmarked once for each count, with every

@@ -55,7 +55,7 @@ pub struct LoadOptions {
     /// Number of keys to write before measuring. Defaults to `--key-space` for `get` and `range`, and to 0 otherwise.
     #[arg(long)]
     pub preload: Option<u64>,
-    /// Sizes of values, ranges and preload batches.
+    /// Sizes of values, ranges and preload batches, and the number of watch streams.
     #[command(flatten)]
     pub shape: Shape,
     /// With `--op watch`, the number of watchers that receive every write. By default, each client watches only its own

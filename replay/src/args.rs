@@ -89,11 +89,11 @@ pub struct ViewArgs {
 /// What `detcd-replay diff` may remove from a failing run to make it pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Removal {
-    /// An injected fault or a crash point
+    /// Remove an injected fault or a crash point to make the failing run pass
     Fault,
-    /// A client operation
+    /// Remove a client operation to make the failing run pass
     Operation,
-    /// A message between members
+    /// Remove a message between members to make the failing run pass
     Message,
 }
 

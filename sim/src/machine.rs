@@ -17,7 +17,7 @@ use crate::weather::below;
 pub struct MachineId(u32);
 
 impl MachineId {
-    /// Returns the machine with this zero-based index.
+    /// Returns the machine with this zero-based index: 0 is the machine displayed as `m1`.
     ///
     /// # Panics
     /// If the index is `u32::MAX` or more.

@@ -72,7 +72,8 @@ impl Shared {
     }
 }
 
-/// Creates a channel that counts its queued bytes in `held`.
+/// Creates the channel that carries a call's request messages from the connection to the service. Its queued bytes are
+/// counted in `held`.
 pub(crate) fn channel(held: Arc<AtomicUsize>) -> (MessageSender, Messages) {
     let shared = Arc::new(Shared { state: Mutex::default(), held });
     (MessageSender { shared: Arc::clone(&shared), withheld: 0 }, Messages(Source::Connection(MessageReceiver(shared))))

@@ -168,7 +168,7 @@ impl Record {
         packed::unpack(self.packed(), self.revision())
     }
 
-    /// Decodes the metadata except for the lineage.
+    /// Decodes the record's metadata, except for its [`Lineage`] (the pointers to earlier versions of the key).
     #[inline]
     fn visible_numbers(&self) -> Numbers {
         packed::unpack_visible(self.packed(), self.revision()).0

@@ -48,7 +48,8 @@ impl<R: BufRead> Reader<R> {
         self.lines
     }
 
-    fn take(&mut self) -> Result<Option<Line>, String> {
+    /// Reads, parses and validates the next non-blank line. Returns `None` at the end of the file.
+    fn read_line(&mut self) -> Result<Option<Line>, String> {
         loop {
             if !input::line(&mut self.from, &mut self.text)
                 .map_err(|error| format!("cannot read the next line: {error}"))?
@@ -71,7 +72,7 @@ impl<R: BufRead> Iterator for Reader<R> {
     type Item = Result<Line, BadLine>;
 
     fn next(&mut self) -> Option<Result<Line, BadLine>> {
-        match self.take() {
+        match self.read_line() {
             Ok(line) => line.map(Ok),
             Err(what) => Some(Err(BadLine { line: self.lines, what })),
         }
@@ -119,6 +120,7 @@ impl Numbers {
 }
 
 impl Validator {
+    /// Checks that `line` can follow the lines seen so far, and updates the validator's state.
     fn take(&mut self, line: &Line, header: &Header) -> Result<(), String> {
         if line.at < self.now.saturating_sub(STEP_BACK_MAX) {
             return Err(format!("at_ns: {} comes before {}, the time of an earlier line", line.at, self.now));

@@ -35,24 +35,24 @@ pub(super) enum Found {
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct State {
-    /// The next call to return; it has no place yet.
+    /// The index in `calls` of the first call that is not yet linearized.
     next: usize,
-    /// Later ones that have, in order.
+    /// The indexes of later calls that are already linearized, sorted.
     placed: Vec<usize>,
     key: Option<Held>,
     /// The last write was of unknown outcome, and nobody has seen it yet.
     is_unseen: bool,
 }
 
-/// The stocks that were taken from, each as often as that, in order.
+/// The sorted indexes of the stocks used so far, repeated once for each use.
 type Spent = Rc<[usize]>;
 
 struct Search {
-    /// Those that returned, in that order.
+    /// The calls that returned, ordered by return time.
     calls: Vec<Call>,
-    /// For each of them, those that are open when it returns; itself first.
+    /// For each call, the calls that are pending when it returns, starting with itself.
     open: Vec<Vec<usize>>,
-    /// What the others do, and when each was invoked.
+    /// The writes of unknown outcome, grouped by their steps, with the invocation time of each.
     stocks: Vec<(Vec<Step>, Vec<usize>)>,
     values: Values,
 }
@@ -115,7 +115,9 @@ impl Search {
         state
     }
 
-    /// Returns the states that one more write leads to, each with the stock that it uses. The most promising is last.
+    /// Returns the states reached by linearizing one more write, the most promising last. With `with_stocks`, the write
+    /// has an unknown outcome and is returned with the index of its stock (its pool of equivalent writes); `spent`
+    /// lists those already used. Otherwise it is a pending write that did return.
     fn moves(&self, state: &State, spent: &[usize], with_stocks: bool) -> Vec<(State, Option<usize>)> {
         let tried =
             |steps: &[Step]| self.after(steps, &state.key).filter(|_| !(state.is_unseen && steps[0].is_blind()));
@@ -142,6 +144,7 @@ impl Search {
         moves
     }
 
+    /// Searches from the initial state `key`. Unless `stocks_end` is set, a stock can be used any number of times.
     fn go(&self, key: Option<Held>, stocks_end: bool) -> Found {
         let first = self.settled(State { next: 0, placed: Vec::new(), key, is_unseen: false });
         let mut visited: HashMap<State, Vec<Spent>> = HashMap::new();
@@ -179,6 +182,7 @@ impl Search {
         Found::GaveUp
     }
 
+    /// Builds the counterexample: the furthest call that the search reached, and the possible states of the key there.
     fn misfit<'a>(&self, visited: impl Iterator<Item = &'a State> + Clone) -> Found {
         const SHOWN_MAX: usize = 6;
         let furthest = visited.clone().map(|state| state.next).max().expect("there was a first state");
@@ -195,6 +199,7 @@ impl Search {
     }
 }
 
+/// Returns whether `part` is a sub-multiset of `whole`. Both must be sorted.
 fn is_part(part: &[usize], whole: &[usize]) -> bool {
     let mut whole = whole.iter();
     part.iter().all(|one| whole.find(|other| *other >= one) == Some(one))

@@ -145,6 +145,7 @@ impl Flight {
         is_there.then_some(()).ok_or_else(|| UsageError(format!("--node {machine} is not in {}", self.title())))
     }
 
+    /// Returns the mapping from the recorded members' IDs to the names `m1`, `m2` and so on.
     fn names(&self) -> Members {
         Members::in_order(self.members.iter().map(|member| member.id))
     }

@@ -113,6 +113,7 @@ fn run_baseline(source: &Source, args: &CrashPointsArgs) -> Result<RunReport, Us
     Ok(base)
 }
 
+/// Runs the seed once for each crash point of `sweep`, writes failure files to `out`, and returns the totals.
 fn run_sweep(source: &Source, args: &CrashPointsArgs, sweep: &Sweep, out: &Path) -> Aggregate {
     let strike = |_: usize, number: u64| {
         let (moment, image) = &sweep.points[usize::try_from(number).expect("a place in a list")];

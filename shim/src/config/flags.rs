@@ -473,7 +473,7 @@ fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, Flags
     Ok(Command::Gateway(args))
 }
 
-/// Addresses with or without `http://`.
+/// Parses the value of the flag `name`: a non-empty, comma-separated list of addresses, with or without `http://`.
 fn addresses(name: &'static str, text: &str) -> Result<Vec<Url>, FlagsError> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
     let urls: Result<Vec<Url>, UrlError> =

@@ -18,8 +18,8 @@ impl Disk {
         names.chain(changes.map(|(_, change)| count_pieces(change, grain_bytes))).collect()
     }
 
-    /// Simulates a power loss in which exactly the blocks in `image` survive. Changes that `image` does not cover are
-    /// lost.
+    /// Simulates a power loss with a chosen outcome. `image` has one bit mask for each change in [`Disk::unsynced`],
+    /// and a set bit keeps one block of `grain_bytes`. Changes without a mask are lost.
     pub fn crash_to(&mut self, image: &[u64], grain_bytes: u64) {
         let mut left = image.iter().copied();
         for (_, _, entry) in std::mem::take(&mut self.unsynced_names) {

@@ -185,12 +185,12 @@ impl<'a> Record<'a> {
         len.copy_from_slice(&(encoded.len() as u64).to_le_bytes());
     }
 
-    /// A request, as part of the event.
+    /// Appends an encoded request to the event's record.
     pub fn request(&mut self, request: &Request) {
         self.encoded(|buffer| request.encode(buffer));
     }
 
-    /// An answer, as part of the event.
+    /// Appends an encoded response, or the error's message, to the event's record.
     pub fn answer(&mut self, answer: &Result<Response, Status>) {
         match answer {
             Ok(answer) => self.encoded(|buffer| answer.encode(buffer)),

@@ -274,6 +274,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
     }
 
+    /// Passes received body bytes to the call on stream `number`. `is_last` marks the end of the request.
     fn body(&mut self, number: u32, bytes: &[u8], is_last: bool) {
         let Some(running) = self.running.get_mut(&number) else { return };
         running.report.received_bytes += bytes.len() as u64;

@@ -1,4 +1,5 @@
-//! Loads certificate, key, CA and CRL files, and builds the rustls configurations from them.
+//! Loads certificate, key, CA and CRL files, and builds the rustls configurations from them. The parent module
+//! decides when to reload them.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -106,7 +106,8 @@ impl Model {
         }
     }
 
-    /// What a caller is told who needs all this, when leases have the keys that `keys_of` gives.
+    /// Checks that `caller` has all permissions in `needs`, and otherwise returns the error that a member must send.
+    /// `keys_of` returns the keys attached to a lease, or to all leases for `None`.
     pub fn verdict(
         &self,
         caller: &Caller,
@@ -141,7 +142,8 @@ impl Model {
         })
     }
 
-    /// If some key of a range is not covered, the first such is the range's first, or lies just behind a permission.
+    /// Returns whether the user's roles grant the permission `kind` on the whole range. It tests only the range's first
+    /// key and the key just after each granted range, since any gap starts at one of those.
     fn covers(&self, user: &User, kind: i32, key: &Bytes, end: &[u8]) -> bool {
         let granted = || {
             let all = user.roles.iter().filter_map(|role| self.roles.get(role)).flatten();
@@ -153,7 +155,7 @@ impl Model {
         suspects.all(|suspect| granted().any(|(start, end)| holds(start, end, &suspect)))
     }
 
-    /// Whether an answer about users or roles tells this state.
+    /// Returns whether a response about users, roles or the auth status matches this state. Any other response does.
     pub fn shows(&self, request: &Request, response: &Response) -> bool {
         match (request, response) {
             (_, Response::AuthStatus(told)) => (told.enabled, told.auth_revision) == (self.is_enabled, self.revision()),

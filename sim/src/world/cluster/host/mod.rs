@@ -25,6 +25,7 @@ pub(in crate::world) struct Host {
 }
 
 impl Host {
+    /// Creates a host whose clock runs at `rate_ppm`; 1,000,000 is the true rate.
     pub fn new(rate_ppm: u64) -> Host {
         Host {
             clock: Clock::new(0, 0, rate_ppm),
