@@ -35,7 +35,7 @@ section_packages() {
 
 section_format() {
     cargo fmt --all --check
-    [ -z "$(gofmt -l tests/etcd | tee /dev/stderr)" ]
+    ! gofmt -l tests/etcd | grep .
 }
 
 # Also checks that the bans of clippy.toml take effect, on a crate that violates them.
