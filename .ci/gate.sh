@@ -69,8 +69,11 @@ RUST
     echo "clippy rejects each of them"
 }
 
+# With --examples, dependencies have the features with which `lint` has already checked them. The programs that are left
+# out have the name of a library, and `doc = false`.
 section_docs() {
-    CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+    CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --lib --examples \
+        --bin zoo --bin config --bin leader --bin lock --bin services
 }
 
 # The README's test command.

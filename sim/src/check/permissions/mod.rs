@@ -341,7 +341,7 @@ impl Permissions {
                 }
             }
             CallerRequest::Watcher(id) => {
-                drop(self.watchers.entry(id).and_modify(|watcher| watcher.caller = caller.clone()))
+                self.watchers.entry(id).and_modify(|watcher| watcher.caller = caller.clone());
             }
         }
     }
