@@ -1,9 +1,18 @@
 //! The logic shared by `Lock` and `Campaign`: get a lease, create a key, and wait until that key is first.
+//!
+//! Calls with the same lease share one key. A client may give up on a call and repeat it on another member, while the
+//! first member's cleanup is still delayed. That cleanup must not delete the key of an owner, so:
+//!
+//! - A call that created the key deletes it only if it has not been written since.
+//! - A call that finds the key *claims* it by writing it. It need not if the key was first when it was created, because
+//!   only a call that had to wait cleans up.
+//! - A call that found the key deletes it only while it is not first.
 
 use bytes::Bytes;
 
 use super::requests::{
-    enter, found_at, grant, key_of, lease_of, look, prefix_of, proclaim, resign, revision_of, revoke, txn_of, watch_key,
+    enter, first_at, found_at, grant, key_of, lease_of, look, prefix_of, proclaim, revision_of, revoke, txn_of,
+    watch_key, withdraw_unclaimed, withdraw_waiting,
 };
 use super::{Ask, Left};
 use crate::contract::{Request, Response, Status};
@@ -21,7 +30,9 @@ enum Step {
     Granting,
     /// Its key, and whether that is the first one.
     Entering,
-    /// Another value for its key, which was there before and had a different one.
+    /// Reading whether the key, which it found and which is first, was also first when it was created.
+    Recalling,
+    /// Writing the key that it found, to claim it or to change its value.
     Proclaiming,
     /// Reading the key before its own, and whether its own key still exists.
     Looking,
@@ -46,6 +57,8 @@ pub struct Contender {
     key: Bytes,
     /// The create revision of its key.
     created: Revision,
+    /// Whether an earlier call had created the key.
+    is_found: bool,
     /// The header of the answer that let it in.
     entered: Option<pb::ResponseHeader>,
     /// Whether others were before it when it entered.
@@ -102,6 +115,7 @@ impl Contender {
             own_lease: lease == 0,
             key: Bytes::new(),
             created: 0,
+            is_found: false,
             entered: None,
             waited: false,
             step: Step::Outside,
@@ -126,12 +140,14 @@ impl Contender {
             (Step::Granting, Err(why)) => self.fail(why),
             // Whether it is in is unknown. With a lease of the caller's own, asking again finds out.
             (Step::Entering, Err(why)) if !self.own_lease => self.fail(why),
+            (Step::Recalling, Err(Status::Compacted)) => self.claim(),
             (_, Err(why)) => self.undo_and_fail(why),
             (Step::Granting, Ok(response)) => {
                 self.lease = lease_of(&response);
                 self.enter()
             }
             (Step::Entering, Ok(response)) => self.entered(&txn_of(response)),
+            (Step::Recalling, Ok(response)) => self.recalled(&txn_of(response)),
             (Step::Proclaiming, Ok(response)) => self.proclaimed(&txn_of(response)),
             (Step::Looking, Ok(response)) => self.looked(txn_of(response)),
             (Step::Outside | Step::Waiting | Step::Won | Step::Failed, Ok(response)) => {
@@ -159,7 +175,7 @@ impl Contender {
             Step::Granting | Step::Entering => Left::Undecided(Pending(self)),
             Step::Looking | Step::Waiting | Step::Undoing(_) => Left::Undo(self.undo()),
             Step::Proclaiming | Step::Won if self.waited || self.own_lease => Left::Undo(self.undo()),
-            Step::Proclaiming | Step::Won => Left::Nothing,
+            Step::Recalling | Step::Proclaiming | Step::Won => Left::Nothing,
         }
     }
 
@@ -176,18 +192,38 @@ impl Contender {
         } else {
             found_at(txn, 0).expect("the key is there, or it would have been created").create_revision
         };
-        self.entered = txn.header;
+        (self.entered, self.is_found) = (txn.header, !txn.succeeded);
         self.waited = found_at(txn, 1).is_some_and(|first| first.create_revision != self.created);
     }
 
     fn entered(&mut self, txn: &pb::TxnResponse) -> Ask<Won> {
         self.enter_with(txn);
-        let says_otherwise = !txn.succeeded && found_at(txn, 0).is_some_and(|own| own.value != self.value);
-        if says_otherwise && self.proclaims() {
-            self.step = Step::Proclaiming;
-            return Ask::Call(proclaim(&self.key, self.created, &self.value, self.lease));
+        if self.is_found
+            && let Some(found) = found_at(txn, 0)
+        {
+            if !self.proclaims() {
+                self.value = found.value.clone();
+            }
+            let is_unclaimed = found.mod_revision == self.created;
+            if found.value != self.value || is_unclaimed && self.waited {
+                return self.claim();
+            }
+            if is_unclaimed {
+                self.step = Step::Recalling;
+                return Ask::Call(first_at(&self.prefix, self.created));
+            }
         }
         if self.waited { self.look() } else { self.won(txn.header) }
+    }
+
+    fn recalled(&mut self, txn: &pb::TxnResponse) -> Ask<Won> {
+        let was_first = found_at(txn, 0).is_some_and(|first| first.create_revision == self.created);
+        if was_first { self.look() } else { self.claim() }
+    }
+
+    fn claim(&mut self) -> Ask<Won> {
+        self.step = Step::Proclaiming;
+        Ask::Call(proclaim(&self.key, self.created, &self.value, self.lease))
     }
 
     /// Whether the value of a key that was there before matters: a lock's does not.
@@ -237,6 +273,10 @@ impl Contender {
     }
 
     fn undo(&self) -> Request {
-        if self.own_lease { revoke(self.lease) } else { resign(&self.key, self.created) }
+        match (self.own_lease, self.is_found) {
+            (true, _) => revoke(self.lease),
+            (false, false) => withdraw_unclaimed(&self.key, self.created),
+            (false, true) => withdraw_waiting(&self.prefix, &self.key, self.created),
+        }
     }
 }

@@ -17,7 +17,7 @@
 //! - If a compaction cancels a watcher, the conversation reads again. etcd fails the call.
 //! - A call that is cancelled or fails cleans up. It deletes its key if it was still waiting, and always revokes a
 //!   lease that was granted just for this call. A key that already owns the lock under the caller's own lease is kept,
-//!   so that a retry finds it. A key is deleted only if its create revision is unchanged.
+//!   so that a retry finds it. A key is not deleted once another call has taken it over.
 
 mod campaign;
 mod contender;
@@ -108,7 +108,7 @@ pub trait Conversation {
 }
 
 /// Returns whether a cleanup request that failed with `why` should be retried. Retrying is safe, because the request is
-/// conditional on the key's create revision.
+/// conditional on the key's revision.
 pub fn undo_may_succeed_later(why: Status) -> bool {
     let is_passing = matches!(why.code(), Code::Unavailable | Code::DeadlineExceeded);
     why == Status::TooManyRequests || (is_passing && why != Status::Stopped)

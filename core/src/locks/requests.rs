@@ -73,9 +73,40 @@ pub fn proclaim(key: &Bytes, created: Revision, value: &Bytes, lease: i64) -> Re
 
 /// Builds a transaction that deletes a contender's key if its create revision is still `created`.
 pub fn resign(key: &Bytes, created: Revision) -> Request {
+    Request::Txn(delete_if(created_at(key, created), key))
+}
+
+/// Builds a transaction that deletes a contender's key unless it was written after its creation at `created`.
+pub fn withdraw_unclaimed(key: &Bytes, created: Revision) -> Request {
+    let unmodified = pb::Compare {
+        target: CompareTarget::Mod as i32,
+        target_union: Some(TargetUnion::ModRevision(created)),
+        ..created_at(key, created)
+    };
+    Request::Txn(delete_if(unmodified, key))
+}
+
+/// Builds a transaction that deletes a contender's key if its create revision is still `created`, and it is not the
+/// oldest under the prefix.
+pub fn withdraw_waiting(prefix: &Bytes, key: &Bytes, created: Revision) -> Request {
+    let none_older = pb::Compare {
+        result: CompareResult::Greater as i32,
+        range_end: end_of(prefix),
+        ..created_at(prefix, created - 1)
+    };
+    let failure = vec![op(Op::RequestTxn(delete_if(created_at(key, created), key)))];
+    Request::Txn(pb::TxnRequest { compare: vec![none_older], success: Vec::new(), failure })
+}
+
+fn delete_if(compare: pb::Compare, key: &Bytes) -> pb::TxnRequest {
     let delete = pb::DeleteRangeRequest { key: key.clone(), ..pb::DeleteRangeRequest::default() };
-    let (compare, success) = (vec![created_at(key, created)], vec![op(Op::RequestDeleteRange(delete))]);
-    Request::Txn(pb::TxnRequest { compare, success, failure: Vec::new() })
+    pb::TxnRequest { compare: vec![compare], success: vec![op(Op::RequestDeleteRange(delete))], failure: Vec::new() }
+}
+
+/// Builds a transaction that reads which key was the oldest under the prefix at `revision`.
+pub fn first_at(prefix: &Bytes, revision: Revision) -> Request {
+    let read = op(Op::RequestRange(pb::RangeRequest { revision, keys_only: true, ..first(prefix) }));
+    Request::Txn(pb::TxnRequest { success: vec![read], ..pb::TxnRequest::default() })
 }
 
 /// Builds a request for the key with the lowest create revision under the prefix.

@@ -63,13 +63,41 @@ fn the_same_lease_locks_again_without_waiting_and_without_a_write() {
     let before = world.view().revision();
     assert_eq!(locked(&mut world, "n", 1).key, first.key);
     assert_eq!(world.view().revision(), before);
-    // Who waits already waits on, with the key that it has.
+    // A waiter keeps its key and its place. The second call claims the key, which takes one write.
     let mut again = lock("n", 2);
     assert!(again.go_on(&mut world).is_none());
-    assert_eq!(world.view().revision(), before);
+    assert_eq!(world.view().revision(), before + 1);
     unlock(&mut world, &first.key);
     assert!(waiting.go_on(&mut world).expect("its turn").is_ok());
     assert!(again.go_on(&mut world).expect("its turn").is_ok());
+}
+
+#[test]
+fn the_late_cleanup_of_an_abandoned_call_leaves_the_lock_with_the_repeated_call() {
+    for (is_repeated_while_waiting, is_compacted) in [(true, false), (false, false), (false, true)] {
+        let mut world = with_leases(&[1, 2]);
+        let first = locked(&mut world, "n", 1);
+        let mut abandoned = [lock("n", 2), lock("n", 2)];
+        let calls = 1 + usize::from(is_repeated_while_waiting);
+        abandoned[..calls].iter_mut().for_each(|call| assert!(call.go_on(&mut world).is_none()));
+        unlock(&mut world, &first.key);
+        if is_compacted {
+            world.compact();
+        }
+        locked(&mut world, "n", 2);
+        abandoned.into_iter().take(calls).for_each(|call| call.leave(&mut world));
+        assert_eq!(world.keys(), ["n/2"]);
+    }
+}
+
+#[test]
+fn a_repeated_call_that_is_abandoned_while_it_waits_leaves_no_key() {
+    let mut world = with_leases(&[1, 2]);
+    locked(&mut world, "n", 1);
+    let mut calls = [lock("n", 2), lock("n", 2)];
+    calls.iter_mut().for_each(|call| assert!(call.go_on(&mut world).is_none()));
+    calls.into_iter().for_each(|call| call.leave(&mut world));
+    assert_eq!(world.keys(), ["n/1"]);
 }
 
 #[test]
