@@ -87,11 +87,9 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
     let mvcc = Mvcc::with_scalars(revision, compacted, sweep_next);
 
     let mut assembly = Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, users(&file)?);
-    each(&file, "lease", &mut |_, value| {
-        let lease = leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a lease"))?;
-        let taken = assembly.lease(lease.id, lease.ttl, lease.remaining_ttl);
-        taken.ok_or(RestoreError::Damaged("invalid lease"))
-    })?;
+    for lease in leases(&file)? {
+        assembly.lease(lease.id, lease.ttl, lease.remaining_ttl).ok_or(RestoreError::Damaged("invalid lease"))?;
+    }
     file.each(&keys, &mut |_, key, value| {
         let (at, is_tombstone) = position(key)?;
         let stored = mvccpb::KeyValue::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a key"))?;
@@ -108,6 +106,17 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
         assembly.record(&record).ok_or(RestoreError::Damaged("invalid key version"))
     })?;
     assembly.finish().ok_or(RestoreError::Damaged("a key is attached to a lease that does not exist"))
+}
+
+/// Reads the leases, sorted by ID. The file has them in the order of their keys' bytes, with negative IDs last.
+fn leases(file: &Reader<'_>) -> Result<Vec<leasepb::Lease>, RestoreError> {
+    let mut leases = Vec::new();
+    each(file, "lease", &mut |_, value| {
+        leases.push(leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a lease"))?);
+        Ok(())
+    })?;
+    leases.sort_by_key(|lease| lease.id);
+    Ok(leases)
 }
 
 /// Reads the users and roles. Backups contain no tokens, so clients have to log in again.

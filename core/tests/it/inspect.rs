@@ -150,3 +150,17 @@ fn whatever_is_damaged_what_is_found_was_there_and_is_all_there_if_a_member_star
         }
     }
 }
+
+#[test]
+fn a_backup_restores_leases_with_ids_of_any_sign() {
+    let ids = [i64::MIN, -1, 1, i64::MAX];
+    let mut cluster = used(1);
+    for id in ids {
+        cluster.ask(0, Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 })).expect("the lease is granted");
+    }
+    let mut writer = BackupWriter::new(cluster.node(0).view(), Term(2));
+    let backup: Vec<u8> = std::iter::from_fn(|| writer.next_piece(1 << 20)).flatten().collect();
+    let read = |offset: u64, bytes| Some(backup.get(offset as usize..)?.get(..bytes)?.to_vec());
+    let restored = restore(&read, cluster.config_mut(0), Revisions::default()).expect("the backup restores");
+    assert_eq!(restored.view().leases().map(|lease| lease.0).collect::<Vec<_>>(), ids);
+}
