@@ -4,12 +4,14 @@
 //! committed. If the leader then disappears, they need a majority of the old configuration to elect a new one, and that
 //! may include the removed member. (For example, if the leader of two members is removed, the other would wait
 //! forever.) So a removed member still responds to vote requests, but it does not campaign or serve clients. It exits
-//! when a majority of the remaining voters have confirmed the removal, or when no peer has contacted it for several
-//! election timeouts.
+//! when a majority of the remaining voters have confirmed the removal, or when at least one has and no peer has
+//! contacted it for several election timeouts. A learner's confirmation does not count: it cannot become leader, so it
+//! cannot tell the voters.
 
 use std::collections::BTreeSet;
 
 use crate::effect::{HaltReason, Outputs};
+use crate::log::ConfState;
 use crate::mark::Mark;
 use crate::node::member::Member;
 use crate::peer::Body;
@@ -63,9 +65,10 @@ impl Member {
             self.begin_leaving(out);
         }
         let Some(Leaving { confirmed_by, until }) = &self.leaving else { return };
-        let voters = &self.log.consensus.applied().conf_state.voters;
+        let ConfState { voters, learners, .. } = &self.log.consensus.applied().conf_state;
         let others = voters.iter().filter(|id| **id != self.ctx.config.node_id).count();
-        if confirmed_by.len() > others / 2 || self.ctx.now >= *until {
+        let confirmations = confirmed_by.iter().filter(|id| !learners.contains(id)).count();
+        if confirmations > others / 2 || confirmations > 0 && self.ctx.now >= *until {
             self.halt(HaltReason::Removed);
         }
     }
