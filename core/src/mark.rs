@@ -130,6 +130,12 @@ marks! {
         ForwardedTogether = "forward: proposals left together",
         /// A removed member kept responding to peers that did not know of its removal yet.
         RemovedMemberStays = "members: one that was removed stayed for who may need its vote",
+        /// A lease's deadline passed while its revocation was in flight, so the leader did not propose an expiry.
+        ExpiryDuringRevocation = "lease: the deadline passed during a revocation",
+        /// A leader stepped down because a quorum of voters had no disk space for its entries.
+        LeaderBlockedByFullDisks = "disk: a leader stepped down for a quorum of full disks",
+        /// A candidate ignored the vote of an added member that had no data yet, because it may have been wiped.
+        EmptyVoteIgnored = "election: the vote of an empty member was not counted",
         /// A new leader expired a lease based on the remaining TTL that a former leader had checkpointed.
         LeaseResumed = "lease: resumed from a checkpoint",
         /// A lease renewal waited until its TTL checkpoint was cleared, so that the next leader honors the renewal.

@@ -327,6 +327,11 @@ impl Member {
             // A loaded snapshot waits for the log to be quiet.
             return;
         }
+        let campaigns = matches!(self.log.consensus.soft_state().role, Role::PreCandidate | Role::Candidate);
+        let (view, lately) = (self.store.state.as_view(), self.ctx.config.election_timeout);
+        if campaigns && self.peers.must_ignore_vote(view, from, self.ctx.now, lately) {
+            return out.mark(Mark::EmptyVoteIgnored);
+        }
         if self.log.writer.lacks_room() && !self.log.has_space_to_receive(&bytes) {
             // Taking it would promise room that is not there; silence costs the leader a retry.
             self.log.has_refused_for_space = true;

@@ -66,6 +66,26 @@ impl Peers {
         self.known.get(&member).is_some_and(|info| info.rejection.is_some() && now - info.at <= lately)
     }
 
+    /// Returns whether `member` sent a frame within `lately`, and was not rejected.
+    pub(crate) fn is_active(&self, member: NodeId, now: Instant, lately: Duration) -> bool {
+        self.known.get(&member).is_some_and(|info| info.rejection.is_none() && now - info.at <= lately)
+    }
+
+    /// Returns whether a candidate with the state `view` must ignore the vote of `voter`.
+    ///
+    /// An added member that has no data may be new, or may have been wiped after it acknowledged entries that the
+    /// candidate lacks. Neither of the two can tell which. Its vote is safe if every quorum that committed such an
+    /// entry shares another member with the electing quorum. That holds if the number of voters is even, and also if
+    /// a second voter has no data, since that one acknowledged nothing. Otherwise a quorum of the other voters is
+    /// needed, which is no more than before the member was added.
+    pub(crate) fn must_ignore_vote(&self, view: &StoreView, voter: NodeId, now: Instant, lately: Duration) -> bool {
+        let voters = || view.members().filter(|member| !member.is_learner);
+        // An added member has no name until it has published one, and no incarnation ID until it has a snapshot.
+        let is_empty = |id: &NodeId| self.is_active(*id, now, lately) && self.known[id].speaker.founding == 0;
+        let empty = voters().filter(|member| member.name.is_empty()).map(|member| NodeId(member.id)).filter(is_empty);
+        voters().count() % 2 == 1 && empty.eq([voter])
+    }
+
     /// Returns a rejected peer that has sent a frame recently, with the reason, for the member's status.
     pub(crate) fn rejected_peer(&self, now: Instant, election_timeout: Duration) -> Option<(NodeId, Unheard)> {
         let lately = election_timeout * REPORTED_ELECTION_TIMEOUTS;

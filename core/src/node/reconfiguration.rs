@@ -233,7 +233,8 @@ impl ChangeCheck<'_> {
                     u128::from(matched.0) * 100 < u128::from(self.log.consensus.last().0) * LEARNER_READY_PERCENT;
                 reject_if(is_behind, Status::LearnerNotReady)?;
                 let (started, voters) = self.started(None);
-                reject_if(self.is_strict && started + 1 < quorum(voters + 1), Status::NotEnoughStarted)
+                reject_if(self.is_strict && started + 1 < quorum(voters + 1), Status::NotEnoughStarted)?;
+                self.may_promote(change.node_id)
             }
             (MemberAction::Remove, Some(member)) if !member.is_learner && self.is_strict => {
                 self.may_remove(change.node_id)
@@ -251,12 +252,24 @@ impl ChangeCheck<'_> {
         self.unhealthy_if(self.connected(None) < quorum(voters + 1))
     }
 
+    /// Checks that the reachable voters are still a quorum once `learner` is one of the voters. A learner that has
+    /// died keeps its match index, so being caught up does not show that it can vote.
+    fn may_promote(&self, learner: NodeId) -> Result<(), ProposeError> {
+        let voters = || self.voters().map(|member| NodeId(member.id)).chain([learner]);
+        let lacks_quorum = self.is_strict && self.reachable(voters()) < quorum(voters().count());
+        if lacks_quorum && self.is_new_leader() {
+            return Err(ProposeError::Later);
+        }
+        reject_if(lacks_quorum, if self.is_active(learner) { Status::Unhealthy } else { Status::LearnerNotReady })
+    }
+
     fn may_remove(&self, leaving: NodeId) -> Result<(), ProposeError> {
         let (started, voters) = self.started(Some(leaving));
         reject_if(started < quorum(voters), Status::NotEnoughStarted)?;
-        if leaving != self.ctx.config.node_id && !self.is_heard(leaving) {
-            // Whoever is down is no loss.
-            return Ok(());
+        if leaving != self.ctx.config.node_id && !self.is_active(leaving) {
+            // It may only be partitioned, and return to commit its removal while another voter is down for good.
+            let remaining = self.voters().map(|member| NodeId(member.id)).filter(|id| *id != leaving);
+            return self.unhealthy_if(self.reachable(remaining) < quorum(voters));
         }
         self.unhealthy_if(self.connected(Some(leaving)) < quorum(voters))
     }
@@ -295,10 +308,20 @@ impl ChangeCheck<'_> {
         self.peers.version_of(member, *now, config.election_timeout).is_some()
     }
 
+    /// Returns whether `member` was heard recently and can take part: a rejected peer neither votes nor acknowledges.
+    fn is_active(&self, member: NodeId) -> bool {
+        self.peers.is_active(member, self.ctx.now, self.ctx.config.election_timeout)
+    }
+
+    /// Returns how many of `members` are this leader or an active peer.
+    fn reachable(&self, members: impl Iterator<Item = NodeId>) -> usize {
+        members.filter(|id| *id == self.ctx.config.node_id || self.is_active(*id)).count()
+    }
+
     fn is_connected(&self, member: NodeId) -> bool {
         let NodeContext { config, now, .. } = self.ctx;
         let is_linked = self.clients.timeout_causes.is_connected_for(member, config.healthy_after, *now);
-        member == config.node_id || self.is_heard(member) && is_linked
+        member == config.node_id || self.is_active(member) && is_linked
     }
 }
 
