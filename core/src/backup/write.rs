@@ -12,7 +12,7 @@ use crate::log::{HardState, SnapshotMeta};
 use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE, SnapshotWriter, checkpoint_name};
 use crate::state_machine::StoreView;
 use crate::types::NodeId;
-use crate::wal::{Recovered, Recovery, WalConfig, Writer};
+use crate::wal::{Membership, Recovered, Recovery, WalConfig, Writer};
 
 /// A callback that performs a disk action synchronously.
 pub type Perform<'a> = &'a mut dyn FnMut(DiskAction) -> Result<DiskReply, DiskError>;
@@ -42,11 +42,14 @@ pub(super) fn write_state(
     let mut queue = DiskQueue::default();
     let mut writer = Writer::open(WalConfig::of(config), log.start, &mut queue);
     let hard_state = HardState { term: meta.term, vote: NodeId(0), commit: meta.index };
+    let is_repairable = meta.conf_state.elects_without(config.node_id);
+    let membership = Membership { index: meta.index, is_repairable, founding: view.founding() };
     let written = writer.append([], Some(hard_state), Some(meta));
     let mut is_stopping = false;
     while !writer.is_stopped() {
         writer.flush(&mut queue);
         if writer.is_open() && writer.durable() >= written && !is_stopping {
+            writer.record_membership(membership);
             writer.stop(&mut queue);
             is_stopping = true;
         }

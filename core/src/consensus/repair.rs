@@ -46,7 +46,7 @@
 use raft::eraftpb::MessageType;
 
 use crate::log::ConfState;
-use crate::types::Term;
+use crate::types::{NodeId, Term};
 
 /// Tracks whether a member is repairing its log, and therefore must not vote.
 #[derive(Clone, Copy, Debug)]
@@ -85,10 +85,10 @@ impl Repair {
 }
 
 impl ConfState {
-    /// Returns whether a leader can be elected while one voter abstains.
-    pub(crate) fn elects_without_one(&self) -> bool {
-        let elects = |voters: &[_]| voters.len() > 2;
-        elects(&self.voters) && (self.voters_outgoing.is_empty() || elects(&self.voters_outgoing))
+    /// Returns whether a leader can be elected while `member` abstains.
+    pub(crate) fn elects_without(&self, member: NodeId) -> bool {
+        let elects = |voters: &[_]| voters.len() > 2 || !voters.contains(&member);
+        !self.voters.is_empty() && elects(&self.voters) && elects(&self.voters_outgoing)
     }
 }
 
@@ -119,12 +119,13 @@ mod tests {
     #[test]
     fn a_leader_without_one_voter_needs_two_others() {
         let conf = |voters: u64, before: u64| {
-            let ids = |count: u64| (1..=count).map(crate::types::NodeId).collect();
+            let ids = |count: u64| (1..=count).map(NodeId).collect();
             ConfState { voters: ids(voters), voters_outgoing: ids(before), ..ConfState::default() }
         };
-        assert!(conf(3, 0).elects_without_one() && conf(5, 3).elects_without_one());
+        assert!(conf(3, 0).elects_without(NodeId(1)) && conf(5, 3).elects_without(NodeId(1)));
+        assert!(conf(1, 0).elects_without(NodeId(2)), "a learner has no vote");
         for alone in [conf(0, 0), conf(1, 0), conf(2, 0), conf(3, 2)] {
-            assert!(!alone.elects_without_one());
+            assert!(!alone.elects_without(NodeId(1)));
         }
     }
 }

@@ -322,6 +322,16 @@ impl Member {
         }
     }
 
+    /// Passes the applied membership to the WAL, which keeps it where recovery finds it even if the log is corrupt.
+    fn record_membership(&mut self) {
+        let applied = self.log.consensus.applied();
+        self.log.writer.record_membership(wal::Membership {
+            index: applied.index,
+            is_repairable: applied.conf_state.elects_without(self.ctx.config.node_id),
+            founding: self.ctx.speaker.founding,
+        });
+    }
+
     fn on_raft_message(&mut self, from: NodeId, bytes: bytes::Bytes, out: &mut Outputs) {
         if self.snapshots.receiving.is_loaded() {
             // A loaded snapshot waits for the log to be quiet.
@@ -494,6 +504,7 @@ impl Member {
         self.store.watches.pump(self.store.state.as_view(), &header, self.ctx.now, out);
         self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
+        self.record_membership();
         self.log.writer.flush(&mut self.log.disk);
         self.send_outgoing(out);
         self.log.disk.drain(out);

@@ -15,6 +15,7 @@ mod context;
 mod corruption_check;
 mod deferred;
 mod directory_id;
+mod directory_owner;
 mod dry_run;
 mod leadership_transfer;
 mod log;

@@ -14,10 +14,11 @@ use crate::seed;
 use crate::snapshot::{CHECKPOINT_DIR, SnapshotError, SnapshotLoader, checkpoint_name, parse_checkpoint_name};
 use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries};
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
-use crate::wal::{Anew, CutTail, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
+use crate::wal::{Anew, CutTail, Membership, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
 
 use super::deferred::ReadBarrier;
 use super::directory_id::{self, DirectoryId};
+use super::directory_owner;
 use super::member::MemberStart;
 use super::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
@@ -290,7 +291,7 @@ impl Reading {
                     return Err(HaltReason::Foreign { what });
                 }
                 self.config.members = view.members().map(Member::from).collect();
-                self.check_name()?;
+                self.check_name(&loading.recovered, meta.index)?;
                 Ok(self.open_writer(loading.recovered, Some(meta), state))
             }
             Stage::Writer(_) => unreachable!("the last stage"),
@@ -306,7 +307,6 @@ impl Reading {
         (self.config.node_id, self.config.cluster_id) = (recovered.node_id, recovered.cluster_id);
         if has_founders(&recovered) {
             self.config.members = founders(&recovered.entries);
-            self.check_name()?;
         } else {
             self.may_begin()?;
         }
@@ -323,7 +323,7 @@ impl Reading {
             return Err(missing_checkpoint(&recovered));
         }
         if self.begins_with_nothing(&recovered) {
-            let state = StateMachine::introduced(self.config.cluster_id, &self.config.members);
+            let state = StateMachine::introduced(self.config.cluster_id, &self.config.members, 0);
             return Ok(self.open_writer(recovered, None, state));
         }
         let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
@@ -331,6 +331,7 @@ impl Reading {
             let what = "the WAL does not begin with the cluster's initial members".to_string();
             return Err(HaltReason::Foreign { what });
         }
+        self.check_name(&recovered, self.founders_meta().index)?;
         let state = StateMachine::genesis(self.config.cluster_id, &self.config.members);
         Ok(self.open_writer(recovered, None, state))
     }
@@ -344,13 +345,20 @@ impl Reading {
         out: &mut Outputs,
     ) -> Result<Stage, HaltReason> {
         let Some(anew) = anew.filter(|_| matches!(reason, HaltReason::Damaged { .. })) else { return Err(reason) };
-        let conf = anew.conf.clone().unwrap_or_else(|| self.founders_meta().conf_state);
-        if !conf.elects_without_one() {
+        if !self.is_repairable(anew.membership(), anew.conf.as_ref()) {
             return Err(reason);
         }
         out.mark(Mark::BegunAnew);
         out.notes.push(Note::Damaged(reason));
         Ok(self.open_for_rebuild(anew.into_recovered()))
+    }
+
+    /// Returns whether the peers can elect a leader without this member, according to the membership that its watermark
+    /// has `recorded`. Release 0.1.0 recorded none; the best guess is then `conf`, from the newest readable snapshot
+    /// record, or else the initial members.
+    fn is_repairable(&self, recorded: Option<Membership>, conf: Option<&ConfState>) -> bool {
+        let guess = || conf.unwrap_or(&self.founders_meta().conf_state).elects_without(self.config.node_id);
+        recorded.map_or_else(guess, |recorded| recorded.is_repairable)
     }
 
     /// Opens the new WAL of a member that is being rebuilt. The old files are kept until the rebuild is complete.
@@ -367,7 +375,9 @@ impl Reading {
             .filter(|member| member.id == configured_id)
             .for_each(|own| own.id = recovered.node_id);
         self.config.cluster_id = recovered.cluster_id;
-        let state = StateMachine::introduced(self.config.cluster_id, &self.config.members);
+        // Without its incarnation ID, the member could be rebuilt by the cluster from which it was forced apart.
+        let founding = recovered.membership().map_or(0, |membership| membership.founding);
+        let state = StateMachine::introduced(self.config.cluster_id, &self.config.members, founding);
         self.open_writer(recovered, None, state)
     }
 
@@ -395,18 +405,12 @@ impl Reading {
         (self.config.joins || recovered.is_anew()) && !has_founders(recovered)
     }
 
-    /// Rejects a data directory that was copied from another member, which would otherwise run twice.
-    fn check_name(&self) -> Result<(), HaltReason> {
-        let Reading { config, own_name, .. } = self;
-        let own = config.members.iter().find(|member| member.id == config.node_id);
-        let is_anothers = config.members.iter().any(|other| other.id != config.node_id && other.name == *own_name);
-        match own {
-            Some(own) if is_anothers && own.name != *own_name => {
-                let what = format!("it belongs to member {:?}, and {own_name:?} is another member", own.name);
-                Err(HaltReason::Foreign { what })
-            }
-            _ => Ok(()),
-        }
+    /// Rejects a data directory that was copied from another member, which would otherwise run twice. The configured
+    /// members are those at `index`.
+    fn check_name(&self, recovered: &Recovered, index: LogIndex) -> Result<(), HaltReason> {
+        let committed = |entry: &&Entry| entry.index > index && entry.index <= recovered.hard_state.commit;
+        let later = recovered.entries.iter().filter(committed);
+        directory_owner::check_name(&self.config, later, &self.own_name)
     }
 
     /// Checks that the member may start after the WAL's tail was truncated. A torn tail is assumed to be
@@ -419,9 +423,8 @@ impl Reading {
             out.mark(Mark::TornTailCut);
             return Ok(());
         };
-        let founders = self.founders_meta();
-        let newest = recovered.marks.iter().rev().find(|record| record.index > LogIndex(0)).unwrap_or(&founders);
-        if !newest.conf_state.elects_without_one() {
+        let newest = recovered.marks.iter().rev().find(|record| record.index > LogIndex(0));
+        if !self.is_repairable(recovered.membership(), newest.map(|record| &record.conf_state)) {
             let what =
                 format!("{rot}, in entries that may have been acknowledged; too few other voters exist to repair it");
             return Err(HaltReason::Damaged { file: file.to_string(), offset: *offset, what });

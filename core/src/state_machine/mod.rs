@@ -42,7 +42,7 @@ use crate::contract::{Response, Status};
 use crate::digest::Digest;
 use crate::types::{ClusterId, LeaseId, LogIndex};
 use members::Members;
-use store::Store;
+use store::{Settled, Store};
 
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -111,9 +111,10 @@ impl StateMachine {
     }
 
     /// Returns the placeholder state of a joining member, which has only the member list. The first snapshot replaces
-    /// it.
-    pub(crate) fn introduced(cluster_id: ClusterId, members: &[Member]) -> StateMachine {
-        StateMachine::from_store(Store { cluster_id, members: Members::founded_by(members), ..Store::default() })
+    /// it. `founding` is the cluster incarnation ID if the member is being rebuilt and still knows it, otherwise 0.
+    pub(crate) fn introduced(cluster_id: ClusterId, members: &[Member], founding: u64) -> StateMachine {
+        let (members, settled) = (Members::founded_by(members), Settled { founding, ..Settled::default() });
+        StateMachine::from_store(Store { cluster_id, settled, members, ..Store::default() })
     }
 
     pub(crate) fn from_store(store: Store) -> StateMachine {

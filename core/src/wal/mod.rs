@@ -9,7 +9,7 @@
 //! - `member/wal/{seq:016x}-{index:016x}.wal`: the segments, in etcd's framing (contract, section 7), so that tools for
 //!   etcd data directories can read them. The second number is the first entry index that the segment may contain.
 //! - `member/wal/durable.marks`: the watermark, in two checksummed slots. It also records the first live segment, the
-//!   number of boots, and the highest term in which the member may have acted.
+//!   number of boots, the highest term in which the member may have acted, and whether its peers can repair it.
 //! - `member/wal/*.tmp`: files in preparation. They are never read, and are removed at startup.
 //!
 //! # Distinguishing a torn tail from corruption
@@ -79,6 +79,7 @@ use crate::types::{ClusterId, NodeId};
 pub use crate::types::WriteId;
 pub(crate) use recover::{Anew, read_failed};
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
+pub(crate) use watermark::Membership;
 pub use writer::{Claim, Progress, Writer, WriterStart};
 
 /// The WAL directory, relative to the data directory.

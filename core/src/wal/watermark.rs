@@ -7,6 +7,9 @@
 //!
 //! Only some watermarks are fsynced. The slot of the newest fsynced watermark is never overwritten, so it is always
 //! valid; all watermarks up to and including the next fsynced one go to the other slot.
+//!
+//! Each slot is followed, in the same sector, by a [`Membership`] with its own checksum. Release 0.1.0 neither reads
+//! nor writes it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,6 +25,8 @@ const SLOT_STRIDE_BYTES: u64 = 4096;
 pub(super) const WATERMARK_FILE_BYTES: u64 = 2 * SLOT_STRIDE_BYTES;
 /// Twelve numbers.
 const SLOT_BYTES: usize = 12 * 8;
+/// Three numbers and their checksum.
+const MEMBERSHIP_BYTES: usize = 4 * 8;
 /// "detcdwal", the first number of a slot, little endian.
 const MAGIC: u64 = u64::from_le_bytes(*b"detcdwal");
 
@@ -48,6 +53,34 @@ pub(super) struct Position {
     pub(super) last_term: Term,
 }
 
+/// What recovery must know about the cluster in order to handle corruption. The log has the same facts, but the
+/// corruption may hide the newest ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Membership {
+    /// The applied index from which the other fields hold.
+    pub(crate) index: LogIndex,
+    /// Whether the other members can elect a leader without this one, and so can repair it.
+    pub(crate) is_repairable: bool,
+    /// The cluster incarnation ID, or 0.
+    pub(crate) founding: u64,
+}
+
+impl Membership {
+    fn encode(&self, out: &mut BytesMut) {
+        let start = out.len();
+        [self.index.0, u64::from(self.is_repairable), self.founding].into_iter().for_each(|it| out.put_u64_le(it));
+        out.put_u64_le(xxh3_64(&out[start..]));
+    }
+
+    fn decode(slot: &[u8]) -> Option<Membership> {
+        let bytes = slot.get(SLOT_BYTES..)?.get(..MEMBERSHIP_BYTES)?;
+        let [index, is_repairable, founding, checksum] =
+            std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks::<8>().0[at]));
+        let membership = Membership { index: LogIndex(index), is_repairable: is_repairable != 0, founding };
+        (checksum == xxh3_64(&bytes[..MEMBERSHIP_BYTES - 8])).then_some(membership)
+    }
+}
+
 /// The contents of one watermark slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Watermark {
@@ -65,6 +98,8 @@ pub(super) struct Watermark {
     pub(super) term_max: Term,
     /// The member may have lost entries that it acknowledged in terms up to this one; 0 if it lost nothing.
     pub(super) lost_until: Term,
+    /// The membership that the member last applied, if it was recorded.
+    pub(super) membership: Option<Membership>,
 }
 
 impl Watermark {
@@ -82,7 +117,7 @@ impl Watermark {
 
     /// Encodes the watermark as the bytes of a slot.
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(SLOT_BYTES);
+        let mut out = BytesMut::with_capacity(SLOT_BYTES + MEMBERSHIP_BYTES);
         for number in [
             MAGIC,
             self.sequence,
@@ -99,6 +134,9 @@ impl Watermark {
             out.put_u64_le(number);
         }
         out.put_u64_le(xxh3_64(&out));
+        if let Some(membership) = &self.membership {
+            membership.encode(&mut out);
+        }
         out.freeze()
     }
 
@@ -124,6 +162,7 @@ impl Watermark {
             in_flight_bytes_max: number(8),
             term_max: Term(number(9)),
             lost_until: Term(number(10)),
+            membership: None,
         })
     }
 }
@@ -144,6 +183,8 @@ pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     let slots = [0, SLOT_STRIDE_BYTES as usize].map(|start| bytes.get(start..).unwrap_or_default());
     let watermarks = slots.map(Watermark::decode);
     let newest = watermarks.into_iter().flatten().max_by_key(|watermark| watermark.sequence)?;
+    let membership = slots.into_iter().filter_map(Membership::decode).max_by_key(|membership| membership.index);
+    let newest = Watermark { membership, ..newest };
     // A slot that is neither whole nor unwritten may have counted one boot more.
     let is_unwritten = |slot: &[u8]| slot.iter().take(SLOT_BYTES).all(|&byte| byte == 0);
     let lost = slots.iter().zip(&watermarks).any(|(slot, watermark)| watermark.is_none() && !is_unwritten(slot));

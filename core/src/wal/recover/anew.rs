@@ -9,7 +9,7 @@ use crate::log::{ConfState, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
 use super::super::segment::SegmentName;
-use super::super::watermark::{Watermark, WatermarksRead};
+use super::super::watermark::{Membership, Watermark, WatermarksRead};
 use super::super::writer::{TailStart, WriterStart};
 use super::{Recovered, Recovery};
 
@@ -62,6 +62,11 @@ impl Recovered {
         })
     }
 
+    /// Returns the membership that the watermark records, if any.
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.start.watermark.membership
+    }
+
     /// Returns whether the member is rebuilding from its peers and has not got any committed entry back yet.
     pub(crate) fn is_anew(&self) -> bool {
         self.lost_until.is_some() && self.hard_state.commit == LogIndex(0)
@@ -74,6 +79,11 @@ impl Recovered {
 }
 
 impl Anew {
+    /// Returns the membership that the watermark records, if any.
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.watermark.membership
+    }
+
     /// Returns the empty WAL that replaces the corrupt one.
     pub(crate) fn into_recovered(self) -> Recovered {
         let Anew { owner: (node_id, cluster_id), watermark, next_boot, seen, last_segment, conf: _ } = self;

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::DiskAction;
-use crate::types::Term;
+use crate::types::{LogIndex, Term};
 
 use super::super::payload::Payload;
 use super::super::segment::SegmentName;
-use super::super::watermark::{Position, Watermark, watermark_file};
+use super::super::watermark::{Membership, Position, Watermark, watermark_file};
 use super::{OpKind, Writer};
 
 /// A watermark that raises the term limit raises it by this many extra terms, so that elections rarely wait for one.
@@ -24,6 +24,8 @@ pub(super) struct Watermarks {
     /// Whether a synced one has to be written whatever the interval says.
     pub(super) is_due: bool,
     writing: Option<Watermark>,
+    /// The membership for the next watermark.
+    membership: Option<Membership>,
     /// The sequence number and position of the newest watermark issued to the disk.
     written: (u64, Position),
     /// Segments that do not count any more and whose files are still there, oldest first.
@@ -34,7 +36,13 @@ impl Watermarks {
     /// Continues from the recovered watermark. The `released` segments are removed once the next one is durable.
     pub(super) fn after(newest: Watermark, released: Vec<SegmentName>) -> Watermarks {
         let written = (newest.sequence, newest.durable);
-        Watermarks { newest, written, released: released.into(), ..Watermarks::default() }
+        Watermarks {
+            newest,
+            written,
+            membership: newest.membership,
+            released: released.into(),
+            ..Watermarks::default()
+        }
     }
 
     /// Sets the first watermark of a new WAL.
@@ -80,6 +88,19 @@ impl Writer {
             in_flight_bytes_max: self.config.in_flight_bytes_max(),
             term_max: if term < newest.term_max { newest.term_max } else { Term(term.0 + TERMS_AHEAD) },
             lost_until: newest.lost_until,
+            membership: self.watermarks.membership,
+        }
+    }
+
+    /// Schedules an fsynced watermark with `membership`, if it differs from the recorded one and is newer. A restarted
+    /// member passes through older ones while it replays its log.
+    pub(crate) fn record_membership(&mut self, membership: Membership) {
+        let is_newer = |old: Membership| {
+            membership.index > old.index && membership != Membership { index: membership.index, ..old }
+        };
+        if membership.index > LogIndex(0) && self.watermarks.membership.is_none_or(is_newer) {
+            self.watermarks.membership = Some(membership);
+            self.watermarks.is_due = true;
         }
     }
 
