@@ -170,6 +170,10 @@ pub struct NodeConfig {
     pub request_bytes_max: usize,
     /// The maximum number of compares, or of operations in one branch, of a transaction (contract, section 1.1).
     pub txn_ops_max: usize,
+    /// How many keys the compares of a writing transaction may scan in total, unless the store has more than that
+    /// (contract, section 1.1). A step stops applying entries when it has scanned this many.
+    #[serde(default = "scan_keys_max")]
+    pub scan_keys_max: u64,
     /// The approximate size of the events in one watch response, in bytes. A response holds at least one revision.
     pub watch_batch_bytes: usize,
     /// The approximate size of a response fragment for watchers that allow fragmentation, in bytes. A fragment holds at
@@ -180,6 +184,11 @@ pub struct NodeConfig {
     pub watch_slice_events: usize,
     /// The interval between progress notifications to idle watchers that requested them.
     pub watch_progress_interval: Duration,
+}
+
+/// Returns the default of [`NodeConfig::scan_keys_max`]. Scanning that many keys takes less than a heartbeat interval.
+fn scan_keys_max() -> u64 {
+    1_000_000
 }
 
 impl NodeConfig {
@@ -227,6 +236,7 @@ impl NodeConfig {
             learners_max: 1,
             request_bytes_max: REQUEST_BYTES_MAX,
             txn_ops_max: 128,
+            scan_keys_max: scan_keys_max(),
             watch_batch_bytes: 256 << 10,
             watch_fragment_bytes: REQUEST_BYTES_MAX + (512 << 10),
             watch_slice_events: SLICE_EVENTS,

@@ -379,6 +379,11 @@ pub enum Note {
         /// The term of the proposal.
         term: Term,
     },
+    /// A transaction scanned key ranges while its entry was applied.
+    Scanned {
+        /// The number of keys.
+        keys: u64,
+    },
     /// An applied entry revoked a lease and deleted its keys.
     #[doc(alias = "LeaseRevoked")]
     LeaseGone {

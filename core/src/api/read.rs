@@ -8,8 +8,9 @@ use crate::contract::{CLUSTER_PROTOCOL, ReadRequest, Response, Status, validate}
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
-use crate::state_machine::txn::read_txn;
-use crate::state_machine::{StoreView, hash, range};
+use crate::state_machine::store::Store;
+use crate::state_machine::txn::{self as transaction, read_txn};
+use crate::state_machine::{Asker, StoreView, hash, range};
 use crate::time::Instant;
 use crate::types::LeaseId;
 
@@ -92,14 +93,22 @@ pub(crate) fn role_list(_: pb::AuthRoleListRequest) -> Reading {
 /// Executes `request` on `view`.
 ///
 /// `header` supplies the cluster ID, member ID and term. The revision is the view's, and is left unset for requests
-/// about the cluster (contract, section 1). The request must have passed [`super::validate::validate`], and a
-/// transaction must satisfy [`super::validate::is_read_only`].
+/// about the cluster (contract, section 1). The request must have passed [`super::validate::validate`].
+///
+/// A transaction that writes is executed on a private copy of the view, only to compute its response. The node hands
+/// one over, with the view from before its entry, after it has applied the writes and skipped the range operations.
 pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHeader) -> Result<Response, Status> {
     let with_revision = Some(pb::ResponseHeader { revision: view.revision(), ..header });
     match request {
         ReadRequest::Range(request) => {
             let response = range::range(&view.store.mvcc, request)?;
             Ok(Response::Range(pb::RangeResponse { header: with_revision, ..response }))
+        }
+        ReadRequest::Txn(request) if !validate::is_read_only(request) => {
+            let mut copy = Store::clone(&view.store);
+            let response = transaction::txn(&mut copy, request, Asker::Waits, &mut 0)?;
+            let header = Some(pb::ResponseHeader { revision: copy.mvcc.revision(), ..header });
+            Ok(Response::Txn(pb::TxnResponse { header, ..response }))
         }
         ReadRequest::Txn(request) => {
             let response = read_txn(&view.store, request)?;

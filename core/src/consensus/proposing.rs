@@ -44,6 +44,20 @@ impl Consensus {
         (self.proposed.len(), self.proposed_bytes)
     }
 
+    /// Returns the index that the last accepted proposal has, or will have when its batch is appended.
+    pub(crate) fn last_proposed(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.last_index() + self.proposed.len() as u64)
+    }
+
+    /// Ends this member's leadership without naming a successor. The next batch is dropped.
+    pub(crate) fn step_down(&mut self) {
+        assert!(self.is_leader(), "only a leader steps down");
+        self.take_proposed();
+        let term = self.raw.raft.term;
+        self.raw.raft.become_follower(term, 0);
+        self.fix_election_timeout();
+    }
+
     fn take_proposed(&mut self) -> Vec<Bytes> {
         self.proposed_bytes = 0;
         std::mem::take(&mut self.proposed)

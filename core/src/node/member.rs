@@ -133,6 +133,7 @@ impl Member {
     /// 4. `settle` comes last, because it carries out what both earlier phases have queued.
     pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Exit> {
         self.ctx.now = now;
+        self.store.scanned_keys = 0;
         if self.log_is_stopped() {
             return self.step_stopped(input, out);
         }
@@ -262,6 +263,9 @@ impl Member {
             Body::SnapshotFetch(fetch) => self.snapshots.snapshot_fetched(&self.ctx, &mut self.log, from, &fetch, out),
             Body::SnapshotChunk(chunk) => self.snapshots.snapshot_chunk(&self.ctx, &mut self.log, from, chunk, out),
             Body::Unknown(unknown) => self.on_unknown_directory(from, unknown),
+            Body::Hello(pb::Hello { is_disk_full: Some(is_full), .. }) => {
+                self.log.on_disk_space_report(&self.ctx, &self.peers, from, is_full)
+            }
             Body::Hello(hello) => self.store.compare_state(from, &hello),
             Body::HashRequest(request) => self.store.hashes.request(HashRequester::Member(from), request.revision),
             Body::HashReply(reply) => self.store.comparison.on_reply(from, reply),
@@ -436,7 +440,9 @@ impl Member {
         if self.ctx.now >= self.next_tick {
             // A late member does not tick twice for what it missed: others waited only once.
             self.next_tick = self.ctx.now + self.ctx.config.heartbeat_interval;
-            self.log.consensus.tick();
+            self.log.tick(&self.ctx);
+            self.log.step_down_if_blocked(&self.ctx, &self.peers, out);
+            self.log.report_disk_space(&self.ctx, true, out);
             self.clients.reads.unpark();
             self.log.transfer_leadership_if_stalled(&self.ctx, out);
             // Room for small proposals may be left when larger ones are refused: it is asked for more in any case.
@@ -506,6 +512,7 @@ impl Member {
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
         self.record_membership();
         self.log.writer.flush(&mut self.log.disk);
+        self.log.report_disk_space(&self.ctx, false, out);
         self.send_outgoing(out);
         self.log.disk.drain(out);
         self.finish_stop(out);

@@ -63,6 +63,9 @@ pub struct Hello {
     /// The sender's state differs from the leader's at the same index, and it requests a comparison of all members.
     #[prost(bool, tag = "4")]
     pub differs: bool,
+    /// Whether the sender's disk is full, if it reports that. This is a hint, which older versions ignore.
+    #[prost(bool, optional, tag = "5")]
+    pub is_disk_full: Option<bool>,
 }
 
 /// Requests a member's `HashKV` hash up to a revision. Since cluster version 3.

@@ -12,7 +12,7 @@ use crate::config::Member;
 use crate::contract::Caller;
 use crate::log::{Entry, EntryKind};
 use crate::proto::{etcdserverpb as pb, raftpb};
-use crate::types::{ClusterId, LogIndex, NodeId, Term};
+use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Term};
 
 /// The decoded payload of a log entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -210,6 +210,16 @@ impl<'a> Command<'a> {
     /// Returns the compaction request, if the command is one.
     pub fn compaction(&self) -> Option<&pb::CompactionRequest> {
         self.request()?.compaction.as_ref()
+    }
+
+    /// Returns the lease that the command revokes, if any.
+    pub(crate) fn revoked_lease(&self) -> Option<LeaseId> {
+        Some(LeaseId(self.request()?.lease_revoke.as_ref()?.id))
+    }
+
+    /// Returns the transaction, if the command is one.
+    pub(crate) fn txn(&self) -> Option<&pb::TxnRequest> {
+        self.request()?.txn.as_ref()
     }
 
     /// Returns the change to users, roles or tokens, if the command is one.

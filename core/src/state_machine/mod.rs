@@ -6,6 +6,7 @@
 pub(crate) mod alarm;
 pub(crate) mod auth;
 mod command;
+pub(crate) mod footprint;
 pub(crate) mod hash;
 mod history;
 mod index_key;
@@ -52,6 +53,8 @@ pub struct Applied {
     pub result: Result<Response, Status>,
     /// The lease changes, in order, for the leader's lease clock.
     pub leases: Vec<LeaseChange>,
+    /// The number of keys that a transaction's compares and range operations scanned.
+    pub scanned_keys: u64,
 }
 
 /// Whether a client on this member is waiting for an entry's response. Every member applies the entry, but only the

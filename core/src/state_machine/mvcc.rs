@@ -371,6 +371,11 @@ impl Mvcc {
         self.history.range((start, Bound::Unbounded))
     }
 
+    /// Returns the number of keys that currently exist.
+    pub(crate) fn live_keys(&self) -> u64 {
+        self.live.len() as u64
+    }
+
     /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.history.len()

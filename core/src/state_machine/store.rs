@@ -55,19 +55,19 @@ impl Store {
     /// Applies the entry at `index`, which follows the last one.
     pub(crate) fn apply(&mut self, index: LogIndex, command: &Command<'_>, asker: Asker) -> Applied {
         assert_eq!(index, self.applied.next(), "entries are applied in order, each once");
-        let mut leases = Vec::new();
+        let (mut leases, mut scanned_keys) = (Vec::new(), 0);
         let result = match command {
             _ if let Err(refusal) = self.permits_entry(command) => Err(refusal),
             Command::Empty => Ok(self.member_list()),
             Command::ConfChange(change) => self.change_member(change),
             Command::Put(put) => self.put_alone(&put.put, asker),
-            Command::Request(request) => self.request(request, asker, &mut leases),
+            Command::Request(request) => self.request(request, asker, &mut leases, &mut scanned_keys),
         };
         // Every entry, whatever its kind and outcome, counts as applied and drives the sweep. Where some kinds do not
         // (the bug entry-kind-skips-applied-index), they are applied again after a restart.
         self.applied = index;
         self.mvcc.sweep(SWEEP_RECORDS_PER_ENTRY);
-        Applied { result, leases }
+        Applied { result, leases, scanned_keys }
     }
 
     fn request(
@@ -75,6 +75,7 @@ impl Store {
         request: &pb::InternalRaftRequest,
         asker: Asker,
         changes: &mut Vec<LeaseChange>,
+        scanned_keys: &mut u64,
     ) -> Result<Response, Status> {
         if let Some(put) = &request.put {
             return self.put_alone(&Put::from(put), asker);
@@ -85,7 +86,7 @@ impl Store {
             self.mvcc.commit();
             Ok(Response::DeleteRange(response))
         } else if let Some(txn) = &request.txn {
-            txn::txn(self, txn, asker).map(Response::Txn)
+            txn::txn(self, txn, asker, scanned_keys).map(Response::Txn)
         } else if let Some(compaction) = &request.compaction {
             self.mvcc.compact(compaction.revision)?;
             Ok(Response::Compact(pb::CompactionResponse { header: header(self.mvcc.revision()) }))

@@ -22,10 +22,15 @@ use crate::types::LeaseId;
 /// Which branch each transaction takes, this one first, nested ones in the order of the branches taken.
 type Path = Vec<bool>;
 
-/// Executes a transaction that may write.
-pub(crate) fn txn(store: &mut Store, request: &pb::TxnRequest, asker: Asker) -> Result<pb::TxnResponse, Status> {
-    let path = decide(store, request)?;
-    let mut response = execute(&mut Writer { store, asker }, request, &mut path.iter().copied());
+/// Executes a transaction that may write, and adds the number of keys that it scans to `scanned_keys`.
+pub(crate) fn txn(
+    store: &mut Store,
+    request: &pb::TxnRequest,
+    asker: Asker,
+    scanned_keys: &mut u64,
+) -> Result<pb::TxnResponse, Status> {
+    let path = decide(store, request, scanned_keys)?;
+    let mut response = execute(&mut Writer { store, asker, scanned_keys }, request, &mut path.iter().copied());
     response.header = header(store.mvcc.newest_revision());
     store.mvcc.commit();
     Ok(response)
@@ -33,25 +38,25 @@ pub(crate) fn txn(store: &mut Store, request: &pb::TxnRequest, asker: Asker) -> 
 
 /// Executes a transaction that only reads.
 pub(crate) fn read_txn(store: &Store, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-    let path = decide(store, request)?;
+    let path = decide(store, request, &mut 0)?;
     let mut response = execute(&mut Reader(store), request, &mut path.iter().copied());
     response.header = header(store.mvcc.revision());
     Ok(response)
 }
 
-fn decide(store: &Store, request: &pb::TxnRequest) -> Result<Path, Status> {
+fn decide(store: &Store, request: &pb::TxnRequest, scanned_keys: &mut u64) -> Result<Path, Status> {
     let mut path = Path::new();
-    choose(store, request, &mut path);
+    choose(store, request, &mut path, scanned_keys);
     check(store, request, &mut path.iter().copied())?;
     Ok(path)
 }
 
-fn choose(store: &Store, request: &pb::TxnRequest, path: &mut Path) {
-    let succeeded = request.compare.iter().all(|compare| holds(store, compare));
+fn choose(store: &Store, request: &pb::TxnRequest, path: &mut Path, scanned_keys: &mut u64) {
+    let succeeded = request.compare.iter().all(|compare| holds(store, compare, scanned_keys));
     path.push(succeeded);
     for operation in branch(request, succeeded) {
         if let Some(Op::RequestTxn(nested)) = &operation.request {
-            choose(store, nested, path);
+            choose(store, nested, path, scanned_keys);
         }
     }
 }
@@ -62,11 +67,12 @@ fn branch(request: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
 
 /// Evaluates a compare, which must hold for every key in its range. If there is no key, it is evaluated against zeros,
 /// except that a value compare always fails.
-fn holds(store: &Store, compare: &pb::Compare) -> bool {
+fn holds(store: &Store, compare: &pb::Compare, scanned_keys: &mut u64) -> bool {
     let mut found = false;
     let mut all = true;
     store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |record| {
         found = true;
+        *scanned_keys += u64::from(!compare.range_end.is_empty());
         all = matches(compare, Some(record));
         all
     });
@@ -142,7 +148,7 @@ pub(crate) fn check_put(store: &Store, put: &Put<'_>) -> Result<(), Status> {
 
 /// What runs the operations of a transaction.
 trait Executor {
-    fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse;
+    fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse;
     fn put(&mut self, request: &pb::PutRequest) -> pb::PutResponse;
     fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse;
 }
@@ -150,16 +156,21 @@ trait Executor {
 struct Writer<'a> {
     store: &'a mut Store,
     asker: Asker,
+    scanned_keys: &'a mut u64,
 }
 
 struct Reader<'a>(&'a Store);
 
 impl Executor for Writer<'_> {
-    fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
-        match self.asker {
+    fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse {
+        let response = match self.asker {
             Asker::Waits => range_of(self.store, request),
             Asker::IsElsewhere => pb::RangeResponse::default(),
+        };
+        if !request.range_end.is_empty() {
+            *self.scanned_keys += response.count.unsigned_abs();
         }
+        response
     }
 
     fn put(&mut self, request: &pb::PutRequest) -> pb::PutResponse {
@@ -173,7 +184,7 @@ impl Executor for Writer<'_> {
 }
 
 impl Executor for Reader<'_> {
-    fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
+    fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse {
         range_of(self.0, request)
     }
 

@@ -228,6 +228,7 @@ impl Calls {
 fn is_short(request: &ReadRequest) -> bool {
     match request {
         ReadRequest::Range(range) => range.range_end.is_empty(),
+        ReadRequest::Txn(txn) if txn.compare.iter().any(|compare| !compare.range_end.is_empty()) => false,
         ReadRequest::Txn(txn) => txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
             Some(Op::RequestRange(range)) => range.range_end.is_empty(),
             // Nested ones are rare enough to be taken for long.

@@ -187,7 +187,7 @@ impl Clients {
         }
     }
 
-    /// Proposes a forwarded proposal, rejects it, or holds it if it is a membership change that has to wait.
+    /// Proposes a forwarded proposal, rejects it, or holds it if it has to wait.
     fn take_forwarded(
         &mut self,
         ctx: &NodeContext,
@@ -203,7 +203,7 @@ impl Clients {
         } else if proposal.changes_members {
             self.try_change(ctx, log, store, peers, (&proposal.data, !proposal.is_lenient))
         } else {
-            log.try_propose(ctx, store.applied(), proposal.data.clone())
+            log.try_propose(ctx, store.state.as_view(), proposal.data.clone())
         };
         match taken {
             Ok(()) => {}

@@ -14,6 +14,7 @@ use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::MemberChange;
+use crate::state_machine::footprint::Footprint;
 use crate::time::Instant;
 use crate::types::CallId;
 
@@ -32,7 +33,7 @@ impl InternalProposal {
 }
 
 impl Clients {
-    /// Checks a write against the quota, encodes it as an entry, and queues it. Later in the step,
+    /// Checks a write against the quota and the scan limit, encodes it as an entry, and queues it. Later in the step,
     /// `Member::settle_round` passes it to `propose_waiting` on a leader or `forward_waiting` on a follower.
     ///
     /// Values that do not follow from the replicated state, such as a new lease's ID, are chosen here and stored in the
@@ -45,9 +46,17 @@ impl Clients {
         request: Request,
         out: &mut Outputs,
     ) {
-        let cost_bytes = request.cost_bytes();
+        let footprint = match &request {
+            Request::Put(put) => Footprint::of_write(Some(put), None),
+            Request::Txn(txn) => Footprint::of_write(None, Some(txn)),
+            _ => Footprint::default(),
+        };
+        if footprint.scans_too_much(store.state.as_view(), ctx.config.scan_keys_max, 0) {
+            return self.reply(call, Err(Status::TooManyOps), out);
+        }
+        let cost_bytes = request.cost_bytes().saturating_add(footprint.kept_bytes(store.state.as_view(), 0));
         if cost_bytes > 0 && store.reaches_quota(ctx, cost_bytes) {
-            return store.refuse_for_quota(ctx, self, call, request, out);
+            return store.refuse_for_quota(ctx, self, call, (request, cost_bytes), out);
         }
         let sequence = self.proposals.next_sequence();
         let proposal = validate::Proposal {
@@ -98,7 +107,7 @@ impl Clients {
             let taken = if proposal.changes_members {
                 self.try_change(ctx, log, store, peers, (&data, ctx.config.strict_reconfiguration))
             } else {
-                log.try_propose(ctx, store.applied(), data)
+                log.try_propose(ctx, store.state.as_view(), data)
             };
             match taken {
                 Ok(()) => self.proposals.set_state(sequence, ProposalState::Appended { term }),

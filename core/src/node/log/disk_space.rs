@@ -30,11 +30,11 @@ fn wal_bytes_of(data_bytes: usize) -> u64 {
 }
 
 impl Log {
-    /// Returns whether the WAL has space for this proposal, in addition to those that are already batched.
+    /// Returns whether this WAL and a quorum have space for a proposal, in addition to those that are already batched.
     pub(crate) fn has_space_to_propose(&self, kind: EntryKind, data: &Bytes) -> bool {
         let (proposals, data_bytes) = self.consensus.proposed();
         let bytes = data_bytes + proposals as u64 * ENTRY_OVERHEAD_BYTES + wal_bytes_of(data.len());
-        (!self.lacks_reserve && self.writer.has_room_for(bytes, Claim::Proposal))
+        (!self.lacks_reserve && !self.full_peers.blocks_quorum && self.writer.has_room_for(bytes, Claim::Proposal))
             || (self.writer.has_room_for(bytes, Claim::Relief) && is_relief(kind, data))
     }
 
@@ -62,7 +62,10 @@ impl Log {
     pub(crate) fn should_transfer_for_disk_space(&self, ctx: &NodeContext) -> bool {
         let pause = ctx.config.election_timeout * KEEP_ELECTION_TIMEOUTS;
         let lacks_room = self.lacked_space || self.lacks_reserve || !self.writer.has_room();
-        lacks_room && self.transferred_at.is_none_or(|at| ctx.now - at >= pause)
+        // No successor could accept more than this leader, unless this one cannot even accept deletions.
+        let is_useless =
+            self.full_peers.blocks_quorum && self.writer.has_room_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief);
+        lacks_room && !is_useless && self.transferred_at.is_none_or(|at| ctx.now - at >= pause)
     }
 }
 

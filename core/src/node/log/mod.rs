@@ -2,8 +2,12 @@
 //!
 //! An accepted proposal is durable when its WAL write has been fsynced, and committed when it is durable on a quorum.
 
+pub(crate) mod admission;
 pub(crate) mod disk_space;
+pub(crate) mod full_peers;
 pub(crate) mod writes;
+
+use std::collections::BTreeSet;
 
 use crate::consensus::{Consensus, Outgoing, RaftReady, Refusal, SoftState, entry_digest};
 use crate::contract::Status;
@@ -12,10 +16,13 @@ use crate::effect::{Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
+use crate::node::log::admission::InFlight;
+use crate::node::log::full_peers::FullPeers;
 use crate::node::log::writes::WritesInFlight;
 use crate::node_status::Role;
+use crate::state_machine::StoreView;
 use crate::time::Instant;
-use crate::types::{LogIndex, NodeId, Term, WriteId};
+use crate::types::{LeaseId, LogIndex, NodeId, Term, WriteId};
 use crate::wal;
 
 /// The reason why a proposal was not accepted. Nothing was appended.
@@ -27,7 +34,7 @@ pub(crate) enum ProposeError {
     Busy,
     /// This member is not the leader, or is transferring leadership.
     NotLeader,
-    /// A membership change must wait for the previous one, or for another leader.
+    /// The proposal must wait until earlier entries are applied, or for another leader.
     Later,
     /// A membership change could cost the cluster its quorum, or is not possible yet.
     Rejected(Status),
@@ -58,6 +65,8 @@ pub(crate) struct Log {
     lacked_space: bool,
     /// When this member last started a leadership transfer because its disk was stalled or full.
     transferred_at: Option<Instant>,
+    in_flight: InFlight,
+    pub(crate) full_peers: FullPeers,
 }
 
 impl Log {
@@ -76,6 +85,8 @@ impl Log {
             lacks_reserve: false,
             lacked_space: false,
             transferred_at: None,
+            in_flight: InFlight::default(),
+            full_peers: FullPeers::default(),
         }
     }
 
@@ -97,23 +108,34 @@ impl Log {
         self.consensus.leads_with_commit() && !ctx.is_stopping
     }
 
-    /// Proposes `data` to Raft. Fails if the disk is full, if `applied` lags too far behind the commit index, if too
-    /// much is uncommitted, or if this member is not the leader.
+    /// Proposes `data` to Raft. Fails if the disk is full, if the applied state `view` lags too far behind the commit
+    /// index, if too much is in flight, or if this member is not the leader.
     pub(crate) fn try_propose(
         &mut self,
         ctx: &NodeContext,
-        applied: LogIndex,
+        view: &StoreView,
         data: bytes::Bytes,
     ) -> Result<(), ProposeError> {
         self.check_space(EntryKind::Normal, &data)?;
-        let lag = self.consensus.commit().0 - applied.0;
+        let lag = self.consensus.commit().0 - view.applied().0;
         if lag > ctx.config.apply_lag_max {
             return Err(ProposeError::Busy);
         }
+        let term = self.consensus.soft_state().term;
+        self.in_flight.prune(term, view.applied());
+        let admitted = self.in_flight.admit(&ctx.config, (view, self.consensus.applied().term == term), &data)?;
         self.consensus.propose(data).map_err(|refusal| match refusal {
             Refusal::NotLeader => ProposeError::NotLeader,
             Refusal::Busy => ProposeError::Busy,
-        })
+        })?;
+        self.in_flight.push(self.consensus.last_proposed(), admitted);
+        Ok(())
+    }
+
+    /// Returns the leases whose revocation this leader has proposed after the index `applied`.
+    pub(crate) fn revocations_after(&mut self, applied: LogIndex) -> BTreeSet<LeaseId> {
+        self.in_flight.prune(self.consensus.soft_state().term, applied);
+        self.in_flight.revoked_leases().collect()
     }
 
     /// Proposes a membership change to Raft if the disk has space. The caller must have checked that the change is

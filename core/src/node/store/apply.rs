@@ -1,12 +1,14 @@
 //! Applies committed entries to the state machine in order, and answers the calls that wait for them.
 
-use crate::effect::{Note, Outputs};
+use crate::contract::ReadRequest;
+use crate::effect::{Effect, Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::node::clients::Clients;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::seed;
+use crate::state_machine::footprint::reads_ranges;
 use crate::state_machine::{Asker, Command, LeaseChange};
 use crate::types::{LeaseId, LogIndex, NodeId};
 
@@ -32,8 +34,8 @@ impl Store {
         unreachable!("there are more ids than leases")
     }
 
-    /// Applies committed entries, up to a byte budget. Stops before a membership change until its commit index is
-    /// durable. Returns the number of applied entries and the size of their data.
+    /// Applies committed entries, up to a budget of bytes and of scanned keys. Stops before a membership change until
+    /// its commit index is durable. Returns the number of applied entries and the size of their data.
     ///
     /// # Errors
     /// Returns the index of an entry that this version cannot interpret. Neither it nor any later entry is applied.
@@ -56,7 +58,7 @@ impl Store {
                 return Err(index);
             };
             let cost = entry.data.len() + ENTRY_OVERHEAD_BYTES + command.swept_records() * SWEPT_RECORD_BYTES;
-            if cost > budget && last.is_some() {
+            if cost > budget && last.is_some() || self.scanned_keys >= ctx.config.scan_keys_max {
                 self.unapplied.push_front(entry);
                 break;
             }
@@ -88,7 +90,8 @@ impl Store {
     ///    term are requeued. The values that later steps compare against are saved.
     /// 2. After it, new watchers are reauthorized if the auth state changed, and an accepted membership change is
     ///    passed to Raft. The quota, tokens, divergence check, compaction hashes and lease clock are updated.
-    /// 3. Last, if a local call proposed the entry, it gets its response.
+    /// 3. Last, if a local call proposed the entry, it gets its response. If that needs range scans, which could
+    ///    block the node for seconds, the driver computes it instead, like a read.
     ///
     /// The caller must then call `publish_applied`, which informs Raft and the watchers.
     pub(crate) fn apply(
@@ -107,7 +110,9 @@ impl Store {
         clients.proposals.requeue_lost(entry.term);
         let proposal = ctx.sequence_of(command);
         let waits = |sequence: &u64| clients.proposals.get(*sequence).is_some_and(|proposal| proposal.call.is_some());
-        let asker = if proposal.as_ref().is_some_and(waits) { Asker::Waits } else { Asker::IsElsewhere };
+        let is_awaited = proposal.as_ref().is_some_and(waits);
+        let long_txn = command.txn().filter(|txn| is_awaited && reads_ranges(txn)).map(|txn| (txn, self.state.view()));
+        let asker = if is_awaited && long_txn.is_none() { Asker::Waits } else { Asker::IsElsewhere };
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
         let checked_at = self.is_noted(command).then(|| self.state.as_view().revision());
@@ -123,6 +128,10 @@ impl Store {
         if applied.result.is_ok() {
             self.reconfigure(log, entry, out);
         }
+        if applied.scanned_keys > 0 {
+            self.scanned_keys += applied.scanned_keys;
+            out.notes.push(Note::Scanned { keys: applied.scanned_keys });
+        }
         self.quota.applied(command);
         self.token_clock.applied(command);
         let state = self.state.digest();
@@ -134,25 +143,44 @@ impl Store {
             let (proposer, request) = command.origin();
             out.notes.push(Note::Compacted { revision, proposer, request });
         }
-        for change in applied.leases {
+        self.update_lease_clock(ctx, clients, log, (entry.index, applied.leases), out);
+        let proposal = proposal.and_then(|sequence| clients.proposals.remove(sequence));
+        let Some(call) = proposal.and_then(|proposal| proposal.call) else { return };
+        match long_txn {
+            Some((txn, view)) if applied.result.is_ok() && clients.calls.finish(call) => {
+                let (request, header) = (ReadRequest::Txn(txn.clone()), self.header(ctx, log));
+                out.effects.push(Effect::Read { call, request, view, header });
+            }
+            _ => {
+                let stamped = applied.result.map(|response| self.stamp(ctx, log, response));
+                clients.answer_applied(self, call, command, stamped, out);
+            }
+        }
+    }
+
+    /// Passes the lease changes of the entry at `index` to the lease clock, and reports them.
+    fn update_lease_clock(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        (index, changes): (LogIndex, Vec<LeaseChange>),
+        out: &mut Outputs,
+    ) {
+        for change in changes {
             match change {
                 LeaseChange::Granted { id, ttl_s } => {
                     self.leases.granted(id, ttl_s, ctx.now);
-                    out.notes.push(Note::LeaseGranted { lease: id, index: entry.index });
+                    out.notes.push(Note::LeaseGranted { lease: id, index });
                 }
                 LeaseChange::Checkpointed { id, remaining_s } => {
                     self.lease_checkpointed(ctx, clients, log, id, remaining_s)
                 }
                 LeaseChange::Gone { id } => {
                     self.leases.gone(id);
-                    out.notes.push(Note::LeaseGone { lease: id, index: entry.index });
+                    out.notes.push(Note::LeaseGone { lease: id, index });
                 }
             }
-        }
-        let proposal = proposal.and_then(|sequence| clients.proposals.remove(sequence));
-        if let Some(call) = proposal.and_then(|proposal| proposal.call) {
-            let stamped = applied.result.map(|response| self.stamp(ctx, log, response));
-            clients.answer_applied(self, call, command, stamped, out);
         }
     }
 

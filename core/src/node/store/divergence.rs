@@ -70,7 +70,7 @@ impl Store {
         }
         let Digest(state) = self.state.digest();
         let (applied, state_low, state_high) = (self.applied().0, state as u64, (state >> 64) as u64);
-        let hello = pb::Hello { applied, state_low, state_high, differs: false };
+        let hello = pb::Hello { applied, state_low, state_high, ..pb::Hello::default() };
         let others = view.members().map(|member| NodeId(member.id)).filter(|id| *id != ctx.config.node_id);
         for member in others.filter(|id| to.is_none_or(|to| to == *id)) {
             ctx.send_peer(member, Body::Hello(hello), out);

@@ -97,7 +97,7 @@ impl Store {
             lease_checkpoint: Some(etcd::LeaseCheckpointRequest { checkpoints, seen_index: self.applied().0 }),
             ..Default::default()
         });
-        log.try_propose(ctx, self.applied(), data).is_ok()
+        log.try_propose(ctx, self.state.as_view(), data).is_ok()
     }
 
     /// Ensures that the lease clock tracks the lease `id`, if it exists, even while a new leader is still loading
@@ -115,8 +115,18 @@ impl Store {
         }
         let mut expired = Vec::new();
         self.leases.poll_expired(ctx.now, &mut expired);
+        if expired.is_empty() {
+            return;
+        }
         let term = log.consensus.soft_state().term;
+        let in_flight = log.revocations_after(self.applied());
         for lease in expired {
+            if in_flight.contains(&lease) {
+                // A grant may follow that revocation in the log, and an expiry after both would end the new lease.
+                out.mark(Mark::ExpiryDuringRevocation);
+                self.leases.not_proposed(lease, ctx.now + ctx.config.heartbeat_interval);
+                continue;
+            }
             let is_resumed = self.leases.is_resumed(lease);
             let id = request_id(ctx.boot, clients.proposals.next_sequence());
             let data = ctx.encode_entry(etcd::InternalRaftRequest {
@@ -125,7 +135,7 @@ impl Store {
                 ..Default::default()
             });
             // Only this leader may say so: nothing is forwarded. What is refused is tried again a little later.
-            match log.try_propose(ctx, self.applied(), data) {
+            match log.try_propose(ctx, self.state.as_view(), data) {
                 Ok(()) => {
                     out.notes.push(Note::LeaseExpired { lease, term });
                     if is_resumed {

@@ -46,6 +46,8 @@ pub(crate) struct Store {
     pub(crate) state: StateMachine,
     /// Committed entries that are not applied yet.
     pub(crate) unapplied: VecDeque<Entry>,
+    /// The number of keys that applied entries have scanned in the current step.
+    pub(crate) scanned_keys: u64,
     pub(crate) watches: WatchHub,
     pub(crate) leases: LeaseClock,
     /// The term in which this member became leader, until the first entry of that term is applied.
@@ -69,6 +71,7 @@ impl Store {
         Store {
             state,
             unapplied: VecDeque::new(),
+            scanned_keys: 0,
             watches: WatchHub::new(config.watch_batch_bytes, config.watch_progress_interval)
                 .with_fragment_bytes(config.watch_fragment_bytes)
                 .with_slice_events(config.watch_slice_events),

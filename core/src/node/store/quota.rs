@@ -3,7 +3,8 @@
 //! Each member compares its own quota with the replicated size of the store, before it proposes a client's write and
 //! after it applies any entry that adds data. If the quota is reached, it proposes an alarm. The alarm is replicated,
 //! so from then on all members reject the same entries, whatever their own quotas are. Writes that were proposed
-//! earlier can exceed the quota by at most the limit on uncommitted data.
+//! earlier can exceed the quota by at most the limit on uncommitted data. Puts with `ignore_value` store more than
+//! they carry, so the leader limits them separately (`node/log/admission.rs`).
 //!
 //! A write is rejected only after the alarm is applied, so a client that gets the error also finds the alarm in the
 //! list.
@@ -55,14 +56,14 @@ impl Store {
         ctx: &NodeContext,
         clients: &mut Clients,
         call: CallId,
-        request: Request,
+        (request, cost_bytes): (Request, i64),
         out: &mut Outputs,
     ) {
         if self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id) {
             out.mark(Mark::QuotaReached);
             return clients.reply(call, Err(Status::NoSpace), out);
         }
-        self.propose_quota_alarm(ctx, clients, request.cost_bytes(), out);
+        self.propose_quota_alarm(ctx, clients, cost_bytes, out);
         self.quota.waiting.push((call, request));
     }
 

@@ -35,7 +35,7 @@ impl Store {
             ..Default::default()
         });
         // Only this leader may say so, as it has heard the others: nothing is forwarded.
-        if log.try_propose(ctx, self.applied(), data).is_ok() {
+        if log.try_propose(ctx, self.state.as_view(), data).is_ok() {
             self.next_raise = ctx.now + ctx.config.request_timeout();
         }
     }

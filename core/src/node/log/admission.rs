@@ -1,0 +1,114 @@
+//! The leader's checks of proposals whose effect depends on the state at the time they are applied.
+//!
+//! That state is the applied state plus the entries in flight, so the leader records what each of those may do. The
+//! checks are made before an entry is appended. They never change how an entry is applied, so they need no new cluster
+//! version, and older logs replay to the same state.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::config::NodeConfig;
+use crate::log::EntryKind;
+use crate::node::log::ProposeError;
+use crate::state_machine::footprint::Footprint;
+use crate::state_machine::{Command, StoreView};
+use crate::types::{LeaseId, LogIndex, Term};
+
+/// The entries that this member has proposed as the leader of `term`, and that may not be applied yet.
+#[derive(Debug, Default)]
+pub(crate) struct InFlight {
+    term: Term,
+    entries: VecDeque<(LogIndex, Admitted)>,
+}
+
+/// Upper bounds on what one entry does when it is applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Admitted {
+    /// The size of the entry, which bounds every value in it.
+    data_bytes: u64,
+    puts: u64,
+    /// The size of the existing values that it stores again.
+    kept_bytes: i64,
+    adds_data: bool,
+    revokes: Option<LeaseId>,
+}
+
+impl InFlight {
+    /// Forgets the entries that are applied, or that belong to another term.
+    pub(crate) fn prune(&mut self, term: Term, applied: LogIndex) {
+        if std::mem::replace(&mut self.term, term) != term {
+            self.entries.clear();
+        }
+        while self.entries.front().is_some_and(|(index, _)| *index <= applied) {
+            self.entries.pop_front();
+        }
+    }
+
+    /// Checks a proposal against the applied state and the entries in flight. `is_view_current` says whether `view`
+    /// includes all entries of earlier terms, about which nothing is recorded here.
+    ///
+    /// # Errors
+    /// Fails with `Busy` if the entry could take the store far beyond its quota, or scan too many keys. Fails with
+    /// `Later` if that cannot be known yet.
+    pub(crate) fn admit(
+        &self,
+        config: &NodeConfig,
+        (view, is_view_current): (&StoreView, bool),
+        data: &Bytes,
+    ) -> Result<Admitted, ProposeError> {
+        let Ok(command) = Command::decode(EntryKind::Normal, data) else { return Ok(Admitted::default()) };
+        let footprint = Footprint::of(&command);
+        let admitted = Admitted {
+            data_bytes: data.len() as u64,
+            puts: footprint.puts,
+            kept_bytes: 0,
+            adds_data: !command.adds_no_data(),
+            revokes: command.revoked_lease(),
+        };
+        if footprint.kept.is_empty() && footprint.scans.len() <= 1 {
+            return Ok(admitted);
+        }
+        if !is_view_current {
+            return Err(ProposeError::Later);
+        }
+        let new_keys = self.all().map(|entry| entry.puts).sum();
+        if footprint.scans_too_much(view, config.scan_keys_max, new_keys) {
+            return Err(ProposeError::Busy);
+        }
+        let largest_bytes = self.all().map(|entry| entry.data_bytes).max().unwrap_or(0);
+        let kept_bytes = footprint.kept_bytes(view, largest_bytes);
+        if kept_bytes > 0 && !self.may_keep(config.quota_bytes, view, kept_bytes) {
+            return Err(ProposeError::Busy);
+        }
+        Ok(Admitted { kept_bytes, ..admitted })
+    }
+
+    /// Returns whether `kept_bytes` more of existing values may be in flight. The first such entry is admitted whatever
+    /// its estimate, which may be much too high. It can at most store each live value once more.
+    fn may_keep(&self, quota_bytes: i64, view: &StoreView, kept_bytes: i64) -> bool {
+        let in_flight_bytes = self.all().fold(0, |sum: i64, entry| sum.saturating_add(entry.kept_bytes));
+        let added_bytes = if in_flight_bytes == 0 { 0 } else { in_flight_bytes.saturating_add(kept_bytes) };
+        quota_bytes < 0 || view.logical_bytes().0.saturating_add(added_bytes) < quota_bytes
+    }
+
+    /// Records that an admitted proposal will be appended at `index`.
+    pub(crate) fn push(&mut self, index: LogIndex, admitted: Admitted) {
+        assert!(self.entries.back().is_none_or(|(last, _)| *last < index), "a leader only appends");
+        self.entries.push_back((index, admitted));
+    }
+
+    /// Returns the leases that entries in flight revoke.
+    pub(crate) fn revoked_leases(&self) -> impl Iterator<Item = LeaseId> + '_ {
+        self.all().filter_map(|entry| entry.revokes)
+    }
+
+    /// Returns whether an entry after `index` adds data to the store.
+    pub(crate) fn adds_data_after(&self, index: LogIndex) -> bool {
+        self.entries.iter().any(|(at, entry)| *at > index && entry.adds_data)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Admitted> {
+        self.entries.iter().map(|(_, entry)| entry)
+    }
+}

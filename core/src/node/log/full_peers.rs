@@ -1,0 +1,103 @@
+//! Keeps deletions working when the leader has disk space but a quorum does not.
+//!
+//! Entries commit in order, so one put that no quorum can store blocks every deletion after it. Voters with a full disk
+//! therefore report it, and a leader without a quorum that has space rejects puts as if its own disk were full. A put
+//! that was appended before the reports arrived may still be stuck. The leader then steps down, and the full voters
+//! elect one of themselves, which overwrites the put. That needs a quorum of full voters.
+
+use std::collections::BTreeMap;
+
+use crate::effect::Outputs;
+use crate::mark::Mark;
+use crate::node::context::NodeContext;
+use crate::node::log::Log;
+use crate::node::peers::Peers;
+use crate::peer::Body;
+use crate::proto::detcdpeer as pb;
+use crate::time::Instant;
+use crate::types::{LogIndex, NodeId};
+
+/// After stepping down, a leader does not campaign for this many election timeouts, unless another leader appears. It
+/// has the longest log, so it would win.
+const ABSTAIN_ELECTION_TIMEOUTS: u32 = 5;
+
+/// What a member knows about full disks in its cluster.
+#[derive(Debug, Default)]
+pub(crate) struct FullPeers {
+    /// When each peer last reported a full disk.
+    reported_at: BTreeMap<NodeId, Instant>,
+    /// Whether this member's last report said that its own disk is full.
+    has_reported: bool,
+    /// Whether the voters that are reachable and have space are fewer than a quorum, because of full disks.
+    pub(crate) blocks_quorum: bool,
+    /// The commit index at which replication is blocked, and since when.
+    blocked_at: Option<(LogIndex, Instant)>,
+    abstains_until: Option<Instant>,
+}
+
+impl Log {
+    /// Tells the other voters that this member's disk is full, or no longer is. Reports expire, so call this with
+    /// `repeats` on every tick.
+    pub(crate) fn report_disk_space(&mut self, ctx: &NodeContext, repeats: bool, out: &mut Outputs) {
+        let is_full = self.is_disk_full();
+        if is_full == self.full_peers.has_reported && !(is_full && repeats) {
+            return;
+        }
+        self.full_peers.has_reported = is_full;
+        let hello = pb::Hello { is_disk_full: Some(is_full), ..pb::Hello::default() };
+        for voter in self.consensus.applied().conf_state.voters.iter().filter(|id| **id != ctx.config.node_id) {
+            ctx.send_peer(*voter, Body::Hello(hello), out);
+        }
+    }
+
+    /// Records a peer's report about its disk.
+    pub(crate) fn on_disk_space_report(&mut self, ctx: &NodeContext, peers: &Peers, from: NodeId, is_full: bool) {
+        if is_full {
+            self.full_peers.reported_at.insert(from, ctx.now);
+        } else {
+            self.full_peers.reported_at.remove(&from);
+        }
+        self.count_full_voters(ctx, peers);
+    }
+
+    /// Drops expired reports, updates `blocks_quorum`, and returns whether the full peers alone are a quorum.
+    fn count_full_voters(&mut self, ctx: &NodeContext, peers: &Peers) -> bool {
+        let (timeout, reports) = (ctx.config.election_timeout, &mut self.full_peers.reported_at);
+        reports.retain(|_, at| ctx.now - *at <= timeout);
+        let voters = &self.consensus.applied().conf_state.voters;
+        let full = voters.iter().filter(|id| reports.contains_key(id)).count();
+        let has_space = |id: &&NodeId| {
+            **id == ctx.config.node_id || !reports.contains_key(id) && peers.is_active(**id, ctx.now, timeout)
+        };
+        self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() <= voters.len() / 2;
+        full > voters.len() / 2
+    }
+
+    /// Steps down if this leader has had entries for an election timeout that a quorum of full voters does not accept.
+    /// Call this on every tick.
+    pub(crate) fn step_down_if_blocked(&mut self, ctx: &NodeContext, peers: &Peers, out: &mut Outputs) {
+        let commit = self.consensus.commit();
+        let is_blocked = self.count_full_voters(ctx, peers)
+            && self.consensus.is_leader()
+            && (!self.consensus.leads_with_commit() || self.in_flight.adds_data_after(commit));
+        let before = self.full_peers.blocked_at.take().filter(|(index, _)| *index == commit);
+        if !is_blocked {
+            return;
+        }
+        let (_, since) = *self.full_peers.blocked_at.insert(before.unwrap_or((commit, ctx.now)));
+        if ctx.now - since >= ctx.config.election_timeout {
+            out.mark(Mark::LeaderBlockedByFullDisks);
+            self.consensus.step_down();
+            self.full_peers.abstains_until = Some(ctx.now + ctx.config.election_timeout * ABSTAIN_ELECTION_TIMEOUTS);
+        }
+    }
+
+    /// Advances Raft's clock, unless this member has stepped down and is waiting for a successor.
+    pub(crate) fn tick(&mut self, ctx: &NodeContext) {
+        let has_leader = self.consensus.soft_state().leader != NodeId(0);
+        self.full_peers.abstains_until.take_if(|until| has_leader || ctx.now >= *until);
+        if self.full_peers.abstains_until.is_none() {
+            self.consensus.tick();
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Estimates what an entry will cost when it is applied, where that depends on the state and not on the entry's size.
+
+use super::mvcc::ReadAt;
+use super::{Command, StoreView};
+use crate::key_range::KeyRange;
+use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+
+/// The parts of a write whose cost depends on the state. Both branches of a transaction are included.
+#[derive(Debug, Default)]
+pub(crate) struct Footprint<'a> {
+    /// The number of puts.
+    pub(crate) puts: u64,
+    /// The keys of the puts with `ignore_value`, each of which stores another copy of the key's current value.
+    pub(crate) kept: Vec<&'a [u8]>,
+    /// The compares with a `range_end`, each of which may scan its whole range on every member.
+    pub(crate) scans: Vec<&'a pb::Compare>,
+}
+
+impl<'a> Footprint<'a> {
+    /// Returns the footprint of a log entry.
+    pub(crate) fn of(command: &'a Command<'_>) -> Footprint<'a> {
+        match command {
+            Command::Put(plain) => Footprint::default().with_put(plain.put.key, plain.put.ignore_value),
+            Command::Request(request) => Footprint::of_write(request.put.as_ref(), request.txn.as_ref()),
+            Command::Empty | Command::ConfChange(_) => Footprint::default(),
+        }
+    }
+
+    /// Returns the footprint of a write that is a put, a transaction, or neither.
+    pub(crate) fn of_write(put: Option<&'a pb::PutRequest>, txn: Option<&'a pb::TxnRequest>) -> Footprint<'a> {
+        let of_txn = txn.into_iter().fold(Footprint::default(), Footprint::with_txn);
+        put.into_iter().fold(of_txn, |footprint, put| footprint.with_put(&put.key, put.ignore_value))
+    }
+
+    fn with_put(mut self, key: &'a [u8], keeps_value: bool) -> Footprint<'a> {
+        self.puts += 1;
+        if keeps_value {
+            self.kept.push(key);
+        }
+        self
+    }
+
+    fn with_txn(mut self, txn: &'a pb::TxnRequest) -> Footprint<'a> {
+        self.scans.extend(txn.compare.iter().filter(|compare| !compare.range_end.is_empty()));
+        txn.success.iter().chain(&txn.failure).fold(self, |footprint, op| match &op.request {
+            Some(Op::RequestPut(put)) => footprint.with_put(&put.key, put.ignore_value),
+            Some(Op::RequestTxn(nested)) => footprint.with_txn(nested),
+            Some(Op::RequestRange(_) | Op::RequestDeleteRange(_)) | None => footprint,
+        })
+    }
+
+    /// Returns the total size of the values that the write keeps, counting each as at least `value_bytes_min`.
+    pub(crate) fn kept_bytes(&self, view: &StoreView, value_bytes_min: u64) -> i64 {
+        let size = |key: &&[u8]| view.store.mvcc.get(key, ReadAt::Latest).map_or(0, |record| record.value().len());
+        let bytes = self.kept.iter().map(|key| value_bytes_min.max(size(key) as u64)).sum::<u64>();
+        i64::try_from(bytes).unwrap_or(i64::MAX)
+    }
+
+    /// Returns whether the compares may scan more than `keys_max` keys in total, if `new_keys` are created in each of
+    /// their ranges first. One scan of the whole store is always allowed. Takes no longer than an allowed scan.
+    pub(crate) fn scans_too_much(&self, view: &StoreView, keys_max: u64, new_keys: u64) -> bool {
+        let scans = self.scans.len() as u64;
+        let keys = view.store.mvcc.live_keys() + new_keys;
+        let keys_max = keys_max.max(keys);
+        if scans * keys <= keys_max {
+            return false;
+        }
+        let mut scanned = scans * new_keys;
+        self.scans.iter().any(|compare| {
+            view.store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |_| {
+                scanned += 1;
+                scanned <= keys_max
+            });
+            scanned > keys_max
+        })
+    }
+}
+
+/// Returns whether a transaction contains a range operation over more than one key, in any branch.
+pub(crate) fn reads_ranges(txn: &pb::TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(Op::RequestRange(range)) => !range.range_end.is_empty(),
+        Some(Op::RequestTxn(nested)) => reads_ranges(nested),
+        Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => false,
+    })
+}
