@@ -53,7 +53,7 @@ fn survivor(cluster: &mut Cluster, at: usize) -> Result<(Survivor, Vec<u64>), Ha
 }
 
 /// Lets a member that is down go on alone; the disk does so many things for it, and then no more.
-fn force(cluster: &mut Cluster, at: usize, actions: usize) -> Result<StoreView, HaltReason> {
+pub fn force(cluster: &mut Cluster, at: usize, actions: usize) -> Result<StoreView, HaltReason> {
     let (survivor, _) = survivor(cluster, at)?;
     let (config, mut left) = (cluster.config_mut(at).clone(), actions);
     survivor.go_on_alone(&config, &mut |action| {

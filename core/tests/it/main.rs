@@ -8,6 +8,7 @@ mod inspect;
 mod locks;
 mod membership;
 mod old_disks;
+mod reconfigured;
 mod repair;
 mod store_model;
 mod transcripts;

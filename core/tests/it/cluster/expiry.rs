@@ -1,4 +1,4 @@
-//! Tests so many leases expiring in the same second that revoking them, with one entry each, takes over a minute.
+//! Tests the expiry of very many leases at once, and of leases whose IDs are reused.
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
@@ -31,4 +31,23 @@ fn a_hundred_thousand_leases_that_end_together_hold_up_no_write() {
         }
         assert_eq!(cluster.node(leader).view().leases().count(), 0);
     }
+}
+
+#[test]
+fn an_expiry_never_ends_a_later_lease_with_the_same_id() {
+    let grant = |ttl| Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl });
+    let mut has_raced = false;
+    for revoked_after_ms in (1_860..1_910).step_by(5) {
+        let mut cluster = Cluster::new(3, |_| {});
+        let leader = cluster.leader();
+        cluster.ask(leader, grant(2)).expect("the lease is granted");
+        cluster.sync_ms = 20;
+        cluster.run_ms(revoked_after_ms);
+        cluster.call(leader, Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 1 }));
+        cluster.ask(leader, grant(60)).expect("the ID is free again");
+        cluster.run_ms(5_000);
+        assert_eq!(cluster.node(leader).view().leases().count(), 1, "revoked after {revoked_after_ms} ms");
+        has_raced |= cluster.marked(leader, detcd_core::Mark::ExpiryDuringRevocation);
+    }
+    assert!(has_raced);
 }

@@ -118,3 +118,25 @@ fn a_disk_with_room_is_not_called_full_while_the_first_checkpoint_after_a_start_
     assert_eq!(refused(&mut cluster, 200), 0);
     assert!(cluster.marks(0, Mark::CheckpointBegun) > before, "there was one meanwhile");
 }
+
+#[test]
+fn deletions_commit_when_a_quorum_of_disks_is_full() {
+    // The large values do not fit into what is left of a full member's WAL, so one of them gets stuck in the log.
+    for (full, value_bytes) in [([1, 2], 1_000), ([0, 1], 1_000), ([1, 2], 30_000)] {
+        let mut cluster = Cluster::new(3, |_| {});
+        let first = cluster.leader();
+        cluster.run_ms(2_000);
+        full.iter().for_each(|further| cluster.full[(first + further) % 3] = true);
+        let value = "v".repeat(value_bytes);
+        let refusal = (0..1_000).find_map(|n| cluster.ask(first, put(&format!("k{n}"), &value)).err());
+        assert_eq!(refusal, Some(Status::DiskFull), "values of {value_bytes} bytes");
+        assert_eq!(cluster.marked(first, Mark::LeaderBlockedByFullDisks), value_bytes > 1_000);
+        for n in 0..3 {
+            cluster.run_ms(3_000);
+            assert_eq!(cluster.ask(n, delete(&format!("k{n}"))).map(drop), Ok(()), "values of {value_bytes} bytes");
+        }
+        cluster.full.fill(false);
+        cluster.run_ms(3_000);
+        assert_eq!(cluster.ask(first, put("k", &value)).map(drop), Ok(()));
+    }
+}

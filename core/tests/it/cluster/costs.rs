@@ -1,0 +1,73 @@
+//! Tests small requests that have a large effect or take long (contract, sections 1.1 and 1.5 NOSPACE).
+
+use detcd_core::api::{Request, Response, Status};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
+use detcd_core::testing::cluster::Cluster;
+use detcd_core::{NodeConfig, Note};
+
+use crate::cluster::put;
+
+fn with_keys(keys: usize, value_bytes: usize, adjust: impl Fn(&mut NodeConfig)) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(3, adjust);
+    let leader = cluster.leader();
+    for n in 0..keys {
+        cluster.ask(leader, put(&format!("k{n}"), &"v".repeat(value_bytes))).expect("the put commits");
+    }
+    cluster.run_ms(200);
+    (cluster, leader)
+}
+
+fn txn(compare: Vec<pb::Compare>, operations: impl IntoIterator<Item = Op>) -> Request {
+    let success = operations.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+    Request::Txn(pb::TxnRequest { compare, success, failure: Vec::new() })
+}
+
+fn put_op(key: &str, ignore_value: bool) -> Op {
+    Op::RequestPut(pb::PutRequest { key: key.to_string().into(), ignore_value, ..Default::default() })
+}
+
+#[test]
+fn concurrent_puts_that_keep_their_values_do_not_outgrow_the_quota() {
+    const QUOTA_BYTES: i64 = 400_000;
+    let (mut cluster, leader) = with_keys(10, 10_000, |config| config.quota_bytes = QUOTA_BYTES);
+    let rewrite = || txn(Vec::new(), (0..10).map(|n| put_op(&format!("k{n}"), true)));
+    cluster.sync_ms = 10;
+    let calls: Vec<_> = (0..90).map(|n| cluster.call(n % 3, rewrite())).collect();
+    cluster.run_ms(3_000);
+    let results = || calls.iter().map(|call| &cluster.answers[call]);
+    assert!(results().any(Result::is_ok));
+    assert!(results().all(|result| matches!(result, Ok(_) | Err(Status::TooManyRequests | Status::NoSpace))));
+    let (size_bytes, _) = cluster.node(leader).view().logical_bytes();
+    assert!(size_bytes < QUOTA_BYTES + 110_000, "the store has {size_bytes} bytes");
+    assert_eq!(cluster.ask(leader, rewrite()), Err(Status::NoSpace));
+}
+
+#[test]
+fn the_ranges_of_a_writing_transaction_are_not_read_in_the_step_that_applies_it() {
+    let (mut cluster, leader) = with_keys(5, 1, |_| {});
+    let all = || Op::RequestRange(pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() });
+    let Ok(Response::Txn(done)) = cluster.ask(leader, txn(Vec::new(), [all(), put_op("k5", false), all()])) else {
+        panic!("the transaction commits");
+    };
+    let counts = done.responses.iter().filter_map(|response| match &response.response {
+        Some(OpResponse::ResponseRange(range)) => Some(range.count),
+        _ => None,
+    });
+    assert_eq!(counts.collect::<Vec<_>>(), [5, 6], "a range sees the earlier writes of its transaction");
+    let header = done.header.expect("a response has a header");
+    assert_eq!((header.revision, header.member_id), (7, leader as u64 + 1));
+    assert!(!cluster.notes[leader].iter().any(|note| matches!(note, Note::Scanned { .. })));
+}
+
+#[test]
+fn compares_may_scan_up_to_the_limit_or_the_whole_store_once() {
+    for (limit, compares, expected) in [(100, 5, Ok(())), (100, 6, Err(Status::TooManyOps)), (10, 1, Ok(()))] {
+        let (mut cluster, leader) = with_keys(20, 1, |config| config.scan_keys_max = limit);
+        let result = pb::compare::CompareResult::Greater.into();
+        let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+        let request = txn(vec![all; compares], [put_op("k0", false)]);
+        assert_eq!(cluster.ask((leader + 1) % 3, request).map(drop), expected, "{compares} compares, limit {limit}");
+    }
+}

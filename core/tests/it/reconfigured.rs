@@ -1,0 +1,236 @@
+//! Tests repairs, restarts, wipes and removals in clusters whose membership has changed since they were created.
+
+use detcd_core::api::{Request, Response, Status};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::testing::cluster::Cluster;
+use detcd_core::types::NodeId;
+use detcd_core::{HaltReason, Input, Mark, NodeConfig, Phase, Role};
+
+use crate::force_new_cluster::force;
+
+fn id(at: usize) -> u64 {
+    at as u64 + 1
+}
+
+/// Returns a cluster whose members have been connected for long enough to pass the strict checks, and its leader.
+fn healthy(size: usize) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(size, |_| {});
+    cluster.run_ms(9_000);
+    let leader = cluster.leader();
+    (cluster, leader)
+}
+
+fn announce(cluster: &mut Cluster, leader: usize, is_learner: bool) {
+    let id = id(cluster.nodes.len());
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![format!("http://new{id}:2380")], is_learner, id };
+    cluster.ask(leader, Request::MemberAdd(request)).expect("the member is added");
+}
+
+fn start(cluster: &mut Cluster, leader: usize, adjust: impl Fn(&mut NodeConfig)) -> usize {
+    let new = cluster.join(leader, adjust);
+    cluster.open(new);
+    cluster.run_ms(7_000);
+    new
+}
+
+fn grow(cluster: &mut Cluster, leader: usize, is_learner: bool) -> usize {
+    announce(cluster, leader, is_learner);
+    start(cluster, leader, |_| {})
+}
+
+fn removal(gone: usize) -> Request {
+    Request::MemberRemove(pb::MemberRemoveRequest { id: id(gone) })
+}
+
+fn put(cluster: &mut Cluster, at: usize, key: &'static str) {
+    cluster.ask(at, Request::Put(pb::PutRequest { key: key.into(), ..Default::default() })).expect("the put commits");
+}
+
+fn has(cluster: &mut Cluster, at: usize, key: &'static str) -> Result<bool, Status> {
+    let found = cluster.ask(at, Request::Range(pb::RangeRequest { key: key.into(), ..Default::default() }))?;
+    Ok(matches!(found, Response::Range(range) if range.count == 1))
+}
+
+/// Restarts a member after corrupting the WAL record that contains `key`. Returns the disk that it started on.
+fn restart_corrupted(cluster: &mut Cluster, at: usize, key: &str) -> Vec<Vec<u8>> {
+    cluster.run_ms(2_000);
+    cluster.kill(at);
+    let mut segments = cluster.disks[at].iter_mut().filter(|(name, _)| name.ends_with(".wal"));
+    let byte = segments.find_map(|(_, bytes)| {
+        let offset = bytes.windows(key.len()).position(|window| window == key.as_bytes())?;
+        Some(&mut bytes[offset])
+    });
+    *byte.expect("the key is in the WAL") ^= 1;
+    let files = cluster.disks[at].values().cloned().collect();
+    cluster.open(at);
+    cluster.run_ms(15_000);
+    files
+}
+
+fn assert_refuses_without_writing(cluster: &mut Cluster, at: usize, key: &str) {
+    let files = restart_corrupted(cluster, at, key);
+    assert!(matches!(cluster.halted[at], Some(HaltReason::Damaged { .. })), "{:?}", cluster.halted[at]);
+    assert!(cluster.disks[at].values().eq(&files), "the only copy stays as it is");
+}
+
+#[test]
+fn a_corrupt_member_of_a_shrunk_cluster_refuses_to_start() {
+    for removals in 1..=2 {
+        let (mut cluster, leader) = healthy(3);
+        put(&mut cluster, leader, "before the removals");
+        for gone in (1..=removals).map(|further| (leader + further) % 3) {
+            cluster.ask(leader, removal(gone)).expect("the member is removed");
+        }
+        assert_refuses_without_writing(&mut cluster, leader, "before the removals");
+    }
+}
+
+#[test]
+fn corrupt_voters_and_learners_of_a_grown_cluster_are_repaired() {
+    let (mut cluster, first) = healthy(1);
+    put(&mut cluster, first, "while alone");
+    let learner = grow(&mut cluster, first, true);
+    put(&mut cluster, first, "with a learner");
+    restart_corrupted(&mut cluster, learner, "with a learner");
+    assert_eq!((&cluster.halted[learner], cluster.node(learner).status().phase), (&None, Phase::Serving));
+
+    (0..2).for_each(|_| _ = grow(&mut cluster, first, false));
+    restart_corrupted(&mut cluster, first, "while alone");
+    assert_eq!(has(&mut cluster, first, "while alone"), Ok(true));
+}
+
+/// Returns a cluster whose first member was forced into a new cluster. The two others are down.
+fn forced() -> Cluster {
+    let (mut cluster, leader) = healthy(3);
+    put(&mut cluster, leader, "old cluster");
+    cluster.run_ms(1_000);
+    (0..3).for_each(|at| cluster.kill(at));
+    force(&mut cluster, 0, usize::MAX).expect("the new cluster is written");
+    cluster.open(0);
+    cluster.run_ms(2_000);
+    put(&mut cluster, 0, "new cluster");
+    cluster
+}
+
+#[test]
+fn a_corrupt_forced_member_keeps_the_only_copy_of_its_cluster() {
+    let mut cluster = forced();
+    (1..3).for_each(|at| cluster.open(at));
+    assert_refuses_without_writing(&mut cluster, 0, "old cluster");
+}
+
+#[test]
+fn a_corrupt_forced_member_is_never_rebuilt_by_its_former_cluster() {
+    let mut cluster = forced();
+    let added = [(); 2].map(|()| grow(&mut cluster, 0, false));
+    added.iter().for_each(|at| cluster.kill(*at));
+    (1..3).for_each(|at| cluster.open(at));
+    restart_corrupted(&mut cluster, 0, "new cluster");
+    assert_eq!(cluster.node(0).status().phase, Phase::Repairing);
+    added.iter().for_each(|at| cluster.open(*at));
+    cluster.run_ms(15_000);
+    assert_eq!(has(&mut cluster, 0, "new cluster"), Ok(true));
+}
+
+fn rename(config: &mut NodeConfig, name: &str) {
+    let own = config.members.iter_mut().find(|member| member.id == config.node_id);
+    own.expect("a member is configured with itself").name = name.into();
+}
+
+#[test]
+fn a_member_restarts_under_a_reused_name_but_not_under_that_of_a_current_member() {
+    let (mut cluster, leader) = healthy(3);
+    let [old, other] = [1, 2].map(|further| (leader + further) % 3);
+    let restart_as = |cluster: &mut Cluster, at, name: &str| {
+        cluster.kill(at);
+        rename(cluster.config_mut(at), name);
+        cluster.open(at);
+        cluster.run_ms(7_000);
+        cluster.halted[at].clone()
+    };
+    announce(&mut cluster, leader, true);
+    let name = format!("m{old}");
+    let new = start(&mut cluster, leader, |config| rename(config, &name));
+    assert_eq!(restart_as(&mut cluster, new, &name), None, "while its predecessor is still a member");
+    for gone in [old, new] {
+        cluster.ask(leader, removal(gone)).expect("the member is removed");
+    }
+    cluster.run_ms(1_000);
+    assert_eq!(restart_as(&mut cluster, other, &name), None, "the name is free again");
+    let refusal = restart_as(&mut cluster, other, &format!("m{leader}"));
+    assert!(matches!(refusal, Some(HaltReason::Foreign { .. })), "{refusal:?}");
+}
+
+#[test]
+fn a_wiped_member_that_had_joined_does_not_elect_a_leader_that_lacks_a_write() {
+    let (mut cluster, leader) = healthy(2);
+    let behind = 1 - leader;
+    announce(&mut cluster, leader, false);
+    cluster.run_ms(200);
+    cluster.kill(behind);
+    let new = start(&mut cluster, leader, |_| {});
+    put(&mut cluster, leader, "acknowledged");
+    [leader, new].into_iter().for_each(|at| cluster.kill(at));
+    cluster.disks[new].clear();
+    cluster.config_mut(new).seed ^= 1;
+    [behind, new].into_iter().for_each(|at| cluster.open(at));
+    cluster.run_ms(10_000);
+    assert!(cluster.marked(behind, Mark::EmptyVoteIgnored));
+    assert_ne!(cluster.node(behind).status().role, Role::Leader);
+    cluster.open(leader);
+    cluster.run_ms(10_000);
+    assert_eq!(has(&mut cluster, behind, "acknowledged"), Ok(true));
+}
+
+#[test]
+fn the_vote_of_an_empty_member_counts_among_an_even_number_of_voters() {
+    for size in [1, 3] {
+        let (mut cluster, leader) = healthy(size);
+        announce(&mut cluster, leader, false);
+        cluster.run_ms(200);
+        let new = cluster.join(leader, |_| {});
+        cluster.kill(leader);
+        if size == 1 {
+            cluster.open(leader);
+        }
+        cluster.open(new);
+        cluster.run_ms(10_000);
+        put(&mut cluster, new, "after the election");
+    }
+}
+
+#[test]
+fn a_removed_member_stays_until_a_voter_knows_of_its_removal() {
+    let (mut cluster, leader) = healthy(2);
+    let gone = 1 - leader;
+    let learner = grow(&mut cluster, leader, true);
+    // The leader loses power when the entry is durable, but its commit index is not.
+    cluster.held[leader] = true;
+    cluster.call(leader, removal(gone));
+    cluster.run_ms(2);
+    let with_entry = cluster.disks[leader].clone();
+    cluster.release(leader, cluster.withheld[leader].len());
+    cluster.run_ms(5);
+    cluster.kill(leader);
+    (cluster.disks[leader], cluster.held[leader]) = (with_entry, false);
+    cluster.input(gone, Input::Removed { by: NodeId(id(learner)) });
+    cluster.run_ms(60_000);
+    assert_eq!(cluster.halted[gone], None, "neither a learner's confirmation nor a timeout is enough");
+    cluster.open(leader);
+    cluster.run_ms(15_000);
+    put(&mut cluster, leader, "alone");
+    assert_eq!(cluster.halted[gone], Some(HaltReason::Removed));
+}
+
+#[test]
+fn a_dead_learner_is_promoted_only_if_the_others_remain_a_quorum() {
+    for (size, expected) in [(1, Err(Status::LearnerNotReady)), (3, Ok(()))] {
+        let (mut cluster, leader) = healthy(size);
+        let learner = grow(&mut cluster, leader, true);
+        cluster.kill(learner);
+        cluster.run_ms(2_000);
+        let promotion = Request::MemberPromote(pb::MemberPromoteRequest { id: id(learner) });
+        assert_eq!(cluster.ask(leader, promotion).map(drop), expected);
+        put(&mut cluster, leader, "after the promotion");
+    }
+}
