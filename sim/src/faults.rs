@@ -1,6 +1,8 @@
 //! Draws the fault schedule before a run starts: the kind, start, end and strength of each fault.
 
-use crate::scenario::{Cue, FaultKind, FaultSpec, FaultTarget, Group, Span};
+pub(crate) mod swarm;
+
+use crate::scenario::{Cue, FaultKind, FaultSpec};
 use crate::weather::{Choice, Domain, Weather, below, nth};
 
 /// One scheduled fault of a run.
@@ -54,7 +56,7 @@ pub fn draw(weather: Weather, specs: &[FaultSpec], from: u64, until: u64) -> Vec
                 after,
                 start,
                 end: end.min(until),
-                is_timed: spec.at_ms.is_some() || spec.is_scripted(),
+                is_timed: spec.at_ms.is_some() || spec.when.is_some() || spec.is_scripted(),
                 strength: spec.strength.map_or(0, |span| span.pick(nth(draw, 1))),
                 flap_ns: spec.flap_ms.map_or(0, |span| span.pick(nth(draw, 3))) * MS,
                 draw: nth(draw, 2),
@@ -92,88 +94,17 @@ fn starts(weather: Weather, list: u64, spec: &FaultSpec, from: u64, until: u64) 
     (0..count).map(start).collect()
 }
 
-/// Draws the fault templates of a swarm run: several random kinds, each with its own rate and strength, and always one
-/// that targets the leader.
+/// Draws the fault templates of a swarm run that has no particular focus: several random kinds, each with its own rate
+/// and strength, and always one that targets the leader.
 pub fn swarm(weather: Weather, nodes: u64) -> Vec<FaultSpec> {
-    let draw = weather.choose(Choice::SwarmFaults, []);
-    if nodes >= 3 && below(nth(draw, 2), 8) == 0 {
-        return held_partition(nth(draw, 3), nodes);
-    }
-    let kinds = 3 + below(nth(draw, 0), 5);
-    let mut specs = vec![certain_blow(nth(draw, 1), nodes)];
-    let mut pool = FaultKind::ALL.to_vec();
-    for n in 0..kinds {
-        let pick = nth(draw, 10 + n);
-        let kind = pool.swap_remove(usize::try_from(below(pick, pool.len() as u64)).expect("a short list"));
-        specs.push(template(kind, nth(pick, 0)));
-    }
-    specs
-}
-
-/// A partition that outlasts the timeout of the `progress` checker, with no concurrent fault that would suspend that
-/// checker. The leader crashes before and after it.
-fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
-    let shapes = [FaultKind::Isolate, FaultKind::Split, FaultKind::OneWayCut, FaultKind::Bridge, FaultKind::Ring];
-    // Three members are a ring anyhow, and who stands between two others may be all that a bridge is.
-    let choice = if nodes < 4 { 3 } else { 5 };
-    let shape = shapes[usize::try_from(below(draw, choice)).expect("a short list")];
-    let place = if below(nth(draw, 0), 4) == 0 { Group::Any } else { Group::Leader };
-    let at = |kind: FaultKind, place: Group, at_ms: &[u64], duration_ms: Span| FaultSpec {
-        at_ms: Some(at_ms.to_vec()),
-        duration_ms: Some(duration_ms),
-        ..FaultSpec::new(kind, FaultTarget::one_of(place))
-    };
-    vec![
-        at(FaultKind::Crash, Group::Leader, &[200, 28_500], Span::new(100, 1_500)),
-        at(shape, place, &[3_000], Span::fixed(25_200)),
-    ]
-}
-
-/// At least one leader goes, and at least three faults of two kinds strike.
-fn certain_blow(draw: u64, nodes: u64) -> FaultSpec {
-    let kinds = [FaultKind::Crash, FaultKind::Pause, FaultKind::Isolate, FaultKind::DiskStall];
-    // Where nobody else can win, a leader has to die to be another one's predecessor, or its own.
-    let choice = if nodes < 3 { 1 } else { 4 };
-    let kind = kinds[usize::try_from(below(draw, choice)).expect("below four")];
-    FaultSpec {
-        at_ms: Some(vec![1_000 + below(nth(draw, 0), 4_000), 12_000 + below(nth(draw, 1), 4_000)]),
-        duration_ms: Some(Span::new(3_000, 6_000)),
-        ..FaultSpec::new(kind, FaultTarget::one_of(Group::Leader))
-    }
-}
-
-fn template(kind: FaultKind, draw: u64) -> FaultSpec {
-    let (duration_ms, strength) = match kind {
-        FaultKind::LateWakeups => (Span::new(500, 8_000), Some(Span::new(10, 2_000))),
-        FaultKind::SlowDisk => (Span::new(500, 10_000), Some(Span::new(2, 100))),
-        FaultKind::ClockSkew => (Span::new(1_000, 20_000), Some(Span::new(1, 200))),
-        FaultKind::ClockStep => (Span::fixed(0), Some(Span::new(1, 4_000))),
-        FaultKind::Loss => (Span::new(200, 5_000), Some(Span::new(50, 600))),
-        FaultKind::Delay => (Span::new(200, 5_000), Some(Span::new(10, 1_000))),
-        FaultKind::PowerLoss => (Span::new(50, 2_000), None),
-        FaultKind::Crash => (Span::new(10, 5_000), None),
-        _ => (Span::new(100, 6_000), None),
-    };
-    // Most partitions are short; some are held for long, and some flap.
-    let (duration_ms, flap_ms) = match (kind.cuts_links(), below(nth(draw, 2), 5)) {
-        (true, 0) => (Span::new(6_000, 20_000), None),
-        (true, 1) => (Span::new(2_000, 12_000), Some(Span::new(30, 1_500))),
-        _ => (duration_ms, None),
-    };
-    let places = [Group::Any, Group::Leader, Group::Follower];
-    let place = places[usize::try_from(below(nth(draw, 0), 3)).expect("below three")].clone();
-    FaultSpec {
-        per_minute: Some(Span::fixed(2 + below(nth(draw, 1), 9))),
-        duration_ms: (!kind.is_instant()).then_some(duration_ms),
-        strength,
-        flap_ms,
-        ..FaultSpec::new(kind, FaultTarget::one_of(place))
-    }
+    swarm::mixed(weather.choose(Choice::SwarmFaults, []), nodes)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::swarm::template;
     use super::*;
+    use crate::scenario::{Group, Span};
 
     fn spec(per_minute: u64) -> FaultSpec {
         FaultSpec { per_minute: Some(Span::fixed(per_minute)), ..template(FaultKind::Crash, 1) }

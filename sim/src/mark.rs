@@ -47,6 +47,8 @@ detcd_core::marks! {
         ServiceWaiterLostLease = "lock service: a waiter lost its lease in the queue",
         /// A client abandoned its call, and the member deleted the key that it had created for it.
         CallerWentAway = "lock service: a caller went away and its key was taken back",
+        /// A client abandoned a `Lock` or `Campaign` call, and repeated it with the same lease.
+        LockCallRepeated = "lock service: a call was repeated with the same lease",
         /// A member that had been added started with an empty disk.
         MemberJoined = "members: one that was added was started",
         /// A removed member shut down permanently.

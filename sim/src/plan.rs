@@ -82,6 +82,13 @@ impl Plan {
         self.nodes.iter().any(|config| (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes))
     }
 
+    /// Returns an upper bound on the number of keys that exist at the same time.
+    pub(crate) fn keys_max(&self) -> u64 {
+        let Workload { keys, txn_writes, locks, .. } = &self.workload;
+        let of_locks = locks.locks * (1 + 10 * u64::from(locks.workers));
+        workload::OTHER_KEYS + keys + txn_writes.map_or(0, |span| span.max) + of_locks
+    }
+
     /// Returns the maximum number of members that `fault` can affect.
     pub fn blows_max(&self, fault: &Episode) -> u64 {
         if self.templates[fault.list()].place.count == Count::One { 1 } else { self.nodes.count() as u64 }
@@ -106,6 +113,7 @@ impl Plan {
         let clock_ppm: PerMachine<u64> = (0..nodes + joins).map(|node| clock_rate(weather, &clock, node)).collect();
         let skew_ppm = clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
         let workload = Workload::draw(weather, load, &configs[MachineId::at(0)], skew_ppm);
+        let workload = Workload { quota_bytes: small_quota_bytes(&configs), ..workload };
         let mut faults = faults::draw(weather, &specs, begin, heal_at);
         faults.retain(|fault| !options.removed_faults.contains(&fault.id));
         let mut ops = workload::draw_ops(weather, &workload, begin / 2, heal_at);
@@ -131,7 +139,7 @@ impl Plan {
             members,
             users,
             client_links: LinkOdds { loss_permille: 0, duplicate_permille: 0, ..links },
-            disk: disk_odds(weather, &disk, nodes),
+            disk: disk_odds(weather, &disk, if joins > 0 { nodes.max(3) } else { nodes }),
             converge_within_ns: scenario.phases.converge_within_ms * MS,
             nodes: configs,
             links,
@@ -143,6 +151,12 @@ impl Plan {
             heal_at,
         }
     }
+}
+
+/// Returns the largest quota of any member, if all quotas are small enough to be reached in a run.
+fn small_quota_bytes(configs: &PerMachine<NodeConfig>) -> Option<u64> {
+    let small = |config: &NodeConfig| u64::try_from(config.quota_bytes).ok().filter(|bytes| *bytes <= 16 << 20);
+    configs.iter().map(small).try_fold(0, |largest, bytes| Some(bytes?.max(largest)))
 }
 
 /// Leaves what is to stay, at its new time; when faults end then.

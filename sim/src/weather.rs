@@ -78,6 +78,8 @@ pub enum Choice {
     SwarmClients = 24,
     /// Whether a swarm run has alarms.
     SwarmAlarms = 25,
+    /// What a swarm run concentrates on.
+    SwarmFocus = 28,
     /// The faults of a swarm run.
     SwarmFaults = u64::MAX,
 }

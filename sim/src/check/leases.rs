@@ -22,6 +22,8 @@
 //!   the quorum needs a member that is far behind; the kernel checks that it happens. A lease with a checkpoint gets no
 //!   more than the remaining TTL in the leader's own state at that time.
 
+mod reuse;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -30,6 +32,7 @@ use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::{LeaseId, LogIndex, NodeId, Term};
 use detcd_core::{Note, Role, StoreView};
 
+use self::reuse::Reuse;
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
@@ -103,6 +106,7 @@ pub struct Leases {
     message_life: Nanos,
     open: BTreeMap<OpId, Open>,
     lives: BTreeMap<i64, LeaseIncarnation>,
+    reuse: Reuse,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
     /// Leases in the order of their ends, to be forgotten.
@@ -129,6 +133,7 @@ impl Leases {
             message_life: config.message_life,
             open: BTreeMap::new(),
             lives: BTreeMap::new(),
+            reuse: Reuse::default(),
             gone_index: LogIndex(0),
             ended: VecDeque::new(),
             attached: BTreeMap::new(),
@@ -151,10 +156,12 @@ impl Leases {
     }
 
     fn invoked(&mut self, op: OpId, at: Nanos, request: &Request) {
+        self.reuse.invoked(op, request);
         match request {
             Request::LeaseGrant(grant) if grant.id != 0 => {
+                let is_same = |open: &Open| matches!(&open.request, Request::LeaseGrant(other) if other.id == grant.id);
                 let life = self.lives.entry(grant.id).or_default();
-                if life.gone.is_some() {
+                if life.gone.is_some() && !self.open.values().any(is_same) {
                     *life = life.next();
                 }
                 if life.renewed.is_none() {
@@ -174,6 +181,7 @@ impl Leases {
 
     fn returned(&mut self, op: OpId, at: Nanos, outcome: &Outcome) -> Result<(), String> {
         let Some(open) = self.open.remove(&op) else { return Ok(()) };
+        self.reuse.returned(op, outcome);
         match (&open.request, outcome) {
             (Request::LeaseGrant(_), Outcome::Ok(Response::LeaseGrant(told))) => {
                 self.granted(op, open.at, at, told.id, told.ttl)
@@ -218,8 +226,8 @@ impl Leases {
         let earliest = from.saturating_add(self.shortest(ttl_s));
         let before = self.lives.entry(lease).or_default();
         match (before.renewed, before.gone) {
-            (Some(_), Some(gone)) if gone.at >= from => {
-                // Which of two lives ended while the grant was open is not known: none is judged any further.
+            (renewed, Some(gone)) if gone.at >= from && (renewed.is_some() || self.reuse.is_reused(lease)) => {
+                // The responses do not show which of two leases ended while the grant was pending. `Reuse` checks them.
                 self.lives.remove(&lease);
                 return Ok(());
             }
@@ -281,6 +289,10 @@ impl Leases {
                 self.gone_index = *index;
                 self.note_end(lease, *index, at)
             }
+            Note::LeaseGranted { lease, index } => {
+                self.reuse.granted(lease.0, *index, at);
+                Ok(())
+            }
             Note::Role { role: Role::Leader, term, leader } if *term > self.leader.0 => {
                 self.leader = (*term, *leader);
                 self.clock_began = None;
@@ -312,6 +324,16 @@ impl Leases {
             && self.lives.get(&old).and_then(|life| life.gone).is_some_and(|gone| gone.index == index)
         {
             self.lives.remove(&old);
+            self.reuse.forget(old);
+        }
+        if let Some((granted_at, ttl_s)) = self.reuse.ended(lease.0).filter(|_| self.reuse.is_reused(lease.0)) {
+            let earliest = granted_at.saturating_add(self.shortest(ttl_s));
+            if at < earliest {
+                let (lease, early) = (lease.0, (earliest - at) / 1_000_000);
+                return Err(format!(
+                    "lease {lease:x}, whose ID was reused, ended at index {index}, {early} ms too early"
+                ));
+            }
         }
         let gone = Gone { at, index };
         let life = self.lives.entry(lease.0).or_default();
@@ -402,7 +424,7 @@ impl Leases {
                 Request::LeaseGrant(grant) => grant.id == *lease,
                 _ => false,
             });
-            if life.gone.is_some() || renewals_open || life.excused() {
+            if life.gone.is_some() || self.reuse.has_ended(*lease) || renewals_open || life.excused() {
                 return None;
             }
             let after_change_s = if life.remaining_s > 0 { life.remaining_s } else { life.ttl_s };

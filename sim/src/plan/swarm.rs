@@ -1,8 +1,8 @@
 //! Swarm testing: draws the sections that a scenario omits, separately for each seed.
 
-use crate::faults;
+use crate::faults::swarm as swarm_faults;
 use crate::scenario::{
-    ClockSpec, DiskSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
+    ClockSpec, DiskSpec, FaultSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
     WorkloadSpec, has_alarms,
 };
 use crate::weather::{Choice, Weather, below, nth, permille};
@@ -18,17 +18,82 @@ impl Scenario {
             settled.network.get_or_insert_with(|| swarm_network(weather));
             settled.disk.get_or_insert_with(|| swarm_disk(weather));
             settled.clock.get_or_insert_with(|| swarm_clock(weather));
-            settled.knobs.get_or_insert_with(|| KnobSpec::of_swarm(weather));
-            settled.workload.get_or_insert_with(|| swarm_workload(weather));
-            settled.faults.get_or_insert_with(|| faults::swarm(weather, nodes));
-            settled.members = settled.members.or_else(|| swarm_members(weather));
+            let focus = Focus::draw(weather, nodes);
+            settled.knobs.get_or_insert_with(|| focus.knobs(KnobSpec::of_swarm(weather)));
+            settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(weather)));
+            settled.faults.get_or_insert_with(|| focus.faults(weather, nodes));
+            settled.members = settled.members.or_else(|| focus.members(weather));
             settled.users = settled.users.or_else(|| swarm_users(weather));
         }
         settled
     }
 }
 
-/// In a third of a swarm's runs members come and go.
+/// What a swarm run concentrates on. Some features meet too rarely if every section is drawn independently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Focus {
+    /// All sections are independent.
+    Nothing,
+    /// A small cluster, in which every voter counts, changes its members often under a light load. Faults aim at the
+    /// changes.
+    Reconfiguration,
+    /// Several disks stay full for long enough that the WAL runs out of space.
+    FullDisks,
+}
+
+impl Focus {
+    fn draw(weather: Weather, nodes: u64) -> Focus {
+        match below(weather.choose(Choice::SwarmFocus, []), 10) {
+            0..=3 if nodes <= 4 => Focus::Reconfiguration,
+            9 if nodes >= 2 => Focus::FullDisks,
+            _ => Focus::Nothing,
+        }
+    }
+
+    fn knobs(self, drawn: KnobSpec) -> KnobSpec {
+        match self {
+            Focus::FullDisks => KnobSpec { wal_segment_bytes: Some(Span::new(16 << 10, 64 << 10)), ..drawn },
+            Focus::Nothing | Focus::Reconfiguration => drawn,
+        }
+    }
+
+    fn workload(self, mut drawn: WorkloadSpec) -> WorkloadSpec {
+        match self {
+            Focus::Nothing => {}
+            Focus::Reconfiguration => drawn.ops_per_second = Span::new(35, 50),
+            Focus::FullDisks => (drawn.timeout_ms, drawn.mix.delete) = (Span::new(500, 1_000), drawn.mix.delete.max(4)),
+        }
+        drawn
+    }
+
+    fn faults(self, weather: Weather, nodes: u64) -> Vec<FaultSpec> {
+        let draw = weather.choose(Choice::SwarmFaults, []);
+        match self {
+            Focus::Nothing => swarm_faults::mixed(draw, nodes),
+            Focus::Reconfiguration => swarm_faults::around_changes(draw),
+            Focus::FullDisks => swarm_faults::held_full_disks(draw),
+        }
+    }
+
+    fn members(self, weather: Weather) -> Option<MemberSpec> {
+        let draw = weather.choose(Choice::SwarmFocus, [1]);
+        match self {
+            Focus::Nothing => swarm_members(weather),
+            Focus::Reconfiguration => Some(MemberSpec {
+                changes_per_minute: Span::new(30, 90),
+                joins: Span::new(6, 12),
+                size: [(1, 2), (1, 3), (2, 3), (2, 3), (2, 4)].map(|(min, max)| Span::new(min, max))
+                    [below(nth(draw, 0), 5) as usize],
+                learners_permille: [0, 400, 800][usize::try_from(below(nth(draw, 2), 3)).expect("below three")],
+                healthy_after_ms: Span::new(0, 1_000),
+                ..MemberSpec::default()
+            }),
+            Focus::FullDisks => None,
+        }
+    }
+}
+
+/// Draws membership changes for a third of the runs.
 fn swarm_members(weather: Weather) -> Option<MemberSpec> {
     let draw = weather.choose(Choice::SwarmMembers, []);
     let spec = MemberSpec {
@@ -113,6 +178,9 @@ fn swarm_workload(weather: Weather) -> WorkloadSpec {
     }
     spec.mix.put = spec.mix.put.max(8);
     spec.mix.hash = u32::try_from(below(nth(draw, 50), 3)).expect("below three");
+    spec.mix.lease_reuse = u32::from(spec.mix.lease > 0 && permille(nth(draw, 51), 500));
+    spec.mix.admin = u32::from(permille(nth(draw, 52), 400));
+    spec.mix.extreme = u32::from(permille(nth(draw, 53), if has_alarms(weather) { 700 } else { 100 }));
     if has_alarms(weather) {
         spec.mix.alarm = 2;
         // A quota that is reached is of no use if nothing is ever freed.

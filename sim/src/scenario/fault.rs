@@ -95,9 +95,9 @@ kinds! {
     Rot = "rot";
     /// Like `rot-tail`, but moves sectors of the WAL or of a checkpoint to the wrong location.
     MisdirectedWrite = "misdirected-write";
-    /// The member loses power, and its disk comes back empty. It restarts when the fault ends and must halt, because
-    /// its peers know it with a different data directory. At most a minority is wiped, and only members whose data
-    /// directory all other members already know.
+    /// The member loses power, and its disk comes back empty. It restarts when the fault ends, and must halt if its
+    /// peers know it with a different data directory. At most a minority is wiped. An initial member is wiped only once
+    /// all other members know its data directory.
     Wipe = "wipe";
     /// The member's clock runs `strength` permille fast or slow.
     ClockSkew = "clock-skew", strength 1..=500;
@@ -135,6 +135,23 @@ impl FaultKind {
     }
 }
 
+/// An event in the cluster that a fault can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum When {
+    /// A member becomes leader.
+    Election,
+    /// The first member applies a membership change.
+    MembershipChange,
+    /// An added member starts for the first time.
+    Join,
+    /// A member begins to repair its log.
+    Repair,
+    /// A member reaches a coverage mark for the first time in the run, for example by overwriting its log or by
+    /// installing a snapshot.
+    RareBranch,
+}
+
 /// One `[[faults]]` entry of a scenario: a template from which each seed draws concrete faults.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -157,6 +174,9 @@ pub struct FaultSpec {
     /// relative to that event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<After>,
+    /// Delays each fault until shortly after the next event of this kind. The fault is skipped if none follows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when: Option<When>,
     /// The average number of faults per minute. It cannot be combined with `at_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_minute: Option<Span>,
@@ -178,8 +198,8 @@ pub struct FaultSpec {
 impl FaultSpec {
     /// Creates a template with only a kind and a target.
     pub fn new(kind: FaultKind, place: FaultTarget) -> FaultSpec {
-        let (to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms) = Default::default();
-        FaultSpec { kind, place, to, via, name, after, per_minute, at_ms, duration_ms, strength, flap_ms }
+        let (to, via, name, after, when, per_minute, at_ms, duration_ms, strength, flap_ms) = Default::default();
+        FaultSpec { kind, place, to, via, name, after, when, per_minute, at_ms, duration_ms, strength, flap_ms }
     }
 
     /// Returns whether this is a partition that states exactly which members are on each side.
@@ -216,6 +236,9 @@ impl FaultSpec {
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let name = self.kind.name();
         self.check_places()?;
+        if self.after.is_some() && self.when.is_some() {
+            return Err(("when", "a fault cannot have both `after` and `when`".into()));
+        }
         if self.after.is_some() && (self.per_minute.is_some() || self.at_ms.as_ref().is_some_and(|at| at.len() != 1)) {
             return Err((
                 "after",

@@ -91,6 +91,8 @@ knobs! {
     apply_lag_max: 1..=u64::MAX, Member(26), Small(17, [3, 20], [3, 200]);
     /// The size of uncommitted proposals above which further proposals are rejected.
     uncommitted_bytes_max: 1..=u64::MAX, Member(27), Small(18, [128, 2 << 10], [128, 64 << 10]);
+    /// How many keys the compares of one transaction may scan, and after how many a step stops applying entries.
+    scan_keys_max: 1_300..=u64::MAX, Cluster(31), Sometimes(36, 700, [1_300, 2_000]);
     /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.
     // Leases of the workload are short: what is usual would be never.
     lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Member(24),
@@ -225,7 +227,7 @@ fn election_timeout(weather: Weather, draw: u64) -> Option<Span> {
 
 /// Without a quota more is certain of what alarms forbid.
 fn quota(weather: Weather, draw: u64) -> Option<Span> {
-    (has_alarms(weather) && permille(draw, 500)).then(|| Span::new(40_000, 400_000))
+    (has_alarms(weather) && permille(draw, 700)).then(|| Span::new(40_000, 400_000))
 }
 
 /// Returns whether a swarm run has alarms and quotas. Such runs have no lock workers, because no lock can be acquired

@@ -11,7 +11,7 @@ mod section;
 mod span;
 
 pub use error::ScenarioError;
-pub use fault::{FaultKind, FaultSpec};
+pub use fault::{FaultKind, FaultSpec, When};
 #[cfg(test)]
 pub(crate) use knobs::CHUNK_BYTES_MIN;
 pub use knobs::KnobSpec;
@@ -181,7 +181,8 @@ section! {
         /// Out of 1,000 runs, how many tear writes at 4 KiB pages instead of 512-byte sectors.
         pages_permille: u32 = 250, 0..=1_000;
         /// The maximum number of members whose disks `rot`, `rot-tail` and `misdirected-write` may corrupt in one run.
-        /// The default is the largest minority. A swarm that draws this section allows any number in some runs.
+        /// The default is the largest minority of the initial members, and at least 1 if members can join. A swarm that
+        /// draws this section allows any number in some runs.
         damaged_members_max: Option<Span> = None, 0..=NODES_MAX;
     }
 }
@@ -239,7 +240,8 @@ section! {
         /// The probability, out of 1,000, that a worker's process pauses while it waits for a lock, and again after it
         /// has acquired one. A pause lasts about as long as the TTL of its lease.
         pause_permille: u32 = 150, 0..=1_000;
-        /// Out of 1,000 locks, how many are acquired and released through a member's Lock or Election service.
+        /// Out of 1,000 locks, how many are acquired and released through a member's Lock or Election service. After a
+        /// timeout, most of these calls are repeated with the same lease on a random member.
         service_permille: u32 = 0, 0..=1_000;
     }
 }
@@ -278,6 +280,13 @@ section! {
         /// Grant a lease, attach keys, keep it alive for a while, query its TTL, then revoke it or let it expire.
         /// Occasionally list the leases or the members.
         lease: u32 = 3;
+        /// Grant a lease with a fixed ID. Around its deadline, revoke it while another client grants the ID again.
+        lease_reuse: u32 = 0;
+        /// Send an operator's request: transfer leadership, update a member, defragment, or ask for a status or hash.
+        admin: u32 = 0;
+        /// Send a small request with a large cost: hundreds of ranges or compares in one transaction, or a burst of
+        /// transactions that rewrite large values with `ignore_value`.
+        extreme: u32 = 0;
         /// Watch for a while, and resume on another member if the stream breaks.
         watch: u32 = 3;
         /// The weight of every kind that is omitted, instead of its default weight.

@@ -309,7 +309,8 @@ impl Round {
 
     /// Returns the timeout of a Lock or Election call that starts at `now`.
     pub fn timeout_ns(self, now: u64) -> u64 {
-        200 * MS + below(nth(nth(self.draw, 6), now), 5_000 * MS)
+        let draw = nth(nth(self.draw, 6), now);
+        200 * MS + below(draw, if permille(nth(draw, 0), 500) { 500 * MS } else { 5_000 * MS })
     }
 
     /// Returns how long the worker keeps an `Observe` stream open.

@@ -1,5 +1,6 @@
 //! Plans the client workload: the ID, client, start time and kind of every operation.
 
+mod extreme;
 pub mod locks;
 mod request;
 mod seen;
@@ -11,11 +12,13 @@ pub use seen::Seen;
 use detcd_core::NodeConfig;
 
 use crate::scenario::{MemberSpec, Mix, Span, WorkloadSpec};
-use crate::weather::{Choice, Domain, Weather, below, nth};
+use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 
 const MS: u64 = 1_000_000;
 /// An operation of the mix has up to so many numbers: a lease is granted, attached, renewed, revoked.
 const STEPS: u64 = 64;
+/// The number of keys that the workload uses besides the hot keys and those of locks.
+pub(crate) const OTHER_KEYS: u64 = request::WIDE_KEYS + extreme::LARGE_KEYS + 1;
 
 /// The kind of a planned operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +54,19 @@ pub enum OpKind {
     },
     LeaseLeases,
     MemberList,
+    /// Grants a lease whose ID is granted again around its deadline.
+    LeaseReuse {
+        lease: i64,
+        ttl_s: i64,
+    },
+    /// Sends an operator's request, depending on the membership at that time.
+    Admin,
+    /// A writing transaction with hundreds of range operations or compares.
+    ManyRanges,
+    /// Writes large values, which a burst of `KeepValues` then stores again.
+    LargeValues,
+    /// Puts the keys of the large values with `ignore_value`.
+    KeepValues,
     /// Adds, promotes or removes a member, depending on the membership at that time.
     ChangeMembers,
     /// Creates, changes or reads a user or role, depending on those that exist at that time.
@@ -121,6 +137,8 @@ pub struct Workload {
     pub nodes: u64,
     /// The lock workers.
     pub locks: locks::Locks,
+    /// The largest quota of any member, if all quotas are small enough to be reached.
+    pub quota_bytes: Option<u64>,
 }
 
 impl Workload {
@@ -140,6 +158,7 @@ impl Workload {
             watch_read_ms: spec.watch_read_ms,
             mix: spec.mix.clone(),
             nodes: config.members.len() as u64,
+            quota_bytes: None,
             locks: spec
                 .locks
                 .as_ref()
@@ -179,11 +198,14 @@ pub fn draw_ops(weather: Weather, workload: &Workload, from: u64, until: u64) ->
             *ttl_s = span.pick(nth(draw, 4)).cast_signed();
         }
         let first = PlannedOp { id: n * STEPS, client, at, draw: nth(draw, 3), kind };
-        if let OpKind::LeaseGrant { lease, ttl_s } = kind {
-            lease_steps(&first, lease, ttl_s, until, &mut ops);
-        }
-        if let OpKind::Alarm { member } = kind {
-            alarm_steps(&first, member, workload.clients, until, &mut ops);
+        match kind {
+            OpKind::LeaseGrant { lease, ttl_s } => lease_steps(&first, lease, ttl_s, until, &mut ops),
+            OpKind::LeaseReuse { lease, ttl_s } => {
+                reuse_steps(&first, (lease, ttl_s), workload.clients, until, &mut ops)
+            }
+            OpKind::Alarm { member } => alarm_steps(&first, member, workload.clients, until, &mut ops),
+            OpKind::LargeValues => burst_steps(&first, workload.clients, until, &mut ops),
+            _ => {}
         }
         ops.push(first);
     }
@@ -210,6 +232,9 @@ fn kind(mix: &Mix, nodes: u64, draw: u64, at: u64, until: u64) -> OpKind {
         (mix.alarm, OpKind::Alarm { member: 1 + below(nth(draw, 4), nodes) }),
         (mix.lease, OpKind::LeaseGrant { lease, ttl_s: lease_ttl_s(nth(draw, 2)) }),
         (mix.watch, OpKind::Watch { until: watch_end(nth(draw, 3), at, until) }),
+        (mix.lease_reuse, OpKind::LeaseReuse { lease, ttl_s: 2 + below_i64(nth(draw, 2), 2) }),
+        (mix.admin, OpKind::Admin),
+        (mix.extreme, if permille(nth(draw, 5), 500) { OpKind::ManyRanges } else { OpKind::LargeValues }),
     ];
     let total: u64 = kinds.iter().map(|(weight, _)| u64::from(*weight)).sum();
     let mut rest = below(nth(draw, 0), total);
@@ -265,6 +290,33 @@ fn lease_steps(grant: &PlannedOp, lease: i64, ttl_s: i64, until: u64, ops: &mut 
         3 => push(below(nth(draw, 4), 3_000), OpKind::LeaseLeases),
         4 => push(below(nth(draw, 4), 3_000), OpKind::MemberList),
         _ => {}
+    }
+}
+
+/// Plans the revocation of a lease at about its deadline, and a grant of the same ID by another client.
+fn reuse_steps(grant: &PlannedOp, (lease, ttl_s): (i64, i64), clients: u32, until: u64, ops: &mut Vec<PlannedOp>) {
+    // The deadline counts from the commit of the grant, and commits take from under a millisecond to tens of them.
+    let spread_ns = MS << below(nth(grant.draw, 0), 6);
+    let revoked_at = grant.at + ttl_s.unsigned_abs() * 1_000 * MS + below(nth(grant.draw, 1), spread_ns);
+    let granted_at = revoked_at + below(nth(grant.draw, 2), spread_ns);
+    let successor = (grant.client + 1) % clients;
+    let steps = [
+        (grant.client, grant.at + 100 * MS, OpKind::LeaseAttach { lease }),
+        (grant.client, revoked_at, OpKind::LeaseRevoke { lease }),
+        (successor, granted_at, OpKind::LeaseGrant { lease, ttl_s }),
+        (successor, granted_at + 1, OpKind::LeaseAttach { lease }),
+    ];
+    for (step, (client, at, kind)) in (1..).zip(steps).filter(|(_, (_, at, _))| *at < until) {
+        ops.push(PlannedOp { id: grant.id + step, client, at, draw: nth(grant.draw, 100 + step), kind });
+    }
+}
+
+/// Plans that all clients store the large values of `first` again, at the same instant.
+fn burst_steps(first: &PlannedOp, clients: u32, until: u64, ops: &mut Vec<PlannedOp>) {
+    let at = first.at + 50 * MS;
+    for (step, client) in (1..STEPS).zip(0..clients).filter(|_| at < until) {
+        let draw = nth(first.draw, 100 + step);
+        ops.push(PlannedOp { id: first.id + step, client, at, draw, kind: OpKind::KeepValues });
     }
 }
 

@@ -9,19 +9,20 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::types::Revision;
 
 use super::seen::Seen;
-use super::{OpKind, PlannedOp, Workload, below_i64, lease_id};
+use super::{OpKind, PlannedOp, Workload, below_i64, extreme, lease_id};
 use crate::weather::{below, nth, permille};
 
 /// More digits no number has.
 const DIGITS_MAX: usize = 20;
 
 /// How many keys there are that few operations touch.
-const WIDE_KEYS: u64 = 400;
+pub(super) const WIDE_KEYS: u64 = 400;
 
 /// Builds the request for `op`.
 ///
 /// # Panics
-/// If `op` is a watch, a lock session, a membership change, a user edit or a login. Those are built elsewhere.
+/// If `op` is a watch, a lock session, a membership change, an operator's request, a user edit or a login. Those are
+/// built elsewhere.
 pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
     let key = || key(nth(op.draw, 0), load);
     match op.kind {
@@ -43,7 +44,12 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
         OpKind::ReadTxn => Request::Txn(read_txn(op.draw, load, seen.in_order())),
         OpKind::NestedTxn => Request::Txn(nested_txn(op, load, seen.in_order())),
         OpKind::Compact => Request::Compact(compact(op.draw, seen)),
-        OpKind::LeaseGrant { lease, ttl_s } => Request::LeaseGrant(pb::LeaseGrantRequest { ttl: ttl_s, id: lease }),
+        OpKind::LeaseGrant { lease, ttl_s } | OpKind::LeaseReuse { lease, ttl_s } => {
+            Request::LeaseGrant(pb::LeaseGrantRequest { ttl: ttl_s, id: lease })
+        }
+        OpKind::ManyRanges => Request::Txn(extreme::many_ranges(put(op, load, 0), op.draw)),
+        OpKind::LargeValues => Request::Txn(extreme::large_values(op.id, load)),
+        OpKind::KeepValues => Request::Txn(extreme::keep_values(put(op, load, 0))),
         OpKind::LeaseAttach { lease } => Request::Put(pb::PutRequest { lease, ..put(op, load, 0) }),
         OpKind::LeaseKeepAlive { lease } => Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: lease }),
         OpKind::LeaseTimeToLive { lease } => {
@@ -61,6 +67,7 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
         OpKind::Watch { .. }
         | OpKind::LockSession { .. }
         | OpKind::ChangeMembers
+        | OpKind::Admin
         | OpKind::EditUsers
         | OpKind::LogIn => {
             unreachable!("this is no call, or depends on more than was seen")
@@ -73,7 +80,7 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
 fn alarm(draw: u64, load: &Workload, member_id: u64) -> pb::AlarmRequest {
     use pb::alarm_request::AlarmAction;
     let action = if below(nth(draw, 5), 3) > 0 { AlarmAction::Activate } else { AlarmAction::Get };
-    let is_corrupt = load.mix.lease == 0 && below(nth(draw, 6), 3) == 0;
+    let is_corrupt = load.mix.lease + load.mix.lease_reuse == 0 && below(nth(draw, 6), 3) == 0;
     let alarm = if is_corrupt { pb::AlarmType::Corrupt } else { pb::AlarmType::Nospace };
     pb::AlarmRequest { action: action.into(), member_id, alarm: alarm.into() }
 }
@@ -226,11 +233,17 @@ fn put(op: &PlannedOp, load: &Workload, place: u64) -> pb::PutRequest {
     pb::PutRequest { key, value, prev_kv: permille(nth(op.draw, 16 * place + 1), 200), ..Default::default() }
 }
 
-/// Now and then a put that keeps the value or the lease that the key has, if there is one.
+/// Occasionally makes a put keep the key's value or lease, and rarely makes it invalid.
 fn keeping(put: pb::PutRequest, draw: u64) -> pb::PutRequest {
     match below(draw, 40) {
         0 => pb::PutRequest { value: Bytes::new(), ignore_value: true, ..put },
         1 => pb::PutRequest { ignore_lease: true, ..put },
+        2 => match below(nth(draw, 0), 12) {
+            0 => pb::PutRequest { key: Bytes::new(), ..put },
+            1 => pb::PutRequest { ignore_value: true, ..put },
+            2 => pb::PutRequest { ignore_lease: true, lease: 1, ..put },
+            _ => put,
+        },
         _ => put,
     }
 }
@@ -312,7 +325,7 @@ fn compact(draw: u64, seen: &Seen) -> pb::CompactionRequest {
     pb::CompactionRequest { revision: seen.older(nth(draw, 2), back), physical: permille(nth(draw, 3), 300) }
 }
 
-fn compare_mod(key: Bytes, revision: Revision) -> pb::Compare {
+pub(super) fn compare_mod(key: Bytes, revision: Revision) -> pb::Compare {
     pb::Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Mod as i32,
@@ -342,7 +355,7 @@ fn compare(draw: u64, load: &Workload, seen: &Seen) -> pb::Compare {
     pb::Compare { result, target: target as i32, key, range_end, target_union: Some(operand) }
 }
 
-fn op_of(op: Op) -> pb::RequestOp {
+pub(super) fn op_of(op: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(op) }
 }
 

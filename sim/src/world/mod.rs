@@ -12,13 +12,16 @@
 
 mod clients;
 mod cluster;
+mod configurations;
 mod coverage_marks;
 mod digest_and_trace;
 mod event;
 mod faults;
 mod liveness;
 mod locks;
+mod notes;
 mod observers;
+mod quota_bound;
 mod reference_watcher;
 mod run;
 mod stats;
@@ -35,6 +38,7 @@ use crate::scenario::{Expect, FaultKind, Scenario};
 use crate::weather::Weather;
 use clients::{ClientSide, Clients};
 use cluster::Cluster;
+use configurations::Configurations;
 use digest_and_trace::{Record, Sink};
 use event::Event;
 use faults::crash_point::Sweep;
@@ -62,6 +66,7 @@ pub(crate) struct World<'a> {
     clients: Clients,
     /// The faults that are on.
     nemesis: Nemesis,
+    configurations: Configurations,
     /// Whether the cluster goes on as long as faults let it.
     progress: Progress,
     /// Whether it comes to rest after them.
@@ -89,6 +94,7 @@ impl<'a> World<'a> {
             cluster: Cluster::new(&plan, weather),
             clients: Clients::new(&plan),
             nemesis: Nemesis::new(&plan),
+            configurations: Configurations::new(&plan),
             progress: Progress::default(),
             convergence: Convergence::default(),
             sweep: options.crash.as_ref().map(Sweep::strike),
@@ -107,6 +113,9 @@ impl<'a> World<'a> {
             },
         };
         check::all(&world.check_config()).into_iter().for_each(|checker| world.add_checker(checker));
+        if let Some(quota_bytes) = world.run.plan.workload.quota_bytes {
+            world.add_checker(Box::new(quota_bound::QuotaBound::new(quota_bytes)));
+        }
         world.prepare();
         world
     }

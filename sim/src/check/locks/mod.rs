@@ -14,6 +14,7 @@
 //!   guarantees no more than this: an owner that is paused for longer than its TTL continues as if it held the lock
 //!   while another worker does. So a worker that learns of its ownership late, when its lease may have expired, does
 //!   not conflict with its successor.
+//!   The owner's key must not be deleted during that time either.
 //! * **Fencing.** A write that is conditional on the create revision of the owner's key succeeds only while that key is
 //!   the oldest under the prefix. A former owner's writes fail once another worker owns the lock.
 //!
@@ -245,7 +246,8 @@ impl Locks {
             Request::DeleteRange(delete) => (None, Some(&delete.key)),
             Request::Txn(txn) => {
                 self.writing.extend(self.next_write.take().map(|write| (op, write)));
-                if let Some((key, created)) = resigned(txn) {
+                // A call that contends for the lock deletes its key only to clean up, never on the owner's behalf.
+                if let Some((key, created)) = resigned(txn).filter(|_| !self.asked.contains_key(&client)) {
                     for lock in self.locks.values_mut() {
                         lock.owners.retain(|owner| owner.key != key || owner.created != created);
                     }
@@ -288,6 +290,7 @@ impl Locks {
         if self.locks.is_empty() {
             return Ok(());
         }
+        let leases = &self.leases;
         for event in events {
             let Some(kv) = &event.kv else { continue };
             if event.r#type() == EventType::Put
@@ -303,7 +306,12 @@ impl Locks {
                         lock.begins(revision, &kv.key)?;
                     }
                 }
-                EventType::Delete => lock.ends(at, &kv.key),
+                EventType::Delete => {
+                    lock.check_deletion(revision, &kv.key, |lease| {
+                        leases.get(&lease).is_some_and(|it| at < it.earliest)
+                    })?;
+                    lock.ends(at, &kv.key);
+                }
             }
             lock.leading.changes(at, revision, event.r#type(), kv);
         }
@@ -356,6 +364,19 @@ impl Lock {
                 Err(format!("revision {revision} created both {one} and {other}: neither is first"))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that a deleted key is not that of an owner which has not released the lock, and whose lease must be alive.
+    fn check_deletion(&self, revision: Revision, key: &Bytes, is_alive: impl Fn(i64) -> bool) -> Result<(), String> {
+        let holds = |owner: &&Owner| owner.key == *key && self.created.get(key) == Some(&owner.created);
+        match self.owners.iter().find(holds).filter(|owner| is_alive(owner.lease)) {
+            Some(owner) => Err(format!(
+                "revision {revision} deleted {}, by which client {} owns the lock",
+                show(key),
+                owner.worker.0
+            )),
+            None => Ok(()),
         }
     }
 

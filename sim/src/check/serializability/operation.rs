@@ -139,6 +139,7 @@ pub(in crate::check) fn header(response: &Response) -> Option<Option<&pb::Respon
         | Response::MemberRemove(_)
         | Response::MemberUpdate(_)
         | Response::MemberPromote(_)
+        | Response::MoveLeader(_)
         | Response::Defragment(_) => None,
         other => Some(other.header()),
     }

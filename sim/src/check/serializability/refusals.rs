@@ -31,6 +31,10 @@ impl RefusalContext<'_> {
             return Ok(());
         }
         let allowed = match status {
+            // The limit on scanned keys is never below what `txn_ops_max` compares of the workload can reach.
+            Status::TooManyOps if matches!(&operation.request, Request::Txn(txn) if scans(txn) > self.txn_ops_max) => {
+                true
+            }
             Status::EmptyKey
             | Status::ValueProvided
             | Status::LeaseProvided
@@ -89,6 +93,15 @@ impl RefusalContext<'_> {
             _ => false,
         }
     }
+}
+
+/// Returns the number of compares over key ranges in a transaction, at all nesting levels.
+fn scans(txn: &pb::TxnRequest) -> usize {
+    let nested = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
+        Some(Op::RequestTxn(nested)) => scans(nested),
+        _ => 0,
+    });
+    txn.compare.iter().filter(|compare| !compare.range_end.is_empty()).count() + nested.sum::<usize>()
 }
 
 fn txn_reads_after(txn: &pb::TxnRequest, revision: Revision) -> bool {

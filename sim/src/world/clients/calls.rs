@@ -42,6 +42,7 @@ impl ClientSide<'_, '_> {
                 None => return self.begin_next(client),
             },
             (OpKind::EditUsers, Some(users)) => users.edit(op.draw, &self.run.plan.workload, &self.run.reference.auth),
+            (OpKind::Admin, _) => self.admin_request(op.draw),
             (OpKind::LogIn, _) => workload::users::login(op),
             _ => workload::request(op, &self.run.plan.workload, &mut state.seen),
         };

@@ -110,6 +110,14 @@ impl Cluster {
         self.is_majority(self.membership.voters.iter().filter(|machine| counts(**machine)).count())
     }
 
+    /// Returns whether the voters that count can elect a leader. Among an odd number of voters, the vote of a single
+    /// member that has joined and has no data yet is not counted (ARCHITECTURE.md, "Member identity").
+    pub fn can_elect(&self, counts: impl Fn(MachineId) -> bool) -> bool {
+        let voters = || self.membership.voters.iter().copied().filter(|machine| counts(*machine));
+        let empty = voters().filter(|machine| self[*machine].process.status.applied.0 == 0).count();
+        self.is_majority(voters().count() - usize::from(empty == 1 && self.membership.voters.len() % 2 == 1))
+    }
+
     /// The healthy voters that reach a quorum of healthy ones, themselves included.
     pub fn reaching_quorum(&self) -> Vec<MachineId> {
         let voters = self.membership.voters.iter().copied();
@@ -126,7 +134,9 @@ impl Cluster {
             let within = (0..voters.len()).filter(|place| set & 1 << place != 0);
             let members: Vec<MachineId> = within.map(|place| voters[place]).collect();
             let all_reach = |one: &MachineId| members.iter().all(|other| self.reach_each_other(*one, *other));
-            members.iter().all(|machine| self.is_healthy(*machine)) && members.iter().all(all_reach)
+            members.iter().all(|machine| self.is_healthy(*machine))
+                && members.iter().all(all_reach)
+                && self.can_elect(|machine| members.contains(&machine))
         })
     }
 

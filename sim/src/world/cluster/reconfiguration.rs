@@ -8,6 +8,7 @@ use super::membership::MachineState;
 use super::start_stop::Death;
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::scenario::When;
 use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::clients::ClientSide;
@@ -40,6 +41,26 @@ impl ClientSide<'_, '_> {
         let peer_ur_ls = vec![format!("http://m{id}.sim:2380")];
         Some(Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner, id }))
     }
+
+    /// Draws an operator's request. The member that it names may be a learner, may have been removed, or be down.
+    pub(in crate::world) fn admin_request(&self, draw: u64) -> Request {
+        let id = self.cluster.drawn(nth(draw, 0)).number();
+        match below(nth(draw, 1), 12) {
+            0 => Request::Status(pb::StatusRequest::default()),
+            1 => Request::Defragment(pb::DefragmentRequest::default()),
+            2 => Request::Hash(pb::HashRequest::default()),
+            3 => Request::MemberList(pb::MemberListRequest { linearizable: false }),
+            4 => {
+                let peer_ur_ls = vec![format!("http://m{id}.sim:{}", 2380 + below(nth(draw, 2), 2))];
+                Request::MemberUpdate(pb::MemberUpdateRequest { id, peer_ur_ls })
+            }
+            5 => {
+                let version = ["3.5", "3.6", "3.6.1", "new"][below(nth(draw, 2), 4) as usize].into();
+                Request::Downgrade(pb::DowngradeRequest { action: below(nth(draw, 3), 3) as i32, version })
+            }
+            _ => Request::MoveLeader(pb::MoveLeaderRequest { target_id: id }),
+        }
+    }
 }
 
 impl World<'_> {
@@ -71,11 +92,15 @@ impl World<'_> {
             self.run.after(STARTED_WITHIN_MS / 4 * MS, Event::Join { machine });
             return;
         };
-        members.iter_mut().filter(|member| member.id == own).for_each(|member| member.name = machine.to_string());
+        // A replacement often gets the name of its predecessor, which may or may not have been removed yet.
+        let draw = self.run.weather.draw(Domain::Client, &[machine.word(), 8]);
+        let namesake = if permille(draw, 300) { MachineId::drawn(nth(draw, 0), machine.place()) } else { machine };
+        members.iter_mut().filter(|member| member.id == own).for_each(|member| member.name = namesake.to_string());
         self.run.plan.nodes[machine].members = members;
         self.cluster.membership.machine_states[machine] = MachineState::Taken;
         self.run.mark(Mark::MemberJoined);
         self.start(machine, 0);
+        self.aim_at(When::Join, machine);
     }
 
     /// A member hears from one that was removed, and tells it so instead of taking what it says. That is the network's.

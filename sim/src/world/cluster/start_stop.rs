@@ -80,6 +80,7 @@ impl World<'_> {
         if death == Death::Power {
             host.drive.disk.crash(odds, draw);
         }
+        self.configurations.died(machine, self.run.now());
         self.run.observe(Observation::Crashed { machine });
         self.cluster.hint_peers(&mut self.run, machine, false);
         self.core_changes();
@@ -109,6 +110,7 @@ impl World<'_> {
                 self.membership_changes(machine);
             }
             if self.cluster.membership.has_removed(machine) {
+                self.check_exit(machine);
                 return self.leaves(machine);
             }
         }

@@ -55,6 +55,7 @@ impl Sweep {
 impl World<'_> {
     /// Performs the effects of a step, unless a crash comes between them.
     pub(in crate::world) fn perform_all(&mut self, machine: MachineId, out: &mut Outputs) {
+        self.inspect_notes(machine, &out.notes);
         let swept = self.sweep.as_ref().is_some_and(|sweep| sweep.machine == machine);
         // A step without effects leaves nothing that a crash could cut.
         if swept && !out.effects.is_empty() && self.moment_comes(machine) {
@@ -62,6 +63,7 @@ impl World<'_> {
         }
         for effect in &mut out.effects {
             self.run.record.effect(effect, &self.cluster.members);
+            self.progress.note_write(machine, &self.cluster[machine], effect);
             let ends = matches!(effect, Effect::Stopped | Effect::Halt(_));
             // Whatever stays in its place is dropped with the list. It is large, and so is moved but once.
             self.perform(machine, std::mem::replace(effect, Effect::Stopped));

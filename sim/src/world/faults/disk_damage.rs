@@ -28,6 +28,7 @@ impl World<'_> {
         if damage == Damage::Everything && !self.may_be_emptied(machine) {
             return None;
         }
+        self.expect_repair_or_refusal(machine);
         let struck = self.take_down(vec![machine], Death::Power);
         let host = &mut self.cluster[machine];
         if let Some(what) = host.drive.suffer(damage, nth(fault.draw, 3), host.process.boot) {
@@ -39,14 +40,15 @@ impl World<'_> {
         Some(struck)
     }
 
-    /// Whether a member could lose its disk and nothing that was acknowledged: the others are a quorum, and all of them
-    /// would know that this one had another disk.
+    /// Returns whether a member can lose its disk without losing acknowledged writes. The other voters must be a
+    /// quorum, and an initial member's directory must be known to all of them.
     fn may_be_emptied(&self, machine: MachineId) -> bool {
         let own = self.cluster.members.on(machine);
-        let mut others = self.cluster.hosts.by_machine().filter(|(other, _)| *other != machine);
+        let mut others = self.cluster.machines().filter(|other| *other != machine).map(|other| &self.cluster[other]);
         let knows = |host: &Host| host.process.node.as_ref().is_some_and(|node| node.view().directory_of(own) != 0);
         let is_whole = |other: MachineId| other != machine && !self.cluster[other].drive.damages.are_there();
-        others.all(|(_, host)| host.drive.damages.is_emptied || knows(host)) && self.cluster.is_quorum(is_whole)
+        let is_known = others.all(|host| host.drive.damages.is_emptied || knows(host));
+        (self.run.plan.nodes[machine].joins || is_known) && self.cluster.is_quorum(is_whole)
     }
 
     /// The member says that others know more of it than its disk does, which was emptied. It stays down for good.
@@ -64,6 +66,10 @@ impl World<'_> {
             let detail = format!("{machine} halted, and nothing is wrong with that file: {reason}");
             self.run.fail(ViolationKind::Crash, "no-halt", detail);
             return;
+        }
+        if !is_there(MARKS_FILE) && self.configurations.take_repairable(machine) == Some(true) {
+            let detail = format!("{machine} halted, although its peers could repair it: {reason}");
+            return self.run.fail(ViolationKind::Crash, "no-halt", detail);
         }
         self.stays_down(machine, reason, "start", Mark::DamagedDiskRefused);
     }
@@ -85,6 +91,10 @@ impl World<'_> {
         if !self.cluster[machine].drive.damages.may_lack {
             let detail = format!("{machine} is in repair, and nothing was wrong with its disk since it last served");
             self.run.fail(ViolationKind::Crash, "no-halt", detail);
+        }
+        if self.configurations.take_repairable(machine) == Some(false) {
+            let detail = format!("{machine} discarded data for a repair, although no leader can be elected without it");
+            self.run.fail(ViolationKind::Safety, "durability", detail);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::aiming::Aiming;
 use super::crash_trigger::DelayedCrash;
 use super::partition::Partition;
 use super::targeting::Script;
@@ -45,6 +46,7 @@ pub(in crate::world) struct Nemesis {
     /// Those that wait, or have waited, for their moment.
     pub delayed: BTreeMap<usize, DelayedCrash>,
     pub script: Script,
+    pub aiming: Aiming,
     /// Where those are that are on, and what there was to meet before them, unless they met something at once.
     pub uncounted: BTreeMap<usize, (MachineId, Option<u64>)>,
     /// What all loss and delay faults add up to.
@@ -228,6 +230,9 @@ impl World<'_> {
         self.run.record.number(fault.id);
         self.run.record.say(|| format!("fault {} (number {}) ends", fault.kind.name(), fault.id));
         self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, false)));
+        if let Some((machine, _)) = self.nemesis.uncounted.get(&index).filter(|_| !fault.kind.cuts_links()) {
+            self.configurations.disturb(*machine, self.run.now());
+        }
         self.count_fault(index);
         match struck {
             ActiveFault::Links(partition) => partition.unite(&mut self.cluster.network),

@@ -27,6 +27,8 @@ pub(in crate::world) struct Script {
     followers: BTreeMap<u64, Vec<usize>>,
     /// Whom the faults with a name chose last.
     chosen: BTreeMap<String, Vec<MachineId>>,
+    /// By fault ID, the member that a fault with `when` strikes if its target allows that.
+    pub preferred: BTreeMap<u64, MachineId>,
     /// The links that the next blow cuts, if its template names the sides.
     pub links: Option<Vec<(MachineId, MachineId)>>,
 }
@@ -54,6 +56,7 @@ impl World<'_> {
         let (fault, spec) = self.fault(index);
         match fault.after.filter(|id| self.run.plan.faults.iter().any(|other| other.id == *id)) {
             Some(id) => self.nemesis.script.followers.entry(id).or_default().push(index),
+            None if spec.when.is_some() => self.nemesis.aiming.waiting.push(index),
             None if spec.is_scripted() => self.run.at(fault.start, Event::Round { index }),
             None => self.run.at(fault.start, Event::FaultStart { index }),
         }
@@ -66,7 +69,9 @@ impl World<'_> {
 
     /// The member that a fault strikes which is no round.
     pub(in crate::world) fn find(&self, fault: &Episode) -> Option<MachineId> {
-        some_of(self.fitting(&self.run.plan.templates[fault.list()].place, &[]), Count::One, nth(fault.draw, 0)).pop()
+        let fitting = self.fitting(&self.run.plan.templates[fault.list()].place, &[]);
+        let preferred = self.nemesis.script.preferred.get(&fault.id).copied().filter(|it| fitting.contains(it));
+        preferred.or_else(|| some_of(fitting, Count::One, nth(fault.draw, 0)).pop())
     }
 
     /// Whom a place may mean now. `leader` by itself is anybody while there is none.

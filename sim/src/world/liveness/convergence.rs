@@ -73,7 +73,7 @@ impl World<'_> {
         // Who was damaged may refuse to start yet, or have no vote until others have repaired it. Nor has one
         // that was added and never started, before a leader has sent it something.
         let is_whole = |host: &Host| !host.refuses() && !host.drive.damages.may_lack && host.process.boot > 0;
-        if !self.cluster.is_quorum(|machine| self.run.plan.core[machine] && is_whole(&self.cluster[machine])) {
+        if !self.cluster.can_elect(|machine| self.run.plan.core[machine] && is_whole(&self.cluster[machine])) {
             self.run.plan.core.iter_mut().for_each(|has_to| *has_to = true);
         }
         let left_behind: Vec<MachineId> =
@@ -155,7 +155,7 @@ impl World<'_> {
                     let is_lost = |host: &Host| host.refuses() || host.process.status.phase == Phase::Repairing;
                     if !self
                         .cluster
-                        .is_quorum(|machine| self.run.plan.core[machine] && !is_lost(&self.cluster[machine]))
+                        .can_elect(|machine| self.run.plan.core[machine] && !is_lost(&self.cluster[machine]))
                     {
                         self.end_without_quorum("have lost what they had acknowledged", is_lost);
                         return;

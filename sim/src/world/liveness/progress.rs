@@ -13,8 +13,16 @@
 //!
 //! So progress is checked only while the running members form one of these two topologies, no other fault is active,
 //! and clients can reach all of them. A link that works in only one direction counts as cut.
+//!
+//! Full disks are the other fault under which progress is required, because deletions must still commit (contract,
+//! section 1.5 Full disk). That holds for an odd number of voters that are all up and connected, until the WALs of too
+//! many of them have used up the space that is reserved for deletions.
 
+use std::collections::BTreeMap;
+
+use detcd_core::effect::FileName;
 use detcd_core::types::LogIndex;
+use detcd_core::{DiskAction, Effect};
 
 use crate::check::ViolationKind;
 use crate::machine::MachineId;
@@ -28,6 +36,8 @@ use crate::world::run::Run;
 const MS: u64 = 1_000_000;
 /// Below this many operations a second, among them puts, there may be nothing to commit.
 const OPS_PER_SECOND_MIN: u64 = 20;
+/// An upper bound on the WAL space that a few deletions take. The last sixteenth of a segment is not theirs.
+const DELETION_BYTES_MAX: u64 = 1 << 10;
 
 /// The newest commit index, and since when progress has been required.
 #[derive(Debug, Default)]
@@ -38,6 +48,10 @@ pub(in crate::world) struct Progress {
     since: Option<u64>,
     /// Whether links have been cut since then.
     is_partitioned: bool,
+    /// Whether disks have been full since then.
+    has_full_disks: bool,
+    /// The segment and the offset at which each member's last WAL write ended.
+    wal_ends: BTreeMap<MachineId, (FileName, u64)>,
 }
 
 impl Progress {
@@ -59,12 +73,42 @@ impl Progress {
         }
         self.since = has_core(run, cluster, nemesis).then_some(run.now());
         self.is_partitioned = nemesis.present().any(|struck| matches!(struck, ActiveFault::Links(_)));
+        self.has_full_disks = nemesis.present().any(|struck| matches!(struck, ActiveFault::FullDisk(_)));
+    }
+
+    /// Records where the WAL ends, if `effect` writes to it on a full disk.
+    pub fn note_write(&mut self, machine: MachineId, host: &Host, effect: &Effect) {
+        if let Effect::Disk { action: DiskAction::Append { file, offset, bytes }, .. } = effect
+            && host.drive.no_space > 0
+            && file.ends_with(".wal")
+        {
+            self.wal_ends.insert(machine, (file.clone(), offset + bytes.len() as u64));
+        }
+    }
+
+    /// Returns the free space in the segment that a member last wrote to, or 0 if that is not known.
+    fn wal_free_bytes(&self, machine: MachineId, host: &Host) -> u64 {
+        let Some((segment, end)) = self.wal_ends.get(&machine) else { return 0 };
+        let size = host.drive.disk.listing().files.into_iter().find(|(name, _)| **name == **segment);
+        size.map_or(0, |(_, size_bytes)| size_bytes.saturating_sub(*end))
+    }
+
+    /// Returns whether a quorum of voters has all committed entries, and WAL space for a deletion.
+    fn has_space_for_deletions(&self, plan: &Plan, cluster: &Cluster) -> bool {
+        cluster.is_quorum(|machine| {
+            let host = &cluster[machine];
+            let needed_bytes = plan.nodes[machine].wal_segment_bytes / 16 + DELETION_BYTES_MAX;
+            let has_space = host.drive.met.refusals == 0 || self.wal_free_bytes(machine, host) >= needed_bytes;
+            has_space && host.process.status.last >= self.newest
+        })
     }
 
     fn check_progress(&self, run: &mut Run<'_>, cluster: &Cluster) {
         let Some(since) = self.since else { return };
         let waited_ns = run.now() - since.max(self.at);
-        if waited_ns > stall_timeout_ns(&run.plan) {
+        if waited_ns > stall_timeout_ns(&run.plan)
+            && (!self.has_full_disks || self.has_space_for_deletions(&run.plan, cluster))
+        {
             let core: Vec<String> = cluster.reaching_quorum().iter().map(ToString::to_string).collect();
             let (core, waited_ms) = (core.join(", "), waited_ns / MS);
             let detail = format!("{core} reach enough of each other, and nothing was committed for {waited_ms} ms");
@@ -85,7 +129,7 @@ fn has_core(run: &Run<'_>, cluster: &Cluster, nemesis: &Nemesis) -> bool {
     let has_load = workload.ops_per_second >= OPS_PER_SECOND_MIN && workload.mix.put >= 8;
     has_load
         && run.now() < run.plan.heal_at
-        && is_calm(run.now(), cluster, nemesis)
+        && (is_calm(run.now(), cluster, nemesis) || workload.mix.delete > 0 && has_only_full_disks(cluster, nemesis))
         && (cluster.has_clique() || cluster.is_ring_like())
 }
 
@@ -95,4 +139,11 @@ fn is_calm(now: u64, cluster: &Cluster, nemesis: &Nemesis) -> bool {
     let is_calm =
         |host: &Host| !host.faults.is_paused() && !host.process.is_stopping && host.drive.stalls(now).is_none();
     nemesis.present().all(harmless) && cluster.hosts.iter().all(is_calm)
+}
+
+/// Returns whether full disks are the only fault, in a cluster that can recover from them.
+fn has_only_full_disks(cluster: &Cluster, nemesis: &Nemesis) -> bool {
+    nemesis.present().all(|struck| matches!(struck, ActiveFault::FullDisk(_)))
+        && cluster.membership.voters.len() % 2 == 1
+        && cluster.is_ring_like()
 }

@@ -1,7 +1,8 @@
 //! Lock workers that acquire locks through a member's Lock or Election service, and how they handle the reply.
 //!
 //! A worker that gets no reply knows neither whether it owns the lock nor whether the member is still working on the
-//! call. So it ends its session instead of requesting a lock with the same lease again.
+//! call. It either ends its session, or repeats the call with the same lease on a random member. Only the services
+//! protect a key from the cleanup of an abandoned call, so such a session ends when it has released that lock.
 
 use bytes::Bytes;
 use detcd_core::api::Status;
@@ -15,7 +16,7 @@ use crate::history::OpId;
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
 use crate::terse::terse;
-use crate::weather::nth;
+use crate::weather::{nth, permille};
 use crate::workload::locks::Mutex;
 use crate::world::clients::ClientSide;
 use crate::world::event::{ConversationEvent, Departure, Event, LockServiceReply, LockServiceRequest};
@@ -43,6 +44,20 @@ impl ClientSide<'_, '_> {
         let timeout_ns = turn.round.timeout_ns(self.run.now());
         self.lock_session(worker).stage = Stage::Asking(turn);
         self.ask_lock_service(worker, number, asked, timeout_ns);
+    }
+
+    /// Repeats a `Lock` or `Campaign` call that got no result, in most cases. Returns whether it did.
+    pub(in crate::world) fn repeat_lock_call(&mut self, worker: u32, stage: &Stage) -> bool {
+        let now = self.run.now();
+        let session = self.lock_session(worker);
+        let Stage::Asking(turn) = stage else { return false };
+        let repeats = turn.mutex.lease != 0 && now < session.until && permille(nth(session.draw, now), 800);
+        if repeats {
+            session.has_repeated = true;
+            self.run.mark(Mark::LockCallRepeated);
+            self.ask_for_lock(worker, turn.clone());
+        }
+        repeats
     }
 
     /// The worker gives a lock back, perhaps at another member than the one that gave it the lock.
@@ -192,6 +207,7 @@ impl ClientSide<'_, '_> {
                 self.lock_session(worker).lock_lease = None;
                 self.lock_waits(worker, 10 * MS);
             }
+            (stage, _) if self.repeat_lock_call(worker, &stage) => {}
             _ => self.revoke_lock_session(worker),
         }
     }

@@ -62,6 +62,7 @@ impl ClientSide<'_, '_> {
                 is_lost: false,
                 paused_until: 0,
                 has_slept: false,
+                has_repeated: false,
                 stage: Stage::Granting,
                 rounds: 0,
                 steps: 0,
@@ -236,6 +237,10 @@ impl ClientSide<'_, '_> {
         }
         let now = self.run.now();
         let mut has_gone = self.leave_lock_service(worker);
+        let stage = self.lock_session(worker).stage.clone();
+        if has_gone && self.repeat_lock_call(worker, &stage) {
+            return;
+        }
         let session = self.lock_session(worker);
         if matches!(session.stage, Stage::QueryingLeader(..)) {
             (session.stage, has_gone) = (Stage::Idle, false);
@@ -265,6 +270,9 @@ impl ClientSide<'_, '_> {
         let session = self.lock_session(worker);
         if session.is_lost {
             return self.end_lock_session(worker);
+        }
+        if session.has_repeated {
+            return self.revoke_lock_session(worker);
         }
         session.rounds += 1;
         let (round, lease) = (Round::new(session.draw, session.rounds), session.lease);

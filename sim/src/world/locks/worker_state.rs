@@ -56,6 +56,8 @@ pub(in crate::world) struct LockSession {
     pub paused_until: u64,
     /// It has stood still, and does not know yet.
     pub has_slept: bool,
+    /// Whether it has abandoned a `Lock` or `Campaign` call and repeated it.
+    pub has_repeated: bool,
     pub stage: Stage,
     pub rounds: u64,
     pub steps: u64,

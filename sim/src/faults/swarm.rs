@@ -1,0 +1,143 @@
+//! Draws the fault templates of swarm runs.
+
+use crate::machine::MachineId;
+use crate::scenario::{After, Count, Cue, FaultKind, FaultSpec, FaultTarget, Group, Span, When};
+use crate::weather::{below, nth, permille};
+
+/// Draws the fault templates of a swarm run: several random kinds, each with its own rate and strength, and always one
+/// that targets the leader.
+pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
+    if nodes >= 3 && below(nth(draw, 2), 8) == 0 {
+        return held_partition(nth(draw, 3), nodes);
+    }
+    let kinds = 3 + below(nth(draw, 0), 5);
+    let mut specs = vec![certain_blow(nth(draw, 1), nodes)];
+    let mut pool = FaultKind::ALL.to_vec();
+    for n in 0..kinds {
+        let pick = nth(draw, 10 + n);
+        let kind = pool.swap_remove(usize::try_from(below(pick, pool.len() as u64)).expect("a short list"));
+        let when = one_of(nth(pick, 1), &[None, None, None, None, Some(When::Election), Some(When::RareBranch)]);
+        let when = if permille(nth(pick, 2), 60) { Some(When::Repair) } else { when };
+        specs.push(FaultSpec { when, ..template(kind, nth(pick, 0)) });
+    }
+    if nodes >= 3 && permille(nth(draw, 4), 200) {
+        specs.extend(quorum_flip(nth(draw, 5), None));
+    }
+    specs
+}
+
+/// Draws the fault templates of a run with many membership changes. Most of the faults aim at those changes.
+pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
+    use FaultKind::{Crash, DiskStall, Isolate, NoSpace, PowerLoss, Rot, RotTail, Wipe};
+    let mut specs = vec![certain_blow(nth(draw, 1), 1)];
+    if permille(nth(draw, 2), 400) {
+        specs.extend(quorum_flip(nth(draw, 3), Some(When::MembershipChange)));
+        return specs;
+    }
+    let aimed = |kind, n: u64| {
+        let when = [None, Some(When::MembershipChange), Some(When::MembershipChange), Some(When::Join)];
+        FaultSpec { when: one_of(nth(draw, 10 + n), &when), ..template(kind, nth(draw, 20 + n)) }
+    };
+    specs.push(FaultSpec { per_minute: Some(Span::new(6, 20)), ..aimed(Crash, 0) });
+    specs.push(aimed(one_of(nth(draw, 4), &[Crash, Isolate, PowerLoss, DiskStall, NoSpace]), 1));
+    specs.push(aimed(one_of(nth(draw, 5), &[Crash, Rot, RotTail, Wipe]), 2));
+    specs
+}
+
+/// Draws the fault templates of a run in which several disks stay full for longer than the timeout of the `progress`
+/// checker. The leader crashes before and after that.
+pub(crate) fn held_full_disks(draw: u64) -> Vec<FaultSpec> {
+    let all = |of| FaultTarget { count: Count::All, ..FaultTarget::one_of(of) };
+    let all_but_one = FaultTarget { but: vec![Group::Machine(MachineId::at(0))], ..all(Group::Any) };
+    let place = one_of(draw, &[all(Group::Follower), all(Group::Any), all_but_one]);
+    vec![
+        timed(FaultKind::Crash, FaultTarget::one_of(Group::Leader), &[200, 28_500], Span::new(100, 1_500)),
+        timed(FaultKind::NoSpace, place, &[3_000], Span::fixed(25_200)),
+    ]
+}
+
+/// Tests that quorums intersect. A follower falls behind while the others commit. When it returns, the leader is lost
+/// and another follower restarts, possibly with a damaged disk, so the next election depends on that one's vote.
+fn quorum_flip(draw: u64, when: Option<When>) -> [FaultSpec; 3] {
+    use FaultKind::{Crash, Isolate, RotTail, Wipe};
+    let behind = FaultSpec {
+        name: Some("behind".into()),
+        when,
+        per_minute: Some(Span::new(6, 14)),
+        duration_ms: Some(Span::new(1_000, 4_000)),
+        ..FaultSpec::new(Isolate, FaultTarget::one_of(Group::Follower))
+    };
+    let next = |kind, place, duration_ms| FaultSpec {
+        after: Some(After { fault: "behind".into(), cue: Cue::Ends }),
+        duration_ms: Some(duration_ms),
+        ..FaultSpec::new(kind, place)
+    };
+    let pivot = FaultTarget { but: vec![Group::Named("behind".into())], ..FaultTarget::one_of(Group::Follower) };
+    let pivot = next(one_of(nth(draw, 0), &[Crash, RotTail, Wipe, Wipe]), pivot, Span::new(10, 300));
+    let leader = FaultTarget::one_of(Group::Leader);
+    [behind, pivot, next(one_of(nth(draw, 1), &[Crash, Isolate]), leader, Span::new(1_500, 4_000))]
+}
+
+fn one_of<T: Clone>(draw: u64, choices: &[T]) -> T {
+    choices[usize::try_from(below(draw, choices.len() as u64)).expect("a short list")].clone()
+}
+
+fn timed(kind: FaultKind, place: FaultTarget, at_ms: &[u64], duration_ms: Span) -> FaultSpec {
+    FaultSpec { at_ms: Some(at_ms.to_vec()), duration_ms: Some(duration_ms), ..FaultSpec::new(kind, place) }
+}
+
+/// A partition that outlasts the timeout of the `progress` checker, with no concurrent fault that would suspend that
+/// checker. The leader crashes before and after it.
+fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
+    let shapes = [FaultKind::Isolate, FaultKind::Split, FaultKind::OneWayCut, FaultKind::Bridge, FaultKind::Ring];
+    // Three members are a ring anyhow, and who stands between two others may be all that a bridge is.
+    let choice = if nodes < 4 { 3 } else { 5 };
+    let shape = shapes[usize::try_from(below(draw, choice)).expect("a short list")];
+    let place = if below(nth(draw, 0), 4) == 0 { Group::Any } else { Group::Leader };
+    vec![
+        timed(FaultKind::Crash, FaultTarget::one_of(Group::Leader), &[200, 28_500], Span::new(100, 1_500)),
+        timed(shape, FaultTarget::one_of(place), &[3_000], Span::fixed(25_200)),
+    ]
+}
+
+/// At least one leader goes, and at least three faults of two kinds strike.
+fn certain_blow(draw: u64, nodes: u64) -> FaultSpec {
+    let kinds = [FaultKind::Crash, FaultKind::Pause, FaultKind::Isolate, FaultKind::DiskStall];
+    // Where nobody else can win, a leader has to die to be another one's predecessor, or its own.
+    let choice = if nodes < 3 { 1 } else { 4 };
+    let kind = kinds[usize::try_from(below(draw, choice)).expect("below four")];
+    FaultSpec {
+        at_ms: Some(vec![1_000 + below(nth(draw, 0), 4_000), 12_000 + below(nth(draw, 1), 4_000)]),
+        duration_ms: Some(Span::new(3_000, 6_000)),
+        ..FaultSpec::new(kind, FaultTarget::one_of(Group::Leader))
+    }
+}
+
+pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
+    let (duration_ms, strength) = match kind {
+        FaultKind::LateWakeups => (Span::new(500, 8_000), Some(Span::new(10, 2_000))),
+        FaultKind::SlowDisk => (Span::new(500, 10_000), Some(Span::new(2, 100))),
+        FaultKind::ClockSkew => (Span::new(1_000, 20_000), Some(Span::new(1, 200))),
+        FaultKind::ClockStep => (Span::fixed(0), Some(Span::new(1, 4_000))),
+        FaultKind::Loss => (Span::new(200, 5_000), Some(Span::new(50, 600))),
+        FaultKind::Delay => (Span::new(200, 5_000), Some(Span::new(10, 1_000))),
+        FaultKind::PowerLoss => (Span::new(50, 2_000), None),
+        FaultKind::Crash => (Span::new(10, 5_000), None),
+        _ => (Span::new(100, 6_000), None),
+    };
+    // Most partitions are short; some are held for long, and some flap.
+    let (duration_ms, flap_ms) = match (kind.cuts_links(), below(nth(draw, 2), 5)) {
+        (true, 0) => (Span::new(6_000, 20_000), None),
+        (true, 1) => (Span::new(2_000, 12_000), Some(Span::new(30, 1_500))),
+        _ => (duration_ms, None),
+    };
+    let places = [Group::Any, Group::Leader, Group::Follower];
+    let place = places[usize::try_from(below(nth(draw, 0), 3)).expect("below three")].clone();
+    FaultSpec {
+        per_minute: Some(Span::fixed(2 + below(nth(draw, 1), 9))),
+        duration_ms: (!kind.is_instant()).then_some(duration_ms),
+        strength,
+        flap_ms,
+        ..FaultSpec::new(kind, FaultTarget::one_of(place))
+    }
+}

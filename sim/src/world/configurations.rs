@@ -1,0 +1,147 @@
+//! Follows the configurations that members apply, and checks the decisions that depend on them.
+//!
+//! * A removed member must not exit before one of the remaining voters has applied its removal. Until then, they may
+//!   need its vote.
+//! * A strict membership change must leave a quorum of voters that were alive when the leader accepted it (contract,
+//!   section 1.4). Growing from one voter to two is the exception.
+//! * A member with a corrupt disk must repair itself if its peers can elect a leader without it, and must otherwise
+//!   refuse to start (contract, section 7). What counts is the last configuration that it applied.
+
+use detcd_core::log::ConfState;
+use detcd_core::types::LogIndex;
+
+use crate::check::ViolationKind;
+use crate::machine::{MachineId, PerMachine};
+use crate::plan::Plan;
+use crate::scenario::{FaultKind, When};
+use crate::world::World;
+
+/// What is known about the configurations of a run.
+#[derive(Debug)]
+pub(super) struct Configurations {
+    /// The index and the number of voters of the newest configuration.
+    newest: (LogIndex, usize),
+    /// By log index, when any member first appended an entry there. Empty in a run without membership changes.
+    appended_at: Vec<u64>,
+    /// For how long after its death a member may still seem alive to the leader.
+    seems_alive_ns: u64,
+    hosts: PerMachine<HostRecord>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct HostRecord {
+    died_at: u64,
+    /// Whether a voter has applied the removal of the member.
+    is_released: bool,
+    /// When the member last applied a configuration, or a fault on its machine ended.
+    quiet_since: u64,
+    /// Whether its peers can repair the latest corruption, if the member had the time to record its configuration.
+    is_repairable: Option<bool>,
+}
+
+impl Configurations {
+    pub fn new(plan: &Plan) -> Configurations {
+        let of_kind = |kind| plan.faults.iter().filter(move |fault| fault.kind == kind);
+        let delay_ns = of_kind(FaultKind::Delay).map(|fault| fault.strength * 1_000_000).sum();
+        let paused_ns: u64 = of_kind(FaultKind::Pause).map(|fault| fault.end - fault.start).sum();
+        let skewed_ppm = of_kind(FaultKind::ClockSkew).map(|fault| 1_000_000 - fault.strength * 1_000);
+        let slowest_ppm = plan.clock_ppm.iter().copied().chain(skewed_ppm).min().unwrap_or(1_000_000);
+        let timeout_ns =
+            detcd_core::time::nanos(plan.nodes[MachineId::at(0)].election_timeout) / slowest_ppm * 1_000_001;
+        Configurations {
+            newest: (LogIndex(plan.founders as u64), plan.founders),
+            appended_at: Vec::new(),
+            seems_alive_ns: timeout_ns + plan.links.message_life_ns(delay_ns) + paused_ns,
+            hosts: PerMachine::new(plan.nodes.count(), |_| HostRecord::default()),
+        }
+    }
+
+    /// Records that a member has appended an entry at `index`.
+    pub fn appended(&mut self, index: LogIndex, now: u64) {
+        let entries = usize::try_from(index.0).expect("the log fits into memory") + 1;
+        self.appended_at.resize(self.appended_at.len().max(entries), now);
+    }
+
+    /// Records that the member on `machine` has died.
+    pub fn died(&mut self, machine: MachineId, now: u64) {
+        self.hosts[machine].died_at = now;
+    }
+
+    /// Records that the member on `machine` may have had unfinished disk writes until `now`.
+    pub fn disturb(&mut self, machine: MachineId, now: u64) {
+        self.hosts[machine].quiet_since = now;
+    }
+
+    /// Takes whether the member on `machine` is expected to repair its disk, if that is known.
+    pub fn take_repairable(&mut self, machine: MachineId) -> Option<bool> {
+        self.hosts[machine].is_repairable.take()
+    }
+}
+
+impl World<'_> {
+    /// Handles a configuration that the member on `machine` has applied or recovered.
+    pub(super) fn configured(&mut self, machine: MachineId, index: LogIndex, conf: &ConfState) {
+        self.configurations.disturb(machine, self.run.now());
+        for removed in self.cluster.machines().filter(|other| *other != machine) {
+            if self.cluster.knows_removed(machine, removed) {
+                // The server closes its connections to a removed member, and tells it why when it reconnects.
+                self.dismiss(removed, machine);
+                self.configurations.hosts[removed].is_released |=
+                    conf.voters.contains(&self.cluster.members.on(machine));
+            }
+        }
+        let (newest, voters_before) = self.configurations.newest;
+        if index <= newest {
+            return;
+        }
+        self.configurations.newest = (index, conf.voters.len());
+        self.aim_at(When::MembershipChange, machine);
+        let Some(accepted_at) = self.configurations.appended_at.get(index.0 as usize) else { return };
+        let voters = conf.voters.iter().map(|voter| self.cluster.machine_of(*voter));
+        let was_dead = |voter: &MachineId| {
+            let (host, died_at) = (&self.cluster[*voter], self.configurations.hosts[*voter].died_at);
+            match host.process.boot {
+                0 => voters_before > 1,
+                _ => !host.is_up() && died_at + self.configurations.seems_alive_ns < *accepted_at,
+            }
+        };
+        let dead: Vec<String> = voters.filter(was_dead).map(|voter| voter.to_string()).collect();
+        if conf.voters.len() != voters_before && conf.voters.len() - dead.len() <= conf.voters.len() / 2 {
+            let (voters, dead) = (conf.voters.len(), dead.join(", "));
+            let detail =
+                format!("the change at index {index} costs the quorum: of {voters} voters, {dead} had been down");
+            self.run.fail(ViolationKind::Safety, "members", detail);
+        }
+    }
+
+    /// Checks that the removed member on `machine` may exit.
+    pub(super) fn check_exit(&mut self, machine: MachineId) {
+        let Some(view) = self.cluster[machine].process.node.as_ref().map(|node| node.view()) else { return };
+        // One that lags so far that it does not know all members is not needed for a quorum.
+        let knows = |other: MachineId| view.members().any(|member| member.id == self.cluster.members.on(other).0);
+        let is_current = view.applied() > LogIndex(0) && self.cluster.membership.listed().all(knows);
+        if is_current && !self.configurations.hosts[machine].is_released {
+            let detail = format!("{machine} exited before any voter had applied its removal");
+            self.run.fail(ViolationKind::Safety, "members", detail);
+        }
+    }
+
+    /// Decides how the member on `machine` must react to the corruption that its disk is about to suffer.
+    pub(super) fn expect_repair_or_refusal(&mut self, machine: MachineId) {
+        let (host, odds) = (&self.cluster[machine], &self.run.plan.disk);
+        let strikes_it = |(index, (at, _)): (&usize, &(MachineId, _))| {
+            *at == machine && !self.run.plan.faults[*index].kind.cuts_links()
+        };
+        // One watermark may be in flight, and the next takes a write and an fsync.
+        let recorded_at =
+            self.configurations.hosts[machine].quiet_since + 4 * (odds.sync_ns + odds.access_ns + odds.tail_ns);
+        let is_settled = recorded_at < self.run.now()
+            && !host.drive.damages.may_lack
+            && !self.nemesis.uncounted.iter().any(strikes_it);
+        let view = host.process.node.as_ref().map(|node| node.view()).filter(|view| view.applied() > LogIndex(0));
+        self.configurations.hosts[machine].is_repairable = view.filter(|_| is_settled).map(|view| {
+            let voters: Vec<u64> = view.members().filter(|it| !it.is_learner).map(|it| it.id).collect();
+            voters.len() > 2 || !voters.contains(&self.cluster.members.on(machine).0)
+        });
+    }
+}
