@@ -1,0 +1,1 @@
+"""Measures what a campaign of the simulator reaches. See README.md."""
