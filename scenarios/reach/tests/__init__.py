@@ -1,0 +1,1 @@
+"""Tests of this folder. `scenarios/reach/run check` runs them."""
