@@ -126,9 +126,10 @@ section_deny() {
     cargo deny --locked check bans licenses sources
 }
 
-# mypy on the Python that is not a test.
+# mypy on the Python that is not a test, and the tests and lints of the coverage and mutation tools.
 section_types() {
     packaging/typecheck
+    scenarios/reach/run check
 }
 
 # The members under madsim, and one pass of the benchmark that compares simulator hosts. madsim simulates only in a
