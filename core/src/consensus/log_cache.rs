@@ -55,6 +55,7 @@ impl LogCache {
             let data = owned.split_to(payload.data.len());
             self.keep_one(payload.term, payload.index, data);
         }
+        assert!(owned.is_empty(), "every copied byte belongs to a payload");
     }
 
     fn keep_one(&mut self, term: Term, index: LogIndex, data: Bytes) {
@@ -138,6 +139,7 @@ impl LogCache {
         let entry = self.entries.pop_front().expect("applied entries are in the log");
         self.bytes -= entry.data.len() as u64;
         self.base = (entry.index, entry.term);
+        assert!(!self.entries.is_empty() || self.bytes == 0, "an empty log holds no data");
     }
 
     /// Discards all entries, and restarts the log after the snapshot `meta`.
@@ -152,6 +154,7 @@ impl LogCache {
     /// Records the applied index and its term, which later snapshots will have.
     pub(super) fn applied_to(&mut self, index: LogIndex, term: Term) {
         assert!(index >= self.snapshot.index, "the state does not go back");
+        assert_eq!(self.term_of(index), Some(term), "the applied entry is the one in the log");
         (self.snapshot.index, self.snapshot.term) = (index, term);
     }
 

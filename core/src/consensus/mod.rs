@@ -501,6 +501,11 @@ impl Consensus {
         self.raw.mut_store().append(&ready.entries);
         let ends = ready.entries.first().zip(ready.entries.last());
         ready.span = ends.map(|(first, last)| (first.index, last.index, last.term));
+        if let Some((first, last, _)) = ready.span {
+            assert!(ready.must_sync, "new entries need an fsync");
+            assert!(first > self.applied().index, "an applied entry is never overwritten");
+            assert_eq!(last, self.last(), "new entries are consecutive and end the log");
+        }
         let immediate = self.frames(raw_ready.take_messages());
         ready.later = self.frames(raw_ready.take_persisted_messages());
         if raw_ready.snapshot().get_metadata().index > 0 {
@@ -525,6 +530,8 @@ impl Consensus {
     /// Reports that `ready` was appended to the WAL. `write` is the write whose fsync its messages must wait for, or
     /// `None` if it needs no fsync.
     pub(crate) fn submitted_to_wal(&mut self, ready: &mut RaftReady, write: Option<WriteId>) {
+        assert_eq!(ready.number, self.last_ready, "a Ready is submitted before the next one is taken");
+        assert!(write.is_some() || ready.span.is_none(), "new entries wait for an fsync");
         let later = std::mem::take(&mut ready.later);
         if let Some((_, _, held)) = &mut self.installing {
             held.extend(later);
@@ -569,6 +576,8 @@ impl Consensus {
     /// replaced.
     pub(crate) fn installed(&mut self, hard_state: Option<HardState>) {
         let (ready, meta, messages) = self.installing.take().expect("a snapshot was being installed");
+        assert_eq!(meta.index, self.last(), "the log does not change during an installation");
+        assert_eq!(meta.index, self.commit(), "an installed snapshot is committed, and nothing after it");
         let number = ready.number();
         self.raw.advance_append_async(ready);
         self.raw.on_persist_ready(number);
@@ -582,6 +591,7 @@ impl Consensus {
     /// Reports that entries up to `index` are applied. Conf changes among them must have been passed to
     /// [`Consensus::apply_conf_change`] first.
     pub(crate) fn applied_to(&mut self, index: LogIndex, term: Term) {
+        assert!(index <= self.commit(), "only committed entries are applied");
         self.raw.mut_store().applied_to(index, term);
         self.raw.advance_apply_to(index.0);
         self.fix_election_timeout();
@@ -653,6 +663,10 @@ impl Consensus {
 
     /// Looks up committed entries, with their data, and deducts them from the uncommitted size.
     fn committed(&mut self, entries: &[eraftpb::Entry]) -> Vec<Entry> {
+        if let Some(last) = entries.last() {
+            assert!(LogIndex(entries[0].index) > self.applied().index, "an entry is applied once");
+            assert!(LogIndex(last.index) <= self.durable().0, "an entry is durable here before it is applied");
+        }
         let log = self.raw.store();
         let whole = |entry: &eraftpb::Entry| log.entry(LogIndex(entry.index), Term(entry.term)).cloned();
         let entries: Vec<Entry> = entries

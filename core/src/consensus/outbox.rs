@@ -85,6 +85,11 @@ impl Outbox {
 
     /// Adds a `Ready` that was submitted to the WAL.
     pub(super) fn push(&mut self, write: InFlight) {
+        if let Some(newest) = self.in_flight.back() {
+            assert!(newest.write <= write.write && newest.ready < write.ready, "writes are submitted in order");
+        }
+        assert!(write.entries.is_none_or(|(first, last)| first <= last), "a write's entries are in order");
+        assert_eq!(write.entries.is_some(), write.last_term.is_some(), "the last entry has a term");
         self.in_flight.push_back(write);
     }
 
@@ -93,6 +98,7 @@ impl Outbox {
     pub(super) fn attach(&mut self, messages: Vec<Outgoing>, ready: u64) -> Result<(), Vec<Outgoing>> {
         match self.in_flight.back_mut() {
             Some(newest) => {
+                assert!(newest.ready < ready, "Readies are submitted in order");
                 newest.messages.extend(messages);
                 newest.ready = ready;
                 Ok(())
@@ -109,11 +115,10 @@ impl Outbox {
             let done = self.in_flight.pop_front().expect("looked at");
             messages.extend(done.messages);
             if let Some(state) = done.hard_state {
-                assert!(state.term >= self.durable_term, "the durable term does not go back");
-                self.durable_term = state.term;
-                self.durable_vote = state.vote;
+                self.record_hard_state(state);
             }
-            if let Some((_, last)) = done.entries {
+            if let Some((first, last)) = done.entries {
+                assert!(first <= self.durable_last.next(), "the durable log has no gap");
                 self.durable_last = last;
                 (done_last, last_term) = (Some(last), done.last_term);
             }
@@ -128,9 +133,16 @@ impl Outbox {
         self.unreported = None;
         self.durable_last = last;
         if let Some(state) = hard_state {
-            self.durable_term = state.term;
-            self.durable_vote = state.vote;
+            self.record_hard_state(state);
         }
+    }
+
+    /// Records that the term and vote of `state` are durable.
+    fn record_hard_state(&mut self, state: HardState) {
+        assert!(state.term >= self.durable_term, "the durable term does not go back");
+        let has_voted = state.term == self.durable_term && self.durable_vote != NodeId(0);
+        assert!(!has_voted || state.vote == self.durable_vote, "a durable vote does not change within its term");
+        (self.durable_term, self.durable_vote) = (state.term, state.vote);
     }
 
     /// Returns the `Ready` that may be reported as persisted, unless an outstanding write overlaps its entries.

@@ -37,6 +37,7 @@ impl EncodedEntries {
     /// oversized cache keeps only the entries from `index` on, because the same message goes to all followers, however
     /// large it is.
     fn begin(&mut self, index: u64) -> usize {
+        assert_eq!(self.start_of(self.kept.len()), self.bytes.len(), "the cache ends with its last entry");
         match self.offset(index) {
             Some(offset) if self.bytes.len() <= KEPT_BYTES_MAX => self.start_of(offset),
             Some(offset) if offset < self.kept.len() => {
@@ -103,6 +104,11 @@ impl Consensus {
     /// Encodes one message. Returns `None`, as if the message were lost, if some of its entries are no longer in the
     /// log.
     fn frame(&self, message: &eraftpb::Message, encoded: &mut EncodedEntries) -> Option<Outgoing> {
+        assert!(LogIndex(message.commit) <= self.commit(), "a peer is never told more than is committed");
+        if message.msg_type == MessageType::MsgAppend as i32 {
+            let first = message.entries.first();
+            assert!(first.is_none_or(|first| first.index == message.index + 1), "entries follow the previous index");
+        }
         let entries = self.encode_entries(&message.entries, encoded)?;
         let to = NodeId(message.to);
         let (head, tail) = wire::encode_around(message);
@@ -133,6 +139,7 @@ impl Consensus {
             }
             end = kept.end;
         }
+        assert!(start < end, "the size limit leaves at least one entry in a message");
         Some(start..end)
     }
 

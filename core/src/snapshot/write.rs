@@ -41,6 +41,10 @@ pub struct SnapshotWriter {
     chunk: u64,
     /// What the records that are written take by the replicated measure.
     records_bytes: usize,
+    /// The number of leases written so far.
+    leases_written: usize,
+    /// The number of records written so far.
+    records_written: usize,
 }
 
 impl SnapshotWriter {
@@ -48,7 +52,15 @@ impl SnapshotWriter {
     pub fn new(view: StoreView, meta: SnapshotMeta, cluster_id: ClusterId) -> SnapshotWriter {
         assert_eq!(view.applied(), meta.index, "a snapshot is of one state");
         assert_eq!(view.cluster_id(), cluster_id, "a snapshot is of one cluster");
-        SnapshotWriter { view, meta, next: Next::Header, chunk: 0, records_bytes: 0 }
+        SnapshotWriter {
+            view,
+            meta,
+            next: Next::Header,
+            chunk: 0,
+            records_bytes: 0,
+            leases_written: 0,
+            records_written: 0,
+        }
     }
 
     /// Returns the metadata of the snapshot being written.
@@ -96,6 +108,7 @@ impl SnapshotWriter {
     }
 
     fn header(&mut self, chunk: &mut Encoder) {
+        assert_eq!(self.chunk, 0, "the header is the first chunk");
         let store = &self.view.store;
         chunk.u8(ChunkKind::Header as u8);
         let all_know = store.settled.version > 1 || store.auth.is_used();
@@ -163,6 +176,8 @@ impl SnapshotWriter {
         self.next = Next::Records(None);
         // The keys of a lease are not written: they are those whose newest records name it.
         for (id, lease) in self.view.store.leases.after(after) {
+            assert!(after < Some(id), "a chunk continues after the last lease of the one before");
+            self.leases_written += 1;
             chunk.i64(id.0);
             chunk.i64(lease.ttl_s);
             chunk.i64(lease.remaining_s);
@@ -176,8 +191,12 @@ impl SnapshotWriter {
 
     fn records(&mut self, chunk: &mut Encoder, after: Option<Position>, about_bytes: usize) {
         chunk.u8(ChunkKind::Records as u8);
-        let records_bytes = &mut self.records_bytes;
+        let (records_bytes, records_written) = (&mut self.records_bytes, &mut self.records_written);
+        let mut previous = after;
         let cut = self.view.store.mvcc.records_after(after).try_for_each(|record| {
+            assert!(previous < Some(record.at()), "records are written in order, each once");
+            previous = Some(record.at());
+            *records_written += 1;
             encode_record(chunk, record);
             *records_bytes += usize::try_from(record.logical_bytes()).expect("it is in memory");
             let is_full = chunk.bytes.len() >= about_bytes;
@@ -187,6 +206,8 @@ impl SnapshotWriter {
     }
 
     fn trailer(&mut self, chunk: &mut Encoder) {
+        assert_eq!(self.leases_written, self.view.store.leases.len(), "every lease is written");
+        assert_eq!(self.records_written, self.view.store.mvcc.len(), "every record is written");
         chunk.u8(ChunkKind::Trailer as u8);
         chunk.u64(self.view.store.leases.len() as u64);
         chunk.u64(self.view.store.mvcc.len() as u64);

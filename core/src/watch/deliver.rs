@@ -25,6 +25,7 @@ impl WatchHub {
     /// Marks a lagging watcher as synced, once its `next` revision has passed the cursor.
     fn catch_up(&mut self, key: WatcherKey) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
+        assert!(watcher.lagging, "only a lagging watcher catches up");
         watcher.lagging = false;
         self.interests.wait(&watcher.range, key);
         self.streams.get_mut(&key.stream).expect("a watcher's stream is open").lagging.remove(key.id);
@@ -163,6 +164,7 @@ impl WatchHub {
 
 /// Collects a lagging watcher's events from a window in whole revisions, up to the cursor or about `bytes_max`.
 fn gather(watcher: &Watcher, window: &Window, cursor: Revision, bytes_max: usize, view: &StoreView) -> Gathered {
+    assert!(window.covers(watcher.next), "the window has the watcher's next revision");
     let mut gathered = Gathered { events: Vec::new(), through: window.last().min(cursor), examined: 0 };
     let (mut bytes, mut current) = (0, 0);
     for cached in window.since(watcher.next) {

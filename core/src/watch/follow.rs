@@ -48,6 +48,7 @@ impl WatchHub {
 
     /// Moves the cursor to the next revision with events, or to the end of the window if it has none.
     fn move_on(&mut self, view: &StoreView, out: &mut Outputs) {
+        assert!(self.announced.is_empty() && self.meeting.is_empty(), "a revision's watchers are marked first");
         let first = self.cursor + 1;
         if first < view.compacted() {
             out.mark(Mark::WatchedStoreJumped);
@@ -61,6 +62,7 @@ impl WatchHub {
             window::revision_of(cached.event()) // The same for all that are met.
         });
         self.meeting = met;
+        assert!((first..=self.head).contains(&self.cursor), "the cursor advances, and not past the store");
     }
 
     /// Lists the synced watchers that match the event at `index` of the live window.
@@ -116,6 +118,7 @@ impl WatchHub {
     fn fall_behind(&mut self, key: WatcherKey) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         watcher.lagging = true;
+        assert!(watcher.next <= self.head, "a watcher lags only at a revision that exists");
         self.interests.lag(&watcher.range, key);
         self.streams.get_mut(&key.stream).expect("a watcher's stream is open").lagging.insert(key.id);
         self.refresh(key.stream);

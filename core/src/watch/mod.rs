@@ -189,7 +189,9 @@ impl WatchHub {
         for key in keys {
             self.forget(key);
         }
-        self.streams.remove(&stream);
+        if let Some(closed) = self.streams.remove(&stream) {
+            assert!(closed.watchers == 0 && closed.tick.is_none(), "a closed stream leaves no watcher and no timer");
+        }
         self.ready.remove(stream);
     }
 
@@ -318,6 +320,7 @@ impl WatchHub {
     /// Updates `head` to the store's revision. Without watchers, the cursor jumps there too.
     fn look(&mut self, view: &StoreView) {
         assert!(view.revision() >= self.head, "a store does not go back");
+        assert!(self.cursor <= self.head, "the cursor does not pass the store");
         self.head = view.revision();
         if self.watchers.is_empty() {
             self.cursor = self.head;
@@ -375,7 +378,8 @@ impl WatchHub {
             fragment: create.fragment,
             quiet: true,
         };
-        self.watchers.insert(key, watcher);
+        let replaced = self.watchers.insert(key, watcher);
+        assert!(replaced.is_none(), "a watcher's ID is unique in its stream");
     }
 
     /// Returns the ID for a new watcher: `wanted`, or the next free one if that is 0. Returns `None` if `wanted` is
@@ -433,7 +437,9 @@ impl WatchHub {
     fn tick(&mut self, stream: StreamId, now: Instant) {
         let state = self.streams.get_mut(&stream).expect("a stream that ticks is open");
         let at = state.tick.take().expect("a stream that ticks has a tick");
-        self.ticks.remove(&(at, stream));
+        let was_scheduled = self.ticks.remove(&(at, stream));
+        assert!(was_scheduled && at <= now, "a progress timer fires only when it is due");
+        assert!(!state.notified.is_empty(), "only a stream with progress notifications has a timer");
         for &id in &state.notified {
             let watcher = self.watchers.get_mut(&WatcherKey { stream, id }).expect("a notified watcher exists");
             if watcher.quiet {

@@ -74,6 +74,9 @@ impl Stream {
         self.future.remove(&(start, id));
         self.notified.remove(&id);
         self.progress_due.remove(&id);
+        let listed = self.lagging.len().max(self.future.len()).max(self.notified.len());
+        assert!(listed as u64 <= self.watchers, "a stream's sets hold only its watchers");
+        assert!(self.progress_due.len() <= self.notified.len(), "only a watcher that asked is owed a notification");
     }
 }
 

@@ -132,6 +132,7 @@ impl Window {
             bytes += cached.bare.field_len();
             self.events.push(cached);
         }
+        assert!(self.covers(first) && current <= self.last, "a window holds whole revisions, and at least one");
     }
 }
 
