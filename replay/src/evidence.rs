@@ -13,13 +13,16 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 6;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 22] = [
+const INVARIANTS: [(&str, &str); 26] = [
+    ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
+    ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),
     ("compactions", "History is compacted only as far as a client or the leader's auto-compaction requested."),
     ("convergence", "After all faults have healed, the members serve again and converge to the same state."),
     ("determinism", "The same seed always produces the same run."),
     ("durability", "Committed entries are durable on a quorum, and a restarted member keeps all that it fsynced."),
     ("elections", "A term has at most one leader, elected by a quorum; each member casts one durable vote per term."),
+    ("errors", "An error has a cause: it fits the request, and the role and phase of the member that returns it."),
     ("hashes", "All members report the same hash for the same history."),
     ("kernel", "The simulation terminates."),
     ("leases", "A lease lasts for its TTL after each acknowledged renewal, then expires and its keys are deleted."),
@@ -31,6 +34,7 @@ const INVARIANTS: [(&str, &str); 22] = [
     ("no-panic", "No input makes a member panic."),
     ("permissions", "A request is authorized if and only if the caller's roles allow it at that moment."),
     ("progress", "Writes are committed as long as a majority of the members is connected."),
+    ("read-quorum", "A linearizable read is answered only after a quorum has confirmed a leader since it arrived."),
     ("replicas-agree", "All members have the same state after applying the same entry."),
     ("revisions", "A member's revision never decreases, and each revision has the same events on all members."),
     ("serializability", "Each operation takes effect once, atomically, between its request and its response."),

@@ -1,11 +1,15 @@
 //! The observations that checkers receive during a run. Checkers draw no random numbers and cannot change the run.
 
-use bytes::Bytes;
-use detcd_core::api::Caller;
-use detcd_core::proto::v3electionpb::LeaderResponse;
-use detcd_core::types::{LogIndex, Revision};
-use detcd_core::{NodeStatus, Note, StoreView};
+mod frame;
 
+use bytes::Bytes;
+use detcd_core::api::{Caller, Request, Status};
+use detcd_core::proto::v3electionpb::LeaderResponse;
+use detcd_core::types::{CallId, LogIndex, NodeId, Revision};
+use detcd_core::{NodeConfig, NodeStatus, Note, StoreView};
+
+pub use self::frame::{PeerFrame, RaftHeader};
+use crate::disk::WalRecord;
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
 use crate::machine::MachineId;
 use crate::workload::locks::{LooksOn, Mutex};
@@ -54,6 +58,64 @@ pub enum Observation<'a> {
     Lock(LockEvent<'a>),
     /// All faults have ended. From now on a connected majority must converge.
     Healed,
+    /// Something passed between a member and its disk, its peers or its clients. Only the simulator reports this.
+    Io {
+        /// The member's machine.
+        machine: MachineId,
+        /// What passed.
+        event: IoEvent<'a>,
+    },
+}
+
+/// An input or output of a member, as the simulated disk, network or client connection sees it.
+///
+/// The order for one step is: its input, what is newly durable, [`Observation::Stepped`], and then its outputs.
+#[derive(Clone, Copy, Debug)]
+pub enum IoEvent<'a> {
+    /// The member has finished recovery, and runs with this configuration. [`IoEvent::Fsynced`] follows with the whole
+    /// WAL.
+    Recovered(&'a NodeConfig),
+    /// These WAL records would now survive a power loss. They follow the ones reported before.
+    Fsynced(&'a [WalRecord]),
+    /// A frame is delivered to the member.
+    Received {
+        /// The sender.
+        from: NodeId,
+        /// The frame.
+        frame: &'a PeerFrame<'a>,
+    },
+    /// The member sends a frame, which the network may lose.
+    Sent {
+        /// The recipient.
+        to: NodeId,
+        /// The frame.
+        frame: &'a PeerFrame<'a>,
+    },
+    /// A client's request arrives.
+    Called {
+        /// The call, which is unique in the member's incarnation.
+        call: CallId,
+        /// The client's credentials.
+        caller: &'a Caller,
+        /// The request.
+        request: &'a Request,
+    },
+    /// A client's request to create a watcher arrives.
+    WatcherRequested {
+        /// The client's credentials.
+        caller: &'a Caller,
+        /// The start revision of the request.
+        start: Revision,
+    },
+    /// The member responds to a call, or has chosen the state from which a read is answered.
+    Answered {
+        /// The call.
+        call: CallId,
+        /// The error, if the call failed.
+        error: Option<Status>,
+    },
+    /// The client no longer waits for this call.
+    Canceled(CallId),
 }
 
 /// The operation or watcher that a caller's credentials belong to.

@@ -70,6 +70,7 @@ impl<W: Write> Checker for Recorder<'_, W> {
             | Observation::Stepped { .. }
             | Observation::Damaged { .. }
             | Observation::Asks { .. }
+            | Observation::Io { .. }
             | Observation::Lock(_)
             | Observation::Healed => return Ok(()),
         };

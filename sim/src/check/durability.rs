@@ -12,9 +12,9 @@
 //! * **Applied has acknowledged.** A member that has applied up to the index at which an acknowledged revision first
 //!   appeared has that revision, in every incarnation.
 //!
-//! This checker trusts the durable index that members report. [`super::log_matching`] holds that claim against the
-//! disk: after a crash, a member's log must still contain everything that it reported as durable. [`super::revisions`]
-//! and [`super::replicas_agree`] check that a revision keeps its contents.
+//! This checker trusts the durable index that members report. [`super::acknowledgements`] compares that claim with the
+//! simulated disk when it is made, and [`super::log_matching`] with the log after a crash. [`super::revisions`] and
+//! [`super::replicas_agree`] check that a revision keeps its contents.
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Revision, Term};
@@ -25,7 +25,7 @@ use super::configurations::Configurations;
 use super::model::has_effect;
 use super::recent::Recent;
 use super::serializability::header_revision;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -51,8 +51,8 @@ pub struct Durability {
     configurations: Configurations,
     /// The durable index that each member has reported.
     durable: PerMachine<LogIndex>,
-    /// Whether each member's disk was corrupted. What it reported as durable before still counts.
-    damaged: PerMachine<bool>,
+    /// The durable index that each member had reported when its disk was corrupted. It still counts.
+    before_damage: PerMachine<LogIndex>,
     /// The term of the last entry that each member applied in its current incarnation.
     applied_term: PerMachine<Option<Term>>,
     /// The applied index of each member after its last step.
@@ -66,6 +66,7 @@ pub struct Durability {
     newest_ack_by_term: ByTerm<(Revision, OpId)>,
     /// The largest value in `required_revision`. A member that has reached it needs no lookup.
     required_revision_max: Revision,
+    excuses: Excuses,
 }
 
 impl Durability {
@@ -76,7 +77,7 @@ impl Durability {
             members: config.members.clone(),
             configurations: Configurations::fixed(config.members.ids()),
             durable: PerMachine::new(machines, |_| LogIndex(0)),
-            damaged: PerMachine::new(machines, |_| false),
+            before_damage: PerMachine::new(machines, |_| LogIndex(0)),
             applied_term: PerMachine::new(machines, |_| None),
             applied: PerMachine::new(machines, |_| LogIndex(0)),
             reached: Recent::new(WINDOW),
@@ -84,6 +85,7 @@ impl Durability {
             newest_leader: Term(0),
             newest_ack_by_term: ByTerm::default(),
             required_revision_max: 0,
+            excuses: Excuses::default(),
         }
     }
 
@@ -97,7 +99,7 @@ impl Durability {
         for note in notes {
             match note {
                 Note::Applied { term, .. } | Note::Installed { term, .. } => self.applied_term[machine] = Some(*term),
-                Note::Durable { index, .. } => self.record_durable(machine, *index),
+                Note::Durable { index, .. } => self.durable[machine] = *index,
                 // Where they differ, another checker says so.
                 Note::Configured { index, conf } => drop(self.configurations.learn(*index, conf)),
                 Note::Role { role: Role::Leader, term, .. } => self.newest_leader = self.newest_leader.max(*term),
@@ -107,7 +109,7 @@ impl Durability {
         if !status.phase.takes_part() {
             return Ok(());
         }
-        self.record_durable(machine, status.durable);
+        self.durable[machine] = status.durable;
         let before = self.applied[machine];
         self.applied[machine] = status.applied;
         if self.reached.newest().is_none_or(|(newest, _)| *newest < revision) && revision > 1 {
@@ -115,12 +117,6 @@ impl Durability {
         }
         self.check_applied_has_acknowledged(machine, status.applied, revision)?;
         self.check_leader_completeness(machine, status, revision)
-    }
-
-    /// Records the durable index that a member reports.
-    fn record_durable(&mut self, machine: MachineId, durable: LogIndex) {
-        let before = if self.damaged[machine] { self.durable[machine] } else { LogIndex(0) };
-        self.durable[machine] = durable.max(before);
     }
 
     fn check_applied_has_acknowledged(
@@ -181,15 +177,26 @@ impl Durability {
         self.check_durable_on_a_majority(op, revision, reached)
     }
 
-    fn check_durable_on_a_majority(&self, op: OpId, revision: Revision, reached: Reached) -> Result<(), String> {
-        let is_durable_on =
-            |id: &&NodeId| self.members.machine_of(**id).is_some_and(|machine| self.durable[machine] >= reached.first);
-        let holders = |conf: &ConfState| (conf.voters.iter().filter(is_durable_on).count(), conf.voters.len());
-        let counts: Vec<_> = self.configurations.committing(reached.first, reached.last).map(holders).collect();
-        if counts.iter().any(|(holders, voters)| *holders > voters / 2) {
+    /// Returns the number of holders and of voters, for each configuration that may have committed the entry.
+    fn holders(&self, reached: Reached, counts_lost: bool) -> impl Iterator<Item = (usize, usize)> {
+        let holds = move |machine: MachineId| {
+            self.durable[machine] >= reached.first || counts_lost && self.before_damage[machine] >= reached.first
+        };
+        let is_holder = move |id: &&NodeId| self.members.machine_of(**id).is_some_and(holds);
+        let count = move |conf: &ConfState| (conf.voters.iter().filter(is_holder).count(), conf.voters.len());
+        self.configurations.committing(reached.first, reached.last).map(count)
+    }
+
+    fn check_durable_on_a_majority(&mut self, op: OpId, revision: Revision, reached: Reached) -> Result<(), String> {
+        let is_majority = |(holders, voters): (usize, usize)| holders > voters / 2;
+        if self.holders(reached, false).any(is_majority) {
             return Ok(());
         }
-        let (holders, voters) = counts.first().copied().unwrap_or_default();
+        if self.holders(reached, true).any(is_majority) {
+            self.excuses.count(Excuse::DamagedCopyCounts);
+            return Ok(());
+        }
+        let (holders, voters) = self.holders(reached, true).next().unwrap_or_default();
         Err(format!(
             "operation {} was acknowledged with revision {revision}, which lies at index {} or later, \
              but only {holders} of {voters} members say that their log is durable up to there",
@@ -207,6 +214,10 @@ impl Checker for Durability {
         Interest::MEMBERS.and(Interest::RETURNS)
     }
 
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
+    }
+
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let result = match seen.what {
             Observation::Stepped { machine, notes, status, view } => {
@@ -218,7 +229,7 @@ impl Checker for Durability {
                 Ok(())
             }
             Observation::Damaged { machine, .. } => {
-                self.damaged[machine] = true;
+                self.before_damage[machine] = self.before_damage[machine].max(self.durable[machine]);
                 Ok(())
             }
             Observation::History(HistoryEvent::Return { op, outcome: Outcome::Ok(response) })

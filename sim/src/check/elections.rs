@@ -10,6 +10,7 @@
 //!   candidate's own vote is durable before it requests votes. Only a single-member cluster may lead earlier, and it
 //!   sends nothing until then. A member whose durable term is already newer may have synced its vote together with that
 //!   term, so it counts as a vote unless it is known to have voted for another candidate.
+//! * In the simulator, the grants of that majority must also have been delivered to the leader.
 //! * A member whose disk was wiped does not know how it voted. It must neither vote nor lead again, and the terms that
 //!   it reports are ignored.
 //! * The majority is taken in the configuration that the leader has applied by then (thesis 4.1, in the variant where a
@@ -20,11 +21,12 @@ use std::collections::BTreeMap;
 
 use detcd_core::types::{NodeId, Term};
 use detcd_core::{NodeStatus, Note, Role};
+use raft::eraftpb::MessageType;
 
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
-use crate::observe::{Observation, Observed};
+use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
 
 /// The checker's name.
 pub const NAME: &str = "elections";
@@ -63,6 +65,9 @@ pub struct Elections {
     voters: PerMachine<Vec<NodeId>>,
     /// The leader of each term that had one.
     leaders: BTreeMap<Term, MachineId>,
+    /// The votes that were delivered to each member in its incarnation, or `None` if its frames are not observed.
+    grants: PerMachine<Option<Vec<(Term, NodeId)>>>,
+    excuses: Excuses,
 }
 
 impl Elections {
@@ -73,6 +78,8 @@ impl Elections {
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             voters: PerMachine::new(config.members.count(), |_| config.members.ids().collect()),
             leaders: BTreeMap::new(),
+            grants: PerMachine::new(config.members.count(), |_| None),
+            excuses: Excuses::default(),
         }
     }
 
@@ -81,7 +88,10 @@ impl Elections {
             Note::Role { role: Role::Leader, .. } | Note::Voted { .. } if self.members[machine].is_emptied => {
                 Err(format!("{machine} has a say in an election, and does not know how it voted before"))
             }
-            Note::Role { .. } | Note::Durable { .. } if self.members[machine].is_emptied => Ok(()),
+            Note::Role { .. } | Note::Durable { .. } if self.members[machine].is_emptied => {
+                self.excuses.count(Excuse::WipedMembersTerm);
+                Ok(())
+            }
             Note::Role { role, term, .. } => {
                 self.term(machine, *term)?;
                 if *role == Role::Leader { self.leads(machine, *term) } else { Ok(()) }
@@ -116,7 +126,7 @@ impl Elections {
         match self.leaders.insert(term, machine) {
             Some(other) if other != machine => Err(format!("term {term} has two leaders, {other} and {machine}")),
             Some(_) => Ok(()),
-            None => self.elected(machine, term),
+            None => self.elected(machine, term).and_then(|()| self.check_grants(machine, term)),
         }
     }
 
@@ -134,6 +144,30 @@ impl Elections {
             "{machine} leads term {term}, but only {voters} of {} members can have a durable vote for it",
             all.len()
         ))
+    }
+
+    /// Checks that a new leader has received the votes of a majority, its own included.
+    fn check_grants(&self, machine: MachineId, term: Term) -> Result<(), String> {
+        let Some(grants) = &self.grants[machine] else { return Ok(()) };
+        let (candidate, voters) = (self.cluster.on(machine), &self.voters[machine]);
+        let votes = voters.iter().filter(|id| **id == candidate || grants.contains(&(term, **id))).count();
+        if votes > voters.len() / 2 {
+            return Ok(());
+        }
+        Err(format!("{machine} leads term {term}, but only {votes} of {} votes have reached it", voters.len()))
+    }
+
+    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) {
+        match (event, &mut self.grants[machine]) {
+            (IoEvent::Recovered(_), grants) => *grants = Some(Vec::new()),
+            (IoEvent::Received { from, frame: PeerFrame::Raft(message) }, Some(grants))
+                if message.kind == MessageType::MsgRequestVoteResponse && !message.reject =>
+            {
+                grants.retain(|(term, _)| *term >= message.term);
+                grants.push((message.term, from));
+            }
+            _ => {}
+        }
     }
 
     fn voted(&mut self, machine: MachineId, term: Term, candidate: NodeId) -> Result<(), String> {
@@ -186,7 +220,11 @@ impl Checker for Elections {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES
+        Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -196,6 +234,10 @@ impl Checker for Elections {
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {
                 self.members[machine].term = None;
+                Ok(())
+            }
+            Observation::Io { machine, event } => {
+                self.io(machine, event);
                 Ok(())
             }
             Observation::Damaged { machine, is_emptied: true } => {

@@ -3,7 +3,7 @@
 use detcd_core::api::{Request, Response};
 
 use crate::history::{HistoryEvent, Outcome};
-use crate::observe::{Novelty, Observation};
+use crate::observe::{IoEvent, Novelty, Observation};
 
 /// A kind of observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,12 @@ pub enum Kind {
     Caller,
     /// A lock worker does something that is not visible in its requests.
     Lock,
+    /// A member finishes recovery, or WAL records become durable.
+    Wal,
+    /// A member sends or receives a frame.
+    Frame,
+    /// A request arrives at a member, or is answered or canceled there.
+    Call,
 }
 
 impl Kind {
@@ -49,10 +55,13 @@ impl Kind {
         Kind::OtherHistory,
         Kind::Caller,
         Kind::Lock,
+        Kind::Wal,
+        Kind::Frame,
+        Kind::Call,
     ];
 
     /// The number of kinds.
-    pub const COUNT: usize = Kind::Lock as usize + 1;
+    pub const COUNT: usize = Kind::Call as usize + 1;
 
     /// Returns the kind of `what`.
     pub fn of(what: &Observation<'_>) -> Kind {
@@ -72,6 +81,9 @@ impl Kind {
             Observation::History(_) => Kind::OtherHistory,
             Observation::Asks { .. } => Kind::Caller,
             Observation::Lock(_) => Kind::Lock,
+            Observation::Io { event: IoEvent::Recovered(_) | IoEvent::Fsynced(_), .. } => Kind::Wal,
+            Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
+            Observation::Io { .. } => Kind::Call,
             Observation::Opened { .. }
             | Observation::Crashed { .. }
             | Observation::Damaged { .. }
@@ -87,7 +99,7 @@ fn is_of_kv(response: &Response) -> bool {
 
 /// The set of observation kinds that a checker needs. A checker must ignore other kinds if it receives them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Interest(u16);
+pub struct Interest(u32);
 
 impl Interest {
     /// Starts, crashes and disk corruption of members, and the end of all faults.
@@ -113,13 +125,21 @@ impl Interest {
     pub const CLIENTS: Interest = Interest::in_kinds(&[Kind::Lock]).and(Interest::HISTORY).and(Interest::FATES);
     /// The credentials of clients.
     pub const CALLERS: Interest = Interest::in_kinds(&[Kind::Caller]);
+    /// The WAL records that are durable on each simulated disk.
+    pub const WALS: Interest = Interest::in_kinds(&[Kind::Wal]);
+    /// The frames that members send and receive.
+    pub const FRAMES: Interest = Interest::in_kinds(&[Kind::Frame]);
+    /// The requests that arrive at members, and their responses.
+    pub const CALLS: Interest = Interest::in_kinds(&[Kind::Call]);
+    /// [`Interest::WALS`], [`Interest::FRAMES`] and [`Interest::CALLS`].
+    pub const IO: Interest = Interest::WALS.and(Interest::FRAMES).and(Interest::CALLS);
     /// All observations.
-    pub const ALL: Interest = Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS);
+    pub const ALL: Interest = Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS).and(Interest::IO);
 
     const fn in_kinds(kinds: &[Kind]) -> Interest {
         let (mut bits, mut place) = (0, 0);
         while place < kinds.len() {
-            bits |= 1 << kinds[place] as u16;
+            bits |= 1 << kinds[place] as u32;
             place += 1;
         }
         Interest(bits)
@@ -133,7 +153,7 @@ impl Interest {
 
     /// Returns whether the set contains `kind`.
     pub fn includes(self, kind: Kind) -> bool {
-        self.0 & 1 << kind as u16 != 0
+        self.0 & 1 << kind as u32 != 0
     }
 
     /// Returns whether the set contains the kind of `what`.

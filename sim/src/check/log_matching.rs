@@ -28,7 +28,7 @@ use detcd_core::{NodeStatus, Note, Phase, Role};
 use super::by_term::ByTerm;
 use super::log_terms::LogTerms;
 use super::recent::Recent;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
 
@@ -94,6 +94,7 @@ pub struct LogMatching {
     newest_leader: Term,
     /// By the newest leader's term at the time: the newest entry applied by then.
     committed: ByTerm<(LogIndex, Term)>,
+    excuses: Excuses,
 }
 
 impl LogMatching {
@@ -108,6 +109,7 @@ impl LogMatching {
             applied: (LogIndex(0), Term(0)),
             newest_leader: Term(0),
             committed: ByTerm::default(),
+            excuses: Excuses::default(),
         }
     }
 
@@ -213,7 +215,11 @@ impl LogMatching {
             Some(stands) if stands != *of_term => Err(format!(
                 "{machine} leads term {term} with term {stands} at index {index}, where term {of_term} was applied"
             )),
-            _ => Ok(()),
+            Some(_) => Ok(()),
+            None => {
+                self.excuses.count(Excuse::LeadersTermUnknown);
+                Ok(())
+            }
         }
     }
 
@@ -237,12 +243,15 @@ impl LogMatching {
         });
         let log = &mut self.logs[machine];
         log.reopened = false;
-        if std::mem::take(&mut log.damaged) && (log.emptied || status.phase == Phase::Repairing) {
-            log.durable = log.durable.min(status.last.0);
+        let may_have_lost = std::mem::take(&mut log.emptied) || status.phase == Phase::Repairing;
+        if std::mem::take(&mut log.damaged) && may_have_lost && status.last.0 < log.durable {
+            self.excuses.count(Excuse::LogLostToDamage);
+            log.durable = status.last.0;
         }
         let last = appended.unwrap_or(status.last).0;
         if log.installing.take().is_some_and(|snapshot| snapshot.0 == last) {
             // It may stand there, or the log from before.
+            self.excuses.count(Excuse::InstallInterrupted);
             log.durable = 0;
             log.end_at(0);
         }
@@ -273,6 +282,10 @@ impl Checker for LogMatching {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

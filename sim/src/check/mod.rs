@@ -6,12 +6,17 @@
 //! * `no-panic` is in `world/cluster/`, around every call into a node.
 //! * `no-halt` is in `world/cluster/` (`start_stop.rs`, `step.rs`) and `world/faults/disk_damage.rs`.
 
+pub mod acknowledgements;
 pub mod alarms;
 mod by_term;
+pub mod commit_rule;
 pub mod compactions;
 mod configurations;
 pub mod durability;
 pub mod elections;
+pub mod errors;
+mod excuses;
+mod fsynced_terms;
 #[cfg(test)]
 mod generated;
 pub mod hashes;
@@ -26,6 +31,7 @@ mod model;
 #[cfg(test)]
 pub(crate) mod observations;
 pub mod permissions;
+pub mod read_quorum;
 mod recent;
 pub mod replicas_agree;
 pub mod revisions;
@@ -41,6 +47,7 @@ use crate::history::Nanos;
 use crate::machine::PerMachine;
 use crate::members::Members;
 use crate::observe::Observed;
+pub use excuses::{Excuse, Excuses};
 pub use interest::{Interest, Kind};
 pub use model::{KeyRange, has_effect};
 pub use serializability::{header_revision, is_linearizable};
@@ -69,6 +76,11 @@ pub trait Checker {
 
     /// Returns a description and the count of the cases that the checker has had to skip so far.
     fn passed_over(&self) -> Option<(&'static str, u64)> {
+        None
+    }
+
+    /// Returns how often the checker has used each of its excuses so far, if it counts them.
+    fn excuses(&self) -> Option<&Excuses> {
         None
     }
 }
@@ -154,6 +166,10 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(compactions::Compactions::new(config)),
         Box::new(lives::Lives::new(config)),
         Box::new(members::MembersAgree::new(config)),
+        Box::new(commit_rule::CommitRule::new(config)),
+        Box::new(acknowledgements::Acknowledgements::new(config)),
+        Box::new(read_quorum::ReadQuorum::new(config)),
+        Box::new(errors::Errors::new(config)),
     ];
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     all

@@ -1,18 +1,20 @@
 //! Test fixtures for the checkers: scripted observations, and the stores and histories that they contain.
 
-use detcd_core::types::Term;
-use detcd_core::{NodeStatus, Note, Phase, Role, StoreView};
+use detcd_core::log::ConfState;
+use detcd_core::types::{CallId, ClusterId, LogIndex, NodeId, Term};
+use detcd_core::{NodeConfig, NodeStatus, Note, Phase, Role, StoreView};
 
 use bytes::Bytes;
-use detcd_core::api::{Request, Response};
+use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::{Command, StateMachine};
 use detcd_core::types::Revision;
 
 use super::{Checker, Violation};
+use crate::disk::WalRecord;
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{Notes, Observation, Observed};
+use crate::observe::{IoEvent, Notes, Observation, Observed, PeerFrame};
 
 /// Runs a script against `checker`, and returns its verdict.
 pub(crate) fn judge(checker: impl Checker + 'static, run: impl FnOnce(&mut Script)) -> Result<(), Violation> {
@@ -107,6 +109,42 @@ impl Script {
         self.tell(Observation::History(event))
     }
 
+    pub(crate) fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> &mut Script {
+        self.tell(Observation::Io { machine, event })
+    }
+
+    /// `machine` finishes recovery, with etcd's defaults and these voters.
+    pub(crate) fn recover(&mut self, machine: MachineId, voters: &[u64]) -> &mut Script {
+        let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(machine.number()), Vec::new(), 0);
+        let conf = ConfState { voters: voters.iter().copied().map(NodeId).collect(), ..ConfState::default() };
+        self.io(machine, IoEvent::Recovered(&config)).notes(machine, &[Note::Configured { index: LogIndex(0), conf }])
+    }
+
+    pub(crate) fn lead(&mut self, machine: MachineId, term: u64) -> &mut Script {
+        self.notes(machine, &[Note::Role { role: Role::Leader, term: Term(term), leader: NodeId(machine.number()) }])
+    }
+
+    pub(crate) fn fsync(&mut self, machine: MachineId, records: &[WalRecord]) -> &mut Script {
+        self.io(machine, IoEvent::Fsynced(records))
+    }
+
+    pub(crate) fn send(&mut self, from: MachineId, to: MachineId, frame: PeerFrame<'_>) -> &mut Script {
+        self.io(from, IoEvent::Sent { to: NodeId(to.number()), frame: &frame })
+    }
+
+    pub(crate) fn deliver(&mut self, from: MachineId, to: MachineId, frame: PeerFrame<'_>) -> &mut Script {
+        self.io(to, IoEvent::Received { from: NodeId(from.number()), frame: &frame })
+    }
+
+    /// A request arrives at `machine`, which has no other call.
+    pub(crate) fn call(&mut self, machine: MachineId, request: &Request) -> &mut Script {
+        self.io(machine, IoEvent::Called { call: CallId(1), caller: &Caller::Nobody, request })
+    }
+
+    pub(crate) fn answer(&mut self, machine: MachineId, error: Option<Status>) -> &mut Script {
+        self.io(machine, IoEvent::Answered { call: CallId(1), error })
+    }
+
     pub(crate) fn verdict(&mut self) -> Result<(), Violation> {
         self.verdict.clone()
     }
@@ -125,7 +163,7 @@ impl Replica {
         Replica(StateMachine::default())
     }
 
-    pub(crate) fn apply(&mut self, request: pb::InternalRaftRequest) -> Result<Response, detcd_core::api::Status> {
+    pub(crate) fn apply(&mut self, request: pb::InternalRaftRequest) -> Result<Response, Status> {
         self.0.apply(self.0.applied().next(), &Command::from(request)).result
     }
 
@@ -154,6 +192,10 @@ impl Replica {
     }
 }
 
+pub(crate) fn entry_record(index: u64, term: u64) -> WalRecord {
+    WalRecord::Entry(LogIndex(index), Term(term))
+}
+
 pub(crate) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -174,7 +216,7 @@ pub(crate) fn unknown(op: u64) -> HistoryEvent {
     HistoryEvent::Return { op: OpId(op), outcome: Outcome::Unknown }
 }
 
-pub(crate) fn failed(op: u64, status: detcd_core::api::Status) -> HistoryEvent {
+pub(crate) fn failed(op: u64, status: Status) -> HistoryEvent {
     HistoryEvent::Return { op: OpId(op), outcome: Outcome::Failed(status) }
 }
 

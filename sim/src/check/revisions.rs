@@ -280,9 +280,11 @@ impl Checker for Revisions {
                 Ok(())
             }
             Observation::History(event) => self.told(event),
-            Observation::Healed | Observation::Damaged { .. } | Observation::Lock(_) | Observation::Asks { .. } => {
-                Ok(())
-            }
+            Observation::Healed
+            | Observation::Damaged { .. }
+            | Observation::Lock(_)
+            | Observation::Asks { .. }
+            | Observation::Io { .. } => Ok(()),
         };
         judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Disk, SECTOR_BYTES};
 use crate::weather::{below, nth, permille};
 
-const WAL_DIR: &str = "member/wal/";
+pub(super) const WAL_DIR: &str = "member/wal/";
 const SNAP_DIR: &str = "member/snap/";
 /// The file with the durability watermarks. They refer to WAL segments, so corruption in this file may be reported for
 /// a segment.

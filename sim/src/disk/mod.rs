@@ -6,6 +6,7 @@
 mod damage;
 mod outcome;
 mod rope;
+mod wal;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,8 @@ pub(crate) use damage::MARKS_FILE;
 pub use damage::{Damage, Damaged};
 pub use outcome::{Image, images};
 use rope::Rope;
+pub(crate) use wal::WalReader;
+pub use wal::WalRecord;
 
 /// The sector size: the smallest unit that a crash keeps or loses atomically.
 pub const SECTOR_BYTES: u64 = 512;
@@ -128,6 +131,8 @@ enum Entry {
 #[derive(Debug, Default)]
 pub struct Disk {
     issued: u64,
+    /// The number of completed fsyncs of files and of directories.
+    fsyncs: (u64, u64),
     inodes: BTreeMap<u64, Inode>,
     names: BTreeMap<FileName, u64>,
     durable_names: BTreeMap<FileName, u64>,
@@ -203,6 +208,7 @@ impl Disk {
     pub fn complete(&mut self, durable: &Durable) {
         match durable {
             Durable::File { inode, issue } => {
+                self.fsyncs.0 += 1;
                 if let Some(inode) = self.inodes.get_mut(inode) {
                     let synced = inode.unsynced.partition_point(|(number, _)| number < issue);
                     for (_, change) in inode.unsynced.drain(..synced) {
@@ -211,6 +217,7 @@ impl Disk {
                 }
             }
             Durable::Dir { dir, issue } => {
+                self.fsyncs.1 += 1;
                 let covered = |(number, parent, _): &(u64, FileName, Entry)| number < issue && parent == dir;
                 let (synced, rest) = self.unsynced_names.drain(..).partition(covered);
                 self.unsynced_names = rest;

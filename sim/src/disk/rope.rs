@@ -59,6 +59,12 @@ impl Rope {
         }
     }
 
+    /// Returns the bytes from `offset` to the end of the buffer that holds them. Empty in an unwritten range.
+    pub fn contiguous(&self, offset: u64) -> &[u8] {
+        let extent = self.extents.range(..=offset).next_back();
+        extent.and_then(|(start, extent)| extent.get(index(offset - start)..)).unwrap_or_default()
+    }
+
     /// Reads `len` bytes at `offset`, or fewer if the file ends earlier.
     pub fn read(&self, offset: u64, len: u64) -> Bytes {
         let end = offset.saturating_add(len).min(self.len);

@@ -62,6 +62,8 @@ struct ReferenceLog {
     has_users: bool,
     /// Compactions that did not fail: the revision, and the operation unless the reference watcher reported it.
     compactions: BTreeSet<(Revision, Option<OpId>)>,
+    /// The newest compaction that a live reference watcher reported. It reports each before a client can notice it.
+    applied_compaction: Option<Revision>,
 }
 
 impl ReferenceLog {
@@ -73,11 +75,18 @@ impl ReferenceLog {
             told_at: VecDeque::new(),
             witness,
             compactions: BTreeSet::new(),
+            applied_compaction: None,
         }
     }
 
     fn head(&self) -> Revision {
         self.store.head() + self.unread.len() as Revision
+    }
+
+    /// Returns the newest revision at which the store may have been compacted. A request for a compaction counts only
+    /// if the history does not report the ones that were applied.
+    fn compacted_at_most(&self) -> Revision {
+        self.applied_compaction.or(self.compactions.last().map(|(revision, _)| *revision)).unwrap_or(0)
     }
 
     /// Takes the next revision from the witness. Whether the revision itself is possible is for the serializability
@@ -186,6 +195,9 @@ impl Watches {
             HistoryEvent::Revision { revision, events } => self.revision(at, *revision, events),
             HistoryEvent::Compaction { revision } => {
                 self.reference.compactions.insert((*revision, None));
+                if self.reference.witness == RevisionSource::Live {
+                    self.reference.applied_compaction = self.reference.applied_compaction.max(Some(*revision));
+                }
                 self.compacted_certain = self.compacted_certain.max(*revision);
                 Ok(())
             }

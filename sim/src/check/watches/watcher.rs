@@ -197,6 +197,9 @@ impl Watcher {
         if reference.compactions.range((revision, None)..).next().is_none_or(|(compacted, _)| *compacted != revision) {
             return Err(format!("it was canceled for a compaction at {revision}, which nobody asked for"));
         }
+        if revision > reference.compacted_at_most() {
+            return Err(format!("it was canceled for a compaction at {revision}, which no member has applied"));
+        }
         if self.next >= revision {
             return Err(format!(
                 "it was canceled for the compaction at {revision}, but had got everything before {}",
@@ -293,7 +296,7 @@ impl Watcher {
     fn prev_kv_absent(&self, event: &Event, reference: &ReferenceLog) -> Result<(), String> {
         let Some(kv) = event.kv.as_ref().filter(|_| self.prev_kv) else { return Ok(()) };
         let before = kv.mod_revision - 1;
-        let compacted = reference.compactions.last().is_some_and(|(compacted, _)| *compacted > before);
+        let compacted = reference.compacted_at_most() > before;
         if compacted || before < reference.store.floor() || reference.store.at(&kv.key, before).is_none() {
             return Ok(());
         }

@@ -2,18 +2,67 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use detcd_core::api::Caller;
+use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::DiskOp;
-use detcd_core::{DiskAction, DiskReply, Effect, Input, NodeStatus, Outputs, Phase, StoreView};
+use detcd_core::{DiskAction, DiskReply, Effect, Input, NodeStatus, Outputs, Phase, StoreView, StreamOp};
 
 use crate::check::ViolationKind;
 use crate::describe;
-use crate::disk::Durable;
+use crate::disk::{Durable, WalReader};
 use crate::machine::MachineId;
-use crate::observe::{Notes, Observation};
+use crate::observe::{IoEvent, Notes, Observation, PeerFrame};
 use crate::report::MessageKey;
 use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::event::{Answer, Departure, DiskAnswer, Event, PendingRead};
+use crate::world::run::Run;
+
+impl Run<'_> {
+    fn observe_io(&mut self, machine: MachineId, event: IoEvent<'_>) {
+        self.observe(Observation::Io { machine, event });
+    }
+
+    /// Shows the checkers an input that comes from a peer or a client.
+    fn observe_input(&mut self, machine: MachineId, input: &Input) {
+        match input {
+            Input::Peer { from, frame } => {
+                if let Some(frame) = &PeerFrame::decode(frame) {
+                    self.observe_io(machine, IoEvent::Received { from: *from, frame });
+                }
+            }
+            Input::Call { call, request, .. } => {
+                self.observe_io(machine, IoEvent::Called { call: *call, caller: &Caller::Nobody, request });
+            }
+            Input::CallBy { caller, call, request, .. } => {
+                self.observe_io(machine, IoEvent::Called { call: *call, caller, request });
+            }
+            Input::Cancel { call } => self.observe_io(machine, IoEvent::Canceled(*call)),
+            Input::Stream { op: StreamOp::RequestBy(caller, request), .. } => {
+                if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
+                    self.observe_io(machine, IoEvent::WatcherRequested { caller, start: create.start_revision });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Shows the checkers an effect that goes to a peer or a client.
+    fn observe_output(&mut self, machine: MachineId, effect: &Effect) {
+        match effect {
+            Effect::Send { to, frame, .. } => {
+                if let Some(frame) = &PeerFrame::decode(frame) {
+                    self.observe_io(machine, IoEvent::Sent { to: *to, frame });
+                }
+            }
+            Effect::Reply { call, result } => {
+                self.observe_io(machine, IoEvent::Answered { call: *call, error: result.as_ref().err().copied() });
+            }
+            Effect::Read { call, .. } => self.observe_io(machine, IoEvent::Answered { call: *call, error: None }),
+            _ => {}
+        }
+    }
+}
 
 impl World<'_> {
     /// The node takes one input; what comes out is performed, or planned.
@@ -24,6 +73,7 @@ impl World<'_> {
         let mut out = std::mem::take(&mut self.outputs);
         out.clear();
         self.run.record.say(|| describe::input(&input, &self.cluster.members));
+        self.run.observe_input(machine, &input);
         match catch_unwind(AssertUnwindSafe(|| node.step(local, input, &mut out))) {
             Ok(()) => self.stepped(machine, &mut out),
             Err(payload) => {
@@ -44,12 +94,30 @@ impl World<'_> {
         self.run.record.status(&status);
         self.run.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
         let notes = if is_idle { Notes::of_idle_step() } else { Notes::new(&out.notes) };
+        self.report_fsyncs(machine, status.phase);
         if !is_idle {
             self.changed(machine, notes, &status, &view);
         }
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
         self.perform_all(machine, out);
         self.cluster.plan_wakeup(&mut self.run, machine);
+    }
+
+    /// Shows the checkers the WAL records that have become durable. In each incarnation this starts over once recovery
+    /// has ended, because only then is the WAL free of torn records.
+    fn report_fsyncs(&mut self, machine: MachineId, phase: Phase) {
+        let host = &mut self.cluster.hosts[machine];
+        let (boot, drive) = (host.process.boot, &mut host.drive);
+        if phase.takes_part() && drive.wal.as_ref().is_none_or(|(since, _)| *since != boot) {
+            drive.wal = Some((boot, WalReader::default()));
+            let config = self.run.plan.nodes[machine].clone();
+            self.run.observe_io(machine, IoEvent::Recovered(&config));
+        }
+        if let Some((_, reader)) = drive.wal.as_mut().filter(|(since, _)| *since == boot)
+            && let records @ [_, ..] = reader.read_new(&drive.disk)
+        {
+            self.run.observe_io(machine, IoEvent::Fsynced(records));
+        }
     }
 
     /// Learns from a step of a member that left it otherwise than it was.
@@ -83,6 +151,7 @@ impl World<'_> {
 
     /// Performs an effect, or plans its being performed.
     pub(in crate::world) fn perform(&mut self, machine: MachineId, effect: Effect) {
+        self.run.observe_output(machine, &effect);
         match effect {
             Effect::Send { to, frame, .. } => self.send(machine, self.cluster.machine_of(to), frame),
             Effect::Reply { call, result } => self.reply(machine, call, Answer::Result(Box::new(result))),

@@ -3,7 +3,7 @@
 use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError};
 
-use crate::disk::{Completion, Damage, Disk};
+use crate::disk::{Completion, Damage, Disk, WalReader};
 use crate::machine::MachineId;
 use crate::plan::DiskOdds;
 use crate::weather::{Domain, Position, Weather, below, nth, permille};
@@ -12,6 +12,8 @@ use crate::weather::{Domain, Position, Weather, below, nth, permille};
 #[derive(Debug)]
 pub(in crate::world) struct Drive {
     pub disk: Disk,
+    /// Follows the durable WAL, with the incarnation of the member for which it started.
+    pub wal: Option<(u32, WalReader)>,
     position: Position,
     /// So many times as long as usual takes what it does until then.
     slowness: u64,
@@ -55,6 +57,7 @@ impl Default for Drive {
     fn default() -> Drive {
         Drive {
             disk: Disk::default(),
+            wal: None,
             position: Position::default(),
             slowness: 1,
             slow_until: 0,

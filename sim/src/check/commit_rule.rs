@@ -1,0 +1,141 @@
+//! The `commit-rule` checker: a leader advances its commit index only as Raft allows (COMMIT).
+//!
+//! Whenever a leader's commit index advances, two rules are checked against the simulated disks:
+//! * The entry at the new commit index is of the leader's term (Raft, section 5.4.2 and figure 8).
+//! * A majority of the voters have fsynced that entry (Raft thesis, section 3.8; contract, section 7). A copy that was
+//!   corrupted or wiped after its fsync still counts, because the leader cannot know of the loss.
+//!
+//! The voters are those of a configuration that the leader had during the step. [`super::members`] checks that all
+//! members agree on the configurations. The checker does nothing without [`IoEvent`]s.
+
+use detcd_core::types::{LogIndex, NodeId, Term};
+use detcd_core::{NodeStatus, Note, Role};
+
+use super::fsynced_terms::FsyncedTerms;
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::machine::{MachineId, PerMachine};
+use crate::members::Members;
+use crate::observe::{IoEvent, Observation, Observed};
+
+/// The checker's name.
+pub const NAME: &str = "commit-rule";
+
+#[derive(Debug, Default)]
+struct Member {
+    fsynced: FsyncedTerms,
+    /// Whether its disk is observed.
+    has_disk: bool,
+    voters: Vec<NodeId>,
+    /// Its commit index after its last step in this incarnation, once it has recovered.
+    commit: Option<LogIndex>,
+}
+
+/// Checks each advance of a leader's commit index against the disks.
+#[derive(Debug)]
+pub struct CommitRule {
+    cluster: Members,
+    members: PerMachine<Member>,
+}
+
+impl CommitRule {
+    /// Creates the checker for a cluster that starts empty.
+    pub fn new(config: &CheckConfig) -> CommitRule {
+        let members = PerMachine::new(config.members.count(), |_| Member::default());
+        CommitRule { cluster: config.members.clone(), members }
+    }
+
+    fn stepped(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), String> {
+        let configurations = notes.iter().filter_map(|note| match note {
+            Note::Configured { conf, .. } => Some(&conf.voters),
+            _ => None,
+        });
+        let member = &self.members[machine];
+        if member.has_disk && status.role == Role::Leader && member.commit.is_some_and(|old| old < status.commit) {
+            self.check_term(machine, status.commit, status.term)?;
+            let is_quorum = |voters: &Vec<NodeId>| self.holders(voters, status) > voters.len() / 2;
+            if !is_quorum(&member.voters) && !configurations.clone().any(is_quorum) {
+                let (holders, voters) = (self.holders(&member.voters, status), member.voters.len());
+                return Err(format!(
+                    "{machine} commits index {} in term {}, but only {holders} of {voters} voters have fsynced it",
+                    status.commit, status.term
+                ));
+            }
+        }
+        let member = &mut self.members[machine];
+        member.commit = status.phase.takes_part().then_some(status.commit);
+        configurations.for_each(|voters| member.voters.clone_from(voters));
+        Ok(())
+    }
+
+    fn check_term(&self, leader: MachineId, index: LogIndex, term: Term) -> Result<(), String> {
+        let starts = self.members.iter().filter_map(|member| member.fsynced.span(term)).map(|span| *span.start());
+        if starts.min().is_some_and(|first| first <= index) {
+            return Ok(());
+        }
+        Err(format!("{leader} commits index {index} in term {term}, but no disk has an entry of that term up to there"))
+    }
+
+    /// Returns how many of `voters` have fsynced the entry at the commit index of the leader with this status.
+    fn holders(&self, voters: &[NodeId], leader: &NodeStatus) -> usize {
+        let machines = voters.iter().filter_map(|voter| self.cluster.machine_of(*voter));
+        machines.filter(|machine| self.members[*machine].fsynced.reaches(leader.commit, Some(leader.term))).count()
+    }
+}
+
+impl Checker for CommitRule {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::CHANGES.and(Interest::WALS)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        match seen.what {
+            Observation::Stepped { machine, notes, status, .. } => {
+                let checked = self.stepped(machine, notes.with_rare(), status);
+                return checked.map_err(|detail| Violation::safety(NAME, seen.at, detail));
+            }
+            Observation::Opened { machine } => self.members[machine].commit = None,
+            Observation::Io { machine, event: IoEvent::Recovered(_) } => self.members[machine].has_disk = true,
+            Observation::Io { machine, event: IoEvent::Fsynced(records) } => self.members[machine].fsynced.add(records),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::observations::{entry_record, judge};
+    use crate::machine::{M1, M2, M3};
+
+    /// All have entry 1 of term 1, and `holders` also have entry 2 of term 2. Then m1 leads term 2 and commits.
+    fn commit(index: u64, holders: &[MachineId]) -> Result<(), String> {
+        let verdict = judge(CommitRule::new(&CheckConfig::new(3)), |run| {
+            for machine in [M1, M2, M3] {
+                run.recover(machine, &[1, 2, 3]).fsync(machine, &[entry_record(1, 1)]);
+            }
+            for machine in holders {
+                run.fsync(*machine, &[entry_record(2, 2)]);
+            }
+            run.lead(M1, 2).status(M1).commit = LogIndex(index);
+            run.notes(M1, &[]);
+        });
+        verdict.map_err(|violation| violation.detail)
+    }
+
+    #[test]
+    fn a_commit_needs_the_fsync_of_a_majority_but_not_the_leaders() {
+        assert_eq!(commit(2, &[M1, M3]), Ok(()));
+        assert_eq!(commit(2, &[M2, M3]), Ok(()));
+        assert!(commit(2, &[M1]).expect_err("one copy").contains("only 1 of 3"));
+    }
+
+    #[test]
+    fn an_entry_of_an_earlier_term_is_not_committed_by_counting_replicas() {
+        assert!(commit(1, &[M1, M2]).expect_err("figure 8").contains("no disk has an entry of that term"));
+    }
+}

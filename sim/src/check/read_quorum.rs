@@ -1,0 +1,285 @@
+//! The `read-quorum` checker: a linearizable read waits for a quorum (READ).
+//!
+//! A member may answer a linearizable read only if the frames that were delivered prove that some member was still the
+//! leader after the read had arrived (Raft thesis, section 6.4). The same holds for a lease keepalive or time-to-live
+//! request. A violation is reported even if the response happens to be current.
+//!
+//! * A heartbeat response proves that its sender followed the leader after the leader *first* sent that heartbeat's
+//!   context. It proves no more, because it may be the response to any heartbeat with that context.
+//! * A leader is confirmed up to the latest moment for which it has such proof from a majority of the voters. It counts
+//!   itself, so the only voter is always confirmed.
+//! * A leader replies to a forwarded read only if it is confirmed since that request first arrived.
+//! * That reply confirms the follower up to the moment when it first sent the request.
+//!
+//! [`super::serializability`] checks the state from which the read is answered. The checker does nothing without
+//! [`IoEvent`]s.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::Request;
+use detcd_core::types::{CallId, NodeId, Term};
+use detcd_core::{NodeStatus, Note, Role};
+use raft::eraftpb::MessageType;
+
+use super::serializability::{is_linearizable, may_write};
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::machine::{MachineId, PerMachine};
+use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
+
+/// The checker's name.
+pub const NAME: &str = "read-quorum";
+
+/// The number of IDs that a [`FirstSeen`] keeps. Far fewer are in flight at once.
+const IDS_MAX: usize = 4_096;
+
+/// A position in the sequence of a member's inputs and outputs. Virtual time cannot order those of one step.
+type Moment = u64;
+
+/// The moments at which the highest IDs first appeared.
+#[derive(Debug, Default)]
+struct FirstSeen(BTreeMap<(u64, u64), Moment>);
+
+impl FirstSeen {
+    fn record(&mut self, id: (u64, u64), now: Moment) {
+        if self.0.len() >= IDS_MAX && !self.0.contains_key(&id) {
+            self.0.pop_first();
+        }
+        self.0.entry(id).or_insert(now);
+    }
+
+    fn get(&self, id: (u64, u64)) -> Option<Moment> {
+        self.0.get(&id).copied()
+    }
+}
+
+/// Returns the ID in a heartbeat's context, which is the leader's boot count and the number of the round.
+fn round_id(context: &[u8]) -> Option<(u64, u64)> {
+    Some((u64::from_le_bytes(*context.first_chunk()?), u64::from_le_bytes(*context.last_chunk()?)))
+}
+
+/// Returns whether `request` needs a ReadIndex round (contract, sections 1.1, 1.3 and 1.4).
+fn needs_quorum(request: &Request) -> bool {
+    match request {
+        Request::Range(_) | Request::Txn(_) => is_linearizable(request) && !may_write(request),
+        Request::LeaseKeepAlive(_) | Request::LeaseTimeToLive(_) => true,
+        Request::MemberList(list) => list.linearizable,
+        _ => false,
+    }
+}
+
+/// A member's term as leader.
+#[derive(Debug, Default)]
+struct Leadership {
+    term: Term,
+    rounds: FirstSeen,
+    /// For each peer, the latest moment after which it is known to have followed.
+    followed: BTreeMap<NodeId, Moment>,
+}
+
+/// A member in its current incarnation.
+#[derive(Debug, Default)]
+struct Member {
+    id: NodeId,
+    now: Moment,
+    voters: Vec<NodeId>,
+    leadership: Option<Leadership>,
+    /// Reads that arrived up to this moment may be answered.
+    confirmed: Moment,
+    /// The open reads of its clients, with their arrival and the name of the request.
+    reads: BTreeMap<CallId, (Moment, &'static str)>,
+    /// The reads that it forwarded.
+    forwarded: FirstSeen,
+    /// The reads that each peer forwarded to it.
+    received: BTreeMap<NodeId, FirstSeen>,
+}
+
+impl Member {
+    /// Advances `confirmed` as far as the heartbeat responses allow in the current configuration.
+    fn confirm(&mut self) {
+        let Some(leadership) = &self.leadership else { return };
+        let followed = |voter: &NodeId| match leadership.followed.get(voter) {
+            _ if *voter == self.id => self.now,
+            moment => moment.copied().unwrap_or(0),
+        };
+        let moments = || self.voters.iter().map(followed);
+        let has_quorum = |moment: &Moment| moments().filter(|other| other >= moment).count() > self.voters.len() / 2;
+        self.confirmed = moments().filter(has_quorum).fold(self.confirmed, Moment::max);
+    }
+
+    fn is_confirmed_since(&mut self, arrival: Moment) -> bool {
+        if self.confirmed < arrival {
+            self.confirm();
+        }
+        self.confirmed >= arrival
+    }
+
+    fn stepped(&mut self, notes: &[Note], status: &NodeStatus) {
+        for note in notes {
+            if let Note::Configured { conf, .. } = note {
+                self.confirm();
+                self.voters.clone_from(&conf.voters);
+            }
+        }
+        let leads = (status.role == Role::Leader).then_some(status.term);
+        if leads != self.leadership.as_ref().map(|leadership| leadership.term) {
+            self.confirm();
+            self.leadership = leads.map(|term| Leadership { term, ..Leadership::default() });
+        }
+    }
+
+    fn received(&mut self, from: NodeId, frame: &PeerFrame<'_>) {
+        match *frame {
+            PeerFrame::Raft(message) if message.kind == MessageType::MsgHeartbeatResponse => {
+                if let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.term == message.term)
+                    && let Some(started) = round_id(message.context).and_then(|id| leadership.rounds.get(id))
+                {
+                    let followed = leadership.followed.entry(from).or_default();
+                    *followed = started.max(*followed);
+                }
+            }
+            PeerFrame::Forward { id, is_read: true } => self.received.entry(from).or_default().record(id, self.now),
+            PeerFrame::ForwardReply { id, refusal: None } => {
+                self.confirmed = self.confirmed.max(self.forwarded.get(id).unwrap_or(0));
+            }
+            _ => {}
+        }
+    }
+
+    fn sent(&mut self, to: NodeId, frame: &PeerFrame<'_>) -> Result<(), &'static str> {
+        match *frame {
+            PeerFrame::Raft(message) if message.kind == MessageType::MsgHeartbeat => {
+                if let (Some(leadership), Some(id)) = (&mut self.leadership, round_id(message.context)) {
+                    leadership.rounds.record(id, self.now);
+                }
+            }
+            PeerFrame::Forward { id, is_read: true } => self.forwarded.record(id, self.now),
+            PeerFrame::ForwardReply { id, refusal: None } => {
+                let arrival = self.received.get(&to).and_then(|requests| requests.get(id));
+                if arrival.is_none_or(|arrival| !self.is_confirmed_since(arrival)) {
+                    return Err("forwarded read");
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Processes an input or output. The error is the name of a request that was answered without a quorum.
+    fn io(&mut self, event: IoEvent<'_>) -> Result<(), &'static str> {
+        self.now += 1;
+        match event {
+            IoEvent::Received { from, frame } => self.received(from, frame),
+            IoEvent::Sent { to, frame } => return self.sent(to, frame),
+            IoEvent::Called { call, request, .. } if needs_quorum(request) => {
+                self.reads.insert(call, (self.now, request.name()));
+            }
+            IoEvent::Answered { call, error: None } => {
+                if let Some((arrival, name)) = self.reads.remove(&call)
+                    && !self.is_confirmed_since(arrival)
+                {
+                    return Err(name);
+                }
+            }
+            IoEvent::Answered { call, .. } | IoEvent::Canceled(call) => drop(self.reads.remove(&call)),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Checks that a quorum has confirmed a leader before each linearizable read is answered.
+#[derive(Debug)]
+pub struct ReadQuorum {
+    members: PerMachine<Member>,
+}
+
+impl ReadQuorum {
+    /// Creates the checker.
+    pub fn new(config: &CheckConfig) -> ReadQuorum {
+        let member = |machine: MachineId| Member { id: config.members.on(machine), ..Member::default() };
+        ReadQuorum { members: PerMachine::new(config.members.count(), member) }
+    }
+}
+
+impl Checker for ReadQuorum {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::CHANGES.and(Interest::FRAMES).and(Interest::CALLS)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        match seen.what {
+            Observation::Io { machine, event } => {
+                return self.members[machine].io(event).map_err(|request| {
+                    let request = request.replace('_', " ");
+                    let why = "but no quorum has confirmed a leader since it arrived";
+                    Violation::safety(NAME, seen.at, format!("{machine} answers a {request} request, {why}"))
+                });
+            }
+            Observation::Stepped { machine, notes, status, .. } => {
+                self.members[machine].stepped(notes.with_rare(), status);
+            }
+            Observation::Opened { machine } => {
+                self.members[machine] = Member { id: self.members[machine].id, ..Member::default() };
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::observations::{Script, judge};
+    use crate::machine::{M1, M2, M3};
+    use crate::observe::RaftHeader;
+
+    const FORWARD: PeerFrame<'_> = PeerFrame::Forward { id: (1, 7), is_read: true };
+    const REPLY: PeerFrame<'_> = PeerFrame::ForwardReply { id: (1, 7), refusal: None };
+
+    /// m1 leads term 2 with these voters.
+    fn passes(voters: &[u64], rest: impl FnOnce(&mut Script) -> &mut Script) -> bool {
+        let verdict = judge(ReadQuorum::new(&CheckConfig::new(3)), |run| {
+            rest(run.recover(M1, voters).lead(M1, 2));
+        });
+        verdict.is_ok()
+    }
+
+    fn read(run: &mut Script, machine: MachineId) -> &mut Script {
+        run.call(machine, &Request::Range(Default::default()))
+    }
+
+    /// m1 sends a heartbeat to `peer`, and receives the response.
+    fn round(run: &mut Script, peer: MachineId, number: u8) -> &mut Script {
+        let context = [number; 16];
+        let frame = |kind| PeerFrame::Raft(RaftHeader { context: &context, ..RaftHeader::new(kind, Term(2)) });
+        run.send(M1, peer, frame(MessageType::MsgHeartbeat)).deliver(peer, M1, frame(MessageType::MsgHeartbeatResponse))
+    }
+
+    #[test]
+    fn a_leader_needs_responses_from_a_majority_of_the_voters() {
+        assert!(passes(&[1], |run| read(run, M1).answer(M1, None)));
+        assert!(!passes(&[1, 2], |run| read(run, M1).answer(M1, None)));
+        assert!(passes(&[1, 2], |run| round(read(run, M1), M2, 1).answer(M1, None)));
+        assert!(!passes(&[1, 2], |run| round(read(run, M1), M3, 1).answer(M1, None)));
+    }
+
+    #[test]
+    fn a_context_that_was_sent_before_the_read_arrived_proves_nothing() {
+        assert!(!passes(&[1, 2, 3], |run| round(read(round(run, M2, 1), M1), M2, 1).answer(M1, None)));
+        assert!(passes(&[1, 2, 3], |run| round(read(round(run, M2, 1), M1), M2, 2).answer(M1, None)));
+    }
+
+    #[test]
+    fn a_follower_needs_the_reply_to_a_request_that_it_sent_after_the_read_arrived() {
+        let all = [1, 2, 3];
+        assert!(passes(&all, |run| read(run, M2).send(M2, M1, FORWARD).deliver(M1, M2, REPLY).answer(M2, None)));
+        assert!(!passes(&all, |run| read(run.send(M2, M1, FORWARD), M2).deliver(M1, M2, REPLY).answer(M2, None)));
+        assert!(!passes(&all, |run| run.deliver(M2, M1, FORWARD).send(M1, M2, REPLY)));
+        assert!(passes(&all, |run| round(run.deliver(M2, M1, FORWARD), M3, 1).send(M1, M2, REPLY)));
+    }
+}
