@@ -14,11 +14,13 @@
 //! * A token stands for the user that the receiving member resolved it to, at that member's auth revision.
 //! * Auth changes and lease revocations have the result that the model predicts, and members have the model's auth
 //!   revision.
-//! * No token expires before it has been idle for its TTL.
+//! * No token expires within its TTL of a client's last use, or of the last entry that reports a use. No entry reports
+//!   a use that no client made. `token_uses.rs` says which uses a fault may lose.
 
 mod model;
 #[cfg(test)]
 mod tests;
+mod token_uses;
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -32,9 +34,10 @@ use detcd_core::{Note, StoreView};
 use prost::Message;
 
 use self::model::{Model, Need, READ, needs};
+use self::token_uses::TokenUses;
 use super::model::{has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::observe::{CallerRequest, Observation, Observed};
 
@@ -84,6 +87,7 @@ pub struct Permissions {
     hanging: BTreeMap<Bytes, (i64, usize)>,
     open: BTreeMap<OpId, Open>,
     watchers: BTreeMap<WatcherId, Watcher>,
+    token_uses: TokenUses,
 }
 
 impl Permissions {
@@ -97,6 +101,7 @@ impl Permissions {
             hanging: BTreeMap::new(),
             open: BTreeMap::new(),
             watchers: BTreeMap::new(),
+            token_uses: TokenUses::new(config),
         })
     }
 
@@ -188,9 +193,13 @@ impl Permissions {
             ));
         }
         let Ok(Some(next)) = next else { return Ok(()) };
-        if let Some(AuthChange::Tokens(_)) = entry.auth {
+        if let Some(AuthChange::Tokens(upkeep)) = &entry.auth {
+            if let Some(hash) = upkeep.used.iter().find(|hash| !self.token_uses.may_be_reported(hash)) {
+                return Err(format!("entry {index} reports a use of token {} that no client made", show(hash)));
+            }
             let CheckConfig { clock_skew_ppm_max, clock_steps, token_ttl, .. } = self.config;
-            for (hash, (.., used_at)) in model.tokens.iter().filter(|(hash, _)| !next.tokens.contains_key(*hash)) {
+            for (hash, (.., reported_at)) in model.tokens.iter().filter(|(hash, _)| !next.tokens.contains_key(*hash)) {
+                let used_at = self.token_uses.last_use(hash).max(*reported_at);
                 let idle_ms = (at - used_at).div_ceil(1_000_000);
                 if Some(idle_ms * (1_000_000 + clock_skew_ppm_max) + clock_steps) < token_ttl {
                     return Err(format!("entry {index} ended token {}, {idle_ms} ms after its last use", show(hash)));
@@ -395,13 +404,21 @@ impl Checker for Permissions {
     }
 
     fn interest(&self) -> Interest {
-        Interest::HISTORY.and(Interest::RARE_STEPS).and(Interest::CALLERS)
+        Interest::HISTORY.and(Interest::MEMBERS).and(Interest::CALLERS).and(Interest::IO)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.token_uses.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let epochs = &self.epochs;
+        self.token_uses.observe(seen, |hash, applied| {
+            epochs[epochs.partition_point(|epoch| epoch.index <= applied) - 1].model.tokens.contains_key(hash)
+        });
         let judged = match seen.what {
             Observation::History(event) => self.take(event),
-            Observation::Stepped { machine, notes, view, .. } => {
+            Observation::Stepped { machine, notes, view, .. } if !notes.with_rare().is_empty() => {
                 self.stepped(seen.at, notes.with_rare(), view).map_err(|what| format!("{machine}: {what}"))
             }
             Observation::Asks { caller, what } => {

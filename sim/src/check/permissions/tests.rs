@@ -1,10 +1,14 @@
 //! Tests of what the `permissions` checker accepts and rejects.
 
 use detcd_core::proto::{authpb, etcdserverpb as pb};
+use detcd_core::types::{CallId, ClusterId, NodeId};
+use detcd_core::{NodeConfig, NodeStatus, Phase, Readiness};
 
 use super::*;
 use crate::check::observations::{failed, header, invoke, range_answered};
 use crate::history::ClientId;
+use crate::machine::M1;
+use crate::observe::{IoEvent, Notes};
 
 const SECOND: Nanos = 1_000_000_000;
 
@@ -110,6 +114,45 @@ fn only_root_edits_and_a_token_has_its_time() {
         let end = AuthChange::Tokens(pb::TokenUpkeep { used: Vec::new(), idle_since: 9 });
         assert_eq!(checker.edit(seconds * SECOND, "", end).is_ok(), is_allowed);
     }
+}
+
+/// A token is issued at 0 s and used at 3 s. Its member steps every 100 ms until 6 s, except during `paused_ms`.
+fn token_used(paused_ms: Range<u64>) -> Permissions {
+    let mut checker = checker();
+    checker.edit(0, "app", AuthChange::Login(pb::LoginRequest { token_hash: "t".into() })).expect("a user may");
+    let mut config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+    config.token_ttl = std::time::Duration::from_secs(5);
+    let (serving, view) = (NodeStatus::of_phase(Phase::Serving), StoreView::default());
+    let status = NodeStatus { leader: NodeId(1), readiness: Readiness::Ready, applied: LogIndex(9), ..serving };
+    let mut see = |ms: u64, what| checker.observe(&Observed { at: ms * 1_000_000, what }).expect("no violation");
+    let (caller, request, call) = (Caller::Token("t".into()), Request::Range(range("a", "")), CallId(1));
+    see(0, Observation::Io { machine: M1, event: IoEvent::Recovered(&config) });
+    for ms in (0..6_000).step_by(100).filter(|ms| !paused_ms.contains(ms)) {
+        see(ms, Observation::Stepped { machine: M1, notes: Notes::of_idle_step(), status: &status, view: &view });
+        if ms == 3_000 {
+            for event in
+                [IoEvent::Called { call, caller: &caller, request: &request }, IoEvent::Answered { call, error: None }]
+            {
+                see(ms, Observation::Io { machine: M1, event });
+            }
+        }
+    }
+    checker
+}
+
+#[test]
+fn a_clients_use_extends_a_token_unless_a_fault_kept_its_member_from_reporting_it() {
+    let expiry = || AuthChange::Tokens(pb::TokenUpkeep { used: Vec::new(), idle_since: 9 });
+    assert!(token_used(0..0).edit(6 * SECOND, "", expiry()).expect_err("early").contains("3000 ms after"));
+    assert_eq!(token_used(0..0).edit(8 * SECOND, "", expiry()), Ok(()));
+    assert_eq!(token_used(3_100..5_000).edit(6 * SECOND, "", expiry()), Ok(()));
+}
+
+#[test]
+fn an_entry_reports_only_a_use_whose_report_is_outstanding() {
+    let report = || AuthChange::Tokens(pb::TokenUpkeep { used: vec!["t".into()], idle_since: 0 });
+    assert!(token_used(0..0).edit(6 * SECOND, "", report()).expect_err("invented").contains("no client made"));
+    assert_eq!(token_used(3_100..5_000).edit(6 * SECOND, "", report()), Ok(()));
 }
 
 #[test]
