@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use detcd_scenarios::cli::args::{Cli, Command, RunArgs};
-use detcd_scenarios::cli::{check, crashpoints, export, merge, record, run};
+use detcd_scenarios::cli::{check, contract, crashpoints, export, merge, record, run};
 use detcd_scenarios::interrupt::{self, EXIT_INTERRUPTED};
 use detcd_scenarios::usage;
 
@@ -22,6 +22,7 @@ fn main() -> ExitCode {
     let done = match cli.command.unwrap_or_else(|| Command::Run(RunArgs::default())) {
         Command::List => run::list(io::stdout().lock()).map(|()| 0),
         Command::Check(args) => check::check(&args, io::stdout().lock()),
+        Command::Contract(args) => contract::contract(&args, io::stdout().lock()),
         Command::Export(args) => export::export(&args, io::stdout().lock()).map(|()| 0),
         Command::Record(args) => record::record(&args),
         Command::CrashPoints(args) => crashpoints::crashpoints(&args),

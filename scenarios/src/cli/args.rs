@@ -39,6 +39,8 @@ pub enum Command {
     Record(RecordArgs),
     /// Convert a recorded history to the format of another tool, and print it
     Export(ExportArgs),
+    /// List each rule of the API contract with the checkers that judge it, and count what the checkers excuse
+    Contract(ContractArgs),
 }
 
 /// The arguments of `detcd-sim crashpoints`.
@@ -72,6 +74,17 @@ pub struct CrashPointsArgs {
     /// Directory for the failure files from which detcd-replay reproduces failed runs (default: target/failures)
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
+}
+
+/// The arguments of `detcd-sim contract`.
+#[derive(Args, Debug)]
+pub struct ContractArgs {
+    /// Scenario in which the excuses are counted: a name (see `detcd-sim list`) or the path of a .toml file
+    #[arg(value_name = "SCENARIO", default_value = "swarm")]
+    pub scenario: String,
+    /// Number of runs, on the seeds from 0 up. With 0, the tables have no counts
+    #[arg(long, value_name = "N", default_value_t = 20)]
+    pub runs: u64,
 }
 
 /// The arguments of `detcd-sim merge`.

@@ -2,6 +2,7 @@
 
 pub mod args;
 pub mod check;
+pub mod contract;
 pub mod crashpoints;
 pub mod export;
 pub mod merge;
