@@ -29,7 +29,7 @@ const INVARIANTS: [(&str, &str); 26] = [
     ("lives", "Reads are monotonic across restarts: a restarted member never serves older state than before."),
     ("locks", "A lock has one owner at a time, in queue order, with a live lease. Observers see every change."),
     ("log-matching", "Logs that share an entry are identical up to it, and every leader has all committed entries."),
-    ("members", "Membership changes one member at a time, and all members agree on it."),
+    ("members", "Membership changes one member at a time, all members agree on it, and no change costs the quorum."),
     ("no-halt", "A member recovers from any crash. It halts if its disk fails, and only then."),
     ("no-panic", "No input makes a member panic."),
     ("permissions", "A request is authorized if and only if the caller's roles allow it at that moment."),
@@ -40,6 +40,7 @@ const INVARIANTS: [(&str, &str); 26] = [
     ("serializability", "Each operation takes effect once, atomically, between its request and its response."),
     ("watches", "A watcher receives every event for its keys, once and in order, or is canceled as compacted."),
     ("witness", "No revision is compacted before it exists."),
+    ("work", "A step scans a bounded number of keys, and small requests cannot take the store far beyond its quota."),
 ];
 
 /// The index of an event, and a statement about it.

@@ -44,6 +44,8 @@ pub enum Observation<'a> {
         machine: MachineId,
         /// Whether the disk was wiped completely, so that it looks like a new one.
         is_emptied: bool,
+        /// Whether the member had published its data directory to all its peers. If not, they cannot detect a wipe.
+        is_known: bool,
     },
     /// An event of the client history: an operation, a watch response or a new revision.
     History(&'a HistoryEvent),

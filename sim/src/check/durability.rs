@@ -296,7 +296,7 @@ mod tests {
             replica.put("k", "v");
             run.view(M1, replica.view()).notes(M1, &[applied(1, 1)]).crash(M3);
             if damaged {
-                run.tell(Observation::Damaged { machine: M3, is_emptied: false });
+                run.tell(Observation::Damaged { machine: M3, is_emptied: false, is_known: true });
             }
             run.open(M3).notes(M3, &[durable(0)]).history(&put_answered(7, 2));
             run.verdict()

@@ -240,7 +240,12 @@ impl Checker for Elections {
                 self.io(machine, event);
                 Ok(())
             }
-            Observation::Damaged { machine, is_emptied: true } => {
+            Observation::Damaged { machine, is_emptied: true, is_known: false } => {
+                // Nobody can tell it from a member that joins for the first time, so it has the same rights.
+                self.members[machine] = Member { is_emptied: self.members[machine].is_emptied, ..Member::default() };
+                Ok(())
+            }
+            Observation::Damaged { machine, is_emptied: true, .. } => {
                 self.members[machine].is_emptied = true;
                 Ok(())
             }
@@ -266,7 +271,7 @@ mod tests {
         let told = |is_emptied: bool, after: Note| {
             judge(|run| {
                 run.notes(M1, &[voted(5, 2)]).crash(M1);
-                run.tell(Observation::Damaged { machine: M1, is_emptied }).open(M1);
+                run.tell(Observation::Damaged { machine: M1, is_emptied, is_known: true }).open(M1);
                 run.term(M1, 1).notes(M1, &[after]);
             })
         };

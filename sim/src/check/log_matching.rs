@@ -297,7 +297,7 @@ impl Checker for LogMatching {
                 self.crashed(machine);
                 Ok(())
             }
-            Observation::Damaged { machine, is_emptied } => {
+            Observation::Damaged { machine, is_emptied, .. } => {
                 self.logs[machine].damaged = true;
                 self.logs[machine].emptied |= is_emptied;
                 Ok(())
@@ -446,7 +446,7 @@ mod tests {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12), durable(2)]).crash(M1);
                 if damaged {
-                    run.tell(Observation::Damaged { machine: M1, is_emptied });
+                    run.tell(Observation::Damaged { machine: M1, is_emptied, is_known: true });
                 }
                 run.open(M1);
                 (run.status(M1).last, run.status(M1).phase) = (LogIndex(1), phase);

@@ -236,6 +236,7 @@ impl Alarms {
             changes.last_end = Some(now);
         }
         let (kind, may_be) = match status {
+            Status::NoSpace if !open.is_costly => return Err(format!("\"{status}\", but the request adds no data")),
             Status::DiskFull if self.has_full_disks => return Ok(()),
             Status::DiskFull => return Err(format!("\"{status}\", but no disk was full")),
             Status::NoSpace => (NOSPACE, open.is_costly),

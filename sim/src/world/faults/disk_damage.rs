@@ -25,7 +25,10 @@ impl World<'_> {
             return None;
         }
         let damage = fault.kind.damage().expect("it damages disks");
-        if damage == Damage::Everything && !self.may_be_emptied(machine) {
+        let (is_emptied, is_known) = (damage == Damage::Everything, self.is_directory_known(machine));
+        let is_whole = |other: MachineId| other != machine && !self.cluster[other].drive.damages.are_there();
+        // Anything else could lose acknowledged writes, whatever the members do.
+        if is_emptied && !((is_known || self.run.plan.nodes[machine].joins) && self.cluster.is_quorum(is_whole)) {
             return None;
         }
         self.expect_repair_or_refusal(machine);
@@ -33,22 +36,19 @@ impl World<'_> {
         let host = &mut self.cluster[machine];
         if let Some(what) = host.drive.suffer(damage, nth(fault.draw, 3), host.process.boot) {
             self.run.record.say(|| what);
-            self.run.observe(Observation::Damaged { machine, is_emptied: damage == Damage::Everything });
+            self.run.observe(Observation::Damaged { machine, is_emptied, is_known });
         } else {
             self.run.record.say(|| "and its disk keeps everything".into());
         }
         Some(struck)
     }
 
-    /// Returns whether a member can lose its disk without losing acknowledged writes. The other voters must be a
-    /// quorum, and an initial member's directory must be known to all of them.
-    fn may_be_emptied(&self, machine: MachineId) -> bool {
+    /// Returns whether all other members know the ID of the data directory on `machine`.
+    fn is_directory_known(&self, machine: MachineId) -> bool {
         let own = self.cluster.members.on(machine);
         let mut others = self.cluster.machines().filter(|other| *other != machine).map(|other| &self.cluster[other]);
         let knows = |host: &Host| host.process.node.as_ref().is_some_and(|node| node.view().directory_of(own) != 0);
-        let is_whole = |other: MachineId| other != machine && !self.cluster[other].drive.damages.are_there();
-        let is_known = others.all(|host| host.drive.damages.is_emptied || knows(host));
-        (self.run.plan.nodes[machine].joins || is_known) && self.cluster.is_quorum(is_whole)
+        others.all(|host| host.drive.damages.is_emptied || knows(host))
     }
 
     /// The member says that others know more of it than its disk does, which was emptied. It stays down for good.
