@@ -13,7 +13,7 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 6;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 26] = [
+const INVARIANTS: [(&str, &str); 27] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
     ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),

@@ -30,8 +30,9 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
     use FaultKind::{Crash, DiskStall, Isolate, NoSpace, PowerLoss, Rot, RotTail, Wipe};
     let mut specs = vec![certain_blow(nth(draw, 1), 1)];
-    if permille(nth(draw, 2), 400) {
-        specs.extend(quorum_flip(nth(draw, 3), Some(When::MembershipChange)));
+    if permille(nth(draw, 2), 500) {
+        let when = if permille(nth(draw, 6), 750) { When::Join } else { When::MembershipChange };
+        specs.extend(quorum_flip(nth(draw, 3), Some(when)));
         return specs;
     }
     let aimed = |kind, n: u64| {
@@ -73,7 +74,7 @@ fn quorum_flip(draw: u64, when: Option<When>) -> [FaultSpec; 3] {
         ..FaultSpec::new(kind, place)
     };
     let pivot = FaultTarget { but: vec![Group::Named("behind".into())], ..FaultTarget::one_of(Group::Follower) };
-    let pivot = next(one_of(nth(draw, 0), &[Crash, RotTail, Wipe, Wipe]), pivot, Span::new(10, 300));
+    let pivot = next(one_of(nth(draw, 0), &[Crash, RotTail, Wipe, Wipe, Wipe]), pivot, Span::new(10, 300));
     let leader = FaultTarget::one_of(Group::Leader);
     [behind, pivot, next(one_of(nth(draw, 1), &[Crash, Isolate]), leader, Span::new(1_500, 4_000))]
 }

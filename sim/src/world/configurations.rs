@@ -2,13 +2,13 @@
 //!
 //! * A removed member must not exit before one of the remaining voters has applied its removal. Until then, they may
 //!   need its vote.
-//! * A strict membership change must leave a quorum of voters that were alive when the leader accepted it (contract,
-//!   section 1.4). Growing from one voter to two is the exception.
+//! * A strict membership change must leave a quorum of voters from which the leader had received a frame within an
+//!   election timeout when it accepted the change (contract, section 1.4). Growing from one voter to two is exempt.
 //! * A member with a corrupt disk must repair itself if its peers can elect a leader without it, and must otherwise
 //!   refuse to start (contract, section 7). What counts is the last configuration that it applied.
 
 use detcd_core::log::ConfState;
-use detcd_core::types::LogIndex;
+use detcd_core::types::{LogIndex, Term};
 
 use crate::check::ViolationKind;
 use crate::machine::{MachineId, PerMachine};
@@ -21,16 +21,18 @@ use crate::world::World;
 pub(super) struct Configurations {
     /// The index and the number of voters of the newest configuration.
     newest: (LogIndex, usize),
-    /// By log index, when any member first appended an entry there. Empty in a run without membership changes.
-    appended_at: Vec<u64>,
-    /// For how long after its death a member may still seem alive to the leader.
-    seems_alive_ns: u64,
+    /// By log index, the newest term of an entry there, and a bit for each machine that its leader had not heard
+    /// recently. Empty in a run without membership changes.
+    silent_at: Vec<(Term, u32)>,
+    /// When each machine last received a frame from each other one.
+    heard_at: PerMachine<PerMachine<Option<u64>>>,
+    /// The election timeout, by the slowest clock.
+    timeout_ns: u64,
     hosts: PerMachine<HostRecord>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct HostRecord {
-    died_at: u64,
     /// Whether a voter has applied the removal of the member.
     is_released: bool,
     /// When the member last applied a configuration, or a fault on its machine ended.
@@ -41,30 +43,36 @@ struct HostRecord {
 
 impl Configurations {
     pub fn new(plan: &Plan) -> Configurations {
-        let of_kind = |kind| plan.faults.iter().filter(move |fault| fault.kind == kind);
-        let delay_ns = of_kind(FaultKind::Delay).map(|fault| fault.strength * 1_000_000).sum();
-        let paused_ns: u64 = of_kind(FaultKind::Pause).map(|fault| fault.end - fault.start).sum();
-        let skewed_ppm = of_kind(FaultKind::ClockSkew).map(|fault| 1_000_000 - fault.strength * 1_000);
+        let skews = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockSkew);
+        let skewed_ppm = skews.map(|fault| 1_000_000 - fault.strength * 1_000);
         let slowest_ppm = plan.clock_ppm.iter().copied().chain(skewed_ppm).min().unwrap_or(1_000_000);
-        let timeout_ns =
-            detcd_core::time::nanos(plan.nodes[MachineId::at(0)].election_timeout) / slowest_ppm * 1_000_001;
+        let timeout_ns = detcd_core::time::nanos(plan.nodes[MachineId::at(0)].election_timeout);
+        let machines = plan.nodes.count();
         Configurations {
             newest: (LogIndex(plan.founders as u64), plan.founders),
-            appended_at: Vec::new(),
-            seems_alive_ns: timeout_ns + plan.links.message_life_ns(delay_ns) + paused_ns,
-            hosts: PerMachine::new(plan.nodes.count(), |_| HostRecord::default()),
+            silent_at: Vec::new(),
+            heard_at: PerMachine::new(machines, |_| PerMachine::new(machines, |_| None)),
+            timeout_ns: (timeout_ns / slowest_ppm + 1) * 1_000_000,
+            hosts: PerMachine::new(machines, |_| HostRecord::default()),
         }
     }
 
-    /// Records that a member has appended an entry at `index`.
-    pub fn appended(&mut self, index: LogIndex, now: u64) {
-        let entries = usize::try_from(index.0).expect("the log fits into memory") + 1;
-        self.appended_at.resize(self.appended_at.len().max(entries), now);
+    /// Records that a frame of `from` was delivered to `to`.
+    pub fn delivered(&mut self, from: MachineId, to: MachineId, now: u64) {
+        self.heard_at[to][from] = Some(now);
     }
 
-    /// Records that the member on `machine` has died.
-    pub fn died(&mut self, machine: MachineId, now: u64) {
-        self.hosts[machine].died_at = now;
+    /// Records that the member on `machine` has appended an entry. The first to do so is the leader of `term`.
+    pub fn appended(&mut self, machine: MachineId, (index, term): (LogIndex, Term), now: u64) {
+        let index = usize::try_from(index.0).expect("the log fits into memory");
+        self.silent_at.resize(self.silent_at.len().max(index + 1), (Term(0), 0));
+        if term > self.silent_at[index].0 {
+            let is_silent = |(other, at): &(MachineId, &Option<u64>)| {
+                *other != machine && at.is_none_or(|at| at + self.timeout_ns < now)
+            };
+            let silent = self.heard_at[machine].by_machine().filter(is_silent).map(|(other, _)| 1 << other.place());
+            self.silent_at[index] = (term, silent.sum());
+        }
     }
 
     /// Records that the member on `machine` may have had unfinished disk writes until `now`.
@@ -96,20 +104,15 @@ impl World<'_> {
         }
         self.configurations.newest = (index, conf.voters.len());
         self.aim_at(When::MembershipChange, machine);
-        let Some(accepted_at) = self.configurations.appended_at.get(index.0 as usize) else { return };
+        let Some((_, silent)) = self.configurations.silent_at.get(index.0 as usize) else { return };
+        let is_exempt = |voter: &MachineId| voters_before == 1 && self.cluster[*voter].process.boot == 0;
         let voters = conf.voters.iter().map(|voter| self.cluster.machine_of(*voter));
-        let was_dead = |voter: &MachineId| {
-            let (host, died_at) = (&self.cluster[*voter], self.configurations.hosts[*voter].died_at);
-            match host.process.boot {
-                0 => voters_before > 1,
-                _ => !host.is_up() && died_at + self.configurations.seems_alive_ns < *accepted_at,
-            }
-        };
-        let dead: Vec<String> = voters.filter(was_dead).map(|voter| voter.to_string()).collect();
-        if conf.voters.len() != voters_before && conf.voters.len() - dead.len() <= conf.voters.len() / 2 {
-            let (voters, dead) = (conf.voters.len(), dead.join(", "));
+        let silent = voters.filter(|voter| silent & 1 << voter.place() != 0 && !is_exempt(voter));
+        let (silent, voters): (Vec<String>, _) = (silent.map(|voter| voter.to_string()).collect(), conf.voters.len());
+        if voters != voters_before && voters - silent.len() <= voters / 2 {
+            let silent = silent.join(", ");
             let detail =
-                format!("the change at index {index} costs the quorum: of {voters} voters, {dead} had been down");
+                format!("the change at index {index} risks the quorum: of {voters} voters, {silent} were silent");
             self.run.fail(ViolationKind::Safety, "members", detail);
         }
     }

@@ -12,8 +12,8 @@ impl World<'_> {
         let mut scanned_keys = 0;
         for note in notes {
             match note {
-                Note::Appended { index, .. } if self.run.plan.members.is_some() => {
-                    self.configurations.appended(*index, self.run.now());
+                Note::Appended { index, term, .. } if self.run.plan.members.is_some() => {
+                    self.configurations.appended(machine, (*index, *term), self.run.now());
                 }
                 Note::Configured { index, conf } => self.configured(machine, *index, conf),
                 Note::Scanned { keys } => scanned_keys += keys,

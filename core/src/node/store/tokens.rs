@@ -63,7 +63,11 @@ impl Store {
     /// Periodically proposes the list of recently used tokens and, on the leader, the expiry of idle ones.
     pub(crate) fn maintain_tokens(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         let (clock, view) = (&mut self.token_clock, self.state.as_view());
-        if ctx.now < clock.next_look || !view.auth().is_enabled() || ctx.is_stopping {
+        if !view.auth().is_enabled() {
+            // Disabling auth has deleted these tokens.
+            return clock.used.clear();
+        }
+        if ctx.now < clock.next_look || ctx.is_stopping {
             return;
         }
         let between = (ctx.config.token_ttl / LOOKS_PER_TTL).max(ctx.config.heartbeat_interval);

@@ -80,7 +80,6 @@ impl World<'_> {
         if death == Death::Power {
             host.drive.disk.crash(odds, draw);
         }
-        self.configurations.died(machine, self.run.now());
         self.run.observe(Observation::Crashed { machine });
         self.cluster.hint_peers(&mut self.run, machine, false);
         self.core_changes();

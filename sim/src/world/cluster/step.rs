@@ -212,6 +212,7 @@ impl World<'_> {
             if self.cluster.membership.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
                 return self.dismiss(from.machine, to);
             }
+            self.configurations.delivered(from.machine, to, self.run.now());
             self.step(to, Input::Peer { from: self.cluster.members.on(from.machine), frame });
         }
     }
