@@ -30,11 +30,6 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
     use FaultKind::{Crash, DiskStall, Isolate, NoSpace, PowerLoss, Rot, RotTail, Wipe};
     let mut specs = vec![certain_blow(nth(draw, 1), 1)];
-    if permille(nth(draw, 2), 500) {
-        let when = if permille(nth(draw, 6), 750) { When::Join } else { When::MembershipChange };
-        specs.extend(quorum_flip(nth(draw, 3), Some(when)));
-        return specs;
-    }
     let aimed = |kind, n: u64| {
         let when = [None, Some(When::MembershipChange), Some(When::MembershipChange), Some(When::Join)];
         FaultSpec { when: one_of(nth(draw, 10 + n), &when), ..template(kind, nth(draw, 20 + n)) }
@@ -43,6 +38,12 @@ pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
     specs.push(aimed(one_of(nth(draw, 4), &[Crash, Isolate, PowerLoss, DiskStall, NoSpace]), 1));
     specs.push(aimed(one_of(nth(draw, 5), &[Crash, Rot, RotTail, Wipe]), 2));
     specs
+}
+
+/// Draws the fault templates of a run that tests whether quorums intersect while members join and leave.
+pub(crate) fn flips_at_changes(draw: u64) -> Vec<FaultSpec> {
+    let when = if permille(nth(draw, 0), 750) { When::Join } else { When::MembershipChange };
+    quorum_flip(nth(draw, 1), Some(when)).into()
 }
 
 /// Draws the fault templates of a run in which several disks stay full for longer than the timeout of the `progress`
@@ -64,7 +65,7 @@ fn quorum_flip(draw: u64, when: Option<When>) -> [FaultSpec; 3] {
     let behind = FaultSpec {
         name: Some("behind".into()),
         when,
-        per_minute: Some(Span::new(6, 14)),
+        per_minute: Some(Span::new(8, 16)),
         duration_ms: Some(Span::new(1_000, 4_000)),
         ..FaultSpec::new(Isolate, FaultTarget::one_of(Group::Follower))
     };
@@ -79,7 +80,8 @@ fn quorum_flip(draw: u64, when: Option<When>) -> [FaultSpec; 3] {
     [behind, pivot, next(one_of(nth(draw, 1), &[Crash, Isolate]), leader, Span::new(1_500, 4_000))]
 }
 
-fn one_of<T: Clone>(draw: u64, choices: &[T]) -> T {
+/// Draws one of `choices`.
+pub(crate) fn one_of<T: Clone>(draw: u64, choices: &[T]) -> T {
     choices[usize::try_from(below(draw, choices.len() as u64)).expect("a short list")].clone()
 }
 

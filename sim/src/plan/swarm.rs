@@ -1,6 +1,6 @@
 //! Swarm testing: draws the sections that a scenario omits, separately for each seed.
 
-use crate::faults::swarm as swarm_faults;
+use crate::faults::swarm::{self as swarm_faults, one_of};
 use crate::scenario::{
     ClockSpec, DiskSpec, FaultSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
     WorkloadSpec, has_alarms,
@@ -37,6 +37,8 @@ enum Focus {
     /// A small cluster, in which every voter counts, changes its members often under a light load. Faults aim at the
     /// changes.
     Reconfiguration,
+    /// The same with two or three voters, and with faults that replace one quorum by another.
+    QuorumFlips,
     /// Several disks stay full for long enough that the WAL runs out of space.
     FullDisks,
 }
@@ -44,7 +46,8 @@ enum Focus {
 impl Focus {
     fn draw(weather: Weather, nodes: u64) -> Focus {
         match below(weather.choose(Choice::SwarmFocus, []), 10) {
-            0..=3 if nodes <= 4 => Focus::Reconfiguration,
+            0..=2 if nodes <= 4 => Focus::Reconfiguration,
+            3..=5 if nodes <= 4 => Focus::QuorumFlips,
             9 if nodes >= 2 => Focus::FullDisks,
             _ => Focus::Nothing,
         }
@@ -53,14 +56,14 @@ impl Focus {
     fn knobs(self, drawn: KnobSpec) -> KnobSpec {
         match self {
             Focus::FullDisks => KnobSpec { wal_segment_bytes: Some(Span::new(16 << 10, 64 << 10)), ..drawn },
-            Focus::Nothing | Focus::Reconfiguration => drawn,
+            Focus::Nothing | Focus::Reconfiguration | Focus::QuorumFlips => drawn,
         }
     }
 
     fn workload(self, mut drawn: WorkloadSpec) -> WorkloadSpec {
         match self {
             Focus::Nothing => {}
-            Focus::Reconfiguration => drawn.ops_per_second = Span::new(35, 50),
+            Focus::Reconfiguration | Focus::QuorumFlips => drawn.ops_per_second = Span::new(35, 50),
             Focus::FullDisks => (drawn.timeout_ms, drawn.mix.delete) = (Span::new(500, 1_000), drawn.mix.delete.max(4)),
         }
         drawn
@@ -71,23 +74,28 @@ impl Focus {
         match self {
             Focus::Nothing => swarm_faults::mixed(draw, nodes),
             Focus::Reconfiguration => swarm_faults::around_changes(draw),
+            Focus::QuorumFlips => swarm_faults::flips_at_changes(draw),
             Focus::FullDisks => swarm_faults::held_full_disks(draw),
         }
     }
 
     fn members(self, weather: Weather) -> Option<MemberSpec> {
         let draw = weather.choose(Choice::SwarmFocus, [1]);
+        let busy = |(min, max), learners_permille| MemberSpec {
+            changes_per_minute: Span::new(30, 90),
+            joins: Span::new(6, 12),
+            size: Span::new(min, max),
+            learners_permille,
+            healthy_after_ms: Span::new(0, 1_000),
+            ..MemberSpec::default()
+        };
         match self {
             Focus::Nothing => swarm_members(weather),
-            Focus::Reconfiguration => Some(MemberSpec {
-                changes_per_minute: Span::new(30, 90),
-                joins: Span::new(6, 12),
-                size: [(1, 2), (1, 3), (2, 3), (2, 3), (2, 4)].map(|(min, max)| Span::new(min, max))
-                    [below(nth(draw, 0), 5) as usize],
-                learners_permille: [0, 400, 800][usize::try_from(below(nth(draw, 2), 3)).expect("below three")],
-                healthy_after_ms: Span::new(0, 1_000),
-                ..MemberSpec::default()
-            }),
+            Focus::Reconfiguration => {
+                let size = one_of(nth(draw, 0), &[(1, 2), (1, 3), (2, 3), (2, 4)]);
+                Some(busy(size, one_of(nth(draw, 1), &[0, 400, 800])))
+            }
+            Focus::QuorumFlips => Some(busy((2, 3), one_of(nth(draw, 1), &[0, 300]))),
             Focus::FullDisks => None,
         }
     }

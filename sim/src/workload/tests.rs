@@ -12,6 +12,7 @@ use super::*;
 fn workload(mix: Mix) -> Workload {
     let long_values_permille = 40;
     Workload {
+        quota_bytes: None,
         clients: 5,
         ops_per_second: 100,
         keys: 4,

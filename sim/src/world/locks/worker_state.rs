@@ -189,6 +189,7 @@ mod tests {
             is_lost: false,
             paused_until: 0,
             has_slept: false,
+            has_repeated: false,
             stage: Stage::Idle,
             rounds: 0,
             steps: 0,
