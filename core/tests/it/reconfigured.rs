@@ -234,3 +234,17 @@ fn a_dead_learner_is_promoted_only_if_the_others_remain_a_quorum() {
         put(&mut cluster, leader, "after the promotion");
     }
 }
+
+#[test]
+fn a_leadership_transfer_to_a_dead_member_blocks_writes_for_one_election_timeout() {
+    let (mut cluster, leader) = healthy(3);
+    let dead = (leader + 1) % 3;
+    cluster.kill(dead);
+    cluster.call(leader, Request::MoveLeader(pb::MoveLeaderRequest { target_id: id(dead) }));
+    let began_ms = cluster.now_ms;
+    for _ in 0..20 {
+        put(&mut cluster, leader, "during the transfer");
+    }
+    // Each put takes one round of 100 ms.
+    assert!(cluster.now_ms - began_ms <= 2_000 + 1_100, "{} ms", cluster.now_ms - began_ms);
+}

@@ -124,8 +124,8 @@ fn expected_undo() -> etcd::TxnRequest {
     let delete = etcd::DeleteRangeRequest { key: "n/2".into(), ..Default::default() };
     let created = etcd::Compare {
         key: "n/2".into(),
-        target: CompareTarget::Create as i32,
-        target_union: Some(TargetUnion::CreateRevision(9)),
+        target: CompareTarget::Mod as i32,
+        target_union: Some(TargetUnion::ModRevision(9)),
         ..Default::default()
     };
     let delete = etcd::RequestOp { request: Some(etcd::request_op::Request::RequestDeleteRange(delete)) };

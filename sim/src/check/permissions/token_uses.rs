@@ -178,7 +178,8 @@ impl TokenUses {
                     member.calls.insert(call, begun);
                 }
                 if let Request::MoveLeader(_) = request {
-                    self.disturb_all(now);
+                    // The transfer may be retried for as long as the call lasts.
+                    self.disturb_all(now + self.limits.request_timeout);
                 }
             }
             IoEvent::WatcherRequested { caller: Caller::Token(token), start } => {

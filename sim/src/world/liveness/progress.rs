@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 use detcd_core::effect::FileName;
 use detcd_core::types::LogIndex;
-use detcd_core::{DiskAction, Effect};
+use detcd_core::{DiskAction, Effect, NodeStatus};
 
 use crate::check::ViolationKind;
 use crate::machine::MachineId;
@@ -99,7 +99,9 @@ impl Progress {
             let host = &cluster[machine];
             let needed_bytes = plan.nodes[machine].wal_segment_bytes / 16 + DELETION_BYTES_MAX;
             let has_space = host.drive.met.refusals == 0 || self.wal_free_bytes(machine, host) >= needed_bytes;
-            has_space && host.process.status.last >= self.newest
+            // An entry that was accepted just before the disk filled may itself be waiting for space.
+            let NodeStatus { last, durable, .. } = host.process.status;
+            has_space && durable == last && last >= self.newest
         })
     }
 
