@@ -97,7 +97,7 @@ kinds! {
     MisdirectedWrite = "misdirected-write";
     /// The member loses power, and its disk comes back empty. It restarts when the fault ends, and must halt if its
     /// peers know it with a different data directory. At most a minority is wiped. An initial member is wiped only once
-    /// all other members know its data directory.
+    /// all other members know its data directory, and not if it was the only one.
     Wipe = "wipe";
     /// The member's clock runs `strength` permille fast or slow.
     ClockSkew = "clock-skew", strength 1..=500;

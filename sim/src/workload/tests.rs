@@ -57,11 +57,14 @@ fn every_kind_of_the_mix_occurs_and_hardly_a_request_is_one_that_etcd_refuses_at
             let verdict = validate(&request, &limits);
             let may_collide = matches!(op.kind, OpKind::MultiTxn | OpKind::NestedTxn);
             refused += u64::from(verdict.is_err());
-            assert!(verdict.is_ok() || may_collide && verdict == Err(Status::DuplicateKey), "{request:?}");
+            let is_bad_put = matches!(verdict, Err(Status::EmptyKey | Status::ValueProvided | Status::LeaseProvided));
+            let is_planned =
+                may_collide && verdict == Err(Status::DuplicateKey) || op.kind == OpKind::Put && is_bad_put;
+            assert!(verdict.is_ok() || is_planned, "{request:?}");
         }
     }
     assert_eq!(kinds.len(), 21, "{kinds:?}");
-    assert!(refused > 0, "now and then a transaction writes a key twice");
+    assert!((1..kinds.values().sum::<u64>() / 50).contains(&refused), "{refused} invalid requests");
 }
 
 #[test]

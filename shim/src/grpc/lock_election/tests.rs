@@ -122,14 +122,14 @@ async fn undoes(fake: &FakeNode) -> Waiting {
 fn expected_undo() -> etcd::TxnRequest {
     use etcd::compare::{CompareTarget, TargetUnion};
     let delete = etcd::DeleteRangeRequest { key: "n/2".into(), ..Default::default() };
-    let created = etcd::Compare {
+    let unmodified = etcd::Compare {
         key: "n/2".into(),
         target: CompareTarget::Mod as i32,
         target_union: Some(TargetUnion::ModRevision(9)),
         ..Default::default()
     };
     let delete = etcd::RequestOp { request: Some(etcd::request_op::Request::RequestDeleteRange(delete)) };
-    etcd::TxnRequest { compare: vec![created], success: vec![delete], failure: Vec::new() }
+    etcd::TxnRequest { compare: vec![unmodified], success: vec![delete], failure: Vec::new() }
 }
 
 fn deletion(key: &'static str) -> etcd::WatchResponse {

@@ -79,7 +79,10 @@ fn nothing_is_refused_without_a_reason() {
     assert_eq!(judge(true, &[put(2), failed(2, NO_SPACE)]), Ok(()), "a quota may be reached");
     assert_eq!(judge(false, &[on(1), put(2), failed(2, NO_SPACE)]), Ok(()));
     assert_eq!(judge(false, &[on(1), unknown(1), put(2), failed(2, NO_SPACE)]), Ok(()));
-    assert_eq!(judge(false, &[on(1), done(1, SPACE), delete(2), failed(2, NO_SPACE)]), wrong, "it frees");
+    for has_quota in [false, true] {
+        let refused = judge(has_quota, &[on(1), done(1, SPACE), delete(2), failed(2, NO_SPACE)]);
+        assert!(refused.expect_err("a deletion frees space").contains("the request adds no data"));
+    }
     let over = [on(1), done(1, SPACE), off(3), done(3, SPACE), put(2), failed(2, NO_SPACE)];
     assert_eq!(judge(false, &over), wrong);
     assert!(judge(false, &[on(1), done(1, SPACE), put(2), failed(2, Status::Corrupt)]).is_err(), "another kind");

@@ -14,7 +14,7 @@
 //!   guarantees no more than this: an owner that is paused for longer than its TTL continues as if it held the lock
 //!   while another worker does. So a worker that learns of its ownership late, when its lease may have expired, does
 //!   not conflict with its successor.
-//!   The owner's key must not be deleted during that time either.
+//!   During that time, the cleanup of an abandoned call must not delete the owner's key.
 //! * **Fencing.** A write that is conditional on the create revision of the owner's key succeeds only while that key is
 //!   the oldest under the prefix. A former owner's writes fail once another worker owns the lock.
 //!
@@ -31,7 +31,7 @@
 mod leading;
 mod resigning;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use detcd_core::Note;
@@ -40,7 +40,7 @@ use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::{LogIndex, Revision};
 
 use self::leading::Leading;
-use self::resigning::resigned;
+use self::resigning::{deleted, resigned};
 use super::leases::shortest_life;
 use super::model::show;
 use super::{CheckConfig, Checker, Interest, Violation};
@@ -115,6 +115,8 @@ pub struct Locks {
     /// What the next request writes to what a lock protects: the lock, and the value.
     next_write: Option<(Bytes, Bytes)>,
     writing: BTreeMap<OpId, (Bytes, Bytes)>,
+    /// The keys that a contender has asked to delete, and that have not been deleted since.
+    cleanups: BTreeSet<Bytes>,
     /// What is compacted.
     compacted: Revision,
     /// When each lock worker, and each conversation for one, asked for something last.
@@ -136,6 +138,7 @@ impl Locks {
             renewals: BTreeMap::new(),
             next_write: None,
             writing: BTreeMap::new(),
+            cleanups: BTreeSet::new(),
             compacted: 0,
             asked: BTreeMap::new(),
         }
@@ -246,11 +249,14 @@ impl Locks {
             Request::DeleteRange(delete) => (None, Some(&delete.key)),
             Request::Txn(txn) => {
                 self.writing.extend(self.next_write.take().map(|write| (op, write)));
-                // A call that contends for the lock deletes its key only to clean up, never on the owner's behalf.
-                if let Some((key, created)) = resigned(txn).filter(|_| !self.asked.contains_key(&client)) {
-                    for lock in self.locks.values_mut() {
-                        lock.owners.retain(|owner| owner.key != key || owner.created != created);
-                    }
+                // A contender that was not told that it owns the lock deletes its key only to clean up.
+                let is_contender = self.asked.contains_key(&client);
+                self.cleanups.extend(deleted(txn).filter(|_| is_contender).cloned());
+                if let Some((key, created)) = resigned(txn) {
+                    let resigns = |owner: &Owner| {
+                        owner.key == key && owner.created == created && (owner.worker == client || !is_contender)
+                    };
+                    self.locks.values_mut().for_each(|lock| lock.owners.retain(|owner| !resigns(owner)));
                 }
                 return;
             }
@@ -307,9 +313,11 @@ impl Locks {
                     }
                 }
                 EventType::Delete => {
-                    lock.check_deletion(revision, &kv.key, |lease| {
-                        leases.get(&lease).is_some_and(|it| at < it.earliest)
-                    })?;
+                    if self.cleanups.remove(&kv.key) {
+                        lock.check_deletion(revision, &kv.key, |lease| {
+                            leases.get(&lease).is_some_and(|it| at < it.earliest)
+                        })?;
+                    }
                     lock.ends(at, &kv.key);
                 }
             }

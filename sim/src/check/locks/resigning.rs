@@ -1,4 +1,4 @@
-//! Recognizes the transaction with which the Election service's `Resign` releases a lock.
+//! Recognizes the transactions that delete a contender's key: `Resign`, and the cleanup of an abandoned call.
 
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
@@ -18,4 +18,13 @@ pub(super) fn resigned(txn: &pb::TxnRequest) -> Option<(&Bytes, Revision)> {
         && compare.range_end.is_empty()
         && delete.range_end.is_empty();
     is_its_own.then_some((&delete.key, created))
+}
+
+/// Returns the key of the first deletion in `txn`, in any branch and at any nesting level.
+pub(super) fn deleted(txn: &pb::TxnRequest) -> Option<&Bytes> {
+    txn.success.iter().chain(&txn.failure).find_map(|op| match &op.request {
+        Some(Op::RequestDeleteRange(delete)) => Some(&delete.key),
+        Some(Op::RequestTxn(nested)) => deleted(nested),
+        _ => None,
+    })
 }

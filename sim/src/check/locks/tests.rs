@@ -355,3 +355,12 @@ fn who_looks_on_is_judged_by_the_revisions_of_the_lock() {
     let violation = run.verdict().expect_err("it has been told nothing");
     assert_eq!(violation.kind, crate::check::ViolationKind::Liveness);
 }
+
+#[test]
+fn a_cleanup_by_another_contender_is_no_release() {
+    let mut run = two_queue();
+    run.at_ms(10).asks(A, 1).owns(A, 2).asks(B, 2);
+    run.history(&invoke(40, client(B), resign(A, 2)));
+    let violation = run.key_goes(A, 4).verdict().expect_err("the owner loses its key");
+    assert!(violation.detail.contains("by which client 10 owns the lock"), "{violation}");
+}

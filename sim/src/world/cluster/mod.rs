@@ -114,7 +114,9 @@ impl Cluster {
     /// member that has joined and has no data yet is not counted (ARCHITECTURE.md, "Member identity").
     pub fn can_elect(&self, counts: impl Fn(MachineId) -> bool) -> bool {
         let voters = || self.membership.voters.iter().copied().filter(|machine| counts(*machine));
-        let empty = voters().filter(|machine| self[*machine].process.status.applied.0 == 0).count();
+        let empty = voters()
+            .filter(|machine| self.is_healthy(*machine) && self[*machine].process.status.applied.0 == 0)
+            .count();
         self.is_majority(voters().count() - usize::from(empty == 1 && self.membership.voters.len() % 2 == 1))
     }
 

@@ -27,8 +27,9 @@ impl World<'_> {
         let damage = fault.kind.damage().expect("it damages disks");
         let (is_emptied, is_known) = (damage == Damage::Everything, self.is_directory_known(machine));
         let is_whole = |other: MachineId| other != machine && !self.cluster[other].drive.damages.are_there();
-        // Anything else could lose acknowledged writes, whatever the members do.
-        if is_emptied && !((is_known || self.run.plan.nodes[machine].joins) && self.cluster.is_quorum(is_whole)) {
+        // Any other wipe can lose writes, whatever the members do. A sole initial member would bootstrap a new cluster.
+        let is_detected = self.run.plan.nodes[machine].joins || is_known && self.run.plan.founders > 1;
+        if is_emptied && !(is_detected && self.cluster.is_quorum(is_whole)) {
             return None;
         }
         self.expect_repair_or_refusal(machine);
