@@ -375,7 +375,7 @@ impl Lock {
         }
     }
 
-    /// Checks that a deleted key is not that of an owner which has not released the lock, and whose lease must be alive.
+    /// Checks that a deleted key is not that of a current owner whose lease must be alive.
     fn check_deletion(&self, revision: Revision, key: &Bytes, is_alive: impl Fn(i64) -> bool) -> Result<(), String> {
         let holds = |owner: &&Owner| owner.key == *key && self.created.get(key) == Some(&owner.created);
         match self.owners.iter().find(holds).filter(|owner| is_alive(owner.lease)) {
