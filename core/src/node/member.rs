@@ -279,8 +279,8 @@ impl Member {
             Unheard::OlderVersion => out.mark(Mark::OlderMember),
             Unheard::OtherFounding | Unheard::OtherHistory => {
                 out.mark(Mark::OtherFounding);
-                // Who is no member here would not learn of it otherwise.
-                if !matches!(body, Body::Hello(_)) {
+                // A peer that is not a member would not learn of it otherwise. Replying to a rejection would loop.
+                if !matches!(body, Body::Hello(_) | Body::Unknown(_)) {
                     self.ctx.send_peer(speaker.member, Body::Hello(pb::Hello::default()), out);
                 }
             }
@@ -299,7 +299,9 @@ impl Member {
         if unknown.directory != self.ctx.speaker.directory {
             return;
         }
-        if self.is_empty() {
+        // A wiped joiner can be sent data before the peers apply the directory ID that it had published earlier.
+        let is_unpublished = self.store.state.as_view().directory_of(self.ctx.config.node_id) != unknown.directory;
+        if self.is_empty() || self.ctx.config.joins && is_unpublished {
             self.halt(HaltReason::Bootstrapped { by: from });
         } else {
             self.peers.record_divergence(from, Unheard::OtherHistory);

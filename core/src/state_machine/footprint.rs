@@ -30,7 +30,11 @@ impl<'a> Footprint<'a> {
     /// Returns the footprint of a write that is a put, a transaction, or neither.
     pub(crate) fn of_write(put: Option<&'a pb::PutRequest>, txn: Option<&'a pb::TxnRequest>) -> Footprint<'a> {
         let of_txn = txn.into_iter().fold(Footprint::default(), Footprint::with_txn);
-        put.into_iter().fold(of_txn, |footprint, put| footprint.with_put(&put.key, put.ignore_value))
+        let mut all = put.into_iter().fold(of_txn, |footprint, put| footprint.with_put(&put.key, put.ignore_value));
+        // Several branches may put the same key, but only one of them runs.
+        all.kept.sort_unstable();
+        all.kept.dedup();
+        all
     }
 
     fn with_put(mut self, key: &'a [u8], keeps_value: bool) -> Footprint<'a> {
@@ -57,31 +61,53 @@ impl<'a> Footprint<'a> {
         i64::try_from(bytes).unwrap_or(i64::MAX)
     }
 
-    /// Returns whether the compares may scan more than `keys_max` keys in total, if `new_keys` are created in each of
-    /// their ranges first. One scan of the whole store is always allowed. Takes no longer than an allowed scan.
-    pub(crate) fn scans_too_much(&self, view: &StoreView, keys_max: u64, new_keys: u64) -> bool {
+    /// Checks that the compares scan at most `keys_max` keys in total, even if `new_keys` are created in each of their
+    /// ranges first. One scan of the whole store is always allowed.
+    ///
+    /// Returns `None` if they may scan more, and otherwise the number of keys that this check had to visit.
+    pub(crate) fn check_scans(&self, view: &StoreView, keys_max: u64, new_keys: u64) -> Option<u64> {
         let scans = self.scans.len() as u64;
         let keys = view.store.mvcc.live_keys() + new_keys;
         let keys_max = keys_max.max(keys);
         if scans * keys <= keys_max {
-            return false;
+            return Some(0);
         }
-        let mut scanned = scans * new_keys;
-        self.scans.iter().any(|compare| {
-            view.store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |_| {
-                scanned += 1;
-                scanned <= keys_max
-            });
-            scanned > keys_max
-        })
+        let ranges = self.scans.iter().map(|compare| KeyRange::new(&compare.key, &compare.range_end));
+        count_keys(view, ranges, keys_max.checked_sub(scans * new_keys)?)
     }
 }
 
-/// Returns whether a transaction contains a range operation over more than one key, in any branch.
-pub(crate) fn reads_ranges(txn: &pb::TxnRequest) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
-        Some(Op::RequestRange(range)) => !range.range_end.is_empty(),
-        Some(Op::RequestTxn(nested)) => reads_ranges(nested),
-        Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => false,
+/// Returns whether the range operations of a transaction, in all branches, may scan more than `keys_max` keys.
+pub(crate) fn reads_many_keys(txn: &pb::TxnRequest, view: &StoreView, keys_max: u64) -> bool {
+    let mut ranges = Vec::new();
+    collect_ranges(txn, &mut ranges);
+    if ranges.is_empty() {
+        return false;
+    }
+    // A range also sees the transaction's own puts, and at an old revision it walks over deleted keys.
+    let own_keys = ranges.len() as u64 * Footprint::default().with_txn(txn).puts;
+    let keys = ranges.iter().map(|range| KeyRange::new(&range.key, &range.range_end));
+    ranges.iter().any(|range| range.revision > 0)
+        || keys_max.checked_sub(own_keys).and_then(|keys_max| count_keys(view, keys, keys_max)).is_none()
+}
+
+fn collect_ranges<'a>(txn: &'a pb::TxnRequest, ranges: &mut Vec<&'a pb::RangeRequest>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Op::RequestRange(range)) if !range.range_end.is_empty() => ranges.push(range),
+            Some(Op::RequestTxn(nested)) => collect_ranges(nested, ranges),
+            _ => {}
+        }
+    }
+}
+
+/// Returns the total number of keys in `ranges`, or `None` as soon as it exceeds `keys_max`.
+fn count_keys(view: &StoreView, mut ranges: impl Iterator<Item = KeyRange>, keys_max: u64) -> Option<u64> {
+    ranges.try_fold(0, |mut keys, range| {
+        view.store.mvcc.visit(&range, ReadAt::Latest, |_| {
+            keys += 1;
+            keys <= keys_max
+        });
+        (keys <= keys_max).then_some(keys)
     })
 }

@@ -8,8 +8,8 @@
 //! Only some watermarks are fsynced. The slot of the newest fsynced watermark is never overwritten, so it is always
 //! valid; all watermarks up to and including the next fsynced one go to the other slot.
 //!
-//! Each slot is followed, in the same sector, by a [`Membership`] with its own checksum. Release 0.1.0 neither reads
-//! nor writes it.
+//! Each slot is followed, in the same sector, by a [`Membership`] and a checksum of both. Release 0.1.0
+//! overwrites only the slot, which invalidates the membership.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -66,10 +66,10 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
+    /// Appends the membership to `out`, which holds an encoded slot.
     fn encode(&self, out: &mut BytesMut) {
-        let start = out.len();
         [self.index.0, u64::from(self.is_repairable), self.founding].into_iter().for_each(|it| out.put_u64_le(it));
-        out.put_u64_le(xxh3_64(&out[start..]));
+        out.put_u64_le(xxh3_64(out));
     }
 
     fn decode(slot: &[u8]) -> Option<Membership> {
@@ -77,7 +77,7 @@ impl Membership {
         let [index, is_repairable, founding, checksum] =
             std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks::<8>().0[at]));
         let membership = Membership { index: LogIndex(index), is_repairable: is_repairable != 0, founding };
-        (checksum == xxh3_64(&bytes[..MEMBERSHIP_BYTES - 8])).then_some(membership)
+        (checksum == xxh3_64(&slot[..SLOT_BYTES + MEMBERSHIP_BYTES - 8])).then_some(membership)
     }
 }
 

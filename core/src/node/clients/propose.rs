@@ -51,7 +51,7 @@ impl Clients {
             Request::Txn(txn) => Footprint::of_write(None, Some(txn)),
             _ => Footprint::default(),
         };
-        if footprint.scans_too_much(store.state.as_view(), ctx.config.scan_keys_max, 0) {
+        if footprint.check_scans(store.state.as_view(), ctx.config.scan_keys_max, 0).is_none() {
             return self.reply(call, Err(Status::TooManyOps), out);
         }
         let cost_bytes = request.cost_bytes().saturating_add(footprint.kept_bytes(store.state.as_view(), 0));

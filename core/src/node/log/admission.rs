@@ -30,6 +30,8 @@ pub(crate) struct Admitted {
     puts: u64,
     /// The size of the existing values that it stores again.
     kept_bytes: i64,
+    /// The number of keys that were visited in order to admit it.
+    counted_keys: u64,
     adds_data: bool,
     revokes: Option<LeaseId>,
 }
@@ -63,25 +65,26 @@ impl InFlight {
             data_bytes: data.len() as u64,
             puts: footprint.puts,
             kept_bytes: 0,
+            counted_keys: 0,
             adds_data: !command.adds_no_data(),
             revokes: command.revoked_lease(),
         };
         if footprint.kept.is_empty() && footprint.scans.len() <= 1 {
             return Ok(admitted);
         }
-        if !is_view_current {
+        // Counting keys is itself a scan, so it is limited like the work of one step.
+        let counted_keys: u64 = self.all().map(|entry| entry.counted_keys).sum();
+        if !is_view_current || footprint.scans.len() > 1 && counted_keys >= config.scan_keys_max {
             return Err(ProposeError::Later);
         }
         let new_keys = self.all().map(|entry| entry.puts).sum();
-        if footprint.scans_too_much(view, config.scan_keys_max, new_keys) {
-            return Err(ProposeError::Busy);
-        }
+        let counted_keys = footprint.check_scans(view, config.scan_keys_max, new_keys).ok_or(ProposeError::Busy)?;
         let largest_bytes = self.all().map(|entry| entry.data_bytes).max().unwrap_or(0);
         let kept_bytes = footprint.kept_bytes(view, largest_bytes);
         if kept_bytes > 0 && !self.may_keep(config.quota_bytes, view, kept_bytes) {
             return Err(ProposeError::Busy);
         }
-        Ok(Admitted { kept_bytes, ..admitted })
+        Ok(Admitted { kept_bytes, counted_keys, ..admitted })
     }
 
     /// Returns whether `kept_bytes` more of existing values may be in flight. The first such entry is admitted whatever

@@ -30,11 +30,11 @@ fn wal_bytes_of(data_bytes: usize) -> u64 {
 }
 
 impl Log {
-    /// Returns whether this WAL and a quorum have space for a proposal, in addition to those that are already batched.
+    /// Returns whether the WAL has space for this proposal, in addition to those that are already batched.
     pub(crate) fn has_space_to_propose(&self, kind: EntryKind, data: &Bytes) -> bool {
         let (proposals, data_bytes) = self.consensus.proposed();
         let bytes = data_bytes + proposals as u64 * ENTRY_OVERHEAD_BYTES + wal_bytes_of(data.len());
-        (!self.lacks_reserve && !self.full_peers.blocks_quorum && self.writer.has_room_for(bytes, Claim::Proposal))
+        (!self.lacks_reserve && self.writer.has_room_for(bytes, Claim::Proposal))
             || (self.writer.has_room_for(bytes, Claim::Relief) && is_relief(kind, data))
     }
 
@@ -70,6 +70,6 @@ impl Log {
 }
 
 /// Returns whether an entry adds no data to the store: it frees space, or the cluster needs it to make progress.
-fn is_relief(kind: EntryKind, data: &Bytes) -> bool {
+pub(super) fn is_relief(kind: EntryKind, data: &Bytes) -> bool {
     Command::decode(kind, data).is_ok_and(|command| command.adds_no_data())
 }

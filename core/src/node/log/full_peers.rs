@@ -33,6 +33,7 @@ pub(crate) struct FullPeers {
     /// The commit index at which replication is blocked, and since when.
     blocked_at: Option<(LogIndex, Instant)>,
     abstains_until: Option<Instant>,
+    leads_since: Option<Instant>,
 }
 
 impl Log {
@@ -66,9 +67,12 @@ impl Log {
         reports.retain(|_, at| ctx.now - *at <= timeout);
         let voters = &self.consensus.applied().conf_state.voters;
         let full = voters.iter().filter(|id| reports.contains_key(id)).count();
-        let has_space = |id: &&NodeId| {
-            **id == ctx.config.node_id || !reports.contains_key(id) && peers.is_active(**id, ctx.now, timeout)
-        };
+        let leads_since = self.consensus.is_leader().then(|| self.full_peers.leads_since.unwrap_or(ctx.now));
+        self.full_peers.leads_since = leads_since;
+        // Followers do not hear each other, so only an established leader can tell that a voter is down.
+        let knows_peers = leads_since.is_some_and(|since| ctx.now - since >= timeout);
+        let is_down = |id: NodeId| knows_peers && !peers.is_active(id, ctx.now, timeout);
+        let has_space = |id: &&NodeId| **id == ctx.config.node_id || !reports.contains_key(id) && !is_down(**id);
         self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() <= voters.len() / 2;
         full > voters.len() / 2
     }

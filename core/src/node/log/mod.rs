@@ -147,11 +147,14 @@ impl Log {
     }
 
     fn check_space(&mut self, kind: EntryKind, data: &bytes::Bytes) -> Result<(), ProposeError> {
-        if self.has_space_to_propose(kind, data) {
-            return Ok(());
+        if !self.has_space_to_propose(kind, data) {
+            (self.lacked_space, self.has_refused_for_space) = (true, true);
+            return Err(ProposeError::NoSpace);
         }
-        (self.lacked_space, self.has_refused_for_space) = (true, true);
-        Err(ProposeError::NoSpace)
+        if self.full_peers.blocks_quorum && !disk_space::is_relief(kind, data) {
+            return Err(ProposeError::NoSpace);
+        }
+        Ok(())
     }
 
     /// Returns whether the commit index in the WAL is durably at least `index`. If it is not, starts an fsync of the

@@ -8,7 +8,7 @@ use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::seed;
-use crate::state_machine::footprint::reads_ranges;
+use crate::state_machine::footprint::reads_many_keys;
 use crate::state_machine::{Asker, Command, LeaseChange};
 use crate::types::{LeaseId, LogIndex, NodeId};
 
@@ -20,6 +20,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// The cost, against that budget, of each record that an entry deletes after a compaction.
 const SWEPT_RECORD_BYTES: usize = 64;
+
+/// A transaction's ranges are read while it is applied only if this many like it fit into the scan limit of a step.
+const SHORT_TXNS_PER_STEP: u64 = 1_000;
 
 impl Store {
     /// Returns a random positive lease ID that is not in use in the local state.
@@ -90,7 +93,7 @@ impl Store {
     ///    term are requeued. The values that later steps compare against are saved.
     /// 2. After it, new watchers are reauthorized if the auth state changed, and an accepted membership change is
     ///    passed to Raft. The quota, tokens, divergence check, compaction hashes and lease clock are updated.
-    /// 3. Last, if a local call proposed the entry, it gets its response. If that needs range scans, which could
+    /// 3. Last, if a local call proposed the entry, it gets its response. If that needs long scans, which could
     ///    block the node for seconds, the driver computes it instead, like a read.
     ///
     /// The caller must then call `publish_applied`, which informs Raft and the watchers.
@@ -111,7 +114,9 @@ impl Store {
         let proposal = ctx.sequence_of(command);
         let waits = |sequence: &u64| clients.proposals.get(*sequence).is_some_and(|proposal| proposal.call.is_some());
         let is_awaited = proposal.as_ref().is_some_and(waits);
-        let long_txn = command.txn().filter(|txn| is_awaited && reads_ranges(txn)).map(|txn| (txn, self.state.view()));
+        let keys_max = ctx.config.scan_keys_max / SHORT_TXNS_PER_STEP;
+        let long_txn = command.txn().filter(|txn| is_awaited && reads_many_keys(txn, self.state.as_view(), keys_max));
+        let long_txn = long_txn.map(|txn| (txn, self.state.view()));
         let asker = if is_awaited && long_txn.is_none() { Asker::Waits } else { Asker::IsElsewhere };
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());

@@ -133,6 +133,15 @@ fn numbered_mark(sequence: u64) -> Watermark {
     }
 }
 
+#[test]
+fn the_membership_counts_only_with_the_slot_that_it_was_written_with() {
+    let membership = Some(crate::wal::Membership { index: LogIndex(9), is_repairable: true, founding: 5 });
+    let recorded = Watermark { membership, ..numbered_mark(6) };
+    let read = |marks: &[Watermark]| read_watermarks(&marks_file_with(marks)).unwrap().newest;
+    assert_eq!(read(&[recorded]), recorded);
+    assert_eq!(read(&[recorded, numbered_mark(8)]), numbered_mark(8), "release 0.1.0 has overwritten the slot");
+}
+
 fn marks_file_with(marks: &[Watermark]) -> Vec<u8> {
     let mut file = vec![0; 8192];
     for mark in marks {

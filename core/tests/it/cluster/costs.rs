@@ -45,8 +45,8 @@ fn concurrent_puts_that_keep_their_values_do_not_outgrow_the_quota() {
 }
 
 #[test]
-fn the_ranges_of_a_writing_transaction_are_not_read_in_the_step_that_applies_it() {
-    let (mut cluster, leader) = with_keys(5, 1, |_| {});
+fn the_long_ranges_of_a_writing_transaction_are_not_read_in_the_step_that_applies_it() {
+    let (mut cluster, leader) = with_keys(5, 1, |config| config.scan_keys_max = 10_000);
     let all = || Op::RequestRange(pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() });
     let Ok(Response::Txn(done)) = cluster.ask(leader, txn(Vec::new(), [all(), put_op("k5", false), all()])) else {
         panic!("the transaction commits");
@@ -70,4 +70,12 @@ fn compares_may_scan_up_to_the_limit_or_the_whole_store_once() {
         let request = txn(vec![all; compares], [put_op("k0", false)]);
         assert_eq!(cluster.ask((leader + 1) % 3, request).map(drop), expected, "{compares} compares, limit {limit}");
     }
+}
+
+#[test]
+fn a_value_that_several_branches_keep_counts_once() {
+    let (mut cluster, leader) = with_keys(1, 10_000, |config| config.quota_bytes = 25_000);
+    let keep = vec![pb::RequestOp { request: Some(put_op("k0", true)) }];
+    let either = pb::TxnRequest { compare: Vec::new(), success: keep.clone(), failure: keep };
+    assert_eq!(cluster.ask(leader, Request::Txn(either)).map(drop), Ok(()));
 }

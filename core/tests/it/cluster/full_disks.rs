@@ -140,3 +140,19 @@ fn deletions_commit_when_a_quorum_of_disks_is_full() {
         assert_eq!(cluster.ask(first, put("k", &value)).map(drop), Ok(()));
     }
 }
+
+#[test]
+fn the_successor_of_a_leader_with_a_full_disk_accepts_writes_at_once() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let first = cluster.leader();
+    cluster.full[first] = true;
+    let value = "v".repeat(1_000);
+    assert!((0..1_000).any(|n| cluster.ask(first, put(&format!("k{n}"), &value)).is_err()));
+    let leads = |cluster: &Cluster, at: usize| cluster.node(at).status().role == detcd_core::Role::Leader;
+    let successor = (0..1_000).find_map(|_| {
+        let successor = (0..3).find(|at| *at != first && leads(&cluster, *at));
+        cluster.run_ms(1);
+        successor
+    });
+    assert_eq!(cluster.ask(successor.expect("leadership is transferred"), put("k", &value)).map(drop), Ok(()));
+}
