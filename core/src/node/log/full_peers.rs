@@ -3,7 +3,7 @@
 //! Entries commit in order, so one put that no quorum can store blocks every deletion after it. Voters with a full disk
 //! therefore report it, and a leader without a quorum that has space rejects puts as if its own disk were full. A put
 //! that was appended before the reports arrived may still be stuck. The leader then steps down, and the full voters
-//! elect one of themselves, which overwrites the put. That needs a quorum of full voters.
+//! elect one of themselves, which overwrites the put. That needs a quorum of full voters which lack it.
 
 use std::collections::BTreeMap;
 
@@ -61,8 +61,8 @@ impl Log {
         self.count_full_voters(ctx, peers);
     }
 
-    /// Drops expired reports, updates `blocks_quorum`, and returns whether the full peers alone are a quorum.
-    fn count_full_voters(&mut self, ctx: &NodeContext, peers: &Peers) -> bool {
+    /// Drops expired reports, and updates `blocks_quorum`.
+    fn count_full_voters(&mut self, ctx: &NodeContext, peers: &Peers) {
         let (timeout, reports) = (ctx.config.election_timeout, &mut self.full_peers.reported_at);
         reports.retain(|_, at| ctx.now - *at <= timeout);
         let voters = &self.consensus.applied().conf_state.voters;
@@ -74,15 +74,24 @@ impl Log {
         let is_down = |id: NodeId| knows_peers && !peers.is_active(id, ctx.now, timeout);
         let has_space = |id: &&NodeId| **id == ctx.config.node_id || !reports.contains_key(id) && !is_down(**id);
         self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() <= voters.len() / 2;
-        full > voters.len() / 2
+    }
+
+    /// Returns whether the full voters that have no uncommitted entry are a quorum. Only then can they elect a leader
+    /// that overwrites those entries. Otherwise this leader stays, and can at least confirm reads.
+    fn can_full_voters_overwrite(&self) -> bool {
+        let (voters, commit) = (&self.consensus.applied().conf_state.voters, self.consensus.commit());
+        let lacks_entries = |id: &&NodeId| self.consensus.matched(**id).is_some_and(|(matched, _)| matched <= commit);
+        let full = voters.iter().filter(|id| self.full_peers.reported_at.contains_key(id));
+        full.filter(lacks_entries).count() > voters.len() / 2
     }
 
     /// Steps down if this leader has had entries for an election timeout that a quorum of full voters does not accept.
     /// Call this on every tick.
     pub(crate) fn step_down_if_blocked(&mut self, ctx: &NodeContext, peers: &Peers, out: &mut Outputs) {
         let commit = self.consensus.commit();
-        let is_blocked = self.count_full_voters(ctx, peers)
-            && self.consensus.is_leader()
+        self.count_full_voters(ctx, peers);
+        let is_blocked = self.consensus.is_leader()
+            && self.can_full_voters_overwrite()
             && (!self.consensus.leads_with_commit() || self.in_flight.adds_data_after(commit));
         let before = self.full_peers.blocked_at.take().filter(|(index, _)| *index == commit);
         if !is_blocked {

@@ -95,13 +95,17 @@ impl Progress {
 
     /// Returns whether a quorum of voters has all committed entries, and WAL space for a deletion.
     fn has_space_for_deletions(&self, plan: &Plan, cluster: &Cluster) -> bool {
+        // Uncommitted entries that several members have may be impossible to overwrite, so the quorum needs them too.
+        let lasts = || cluster.membership.voters.iter().map(|voter| cluster[*voter].process.status.last);
+        let is_replicated = lasts().filter(|last| *last > self.newest).count() > 1;
+        let needed = lasts().max().filter(|_| is_replicated).unwrap_or(self.newest);
         cluster.is_quorum(|machine| {
             let host = &cluster[machine];
             let needed_bytes = plan.nodes[machine].wal_segment_bytes / 16 + DELETION_BYTES_MAX;
             let has_space = host.drive.met.refusals == 0 || self.wal_free_bytes(machine, host) >= needed_bytes;
             // An entry that was accepted just before the disk filled may itself be waiting for space.
             let NodeStatus { last, durable, .. } = host.process.status;
-            has_space && durable == last && last >= self.newest
+            has_space && durable == last && last >= needed
         })
     }
 
