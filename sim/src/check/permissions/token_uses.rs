@@ -9,7 +9,7 @@
 //! * after a proposal that it forwarded was lost or late, until the retry;
 //! * for two election timeouts after its term or leader changes; after a leader crashes, stops, runs out of disk space
 //!   or transfers leadership; and after a membership change, or for good if that removes it;
-//! * until its open proposals time out, after it installs a snapshot or is told that it forwarded to a non-leader.
+//! * until its open proposals time out, after it installs a snapshot or a leader refuses what it forwarded.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -210,9 +210,9 @@ impl TokenUses {
             }
             IoEvent::Sent { to, frame: PeerFrame::ForwardReply { refusal: Some(_), .. } } => {
                 self.disturb(now, machine);
-                // If the refusal is lost, the follower asks again.
+                // If the refusal is lost, the follower's retries are dropped as duplicates until it times out.
                 let Some(follower) = self.cluster.machine_of(to) else { return };
-                self.disturb(now + self.limits.retry, follower);
+                self.disturb(now + self.limits.request_timeout, follower);
             }
             _ => {}
         }

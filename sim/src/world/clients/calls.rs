@@ -196,8 +196,9 @@ impl ClientSide<'_, '_> {
         let machines = self.cluster.machines().count();
         let state = &mut self.clients.all[client as usize];
         state.connected = None;
-        if state.role != Role::Prober && machines > 1 {
-            let further = 1 + below(draw, machines as u64 - 1);
+        if state.role != Role::Prober && machines > 0 {
+            // With a single member left, the client may still be on one that was removed.
+            let further = if machines > 1 { 1 + below(draw, machines as u64 - 1) } else { 0 };
             state.machine = self.cluster.behind(state.machine, usize::try_from(further).expect("few machines"));
         }
     }

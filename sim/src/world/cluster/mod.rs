@@ -124,9 +124,8 @@ impl Cluster {
     pub fn reaching_quorum(&self) -> Vec<MachineId> {
         let voters = self.membership.voters.iter().copied();
         let healthy: Vec<MachineId> = voters.filter(|machine| self.is_healthy(*machine)).collect();
-        let reached =
-            |machine: MachineId| healthy.iter().filter(|other| self.reach_each_other(machine, **other)).count();
-        healthy.iter().copied().filter(|machine| self.is_majority(reached(*machine))).collect()
+        let reaches = |machine: MachineId, other| healthy.contains(&other) && self.reach_each_other(machine, other);
+        healthy.iter().copied().filter(|machine| self.can_elect(|other| reaches(*machine, other))).collect()
     }
 
     /// Whether some quorum of healthy voters reach each other, all of them.
