@@ -152,7 +152,10 @@ impl World<'_> {
                 self.convergence.settled_since = None;
                 if self.run.now() >= self.run.plan.heal_at + self.run.plan.converge_within_ns {
                     // A member in repair has no vote, and if the others elect nobody it gets none.
-                    let is_lost = |host: &Host| host.refuses() || host.process.status.phase == Phase::Repairing;
+                    // One that has not been started by now is known to no running member.
+                    let is_lost = |host: &Host| {
+                        host.refuses() || host.process.boot == 0 || host.process.status.phase == Phase::Repairing
+                    };
                     if !self
                         .cluster
                         .can_elect(|machine| self.run.plan.core[machine] && !is_lost(&self.cluster[machine]))
