@@ -1,7 +1,8 @@
 # The sections that only `.ci/run full` runs. Sourced by .ci/run.
 
-# The last released main, from which `upgrade` starts.
+# The last released main, from which `upgrade` starts, and the last one with an older cluster version.
 released=404a566028d6cb6fc24a8fc3fc486540e1240f4b
+older=7734d587b4784d24a1f6df5f57977fe5b81a3820
 
 # Two planted bugs are found and shrunk, and the report of one is checked in a browser.
 section_zoo() {
@@ -49,17 +50,23 @@ section_differential() {
     DETCD_DIFFERENTIAL=5000 DETCD_DIFFERENTIAL_MEMBERS=3 integration differential::
 }
 
-# A rolling upgrade under load from the last released main.
+# Rolling upgrades and rollbacks under load, with released mains. They share one build of their dependencies.
 section_upgrade() {
     needs_etcd
-    local tree=target/released/$released
-    if [ ! -e $tree/Cargo.toml ]; then
-        git cat-file -e $released || { echo "commit $released is missing; try git fetch --unshallow"; return 1; }
-        mkdir -p $tree
-        git archive $released | tar --extract --directory $tree
-    fi
-    (cd $tree && cargo build --locked --profile unoptimised --package detcd --target-dir target)
-    DETCD_RELEASED_BIN=$PWD/$tree/target/unoptimised/detcd integration restarts::upgrade::
+    local commit tree
+    for commit in $older $released; do
+        tree=target/released/$commit
+        if [ ! -e $tree/detcd ]; then
+            git cat-file -e $commit || { echo "commit $commit is missing; try git fetch --unshallow"; return 1; }
+            mkdir -p $tree
+            git archive $commit | tar --extract --touch --directory $tree
+            grep -q '^\[profile.unoptimised' $tree/Cargo.toml ||
+                git show $released:Cargo.toml | sed -n '/^\[profile.unoptimised/,/^$/p' >>$tree/Cargo.toml
+            (cd $tree && cargo build --locked --profile unoptimised --package detcd --target-dir ../target)
+            cp target/released/target/unoptimised/detcd $tree/detcd
+        fi
+        DETCD_RELEASED_BIN=$PWD/$tree/detcd integration restarts::upgrade::
+    done
 }
 
 # Runs the cross-crate tests that match a filter. Fails if none matches, or if one is skipped.

@@ -57,6 +57,15 @@ pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 /// does not propose, send or write anything from a later version.
 pub const CLUSTER_VERSION: u64 = 4;
 
+/// detcd's own version. It is spelled out because responses contain it, so it belongs to the digest of the sources.
+pub const RELEASE: &str = "0.1.0";
+
+/// The longest election timeout with which a real member starts, in milliseconds, as in etcd.
+pub const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
+
+/// A real member starts only if its election timeout is at least this many heartbeat intervals, as in etcd.
+pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
+
 /// The first cluster version that supports membership changes.
 pub(crate) const MEMBERS_CHANGE_SINCE: u64 = 3;
 
@@ -94,6 +103,9 @@ pub struct NodeConfig {
     pub notes_entries: bool,
     /// The newest cluster version that the node supports: [`CLUSTER_VERSION`], or less to emulate an older release.
     pub version: u64,
+    /// Whether the node keeps an existing cluster at its current version until an operator finalizes the upgrade.
+    #[serde(default)]
+    pub holds_version: bool,
 
     /// The interval between leader heartbeats, which is also the length of a Raft tick.
     pub heartbeat_interval: Duration,
@@ -205,6 +217,7 @@ impl NodeConfig {
             seeks_promotion: false,
             notes_entries: false,
             version: CLUSTER_VERSION,
+            holds_version: false,
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),
             wal_segment_bytes: 64_000_000,

@@ -197,6 +197,11 @@ pub enum HaltReason {
         /// The index of the entry.
         index: LogIndex,
     },
+    /// The cluster or the data directory has a newer version than this build supports.
+    TooOld {
+        /// A description of the mismatch.
+        what: String,
+    },
     /// The member was permanently removed from the cluster.
     Removed,
     /// The corruption check at startup found that this member's data differs from its peers'.
@@ -244,6 +249,9 @@ impl fmt::Display for HaltReason {
                     f,
                     "log entry {index} requires a newer version of detcd and was not applied; upgrade this member"
                 )
+            }
+            HaltReason::TooOld { what } => {
+                write!(f, "this version of detcd is too old: {what}; the data is intact, so upgrade this member")
             }
             HaltReason::Removed => f.write_str(
                 "this member was removed from the cluster permanently; to add it again, use an empty data directory",

@@ -23,6 +23,20 @@ const FORWARD_TAG: Tag = 5;
 const VERSION_TAG: Tag = 10;
 const FOUNDING_TAG: Tag = 11;
 const DIRECTORY_TAG: Tag = 12;
+/// The encoded key of field 16, `hold`. Frames have it only during a held upgrade, and then take the slow decoder.
+const HOLD_KEY: [u8; 2] = [0x80, 0x01];
+
+/// Whether a member lets the leader raise the cluster version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Hold {
+    /// It has no objection.
+    #[default]
+    None = 0,
+    /// It keeps the cluster at its current version, so that the upgrade can be rolled back.
+    Held = 1,
+    /// An operator has asked it to finalize the upgrade. This overrides every member's hold.
+    Finalizing = 2,
+}
 
 /// The sender of a frame, with the IDs that distinguish it from another member that has the same member ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +51,8 @@ pub struct Speaker {
     pub founding: u64,
     /// The ID of the sender's data directory, or 0 if it has none.
     pub directory: u64,
+    /// Whether the sender lets the leader raise the cluster version.
+    pub hold: Hold,
 }
 
 /// Encodes one frame.
@@ -47,9 +63,9 @@ pub fn encode(speaker: &Speaker, to: NodeId, body: Body) -> Bytes {
         let (head, list) = proposals::encode(request, &asked.proposals);
         return encode_around(speaker, to, FORWARD_TAG, &[head.bytes(), &list]);
     }
-    let Speaker { cluster, member, version, founding, directory } = *speaker;
-    let (cluster_id, from, to) = (cluster.0, member.0, to.0);
-    let frame = pb::Frame { cluster_id, from, to, body: Some(body), version, founding, directory };
+    let Speaker { cluster, member, version, founding, directory, hold } = *speaker;
+    let (cluster_id, from, to, hold) = (cluster.0, member.0, to.0, hold as u64);
+    let frame = pb::Frame { cluster_id, from, to, body: Some(body), version, founding, directory, hold };
     Bytes::from(frame.encode_to_vec())
 }
 
@@ -71,10 +87,14 @@ fn encode_around(speaker: &Speaker, to: NodeId, tag: Tag, body: &[&[u8]]) -> Byt
     tail.number(FOUNDING_TAG, speaker.founding);
     tail.number(DIRECTORY_TAG, speaker.directory);
     let (head, tail) = (head.bytes(), tail.bytes());
-    let mut frame = Vec::with_capacity(head.len() + body_len + tail.len());
+    let [key_low, key_high] = HOLD_KEY;
+    let hold = [key_low, key_high, speaker.hold as u8];
+    let hold = if speaker.hold == Hold::None { &[][..] } else { &hold };
+    let mut frame = Vec::with_capacity(head.len() + body_len + tail.len() + hold.len());
     frame.extend_from_slice(head);
     body.iter().for_each(|part| frame.extend_from_slice(part));
     frame.extend_from_slice(tail);
+    frame.extend_from_slice(hold);
     Bytes::from(frame)
 }
 
@@ -149,7 +169,12 @@ pub fn decode(cluster: ClusterId, from: NodeId, to: NodeId, frame: Bytes) -> Res
         return Err("frame has the wrong sender or recipient");
     }
     let pb::Frame { version, founding, directory, .. } = frame;
-    let speaker = Speaker { cluster, member: from, version: version.max(1), founding, directory };
+    let hold = match frame.hold {
+        0 => Hold::None,
+        2 => Hold::Finalizing,
+        _ => Hold::Held,
+    };
+    let speaker = Speaker { cluster, member: from, version: version.max(1), founding, directory, hold };
     frame.body.map(|body| (speaker, body)).ok_or("frame has no body")
 }
 
@@ -161,10 +186,11 @@ mod tests {
 
     #[test]
     fn a_raft_message_written_in_place_makes_the_same_frame() {
-        for len in [0, 1, 127, 128, 70_000] {
+        let holds = [Hold::None, Hold::Held, Hold::Finalizing].into_iter().cycle();
+        for (len, hold) in [0, 1, 127, 128, 70_000].into_iter().zip(holds) {
             let message = vec![7; len];
             let (cluster, from, to) = (ClusterId(u64::MAX), NodeId(1), NodeId(300));
-            let speaker = Speaker { cluster, member: from, version: 2, founding: u64::MAX, directory: 1 << 40 };
+            let speaker = Speaker { cluster, member: from, version: 2, founding: u64::MAX, directory: 1 << 40, hold };
             let body = Body::Raft(Bytes::from(message.clone()));
             let frame = pb::Frame {
                 cluster_id: cluster.0,
@@ -174,6 +200,7 @@ mod tests {
                 version: 2,
                 founding: u64::MAX,
                 directory: 1 << 40,
+                hold: hold as u64,
             };
             let in_place = encode_raft(&speaker, to, &[&message[..len / 2], &message[len / 2..]]);
             assert_eq!(frame.encode_to_vec(), in_place);
@@ -219,14 +246,15 @@ mod tests {
         fn a_forwarded_request_is_written_and_read_as_the_generated_code_does(
             ids in prop::array::uniform6(number()),
             request in forward(),
+            hold in prop::sample::select(&[Hold::None, Hold::Held, Hold::Finalizing][..]),
             spoil in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
         ) {
             let [cluster_id, from, to, version, founding, directory] = ids;
             let body = Some(Body::Forward(request.clone()));
-            let frame = pb::Frame { cluster_id, from, to, body, version, founding, directory };
+            let frame = pb::Frame { cluster_id, from, to, body, version, founding, directory, hold: hold as u64 };
             let mut bytes = frame.encode_to_vec();
             let (cluster, member) = (ClusterId(cluster_id), NodeId(from));
-            let speaker = Speaker { cluster, member, version, founding, directory };
+            let speaker = Speaker { cluster, member, version, founding, directory, hold };
             prop_assert_eq!(&encode(&speaker, NodeId(to), Body::Forward(request)), &bytes);
             for (place, byte) in spoil {
                 let place = place.index(bytes.len());

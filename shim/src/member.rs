@@ -43,6 +43,8 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(25);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for open client requests, once before the node stops and once after.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long a starting member waits after a failed round trip through the leader.
+const READY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reason why a member could not start, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -164,16 +166,30 @@ impl Member {
         &self.published
     }
 
-    /// Waits until the member knows a leader and is ready to serve clients. Returns the node's exit reason if it ends
-    /// first.
+    /// Waits until the member is ready to serve clients, and has completed a ReadIndex round trip through the leader.
+    /// A member that hears the leader but cannot reach it does not count towards the quorum, so it is not ready.
+    /// Returns the node's exit reason if it ends first.
     pub async fn ready(&self) -> Result<(), End> {
         let mut status = self.published.status();
         let is_ready = |status: &NodeStatus| {
             status.phase == Phase::Serving && status.leader != NodeId(0) && status.readiness == Readiness::Ready
         };
+        let round_trip = async {
+            loop {
+                let leader = status.wait_for(is_ready).await.ok()?.leader;
+                let read = self.calls.call(Caller::Member, Request::AuthStatus(Default::default()));
+                let Err(error) = read.await else { return Some(()) };
+                tracing::warn!(
+                    %leader,
+                    error = error.message(),
+                    "not ready: no response from the leader; check that this member can reach its peer URLs"
+                );
+                self.host.sleep(READY_RETRY_INTERVAL).await;
+            }
+        };
         tokio::select! {
             end = self.ended() => Err(end),
-            Ok(_) = status.wait_for(is_ready) => Ok(()),
+            Some(()) = round_trip => Ok(()),
         }
     }
 

@@ -79,7 +79,9 @@ impl Survivor {
         store.members.set_directory(id, before.directory(id));
         before.removed().for_each(|gone| store.members.set_removed(gone));
         let drawn = seed::draw(config.seed, &[id.0, log.boot, FOUNDING]);
-        store.settled = Settled { version: config.version, founding: drawn >> 8 | 1 };
+        // The new incarnation ID needs version 2, even if the version is held.
+        let version = if config.holds_version { store.settled.version.max(2) } else { config.version };
+        store.settled = Settled { version, founding: drawn >> 8 | 1 };
         store.applied = store.applied.next();
         let conf_state = ConfState { voters: vec![id], ..ConfState::default() };
         let meta = SnapshotMeta { index: store.applied, term: log.hard_state.term.next(), conf_state };

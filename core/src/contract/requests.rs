@@ -73,7 +73,7 @@ macro_rules! requests {
             move_leader: MoveLeader(MoveLeaderRequest => MoveLeaderResponse)
                 reads, for root, checked by anything, costs nothing, answered by member move_leader;
             downgrade: Downgrade(DowngradeRequest => DowngradeResponse)
-                reads, for root, checked by downgrade, costs nothing, answered by view downgrade;
+                reads, for root, checked by downgrade, costs nothing, answered by member downgrade;
             auth_enable: AuthEnable(AuthEnableRequest => AuthEnableResponse)
                 writes, for root, checked by anything, costs nothing, answered by auth Enable;
             auth_disable: AuthDisable(AuthDisableRequest => AuthDisableResponse)

@@ -105,6 +105,8 @@ statuses! {
     NotForLearner => FailedPrecondition, "etcdserver: rpc not supported for learner";
     /// The cluster version does not support the request.
     NotCapable => FailedPrecondition, "etcdserver: not capable";
+    /// A held cluster version was not raised in time. etcd has no such error.
+    NotFinalized => FailedPrecondition, "etcdserver: upgrade is not finalized yet; all members must be up and upgraded";
     /// A client tried to log in while authentication is disabled. Clients continue without a token.
     AuthNotEnabled => FailedPrecondition, "etcdserver: authentication is not enabled";
     /// The request is unauthenticated while authentication is enabled, or a new user has no name.

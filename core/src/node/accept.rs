@@ -14,6 +14,7 @@ use crate::contract::validate::Limits;
 use crate::contract::{Caller, ReadRequest, Request, Response, Status, requests};
 use crate::effect::{Effect, Outputs};
 use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId};
 
@@ -71,11 +72,12 @@ impl Member {
     }
 
     /// Passes a request on to authorization, unless this member is a learner: a learner serves only Status and
-    /// serializable Range requests.
+    /// serializable Range requests, and the member's own AuthStatus, which is its round trip through the leader.
     fn check_learner_restriction(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         let is_for_all = match &request {
             Request::Status(_) => true,
             Request::Range(range) => range.serializable,
+            Request::AuthStatus(_) => self.clients.calls.caller(call) == Caller::Member,
             _ => false,
         };
         if self.log.consensus.is_learner() && !is_for_all {
@@ -130,6 +132,15 @@ impl Member {
     fn tell_status(&mut self, call: CallId, _: pb::StatusRequest, out: &mut Outputs) {
         let status = self.status_response();
         self.clients.reply(call, Ok(Response::Status(status)), out);
+    }
+
+    /// Serves Downgrade. While the cluster version is held, a cancellation gives up the option to roll back.
+    fn downgrade(&mut self, call: CallId, request: pb::DowngradeRequest, out: &mut Outputs) {
+        if request.action() == DowngradeAction::Cancel && self.is_version_held() {
+            self.finalize_upgrade(call);
+        } else {
+            self.read(call, read::downgrade(request), out);
+        }
     }
 
     /// There is nothing to defragment: the store keeps no free pages.

@@ -50,6 +50,8 @@ pub(super) struct NodeContext {
     pub(super) speaker: Speaker,
     /// Whether the member is shutting down or has been removed. It then starts no new work.
     pub(super) is_stopping: bool,
+    /// Whether this is an initial member that had never served before this start. It has no release to go back to.
+    pub(super) is_founding: bool,
 }
 
 impl NodeContext {

@@ -29,7 +29,7 @@ use crate::peer::{self, Body, Speaker};
 use crate::proto::detcdpeer as pb;
 use crate::state_machine::{StateMachine, StoreView};
 use crate::time::Instant;
-use crate::types::{DiskOp, NodeId, Term, WriteId};
+use crate::types::{CallId, DiskOp, NodeId, Term, WriteId};
 use crate::wal;
 
 /// The result of recovery, from which a [`Member`] is built.
@@ -44,6 +44,8 @@ pub(super) struct MemberStart {
     pub(super) directory: u64,
     /// How far the member must apply the log before it serves reads.
     pub(super) read_barrier: ReadBarrier,
+    /// Whether this is an initial member that has never served.
+    pub(super) is_founding: bool,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(super) damaged_files: Vec<FileName>,
 }
@@ -71,6 +73,8 @@ pub(super) struct Member {
     pub(super) transfers: Vec<LeadershipTransfer>,
     pub(super) deferred_member_changes: Vec<DeferredMemberChange>,
     pub(super) deferred_auth_changes: Vec<DeferredAuthChange>,
+    /// The pending requests to finalize an upgrade, with their timeouts.
+    pub(super) finalizing: Vec<(CallId, Instant)>,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     damaged_files: Vec<FileName>,
     /// The proposal by which this member, as a learner, requests its own promotion.
@@ -91,7 +95,8 @@ impl Member {
         let boot = consensus.boot;
         // Members of the first version know nothing of what comes after their ids.
         let (version, directory) = if config.version > 1 { (config.version, directory) } else { (0, 0) };
-        let speaker = Speaker { cluster: config.cluster_id, member: config.node_id, version, founding: 0, directory };
+        let (cluster, member) = (config.cluster_id, config.node_id);
+        let speaker = Speaker { cluster, member, version, directory, ..Speaker::default() };
         let mut member = Member {
             clients: Clients::default(),
             log: Log::new(Consensus::open(&config, consensus), writer, disk),
@@ -103,15 +108,17 @@ impl Member {
             leaving: None,
             exit: None,
             deferred: DeferredQueue::new(start.read_barrier, config.compares_itself),
-            ctx: NodeContext { config, boot, now, speaker, is_stopping: false },
+            ctx: NodeContext { config, boot, now, speaker, is_stopping: false, is_founding: start.is_founding },
             peers: Peers::default(),
             transfers: Vec::new(),
             deferred_member_changes: Vec::new(),
             deferred_auth_changes: Vec::new(),
+            finalizing: Vec::new(),
             damaged_files: start.damaged_files,
             promotion: InternalProposal::default(),
         };
         member.log.consensus.set_identity(speaker);
+        member.advance_upgrade(out);
         member.log.consensus.campaign_if_alone();
         member.refresh_incarnation_id();
         out.notes.push(Note::Phase(member.phase()));
@@ -266,6 +273,7 @@ impl Member {
             Body::Hello(pb::Hello { is_disk_full: Some(is_full), .. }) => {
                 self.log.on_disk_space_report(&self.ctx, &self.peers, from, is_full)
             }
+            Body::Hello(pb::Hello { cluster_version: version @ 1.., .. }) => self.halt_if_too_old(version),
             Body::Hello(hello) => self.store.compare_state(from, &hello),
             Body::HashRequest(request) => self.store.hashes.request(HashRequester::Member(from), request.revision),
             Body::HashReply(reply) => self.store.comparison.on_reply(from, reply),
@@ -276,7 +284,12 @@ impl Member {
     /// with the reason for the rejection.
     fn reject_peer(&self, speaker: &Speaker, unheard: Unheard, body: &Body, out: &mut Outputs) {
         match unheard {
-            Unheard::OlderVersion => out.mark(Mark::OlderMember),
+            Unheard::OlderVersion => {
+                out.mark(Mark::OlderMember);
+                if !matches!(body, Body::Hello(_) | Body::Unknown(_)) {
+                    self.report_cluster_version(speaker.member, out);
+                }
+            }
             Unheard::OtherFounding | Unheard::OtherHistory => {
                 out.mark(Mark::OtherFounding);
                 // A peer that is not a member would not learn of it otherwise. Replying to a rejection would loop.
@@ -467,6 +480,7 @@ impl Member {
             self.retry_deferred_auth_changes(out);
             self.store.maintain_tokens(&self.ctx, &mut self.clients, &self.log, out);
             self.request_own_promotion();
+            self.advance_upgrade(out);
             self.store.raise_version(&self.ctx, &mut self.clients, &mut self.log, &self.peers);
             self.compare_data(out);
         }
@@ -544,6 +558,7 @@ impl Member {
             Ok(applied) => snapshots.checkpoints.applied(applied),
             Err(index) => self.halt(HaltReason::Unknown { index }),
         }
+        self.halt_if_too_old(self.store.state.as_view().version());
         if let Some(leader) = self.store.divergence.take_diverged() {
             out.mark(Mark::OtherState);
             self.ctx.send_peer(leader, Body::Hello(pb::Hello { differs: true, ..pb::Hello::default() }), out);

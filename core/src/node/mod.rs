@@ -28,6 +28,7 @@ mod snapshots;
 mod status;
 mod stopping;
 mod store;
+mod upgrade;
 mod watch_streams;
 
 use crate::config::NodeConfig;

@@ -10,6 +10,7 @@ use crate::effect::{DiskAction, FileName, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply, Listing};
 use crate::log::{ConfState, Entry, EntryKind, HardState, SnapshotMeta};
 use crate::mark::Mark;
+use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::snapshot::{CHECKPOINT_DIR, SnapshotError, SnapshotLoader, checkpoint_name, parse_checkpoint_name};
 use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries};
@@ -82,6 +83,7 @@ struct OpeningWriter {
     start: Start,
     state: StateMachine,
     read_barrier: ReadBarrier,
+    is_founding: bool,
     checkpoint: Option<SnapshotMeta>,
     /// Older checkpoints, which can be removed once the WAL is durable.
     superseded: Vec<FileName>,
@@ -226,6 +228,7 @@ impl Opening {
             state: opening.state,
             directory: opening.directory_id.number(),
             read_barrier: opening.read_barrier,
+            is_founding: opening.is_founding,
             writer: opening.writer,
             disk: self.reading.disk,
             damaged_files: self.reading.damaged_files,
@@ -462,6 +465,7 @@ impl Reading {
             start.entries = recovered.entries_after(applied.index).to_vec();
         }
         let read_barrier = self.read_barrier_of(&start);
+        let is_founding = founds || !begins_with_nothing && self.has_never_served(&start.entries, &state);
         let mut writer = Writer::open(WalConfig::of(&self.config), recovered.start, &mut self.disk);
         let wait_for = if founds {
             let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
@@ -483,9 +487,20 @@ impl Reading {
             start,
             state,
             read_barrier,
+            is_founding,
             checkpoint,
             superseded,
         }))
+    }
+
+    /// Returns whether this is an initial member that has not published its client URLs yet, as after a restore.
+    fn has_never_served(&self, entries: &[Entry], state: &StateMachine) -> bool {
+        let NodeConfig { node_id: NodeId(own), joins, client_urls, .. } = &self.config;
+        let is_unpublished = |member: &pb::Member| member.id == *own && member.client_ur_ls.is_empty();
+        !joins
+            && !client_urls.is_empty()
+            && state.as_view().members().any(is_unpublished)
+            && !entries.iter().filter_map(Command::publication).any(|published| published.member_id == *own)
     }
 
     /// Computes the read barrier: the newest state that clients may have seen before the restart.

@@ -60,6 +60,11 @@ impl Peers {
         (now - info.at <= lately).then_some(info.speaker.version)
     }
 
+    /// Returns the identity in the last frame of `member`, however long ago that arrived.
+    pub(crate) fn last_identity(&self, member: NodeId) -> Option<&Speaker> {
+        self.known.get(&member).map(|info| &info.speaker)
+    }
+
     /// Returns whether the last frame of `member` was rejected and arrived within `lately`. Sending to such a peer is
     /// pointless. One that has been silent for longer may have been fixed, and may be waiting to be contacted.
     pub(crate) fn is_rejected(&self, member: NodeId, now: Instant, lately: Duration) -> bool {
@@ -83,6 +88,8 @@ impl Peers {
         // An added member has no name until it has published one, and no incarnation ID until it has a snapshot.
         let is_empty = |id: &NodeId| self.is_active(*id, now, lately) && self.known[id].speaker.founding == 0;
         let empty = voters().filter(|member| member.name.is_empty()).map(|member| NodeId(member.id)).filter(is_empty);
+        // While the cluster has no incarnation ID, a second voter that seems to have no data may have some.
+        let empty = empty.filter(|id| view.founding() != 0 || *id == voter);
         voters().count() % 2 == 1 && empty.eq([voter])
     }
 

@@ -56,6 +56,7 @@ impl Member {
         // An empty store has a size, too: etcdctl divides by it. All of it is in use, as nothing is kept for later.
         let size = self.store.state.as_view().logical_bytes().0.max(1);
         let learners = &self.log.consensus.applied().conf_state.learners;
+        let (version, is_held) = (self.store.state.as_view().version(), self.is_version_held());
         etcd::StatusResponse {
             header: Some(self.store.header(&self.ctx, &self.log)),
             version: crate::contract::VERSION.to_string(),
@@ -69,7 +70,15 @@ impl Member {
             is_learner: learners.contains(&self.ctx.config.node_id),
             storage_version: crate::contract::STORAGE_VERSION.to_string(),
             db_size_quota: self.ctx.config.quota_bytes,
-            downgrade_info: Some(etcd::DowngradeInfo {}),
+            downgrade_info: Some(Box::new(etcd::DowngradeInfo {
+                enabled: is_held,
+                target_version: if is_held { format!("detcd cluster version {version}") } else { String::new() },
+            })),
+            detcd: Some(Box::new(etcd::DetcdStatus {
+                version: crate::config::RELEASE.to_string(),
+                cluster_version: version,
+                supported_version: self.ctx.config.version,
+            })),
         }
     }
 }

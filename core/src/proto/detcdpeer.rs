@@ -22,6 +22,9 @@ pub struct Frame {
     /// The ID of the sender's data directory, or 0 if it has none.
     #[prost(uint64, tag = "12")]
     pub directory: u64,
+    /// 1 if the sender holds the cluster version, and 2 if it asks to finalize it. Older versions ignore this.
+    #[prost(uint64, tag = "16")]
+    pub hold: u64,
 }
 
 pub mod frame {
@@ -66,6 +69,9 @@ pub struct Hello {
     /// Whether the sender's disk is full, if it reports that. This is a hint, which older versions ignore.
     #[prost(bool, optional, tag = "5")]
     pub is_disk_full: Option<bool>,
+    /// The cluster version, if the recipient is rejected for not supporting it. Older versions ignore this.
+    #[prost(uint64, tag = "6")]
+    pub cluster_version: u64,
 }
 
 /// Requests a member's `HashKV` hash up to a revision. Since cluster version 3.

@@ -38,7 +38,7 @@ pub struct SnapshotHeader {
 pub fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, SnapshotError> {
     match split_chunk(bytes, 0, 0)? {
         Some(chunk) => {
-            let (header, _) = decode_header(chunk.payload).ok_or(SnapshotError::NotASnapshot)?;
+            let (header, _) = decode_header(chunk.payload).ok_or_else(|| unknown_header(chunk.payload))?;
             Ok(header)
         }
         None => Err(SnapshotError::Incomplete),
@@ -133,7 +133,7 @@ impl SnapshotLoader {
 
     fn chunk(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
         let Some(progress) = &mut self.progress else {
-            let (header, store) = decode_header(payload).ok_or(SnapshotError::NotASnapshot)?;
+            let (header, store) = decode_header(payload).ok_or_else(|| unknown_header(payload))?;
             self.progress = Some(Progress {
                 header,
                 store,
@@ -358,6 +358,13 @@ fn split_chunk(bytes: &[u8], number: u64, offset: u64) -> Result<Option<Chunk<'_
         return Err(damaged("checksum mismatch"));
     }
     Ok(Some(Chunk { payload, len: covered + CHUNK_TAIL_BYTES }))
+}
+
+/// Returns the error for a first chunk that has a valid checksum, but cannot be decoded.
+fn unknown_header(payload: &[u8]) -> SnapshotError {
+    let [name @ .., newest] = MAGIC_WITH_USERS;
+    let format = payload.strip_prefix(&[ChunkKind::Header as u8]).and_then(|rest| rest.strip_prefix(name)?.first());
+    if format > Some(newest) { SnapshotError::NewerFormat } else { SnapshotError::NotASnapshot }
 }
 
 fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {

@@ -65,6 +65,8 @@ pub enum SnapshotError {
     Incomplete,
     /// The data does not start with a snapshot header of a supported version.
     NotASnapshot,
+    /// The header is intact, and names a later format than this build supports.
+    NewerFormat,
     /// A chunk is corrupt.
     Damaged {
         /// The number of the chunk, from 0.
@@ -84,6 +86,10 @@ pub enum SnapshotError {
 impl SnapshotError {
     /// Converts the error into the halt reason for a corrupt checkpoint `file`.
     pub(crate) fn in_file(&self, file: &str) -> HaltReason {
+        if *self == SnapshotError::NewerFormat {
+            // It must not be taken for corruption, which would start a repair.
+            return HaltReason::TooOld { what: format!("{file} has a newer format") };
+        }
         let offset = if let SnapshotError::Damaged { offset, .. } = self { *offset } else { 0 };
         HaltReason::Damaged { file: file.to_owned(), offset, what: self.to_string() }
     }
@@ -94,6 +100,7 @@ impl fmt::Display for SnapshotError {
         match self {
             SnapshotError::Incomplete => f.write_str("the snapshot is incomplete"),
             SnapshotError::NotASnapshot => f.write_str("not a snapshot, or an unsupported snapshot version"),
+            SnapshotError::NewerFormat => f.write_str("the snapshot was written by a newer version of detcd"),
             SnapshotError::Damaged { chunk, offset, what } => {
                 write!(f, "the snapshot is damaged in chunk {chunk} at offset {offset}: {what}")
             }

@@ -35,7 +35,7 @@ fn restart_as(cluster: &mut Cluster, at: usize, version: u64) {
 }
 
 #[test]
-fn the_version_rises_when_all_members_know_it_and_older_ones_are_not_listened_to_any_more() {
+fn the_version_rises_when_all_members_know_it_and_an_older_binary_then_refuses_the_data() {
     let mut cluster = Cluster::new(3, |config: &mut NodeConfig| config.version = 1);
     cluster.leader();
     for at in 0..2 {
@@ -57,8 +57,7 @@ fn the_version_rises_when_all_members_know_it_and_older_ones_are_not_listened_to
     restart_as(&mut cluster, older, 1);
     cluster.run_ms(5_000);
     cluster.ask(leader, put("without it")).unwrap();
-    assert!(cluster.marked(leader, Mark::OlderMember));
-    assert_eq!(value(&mut cluster, older), None);
+    assert!(matches!(cluster.halted[older], Some(HaltReason::TooOld { .. })), "{:?}", cluster.halted[older]);
     restart_as(&mut cluster, older, CLUSTER_VERSION);
     cluster.run_ms(5_000);
     assert_eq!(value(&mut cluster, older), Some("without it".into()));

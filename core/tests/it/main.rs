@@ -12,3 +12,4 @@ mod reconfigured;
 mod repair;
 mod store_model;
 mod transcripts;
+mod upgrades;

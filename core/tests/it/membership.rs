@@ -269,7 +269,6 @@ fn a_founder_that_never_came_can_be_removed_whatever_it_would_know() {
         cluster.disks[never_came].clear();
         cluster.leader();
         cluster.run_ms(3_000);
-        assert_eq!(add(&mut cluster, asked, false).map(|_| ()), Err(Status::NotCapable), "it may be of any version");
         remove(&mut cluster, asked, never_came).unwrap();
         cluster.run_ms(1_000);
         grow(&mut cluster, asked);

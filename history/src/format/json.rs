@@ -183,6 +183,20 @@ impl<T: Json> Json for Option<T> {
     }
 }
 
+impl<T: Json> Json for Box<T> {
+    fn is_default(&self) -> bool {
+        T::is_default(self)
+    }
+
+    fn to_json(&self) -> Value {
+        T::to_json(self)
+    }
+
+    fn from_json(value: &Value) -> Result<Box<T>, JsonError> {
+        T::from_json(value).map(Box::new)
+    }
+}
+
 impl<T: Json> Json for Vec<T> {
     fn is_default(&self) -> bool {
         self.is_empty()

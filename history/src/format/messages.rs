@@ -45,8 +45,10 @@ message! {
         header, version, db_size = "dbSize", leader, raft_index = "raftIndex", raft_term = "raftTerm",
         raft_applied_index = "raftAppliedIndex", errors, db_size_in_use = "dbSizeInUse", is_learner = "isLearner",
         storage_version = "storageVersion", db_size_quota = "dbSizeQuota", downgrade_info = "downgradeInfo",
+        detcd,
     }
-    pb::DowngradeInfo {}
+    pb::DetcdStatus { version, cluster_version = "clusterVersion", supported_version = "supportedVersion" }
+    pb::DowngradeInfo { enabled, target_version = "targetVersion" }
     pb::AlarmRequest {
         action as pb::alarm_request::AlarmAction, member_id = "memberID", alarm as pb::AlarmType,
     }

@@ -70,6 +70,9 @@ flags! {
          effect once, until the member is started without it";
     "auto-promote-learner", "false",
         "If this member is a learner, request its promotion to voter once it has caught up";
+    "hold-cluster-version", "false",
+        "Keep the cluster version after an upgrade, so that it can be rolled back. `etcdctl downgrade cancel` \
+         finalizes the upgrade";
     "max-learners", "1", "Maximum number of learners in the cluster";
     "strict-reconfig-check", "true", "Reject membership changes that could cause quorum loss";
 
@@ -188,13 +191,14 @@ const SECTIONS: [(&str, &str); 10] = [
 ];
 
 /// The boolean flags, which may be given without a value.
-const SWITCHES: [&str; 11] = [
+const SWITCHES: [&str; 12] = [
     "auto-promote-learner",
     "auto-tls",
     "client-cert-auth",
     "compact-hash-check-enabled",
     "enable-grpc-gateway",
     "force-new-cluster",
+    "hold-cluster-version",
     "initial-corrupt-check",
     "peer-auto-tls",
     "peer-client-cert-auth",

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use detcd_core::api::quota;
-use detcd_core::config::{AutoCompaction, REVISIONS_EVERY};
+use detcd_core::config::{AutoCompaction, ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN, REVISIONS_EVERY};
 use detcd_core::state_machine::SWEEP_RECORDS_MAX;
 use detcd_core::types::ClusterId;
 use detcd_core::{Member, NodeConfig};
@@ -28,10 +28,6 @@ use crate::peers::FRAME_BYTES_MAX;
 use crate::runtime::recording::RecordConfig;
 use crate::users::UsersConfig;
 
-/// etcd's upper limit of `--election-timeout`.
-const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
-/// How many heartbeats an election timeout must have room for.
-const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 /// No request may be longer: it travels to the other members in one frame, with what the log and Raft add to it.
 const REQUEST_BYTES_MAX: u64 = 32 << 20;
 const _: () = assert!(REQUEST_BYTES_MAX as usize <= FRAME_BYTES_MAX / 2, "a request and what is added fit in a frame");
@@ -64,6 +60,8 @@ pub struct Config {
     pub forces_new_cluster: bool,
     /// Whether this member, if it is a learner, requests its own promotion once it has caught up.
     pub seeks_promotion: bool,
+    /// Whether this member keeps the cluster at its version until an operator finalizes the upgrade.
+    pub holds_version: bool,
     /// Whether to reject membership changes that could cause quorum loss.
     pub strict_reconfiguration: bool,
     /// The maximum number of learners in the cluster.
@@ -185,6 +183,7 @@ impl Config {
             joins: either(given, "initial-cluster-state", ["new", "existing"])?,
             forces_new_cluster: switch(given, "force-new-cluster")?,
             seeks_promotion: switch(given, "auto-promote-learner")?,
+            holds_version: switch(given, "hold-cluster-version")?,
             strict_reconfiguration: switch(given, "strict-reconfig-check")?,
             learners_max: usize_of(number(given, "max-learners", 0, u64::from(u32::MAX))?),
             cluster_token: text(given, "initial-cluster-token").to_string(),
@@ -239,6 +238,7 @@ impl Config {
         NodeConfig {
             may_found: self.has_valid_initial_cluster && !self.joins,
             seeks_promotion: self.seeks_promotion,
+            holds_version: self.holds_version,
             strict_reconfiguration: self.strict_reconfiguration,
             learners_max: self.learners_max,
             client_urls: self.advertise_client_urls.iter().map(Url::to_string).collect(),

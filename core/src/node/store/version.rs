@@ -1,42 +1,70 @@
-//! Raises the cluster version, which determines the entries, messages and file formats that members may use.
+//! Raises the cluster version, which determines the entries, messages and file formats that members may use, and
+//! chooses the cluster incarnation ID.
 
 use crate::node::clients::Clients;
 use crate::node::context::{NodeContext, request_id};
 use crate::node::log::Log;
 use crate::node::peers::Peers;
 use crate::node::store::Store;
+use crate::peer::{Hold, Speaker};
 use crate::proto::etcdserverpb as etcd;
 use crate::seed;
+use crate::types::NodeId;
 
 /// The PRNG stream for cluster incarnation IDs.
 const INCARNATION_ID: u64 = 0xf0;
 
 impl Store {
-    /// On the leader, proposes the newest version that all members support, if it is newer than the cluster's.
+    /// On the leader, proposes the newest version that the members agree on, if it is newer than the cluster's.
+    ///
+    /// The incarnation ID is chosen only when all members are reachable, which may be later. An empty member that sees
+    /// one must assume that its disk was wiped, and an initial member that starts late could then not vote.
     pub(crate) fn raise_version(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log, peers: &Peers) {
-        let before = self.state.as_view().version();
-        if before >= ctx.config.version || !log.is_active_leader(ctx) || ctx.now < self.next_raise {
+        let view = self.state.as_view();
+        let before = view.version();
+        let lacks_id = before > 1 && view.founding() == 0;
+        if before >= ctx.config.version && !lacks_id || !log.is_active_leader(ctx) || ctx.now < self.next_raise {
             return;
         }
-        let conf = &log.consensus.applied().conf_state;
-        let others = conf.voters.iter().chain(&conf.learners).filter(|member| **member != ctx.config.node_id);
-        // Who was not heard may be of any version.
-        let known = others.map(|member| peers.version_of(*member, ctx.now, ctx.config.election_timeout).unwrap_or(1));
-        let version = known.min().unwrap_or(u64::MAX).min(ctx.config.version);
-        if version <= before {
+        let lately = ctx.config.election_timeout;
+        let others = || view.members().filter(|member| member.id != ctx.config.node_id.0);
+        let silent = || others().filter(|member| peers.version_of(NodeId(member.id), ctx.now, lately).is_none());
+        let has_waited = clients.timeout_causes.elected_at().is_some_and(|elected| ctx.now - elected >= lately);
+        let hears_all = silent().next().is_none();
+        let agrees = hears_all || before == 1 && has_waited && silent().all(|member| self.founds_without(ctx, member));
+        let known = others().filter_map(|member| peers.last_identity(NodeId(member.id))).chain([&ctx.speaker]);
+        let version = if agrees { agreed_version(&known.collect::<Vec<_>>()).max(before) } else { before };
+        if version == before && !(lacks_id && hears_all) {
             return;
         }
         let sequence = clients.proposals.next_sequence();
         let drawn = seed::draw(ctx.config.seed, &[ctx.config.node_id.0, ctx.boot, INCARNATION_ID, sequence]);
+        let founding = if hears_all { drawn >> 8 | 1 } else { 0 };
         let header = etcd::RequestHeader { id: request_id(ctx.boot, sequence), ..Default::default() };
         let data = ctx.encode_entry(etcd::InternalRaftRequest {
             header: Some(header),
-            cluster_version: Some(etcd::ClusterVersion { version, founding: drawn >> 8 | 1 }),
+            cluster_version: Some(etcd::ClusterVersion { version, founding }),
             ..Default::default()
         });
-        // Only this leader may say so, as it has heard the others: nothing is forwarded.
+        // Never forwarded: only this leader knows which members it has heard.
         if log.try_propose(ctx, self.state.as_view(), data).is_ok() {
             self.next_raise = ctx.now + ctx.config.request_timeout();
         }
     }
+
+    /// Returns whether a cluster that has no version yet may agree on one without `absent`. That is so if the cluster
+    /// is new, or if `absent` has never served. Otherwise this is an upgrade, and `absent` may run the older release.
+    fn founds_without(&self, ctx: &NodeContext, absent: &etcd::Member) -> bool {
+        let has_served = |member: &etcd::Member| !member.client_ur_ls.is_empty();
+        ctx.is_founding || !has_served(absent) && self.state.as_view().members().any(has_served)
+    }
+}
+
+/// Returns the lowest version that `members` support, or 0 if one of them holds the cluster version and none has been
+/// asked to finalize. An upgrade is finalized only to the full version of the member that was asked.
+fn agreed_version(members: &[&Speaker]) -> u64 {
+    let lowest = members.iter().map(|member| member.version).min().unwrap_or(0);
+    let is_open = members.iter().all(|member| member.hold == Hold::None);
+    let is_finalized = members.iter().any(|member| member.hold == Hold::Finalizing && member.version == lowest);
+    if is_open || is_finalized { lowest } else { 0 }
 }

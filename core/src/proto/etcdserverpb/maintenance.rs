@@ -42,14 +42,40 @@ pub struct StatusResponse {
     #[prost(int64, tag = "12")]
     #[doc(alias = "dbSizeQuota")]
     pub db_size_quota: i64,
-    #[prost(message, optional, tag = "13")]
+    /// Boxed, like the next field, because this message determines the size of every response.
+    #[prost(message, optional, boxed, tag = "13")]
     #[doc(alias = "downgradeInfo")]
-    pub downgrade_info: Option<DowngradeInfo>,
+    pub downgrade_info: Option<Box<DowngradeInfo>>,
+    /// etcd has no such field.
+    #[prost(message, optional, boxed, tag = "1001")]
+    pub detcd: Option<Box<DetcdStatus>>,
 }
 
-/// etcd reports a downgrade in progress here. detcd never has one.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
-pub struct DowngradeInfo {}
+/// detcd's own versions. The other fields of the status have those of the etcd API.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct DetcdStatus {
+    /// The version of the member's binary.
+    #[prost(string, tag = "1")]
+    pub version: String,
+    /// The cluster version, as far as the member has applied the log.
+    #[prost(uint64, tag = "2")]
+    #[doc(alias = "clusterVersion")]
+    pub cluster_version: u64,
+    /// The newest cluster version that the member supports.
+    #[prost(uint64, tag = "3")]
+    #[doc(alias = "supportedVersion")]
+    pub supported_version: u64,
+}
+
+/// etcd reports a downgrade in progress here. detcd reports a held cluster version, which allows one.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct DowngradeInfo {
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    #[prost(string, tag = "2")]
+    #[doc(alias = "targetVersion")]
+    pub target_version: String,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct AlarmRequest {

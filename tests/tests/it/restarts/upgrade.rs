@@ -1,6 +1,7 @@
-//! Tests a rolling upgrade from an earlier release, under load.
+//! Tests rolling upgrades from an earlier release, and rollbacks to it, under load.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use detcd_core::config::CLUSTER_VERSION;
@@ -65,6 +66,59 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
     }
     cluster.set_program(launch::detcd());
     cluster.restart(0).expect("it has its data");
+    let all = block_on(hashes(&cluster.endpoints()));
+    assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
+}
+
+/// Restarts the members one by one with `program`, and with `--hold-cluster-version` if that is the current build.
+fn roll(cluster: &mut Cluster, program: PathBuf) {
+    const HOLD: &str = "--hold-cluster-version";
+    let hold = (program == launch::detcd()).then(|| HOLD.to_owned());
+    cluster.set_program(program);
+    for at in 0..3 {
+        let arguments = cluster.members()[at].arguments().iter().filter(|argument| *argument != HOLD).cloned();
+        cluster.set_arguments(at, arguments.chain(hold.clone()).collect());
+        cluster.terminate(at).expect("it stops");
+        cluster.restart(at).expect("it has its data");
+        // Released versions report readiness before they have heard from the leader.
+        let url = cluster.members()[at].client_url();
+        let reads = async || Client::connect([&url], None).await.ok()?.get("k", None).await.ok();
+        wait_for("a linearizable read", || block_on(reads()).is_some());
+        std::thread::sleep(Duration::from_secs(2));
+    }
+}
+
+#[test]
+fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_load() {
+    let Some(released) = std::env::var_os("DETCD_RELEASED_BIN").map(PathBuf::from) else {
+        return etcd::skipped("a rollback: DETCD_RELEASED_BIN names no earlier detcd");
+    };
+    let Some(etcdctl) = etcd::etcdctl("a rollback") else { return };
+    let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
+    std::thread::sleep(Duration::from_secs(1));
+    let earlier = cluster.versions().max().expect("three members");
+    let report = under_load(&mut cluster, "a rollback", |cluster| {
+        for program in [launch::detcd(), released, launch::detcd()] {
+            roll(cluster, program);
+            assert!(cluster.versions().all(|version| version == earlier), "the version is held");
+        }
+        let endpoint = cluster.members()[0].client_url();
+        let ctl = |arguments: &[&str]| {
+            let output = Command::new(&etcdctl).args(["--endpoints", &endpoint]).args(arguments).output();
+            let output = output.expect("etcdctl starts");
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8_lossy(&output.stdout).into_owned()
+        };
+        let is_held = || ctl(&["endpoint", "status"]).contains("detcd cluster version");
+        assert_eq!(is_held(), earlier < CLUSTER_VERSION);
+        ctl(&["downgrade", "cancel"]);
+        assert!(!is_held());
+        wait_for("the newer version", || cluster.versions().all(|version| version == CLUSTER_VERSION));
+    });
+    let Some(report) = report else { return };
+    println!("{report}");
+    assert!(report["failures"].is_null() && report["ends"].is_null(), "{report}");
+    assert!(count(&report, "writes") > 100 && report["events"] == report["writes"], "{report}");
     let all = block_on(hashes(&cluster.endpoints()));
     assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
 }

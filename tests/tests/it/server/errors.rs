@@ -19,6 +19,8 @@ const ELSEWHERE: &[Status] = &[
     Status::Unhealthy,
     Status::NotForLearner,
     Status::NotCapable,
+    // Members of several versions: core's upgrade tests.
+    Status::NotFinalized,
     // Only a member that follows says so: the tests of core's members.
     Status::NotLeader,
     // A disk without room: the tests of core's members.
