@@ -12,7 +12,6 @@ use detcd_sim::describe;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
-use detcd_sim::scenario::FaultKind;
 
 use crate::args::StateArgs;
 use crate::origin::{MS, Origin, window};
@@ -136,9 +135,9 @@ impl StateHistory {
             }
             (Some(first), _) => Span { from: self.events, to: None, ..first.clone() },
             // The end of one that has not begun.
-            (None, None) => return,
+            (None, _) if !is_on => return,
             _ if kind.cuts_links() => cutting(kind.name()),
-            _ if matches!(kind, FaultKind::Loss | FaultKind::Delay | FaultKind::PowerLoss) => span(kind.name().into()),
+            (None, None) => span(kind.name().into()),
             (None, Some(at)) => {
                 Span { to: kind.is_instant().then_some(self.events), ..span(format!("{} {at}", kind.name())) }
             }

@@ -56,7 +56,8 @@ impl Simulated {
         let mut run = match what.to_str().filter(|_| !what.exists()).and_then(|it| it.rsplit_once(':')) {
             Some((scenario, seed)) => {
                 let seed = parse_seed(seed).map_err(|why| UsageError(format!("'{}': {why}", what.display())))?;
-                Simulated { source: catalogue::one(scenario)?, seed, options: RunOptions::default(), warning: None }
+                let source = catalogue::one(scenario).inspect(catalogue::warn_about)?;
+                Simulated { source, seed, options: RunOptions::default(), warning: None }
             }
             None => {
                 let recorded = Recorded::read(what)?;

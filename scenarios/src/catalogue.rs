@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use detcd_core::digest::Digest;
@@ -138,6 +139,15 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
     let names: Vec<&str> = EMBEDDED.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
     Err(UsageError(format!("no scenario '{argument}' is built in; expected a .toml file or one of: {names}")))
+}
+
+/// Prints the warnings about a user's scenario to stderr. A shrunk scenario only repeats those of its original.
+pub fn warn_about(source: &Source) {
+    if !source.is_of_catalogue() && source.scenario.only.is_none() {
+        for warning in source.scenario.warnings() {
+            let _ = writeln!(io::stderr(), "warning: {}: {warning}", source.scenario.name);
+        }
+    }
 }
 
 /// Checks that every coverage mark that `source` expects exists. The error names the offending line of `file_name`.

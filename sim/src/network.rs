@@ -48,9 +48,17 @@ pub struct Network {
     /// For each link, how many faults cut it now.
     cuts: Vec<u32>,
     positions: Vec<Position>,
-    /// What all loss and delay faults add now.
-    extra_loss_permille: u64,
-    extra_delay_ns: u64,
+    /// For each link, what the active `loss` and `delay` faults add.
+    impairments: Vec<Impairment>,
+}
+
+/// Additional loss and latency on a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Impairment {
+    /// Out of 1,000 messages, how many more are lost.
+    pub loss_permille: u64,
+    /// The maximum additional latency.
+    pub delay_ns: u64,
 }
 
 impl Network {
@@ -62,8 +70,7 @@ impl Network {
             machines,
             cuts: vec![0; machines * machines],
             positions: vec![Position::default(); machines * machines],
-            extra_loss_permille: 0,
-            extra_delay_ns: 0,
+            impairments: vec![Impairment::default(); machines * machines],
         }
     }
 
@@ -78,9 +85,9 @@ impl Network {
         let ms = now / 1_000_000;
         let position = self.positions[link].next(ms);
         let draw = self.weather.draw(Domain::Message, &[from.word(), to.word(), ms, position]);
-        let lost = permille(nth(draw, 3), self.odds.loss_permille + self.extra_loss_permille);
+        let lost = permille(nth(draw, 3), self.odds.loss_permille + self.impairments[link].loss_permille);
         let doubled = permille(nth(draw, 4), self.odds.duplicate_permille);
-        let extra = below(nth(draw, 5), self.extra_delay_ns);
+        let extra = below(nth(draw, 5), self.impairments[link].delay_ns);
         (MessageFate { lost, doubled, delay_ns: self.odds.delay_ns(draw) + extra }, position)
     }
 
@@ -111,14 +118,19 @@ impl Network {
         self.cuts[link] = self.cuts[link].checked_sub(1).expect("what is mended was cut");
     }
 
-    /// Sets the additional loss rate that the active `loss` faults cause.
-    pub fn set_extra_loss(&mut self, permille: u64) {
-        self.extra_loss_permille = permille;
-    }
-
-    /// Sets the maximum additional latency that the active `delay` faults cause.
-    pub fn set_extra_delay(&mut self, ns: u64) {
-        self.extra_delay_ns = ns;
+    /// Replaces the impairments of all links. Each of `active` applies to the links to and from one machine, or to all
+    /// links if that is `None`. They add up where they overlap.
+    pub fn impair(&mut self, active: impl Iterator<Item = (Option<MachineId>, Impairment)>) {
+        self.impairments.fill(Impairment::default());
+        for (machine, added) in active {
+            for (link, sum) in self.impairments.iter_mut().enumerate() {
+                if machine.is_none_or(|machine| [link / self.machines, link % self.machines].contains(&machine.place()))
+                {
+                    sum.loss_permille += added.loss_permille;
+                    sum.delay_ns += added.delay_ns;
+                }
+            }
+        }
     }
 }
 

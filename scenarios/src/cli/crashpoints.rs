@@ -73,6 +73,7 @@ impl Sweep {
 /// points. At most the baseline run has been executed then.
 pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
     let source = catalogue::one(&args.scenario)?;
+    catalogue::warn_about(&source);
     check_machine(args.node, &source)?;
     let base = run_baseline(&source, args)?;
     let sweep = Sweep::choose(&base.moments, args.seed, args.max);

@@ -75,6 +75,7 @@ pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
 
 /// Executes the plan and returns the aggregated results.
 fn execute(args: &RunArgs, sources: &[Source], plan: &Plan, out: &Path, mut reporter: Reporter) -> Aggregate {
+    reporter.bar.suspend(|| sources.iter().for_each(catalogue::warn_about));
     reporter.say(&opening_line(plan, sources));
     for Source { scenario, toml } in sources.iter().filter(|source| !source.is_of_catalogue()) {
         let added = Mix::added_to(toml).join(", ");

@@ -136,6 +136,8 @@ pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
     };
     let places = [Group::Any, Group::Leader, Group::Follower];
     let place = places[usize::try_from(below(nth(draw, 0), 3)).expect("below three")].clone();
+    let is_of_all = matches!(kind, FaultKind::Loss | FaultKind::Delay | FaultKind::Ring);
+    let place = if is_of_all { Group::Any } else { place };
     FaultSpec {
         per_minute: Some(Span::fixed(2 + below(nth(draw, 1), 9))),
         duration_ms: (!kind.is_instant()).then_some(duration_ms),

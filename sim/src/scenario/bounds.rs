@@ -62,9 +62,14 @@ impl Scenario {
         self.check_names()
     }
 
+    /// Returns the largest number of machines in a run: the initial members and those that may join.
+    pub(super) fn machines_max(&self) -> u64 {
+        self.nodes.max + self.members.as_ref().map_or(0, |members| members.joins.max)
+    }
+
     /// A name stands for one thing, and is given before it is used.
     fn check_names(&self) -> Result<(), Broken> {
-        let machines = self.nodes.max + self.members.as_ref().map_or(0, |members| members.joins.max);
+        let machines = self.machines_max();
         let is_name = |name: &str| matches!(Group::parse(name), Some(Group::Named(_)));
         let exists = |group: &Group| matches!(group, Group::Machine(machine) if machine.number() <= machines);
         for (name, rack) in &self.racks {

@@ -103,9 +103,10 @@ kinds! {
     ClockSkew = "clock-skew", strength 1..=500;
     /// The member's clock jumps ahead by `strength` ms, at once. It never goes back.
     ClockStep = "clock-step", strength 1..=3_600_000;
-    /// Drops `strength` permille of all messages between members.
+    /// Drops `strength` permille of the messages between members: those to and from `place`, or all of them if `place`
+    /// is `any`.
     Loss = "loss", strength 1..=1_000;
-    /// Delays messages between members by up to `strength` ms.
+    /// Delays messages between members by up to `strength` ms. `place` works as for `loss`.
     Delay = "delay", strength 1..=60_000;
     /// Clients cannot reach the member.
     ClientCut = "client-cut";
@@ -212,10 +213,20 @@ impl FaultSpec {
         self.names_sides() || self.place.count != Count::One || self.name.is_some() || self.after.is_some()
     }
 
+    /// Returns whether this fault affects the whole cluster rather than chosen members.
+    pub(crate) fn affects_all(&self) -> bool {
+        match self.kind {
+            FaultKind::Ring | FaultKind::PowerLoss => true,
+            FaultKind::Loss | FaultKind::Delay => self.place == FaultTarget::default(),
+            _ => false,
+        }
+    }
+
     fn check_places(&self) -> Result<(), (&'static str, String)> {
-        use FaultKind::{Bridge, Delay, Loss, PowerLoss, Ring};
+        use FaultKind::{Bridge, PowerLoss, Ring};
         let name = self.kind.name();
-        let is_of_all = matches!(self.kind, Ring | PowerLoss | Loss | Delay);
+        let is_of_all = matches!(self.kind, Ring | PowerLoss);
+        // Released versions accepted these three, so they only get a warning.
         if is_of_all && ![Group::Any, Group::Leader, Group::Follower].map(FaultTarget::one_of).contains(&self.place) {
             return Err(("place", format!("fault `{name}` affects all members, so it takes no `place`")));
         }

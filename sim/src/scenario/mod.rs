@@ -9,6 +9,7 @@ mod only;
 mod place;
 mod section;
 mod span;
+mod warnings;
 
 pub use error::ScenarioError;
 pub use fault::{FaultKind, FaultSpec, When};

@@ -2,6 +2,7 @@
 
 mod damage;
 mod faults;
+mod fields;
 mod locks;
 mod progress;
 mod runs;

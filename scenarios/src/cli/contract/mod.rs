@@ -19,7 +19,8 @@ use crate::usage::UsageError;
 /// # Errors
 /// Fails if the scenario does not exist, or if the output cannot be written.
 pub fn contract(args: &ContractArgs, mut to: impl Write) -> Result<u8, UsageError> {
-    let (table, scenario) = (Table::built_in(), catalogue::one(&args.scenario)?.scenario);
+    let (table, scenario) =
+        (Table::built_in(), catalogue::one(&args.scenario).inspect(catalogue::warn_about)?.scenario);
     let (mut counts, mut operations, mut failures) = (Counts::default(), 0, Vec::new());
     for seed in 0..args.runs {
         let report = counts.add_run(&scenario, seed);

@@ -9,7 +9,7 @@ use super::targeting::Script;
 use crate::disk::Failing;
 use crate::faults::Episode;
 use crate::machine::MachineId;
-use crate::network::Network;
+use crate::network::{Impairment, Network};
 use crate::plan::Plan;
 use crate::scenario::FaultKind;
 use crate::weather::{Domain, below, nth, permille};
@@ -33,8 +33,8 @@ pub(in crate::world) enum ActiveFault {
     /// The member, and whether it has halted over it.
     FailingDisk(MachineId, bool),
     Clock(MachineId),
-    Loss(u64),
-    Delay(u64),
+    /// Loss or delay on the links of one machine, or on all links.
+    Impaired(Option<MachineId>, Impairment),
     Clients(MachineId),
 }
 
@@ -49,9 +49,6 @@ pub(in crate::world) struct Nemesis {
     pub aiming: Aiming,
     /// Where those are that are on, and what there was to meet before them, unless they met something at once.
     pub uncounted: BTreeMap<usize, (MachineId, Option<u64>)>,
-    /// What all loss and delay faults add up to.
-    loss_permille: u64,
-    delay_ms: u64,
 }
 
 impl Nemesis {
@@ -65,23 +62,12 @@ impl Nemesis {
         self.struck.iter().flatten()
     }
 
-    /// All links lose and delay more by so much.
-    fn worsen(&mut self, network: &mut Network, loss_permille: u64, delay_ms: u64) {
-        self.loss_permille += loss_permille;
-        self.delay_ms += delay_ms;
-        self.weigh_on(network);
-    }
-
-    /// They lose and delay less by so much.
-    fn ease(&mut self, network: &mut Network, loss_permille: u64, delay_ms: u64) {
-        self.loss_permille -= loss_permille;
-        self.delay_ms -= delay_ms;
-        self.weigh_on(network);
-    }
-
-    fn weigh_on(&self, network: &mut Network) {
-        network.set_extra_loss(self.loss_permille);
-        network.set_extra_delay(self.delay_ms * MS);
+    /// Applies the active `loss` and `delay` faults to the network.
+    fn impair(&self, network: &mut Network) {
+        network.impair(self.present().filter_map(|fault| match fault {
+            ActiveFault::Impaired(machine, impairment) => Some((*machine, *impairment)),
+            _ => None,
+        }));
     }
 }
 
@@ -100,7 +86,7 @@ impl World<'_> {
 
     pub(in crate::world) fn fault_strikes(&mut self, machine: MachineId, index: usize) {
         let fault = self.run.plan.faults[index];
-        self.run.begin(16, Some(machine));
+        self.run.begin(16, self.target_of(&fault, machine));
         self.run.record.number(fault.id);
         self.run.record.say(|| {
             let ms = (fault.end - fault.start) / MS;
@@ -121,6 +107,7 @@ impl World<'_> {
                 return;
             };
             self.nemesis.struck[index] = Some(struck);
+            self.nemesis.impair(&mut self.cluster.network);
             self.run.at(self.end_of(&fault), Event::FaultEnd { index });
         }
         self.run.record.fact(|facts| facts.fault = Some((index, fault.kind, true)));
@@ -129,6 +116,11 @@ impl World<'_> {
             self.count_fault(index);
         }
         self.core_changes();
+    }
+
+    /// Returns the machine that was drawn for a fault, or `None` if the fault affects the whole cluster.
+    fn target_of(&self, fault: &Episode, drawn: MachineId) -> Option<MachineId> {
+        Some(drawn).filter(|_| !self.run.plan.templates[fault.list()].affects_all())
     }
 
     /// The fault strikes; none if it changes nothing that would have to be undone.
@@ -170,12 +162,12 @@ impl World<'_> {
                 Some(ActiveFault::Clock(machine))
             }
             FaultKind::Loss => {
-                self.nemesis.worsen(&mut self.cluster.network, fault.strength, 0);
-                Some(ActiveFault::Loss(fault.strength))
+                let impairment = Impairment { loss_permille: fault.strength, delay_ns: 0 };
+                Some(ActiveFault::Impaired(self.target_of(&fault, machine), impairment))
             }
             FaultKind::Delay => {
-                self.nemesis.worsen(&mut self.cluster.network, 0, fault.strength);
-                Some(ActiveFault::Delay(fault.strength))
+                let impairment = Impairment { loss_permille: 0, delay_ns: fault.strength * MS };
+                Some(ActiveFault::Impaired(self.target_of(&fault, machine), impairment))
             }
             FaultKind::ClientCut => {
                 self.cluster[machine].service.cut();
@@ -257,8 +249,7 @@ impl World<'_> {
                 let rate_ppm = self.run.plan.clock_ppm[machine];
                 self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
             }
-            ActiveFault::Loss(permille) => self.nemesis.ease(&mut self.cluster.network, permille, 0),
-            ActiveFault::Delay(ms) => self.nemesis.ease(&mut self.cluster.network, 0, ms),
+            ActiveFault::Impaired(..) => self.nemesis.impair(&mut self.cluster.network),
             ActiveFault::Clients(machine) => self.cluster[machine].service.mend(),
         }
         self.core_changes();

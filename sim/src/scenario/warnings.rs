@@ -1,0 +1,119 @@
+//! Finds the fields of a valid scenario that do not do what they say. They are not errors, because released versions
+//! accepted them.
+
+use detcd_core::config::{ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN};
+use detcd_core::state_machine::SWEEP_RECORDS_MAX;
+
+use super::{Cue, FaultKind, FaultSpec, FaultTarget, Group, KnobSpec, Scenario, Span, When};
+
+impl Scenario {
+    /// Returns one line for each field that is ignored or cut short, or that a real member would refuse.
+    pub fn warnings(&self) -> Vec<String> {
+        let of_fault = |(fault, number): (&FaultSpec, u64)| {
+            let (warnings, kind) = (self.fault_warnings(fault), fault.kind.name());
+            warnings.into_iter().map(move |what| format!("fault {number} (`{kind}`): {what}"))
+        };
+        let faults = self.faults.iter().flatten().zip(1..).flat_map(of_fault);
+        faults.chain(self.knobs.iter().flat_map(knob_warnings)).chain(self.disabled_fields()).collect()
+    }
+
+    fn fault_warnings(&self, fault: &FaultSpec) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.never_happens(fault).map(|why| format!("it never happens: {why}")));
+        if fault.affects_all() && fault.place != FaultTarget::default() {
+            warnings.push("it affects all members, whatever `place` says".into());
+        }
+        let phase_ms = self.phases.faults_ms.min;
+        let latest_ms = fault.at_ms.iter().flatten().copied().max().unwrap_or(0) + self.trigger_ms(fault);
+        let duration_ms = fault.duration_ms.map_or(0, |span| span.max);
+        if latest_ms >= phase_ms {
+            warnings.push(format!("a start at {latest_ms} ms is skipped if `phases.faults_ms` is {phase_ms}"));
+        } else if latest_ms + duration_ms > phase_ms {
+            let (left_ms, needed_ms) = (phase_ms - latest_ms, latest_ms + duration_ms);
+            warnings.push(format!(
+                "`duration_ms` of {duration_ms} is cut to {left_ms} when the fault phase ends; set `phases.faults_ms` \
+                 to {needed_ms}"
+            ));
+        }
+        // The first change comes after at least half of the interval.
+        if fault.flap_ms.is_some_and(|flap_ms| flap_ms.min / 2 >= duration_ms) {
+            warnings.push("`flap_ms` has no effect: the fault ends before it flaps".into());
+        }
+        warnings
+    }
+
+    /// Returns the time in the fault phase at which the last planned trigger of `fault` occurs, or 0 if it has none.
+    fn trigger_ms(&self, fault: &FaultSpec) -> u64 {
+        let Some(after) = &fault.after else { return 0 };
+        let trigger = self.faults.iter().flatten().find(|other| other.name.as_ref() == Some(&after.fault));
+        let trigger = trigger.expect("validated: an earlier fault has this name");
+        let lasts_ms = trigger.duration_ms.filter(|_| after.cue != Cue::Starts).map_or(0, |span| span.max);
+        self.trigger_ms(trigger) + trigger.at_ms.iter().flatten().copied().max().unwrap_or(0) + lasts_ms
+    }
+
+    /// Returns the reason if no seed can inject `fault`.
+    fn never_happens(&self, fault: &FaultSpec) -> Option<String> {
+        // A swarm may draw the sections that are omitted.
+        let may_change = self.swarm || self.members.as_ref().is_some_and(|members| members.changes_per_minute.max > 0);
+        let may_join = may_change && self.members.as_ref().is_none_or(|members| members.joins.max > 0);
+        let may_damage = match self.disk.as_ref().and_then(|disk| disk.damaged_members_max) {
+            Some(members) => members.max > 0,
+            None => may_join || self.nodes.max >= 3,
+        };
+        let needed = match fault.kind {
+            FaultKind::Ring => 4,
+            FaultKind::Bridge => 3,
+            FaultKind::Loss | FaultKind::Delay => 2,
+            kind => 1 + u64::from(kind.cuts_links() || fault.place.of == [Group::Follower]),
+        };
+        let is_small = self.machines_max() < needed && !(self.swarm && self.members.is_none());
+        let damages = self.faults.iter().flatten().any(|other| other.kind.damage().is_some());
+        let reasons = [
+            (fault.per_minute == Some(Span::fixed(0)), "`per_minute` is 0".to_string()),
+            (fault.at_ms.as_ref().is_some_and(Vec::is_empty), "`at_ms` is empty".into()),
+            (is_small, format!("it needs at least {needed} members")),
+            (fault.kind.damage().is_some() && !may_damage, "`disk.damaged_members_max` is 0".into()),
+            (fault.when == Some(When::MembershipChange) && !may_change, "`[members]` changes nothing".into()),
+            (fault.when == Some(When::Join) && !may_join, "`[members]` adds no member".into()),
+            (fault.when == Some(When::Repair) && !damages, "no fault corrupts a disk, so nothing is repaired".into()),
+        ];
+        reasons.into_iter().find_map(|(applies, why)| applies.then_some(why))
+    }
+
+    /// Lists the optional fields that are set, but that another field disables.
+    fn disabled_fields(&self) -> Vec<String> {
+        let leaves_minority = self.phases.minority_left_behind_permille > 0;
+        let mut fields = vec![(
+            leaves_minority && self.nodes.max < 3,
+            "minority_left_behind_permille",
+            "the quorum of fewer than 3 members can spare none",
+        )];
+        if let Some(load) = &self.workload {
+            fields.extend([
+                (load.lease_ttl_s.is_some() && load.mix.lease == 0, "lease_ttl_s", "`mix.lease` is 0"),
+                (load.txn_writes.is_some() && load.mix.multi_txn == 0, "txn_writes", "`mix.multi_txn` is 0"),
+                (load.watch_read_ms.is_some() && load.mix.watch == 0, "watch_read_ms", "`mix.watch` is 0"),
+            ]);
+        }
+        let disabled = fields.into_iter().filter(|(is_disabled, ..)| *is_disabled);
+        disabled.map(|(_, field, why)| format!("`{field}` has no effect: {why}")).collect()
+    }
+}
+
+/// Lists the values with which a real member would not start.
+fn knob_warnings(knobs: &KnobSpec) -> Vec<String> {
+    let heartbeat = knobs.heartbeat_interval_ms.unwrap_or(Span::fixed(100));
+    let election = knobs.election_timeout_ms.unwrap_or(Span::fixed(1_000));
+    let limits = [
+        (
+            election.min < heartbeat.max * HEARTBEATS_PER_ELECTION_MIN,
+            format!("`election_timeout_ms` below {HEARTBEATS_PER_ELECTION_MIN} times `heartbeat_interval_ms`"),
+        ),
+        (election.max > ELECTION_TIMEOUT_MS_MAX, format!("`election_timeout_ms` above {ELECTION_TIMEOUT_MS_MAX}")),
+        (
+            knobs.sweep_records.is_some_and(|records| records.max > SWEEP_RECORDS_MAX.into()),
+            format!("`sweep_records` above {SWEEP_RECORDS_MAX}"),
+        ),
+    ];
+    let broken = limits.into_iter().filter(|(is_broken, _)| *is_broken);
+    broken.map(|(_, what)| format!("a real member refuses to start with {what}")).collect()
+}
