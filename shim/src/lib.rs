@@ -38,7 +38,7 @@ pub use bootstrap::ids;
 pub use commands::{restore, tcp_proxy, tcp_proxy as gateway, verify};
 pub use config::{config_file, etcd_flags, flags, urls};
 pub use net::{cors as access, tls};
-pub use observe::{log_format, systemd, version};
+pub use observe::{log_format, log_outputs, systemd, version};
 pub use runtime::{driver, host, inbox, recording};
 
 pub use driver::{End, Published};

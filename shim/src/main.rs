@@ -70,7 +70,11 @@ fn run(given: &FlagValues) -> ExitCode {
         Ok(config) => config,
         Err(error) => return fail(&error, EXIT_FAILED),
     };
+    if let Err(why) = detcd::log_outputs::open(&config.log) {
+        return fail(&why, EXIT_FAILED);
+    }
     let levels = log_format::install(config.log_level, config.console_logs);
+    config.log_adjustments();
     for variable in &given.unknown_variables {
         tracing::warn!(variable, "unrecognized environment variable");
     }
@@ -132,6 +136,8 @@ async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Stri
     let mut interrupt = listening(SignalKind::interrupt())?;
     let mut terminate = listening(SignalKind::terminate())?;
     let (mut more, mut usual) = (listening(SignalKind::user_defined1())?, listening(SignalKind::user_defined2())?);
+    // With this signal caught, as in Go, exceeding RLIMIT_FSIZE is a write error that is reported, not a core dump.
+    let _file_too_large = listening(SignalKind::from_raw(signal_hook::consts::SIGXFSZ))?;
     let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
     let host = Host::start();
     let _levels = host.spawn(async move {
@@ -142,7 +148,12 @@ async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Stri
             }
         }
     });
-    let member = Member::start(config, host.clone()).await.map_err(|error| error.to_string())?;
+    // A join can wait long for its peers.
+    let member = tokio::select! {
+        started = Member::start(config, host.clone()) => started,
+        signal = first(&mut interrupt, &mut terminate) => return Ok(Some(signal)),
+    };
+    let member = member.map_err(|error| error.to_string())?;
     let lives = async {
         member.ready().await?;
         tracing::info!(urls = urls.join(","), "ready to serve client requests");

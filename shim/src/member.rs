@@ -113,9 +113,11 @@ impl Member {
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
+        crate::disk::wal_dir::attach_existing(&config.data_dir, config.wal_dir.as_deref())?;
         force_new_cluster::check(&config)?;
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
         let joining = Joining::begin(&config, &dialer).await?;
+        crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
         let mut node = config.node_config(host.seed()?);
         if let Some(joining) = joining {

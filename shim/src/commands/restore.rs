@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::config::Config;
 use crate::config::flags::FlagValues;
-use crate::disk::{DataDir, ReadOnlyDir, performer};
+use crate::disk::{DataDir, ReadOnlyDir, performer, wal_dir};
 
 /// A backup ends with the SHA-256 of all before, which makes its length odd.
 const CHECKSUM_BYTES: u64 = 32;
@@ -24,6 +24,8 @@ const PAGE_MULTIPLE: u64 = 512;
 pub struct Restore {
     /// The backup file, or the data directory of a stopped etcd.
     pub file: PathBuf,
+    /// The dedicated WAL directory of the stopped etcd, if it had one.
+    pub source_wal_dir: Option<PathBuf>,
     /// Whether to skip the checksum check. A database file copied from etcd's data directory has no checksum.
     pub skip_hash_check: bool,
     /// The values of `--bump-revision` and `--mark-compacted`.
@@ -36,9 +38,14 @@ pub struct Restore {
 pub fn restore(args: &Restore) -> Result<String, String> {
     let config = Config::new(&args.given).map_err(|error| error.to_string())?;
     let dir = config.data_dir.display();
-    let is_taken = fs::read_dir(&config.data_dir).is_ok_and(|mut entries| entries.next().is_some());
-    if is_taken {
+    if !wal_dir::is_unused(&config.data_dir) {
         return Err(format!("--data-dir: {dir} is not empty"));
+    }
+    if let Some(wal) = config.wal_dir.as_ref().filter(|wal| !wal_dir::is_unused(wal)) {
+        return Err(format!("--wal-dir: {} is not empty", wal.display()));
+    }
+    if args.source_wal_dir.is_some() && !args.file.is_dir() {
+        return Err("--source-wal-dir: applies only to the data directory of a stopped etcd".into());
     }
     let node = config.node_config(0);
     let cannot = |why: String| format!("cannot restore {}: {why}", args.file.display());
@@ -49,12 +56,14 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     } else {
         (backup(args, &node).map_err(cannot)?, String::new())
     };
+    wal_dir::attach(&config.data_dir, config.wal_dir.as_deref()).map_err(|error| error.to_string())?;
     let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
     let mut perform = performer(Arc::new(opened));
     let view = state.view();
     backup::write_member(&node, &view, &mut perform).map_err(|reason| {
         // The directory was empty, and is so when it is tried again.
         drop(fs::remove_dir_all(config.data_dir.join("member")));
+        config.wal_dir.iter().for_each(|wal| wal_dir::clear(wal));
         reason.to_string()
     })?;
     let revision = view.revision();
@@ -72,7 +81,7 @@ fn backup(args: &Restore, node: &NodeConfig) -> Result<StateMachine, String> {
 
 /// The state that an etcd left in its data directory.
 fn stopped_etcd(args: &Restore, node: &NodeConfig) -> Result<BroughtIn, String> {
-    let dir = ReadOnlyDir::open(&args.file)?;
+    let dir = ReadOnlyDir::open_with_wal(&args.file, args.source_wal_dir.as_deref())?;
     let path = args.file.display();
     let Some(store) = &dir.etcds_store else {
         return Err(if dir.holds_member() {

@@ -25,6 +25,8 @@ const MODE: u32 = 0o600;
 pub struct Verify {
     /// The data directory to check.
     pub dir: PathBuf,
+    /// The directory from which to read the WAL, instead of `member/wal`.
+    pub wal_dir: Option<PathBuf>,
     /// The file in which to save a backup of the newest recoverable state.
     pub save: Option<PathBuf>,
     /// Whether to report in JSON.
@@ -47,7 +49,7 @@ pub struct Verified {
 /// written. Damage is not an error: it is described in the report.
 pub fn verify(args: &Verify) -> Result<Verified, String> {
     let path = args.dir.display();
-    let dir = ReadOnlyDir::open(&args.dir)?;
+    let dir = ReadOnlyDir::open_with_wal(&args.dir, args.wal_dir.as_deref())?;
     if dir.etcds_store.is_some() {
         return Err(format!("{path} is an etcd data directory; import it with `detcd restore {path} --data-dir NEW`"));
     }

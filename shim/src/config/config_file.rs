@@ -7,11 +7,18 @@ use std::{fs, io};
 
 use serde_json::{Map, Value};
 
-use crate::config::durations;
-use crate::config::flags::{FLAGS, FlagValues};
+use crate::config::flags::{self, FLAGS, FlagValues};
+use crate::config::yaml;
+use crate::disk::DataDir;
 
-/// The nested TLS sections, each with the prefix that turns its keys into flag names.
-const GROUPS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
+/// The nested sections, each with the prefix that turns its keys into flag names.
+const GROUPS: [(&str, &str); 5] = [
+    ("client-transport-security", ""),
+    ("peer-transport-security", "peer-"),
+    ("socket-options", "socket-"),
+    ("discovery-config", "discovery-"),
+    ("discovery-client", "discovery-"),
+];
 
 /// An error in reading the configuration file.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +48,20 @@ pub enum FileError {
         /// The rejected value.
         value: Value,
     },
+    /// A section, such as `peer-transport-security`, is not a map.
+    #[error("--config-file: {0} must be a map of settings")]
+    NotASection(String),
+    /// The member's data is in the default directory of the name as an earlier release read it.
+    #[error(
+        "--config-file: an earlier version read `name: {name}` as {former}, and its data is in {former}.etcd; add \
+         `data-dir: {former}.etcd`"
+    )]
+    Renamed {
+        /// The name in the file.
+        name: String,
+        /// The name as the earlier release read it.
+        former: String,
+    },
 }
 
 /// Reads the configuration file at `path` and returns the flag values that it sets.
@@ -48,69 +69,97 @@ pub enum FileError {
 /// # Errors
 /// Fails if the file cannot be read or is malformed.
 pub fn read(path: &Path) -> Result<FlagValues, FileError> {
-    let text = fs::read_to_string(path).map_err(|error| FileError::Unreadable { path: path.into(), error })?;
-    let fields = parse(&text).map_err(|error| FileError::NotYaml { path: path.into(), error })?;
-    given(fields)
-}
-
-fn parse(text: &str) -> Result<Map<String, Value>, String> {
-    // A file of comments alone has no value at all.
-    let fields: Option<Map<String, Value>> = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-    Ok(fields.unwrap_or_default())
+    let bytes = fs::read(path).map_err(|error| FileError::Unreadable { path: path.into(), error })?;
+    let fields = yaml::parse(&bytes).map_err(|error| FileError::NotYaml { path: path.into(), error })?;
+    let given = given(fields)?;
+    check_renamed(&given, Path::new(""))?;
+    Ok(given)
 }
 
 fn given(fields: Map<String, Value>) -> Result<FlagValues, FileError> {
     let mut values = Vec::new();
     for (name, value) in fields {
-        match (GROUPS.iter().find(|(group, _)| *group == name), value) {
-            (Some((_, before)), Value::Object(group)) => {
-                values.extend(group.into_iter().map(|(name, value)| (flag_of(before, &name), value)));
-            }
-            (_, value) => values.push((name, value)),
-        }
+        flatten(name, value, &mut values)?;
     }
     let mut pairs = Vec::new();
     for (name, value) in values {
-        if let Some(text) = text_of(&name, &value)? {
-            pairs.push((name, text));
-        }
+        // An unknown field may have any shape. Only its name is reported.
+        let text = if flags::is_known(&name) { text_of(&name, &value)? } else { Some(String::new()) };
+        pairs.extend(text.map(|text| (name, text)));
     }
     Ok(FlagValues::of_file(pairs))
 }
 
-/// The flag that a name in a group stands for.
-fn flag_of(before: &str, name: &str) -> String {
-    let side = if before.is_empty() { "client-" } else { before };
+/// Adds a field to `values` under its flag name, or the fields in it if it is one of [`GROUPS`].
+fn flatten(name: String, value: Value, values: &mut Vec<(String, Value)>) -> Result<(), FileError> {
+    match (GROUPS.iter().find(|(group, _)| *group == name), value) {
+        (Some((_, prefix)), Value::Object(group)) => {
+            group.into_iter().try_for_each(|(name, value)| flatten(flag_of(prefix, &name), value, values))?;
+        }
+        (Some(_), Value::Null) => {}
+        (Some(_), _) => return Err(FileError::NotASection(name)),
+        (None, value) => values.push((name, value)),
+    }
+    Ok(())
+}
+
+/// Returns the flag for the key `name` of the group with this `prefix`.
+fn flag_of(prefix: &str, name: &str) -> String {
+    let side = if prefix.is_empty() { "client-" } else { prefix };
     match name {
         "allowed-cn" | "allowed-hostname" => format!("{side}cert-{name}"),
         "crl-file" => format!("{side}{name}"),
-        _ => format!("{before}{name}"),
+        _ => format!("{prefix}{name}"),
     }
 }
 
-/// A value as a flag has it; `None` if there is none.
+/// Returns a value in the syntax of the command line, or `None` for null.
 fn text_of(name: &str, value: &Value) -> Result<Option<String>, FileError> {
     let invalid = || FileError::NotAValue { name: name.into(), value: value.clone() };
-    Ok(Some(match value {
-        Value::Null => return Ok(None),
-        Value::Bool(value) => value.to_string(),
-        Value::Number(number) if is_time(name) => format!("{number}ns"),
-        Value::Number(number) => number.to_string(),
-        Value::String(text) => text.clone(),
+    match value {
+        Value::Null => Ok(None),
+        Value::String(text) => Ok(Some(converted(name, text).unwrap_or_else(|| text.clone()))),
         Value::Array(list) => {
-            let texts: Result<Vec<String>, _> =
-                list.iter().map(|value| text_of(name, value)?.ok_or_else(invalid)).collect();
-            texts?.join(",")
+            let texts: Option<Vec<&str>> = list.iter().map(Value::as_str).collect();
+            Ok(Some(texts.ok_or_else(invalid)?.join(",")))
         }
-        Value::Object(_) => return Err(invalid()),
-    }))
+        _ => Err(invalid()),
+    }
 }
 
-/// Whether a flag takes a length of time with its unit.
-fn is_time(name: &str) -> bool {
+/// Converts a YAML 1.1 boolean or number, if the flag takes one. Returns `None` for any other text.
+fn converted(name: &str, text: &str) -> Option<String> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     let flag = FLAGS.iter().find(|flag| flag.name == name);
-    flag.is_some_and(|flag| flag.default.ends_with(char::is_alphabetic) && durations::parse(flag.default).is_some())
+    if flags::is_switch(name) {
+        return match text.to_ascii_lowercase().as_str() {
+            "y" | "yes" | "on" => Some("true".into()),
+            "n" | "no" | "off" => Some("false".into()),
+            _ => None,
+        };
+    }
+    let unit = match flag? {
+        flag if flag.is_integer() => "",
+        flag if flag.is_duration() => "ns",
+        _ => return None,
+    };
+    // Helm writes large numbers as floats: 8.589934592e+09.
+    let float = || text.replace('_', "").parse::<f64>().ok().filter(|number| number.fract() == 0.0);
+    let number = flags::integer(text).or_else(|| float().map(|number| number as i128))?;
+    Some(format!("{number}{unit}"))
+}
+
+/// Refuses to start on a new default data directory in `folder` while the one of release 0.1.0 exists. That release
+/// read `name: 01` as `1.0`, and derived the directory from it.
+fn check_renamed(given: &FlagValues, folder: &Path) -> Result<(), FileError> {
+    let Some(name) = given.get("name").filter(|_| given.get("data-dir").is_none()) else { return Ok(()) };
+    let holds_member = |name: &str| DataDir::holds_member(&folder.join(format!("{name}.etcd")));
+    let integer = flags::integer(name).map(|number| number.to_string());
+    let float = name.parse::<f64>().ok().map(|number| Value::from(number).to_string());
+    match float.into_iter().chain(integer).find(|former| holds_member(former) && !holds_member(name)) {
+        Some(former) => Err(FileError::Renamed { name: name.into(), former }),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -119,7 +168,7 @@ mod tests {
     use crate::config::Config;
 
     fn read_text(text: &str) -> FlagValues {
-        given(parse(text).expect("YAML")).expect("values")
+        given(yaml::parse(text.as_bytes()).expect("YAML")).expect("values")
     }
 
     /// A file as k3s writes it, with plain URLs.
@@ -168,14 +217,65 @@ snapshot-count: 10000
     }
 
     #[test]
-    fn a_file_that_is_none_says_where() {
-        for text in ["name", "name: [", "- a\n- b\n"] {
-            assert!(parse(text).is_err(), "{text}");
-        }
-        assert_eq!(parse("# nothing\n"), Ok(Map::new()));
-        let error = given(parse("name: {a: b}").expect("YAML")).expect_err("a map is no name");
+    fn a_malformed_file_is_named() {
+        let error = given(yaml::parse(b"name: {a: b}").expect("YAML")).expect_err("a map is no name");
         assert_eq!(error.to_string(), "--config-file: name must be a scalar or a list, got {\"a\":\"b\"}");
         let missing = read(Path::new("/nowhere/etcd.yaml")).expect_err("it is not there").to_string();
         assert!(missing.starts_with("--config-file: cannot read /nowhere/etcd.yaml: "), "{missing}");
+    }
+
+    #[test]
+    fn the_flag_decides_whether_a_scalar_is_text_a_number_or_a_boolean() {
+        let table = [
+            ("name", "01", "01"),
+            ("name", "1e3", "1e3"),
+            ("name", "no", "no"),
+            ("initial-cluster-token", "0x1F", "0x1F"),
+            ("data-dir", "1.10", "1.10"),
+            ("quota-backend-bytes", "8.589934592e+09", "8589934592"),
+            ("quota-backend-bytes", "9223372036854775807", "9223372036854775807"),
+            ("snapshot-count", "10_000", "10000"),
+            ("snapshot-count", "1.5", "1.5"),
+            ("election-timeout", "1000.0", "1000"),
+            ("auto-compaction-retention", "1", "1"),
+            ("auto-compaction-retention", "30m", "30m"),
+            ("watch-progress-notify-interval", "5e+09", "5000000000ns"),
+            ("watch-progress-notify-interval", "5s", "5s"),
+            ("strict-reconfig-check", "off", "false"),
+            ("force-new-cluster", "Yes", "true"),
+            ("log-outputs", "[stdout, a.log]", "stdout,a.log"),
+        ];
+        for (name, written, expected) in table {
+            assert_eq!(read_text(&format!("{name}: {written}")).get(name), Some(expected), "{name}: {written}");
+        }
+    }
+
+    #[test]
+    fn a_file_needs_no_advertised_client_urls() {
+        let config = Config::new(&read_text("listen-client-urls: http://127.0.0.1:1")).expect("as in etcd");
+        assert_eq!(config.node_config(0).client_urls, ["http://localhost:2379"]);
+    }
+
+    #[test]
+    fn unknown_fields_have_any_shape_and_nested_ones_are_not_overlooked() {
+        let given = read_text("labels: {a: [b]}\npeer-transport-security:\nsocket-options: {reuse-port: yes}");
+        assert_eq!(given.unknown_fields, ["labels"]);
+        assert_eq!(given.ignored.iter().map(|flag| flag.name).collect::<Vec<_>>(), ["socket-reuse-port"]);
+        let refused = Config::new(&read_text("discovery-config: {client: {endpoints: ['a:1']}}"));
+        assert!(refused.is_err_and(|why| why.to_string().starts_with("--discovery-endpoints: ")));
+        for section in ["peer-transport-security: [a]", "client-transport-security: 'cert-file: c'"] {
+            assert!(super::given(yaml::parse(section.as_bytes()).expect("YAML")).is_err(), "{section}");
+        }
+    }
+
+    #[test]
+    fn data_under_the_name_that_an_earlier_release_read_is_not_left_behind() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let check = |text| check_renamed(&read_text(text), folder.path());
+        assert!(check("name: 01").is_ok());
+        let wal = folder.path().join("1.0.etcd/member/wal");
+        fs::create_dir_all(&wal).and_then(|()| fs::write(wal.join("0.wal"), "")).expect("a member");
+        assert!(check("name: 01").is_err_and(|why| why.to_string().ends_with("add `data-dir: 1.0.etcd`")));
+        assert!(check("name: 01\ndata-dir: 1.0.etcd").is_ok() && check("name: '1.0'").is_ok());
     }
 }

@@ -20,16 +20,30 @@ const ON: &[&str] = &["true"];
 /// A flag with a value, which asks for nothing without one.
 const EMPTY: &[&str] = &[""];
 
+/// The flags that etcd accepts and ignores. They may be given without a value, or with any value after `=`.
+const OBSOLETE: &[(&str, &[&str])] = &[
+    ("cluster-active-size", OFF),
+    ("cluster-remove-delay", OFF),
+    ("cluster-sync-interval", OFF),
+    ("config", OFF),
+    ("force", OFF),
+    ("max-result-buffer", OFF),
+    ("max-retry-attempts", OFF),
+    ("peer-heartbeat-interval", OFF),
+    ("peer-election-timeout", OFF),
+    ("retry-interval", OFF),
+    ("snapshot", OFF),
+    ("v", OFF),
+    ("vv", OFF),
+    ("test.coverprofile", OFF),
+    ("test.outputdir", OFF),
+];
+
 const GROUPS: &[Group] = &[
     Group {
         flags: &[("ca-file", EMPTY), ("peer-ca-file", EMPTY)],
         is_vital: true,
         why: "removed in etcd 3.4; use --trusted-ca-file and --peer-trusted-ca-file",
-    },
-    Group {
-        flags: &[("wal-dir", EMPTY)],
-        is_vital: true,
-        why: "the WAL is always in --data-dir; to use another disk, make member/wal a symlink or a mount point",
     },
     Group {
         flags: &[
@@ -123,17 +137,11 @@ const GROUPS: &[Group] = &[
         why: "pprof and tracing are not supported; --warning-unary-request-duration logs slow requests",
     },
     Group {
-        flags: &[
-            ("logger", &["", "zap"]),
-            ("log-outputs", &["", "default", "stderr"]),
-            ("log-package-levels", EMPTY),
-            ("enable-log-rotation", OFF),
-            ("log-rotation-config-json", EMPTY),
-            ("debug", OFF),
-        ],
+        flags: &[("logger", &["", "zap"]), ("log-package-levels", EMPTY), ("debug", OFF)],
         is_vital: false,
-        why: "logs always go to stderr; use --log-level to set the verbosity",
+        why: "there is only one logger; use --log-level to set the verbosity",
     },
+    Group { flags: OBSOLETE, is_vital: false, why: "obsolete; etcd ignores it too" },
     Group {
         flags: &[("socket-reuse-port", OFF), ("socket-reuse-address", OFF)],
         is_vital: false,
@@ -179,6 +187,11 @@ pub fn all() -> impl Iterator<Item = EtcdFlag> {
 /// Looks up an unsupported etcd flag by name.
 pub fn find(name: &str) -> Option<EtcdFlag> {
     all().find(|flag| flag.name == name)
+}
+
+/// Returns whether `name` is a boolean flag whose value is not checked.
+pub(super) fn takes_any_value(name: &str) -> bool {
+    OBSOLETE.iter().any(|(obsolete, _)| *obsolete == name)
 }
 
 #[cfg(test)]

@@ -24,6 +24,18 @@ pub struct Flag {
     pub about: &'static str,
 }
 
+impl Flag {
+    /// Returns whether the flag takes an integer.
+    pub(crate) fn is_integer(&self) -> bool {
+        self.default.parse::<u64>().is_ok()
+    }
+
+    /// Returns whether the flag takes a duration with a unit.
+    pub(crate) fn is_duration(&self) -> bool {
+        !self.is_integer() && durations::parse(self.default).is_some()
+    }
+}
+
 macro_rules! flags {
     ($($name:literal, $default:literal, $about:literal;)*) => {
         /// All server flags that detcd implements, in the order of `--help`.
@@ -37,6 +49,9 @@ flags! {
          ignored";
     "name", "default", "Human-readable name for this member";
     "data-dir", "${name}.etcd", "Path to the data directory";
+    "wal-dir", "",
+        "Path to a dedicated directory for the WAL, usually on its own disk. member/wal in the data directory becomes \
+         a symlink to it";
     "listen-peer-urls", "http://localhost:2380", "Comma-separated list of URLs to listen on for peer traffic";
     "listen-client-urls", "http://localhost:2379",
         "Comma-separated list of URLs to listen on for client gRPC and HTTP traffic";
@@ -77,7 +92,7 @@ flags! {
     "strict-reconfig-check", "true", "Reject membership changes that could cause quorum loss";
 
     "max-txn-ops", "128", "Maximum number of operations in a transaction";
-    "max-request-bytes", "1572864", "Maximum client request size in bytes, at most 32 MiB";
+    "max-request-bytes", "1572864", "Maximum client request size in bytes. Values above 32 MiB are treated as 32 MiB";
     "max-concurrent-streams", "16384",
         "Maximum number of concurrent gRPC streams per client connection. Values above 16384 are treated as 16384";
     "grpc-keepalive-min-time", "5s",
@@ -163,6 +178,12 @@ flags! {
 
     "log-level", "info", "Log level: debug, info, warn or error. 'panic' and 'fatal' are treated as error";
     "log-format", "json", "Log format: 'json', or 'console' for plain text";
+    "log-outputs", "default",
+        "Comma-separated list of log destinations: stderr (the default), stdout, systemd/journal, or file paths";
+    "enable-log-rotation", "false", "Rotate the log files of --log-outputs";
+    "log-rotation-config-json", r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "compress": false}"#,
+        "Log rotation settings: the size (in MiB) at which a file is rotated, the age (in days) and number of rotated \
+         files to keep (0 keeps all), and whether to gzip them";
     "warning-unary-request-duration", "300ms", "Log a warning when a unary request takes longer than this";
     "metrics", "basic", "Level of detail of the metrics: 'basic', or 'extensive' to add gRPC latency histograms";
     "listen-metrics-urls", "",
@@ -191,12 +212,13 @@ const SECTIONS: [(&str, &str); 10] = [
 ];
 
 /// The boolean flags, which may be given without a value.
-const SWITCHES: [&str; 12] = [
+const SWITCHES: &[&str] = &[
     "auto-promote-learner",
     "auto-tls",
     "client-cert-auth",
     "compact-hash-check-enabled",
     "enable-grpc-gateway",
+    "enable-log-rotation",
     "force-new-cluster",
     "hold-cluster-version",
     "initial-corrupt-check",
@@ -210,6 +232,8 @@ const SWITCHES: [&str; 12] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlagValues {
     values: BTreeMap<&'static str, String>,
+    /// Whether the values come from a configuration file.
+    pub(super) is_from_file: bool,
     /// `ETCD_*` environment variables that match no flag. The caller should log a warning for each.
     pub unknown_variables: Vec<String>,
     /// Keys in the configuration file that match no flag.
@@ -326,9 +350,14 @@ impl FlagValues {
         self.values.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
+    /// Sets a flag. An empty value selects its default.
+    pub(super) fn set(&mut self, name: &'static str, value: impl ToString) {
+        self.values.insert(name, value.to_string());
+    }
+
     /// Builds the flag values from the name-value pairs of a configuration file.
     pub(crate) fn of_file(pairs: impl IntoIterator<Item = (String, String)>) -> FlagValues {
-        let mut given = FlagValues::default();
+        let mut given = FlagValues { is_from_file: true, ..FlagValues::default() };
         for (name, value) in pairs {
             match known(&name) {
                 Some((name, ..)) => drop(given.values.insert(name, value)),
@@ -370,6 +399,9 @@ pub fn parse(
         restore = Some(Restore { file: file.map(Into::into).unwrap_or_default(), ..Restore::default() });
     }
     while let Some(argument) = arguments.next() {
+        if argument == "--" && arguments.peek().is_none() {
+            break;
+        }
         let (name, value) = flag(&argument)?;
         match name {
             "version" => command = boolean("version", value)?.then_some(Command::Version).or(command),
@@ -378,13 +410,18 @@ pub fn parse(
                 && restore.takes(name, &value, &mut arguments)? => {}
             _ => {
                 let (name, about, is_switch) = known(name).ok_or_else(|| FlagsError::Unknown(name.into()))?;
-                let value = match is_switch {
+                let mut value = match is_switch {
+                    true if etcd_flags::takes_any_value(name) => value.unwrap_or_else(|| "true".into()),
                     true => boolean(name, value)?.to_string(),
                     false => {
                         let missing = FlagsError::MissingValue { name, about };
                         value.or_else(|| arguments.next()).ok_or(missing)?
                     }
                 };
+                // Repeated feature gates add up.
+                if let Some(earlier) = given.values.get(name).filter(|_| name == "feature-gates") {
+                    value = format!("{earlier},{value}");
+                }
                 given.values.insert(name, value);
             }
         }
@@ -407,6 +444,26 @@ fn known(name: &str) -> Option<(&'static str, &'static str, bool)> {
         return Some((flag.name, flag.about, SWITCHES.contains(&flag.name)));
     }
     etcd_flags::find(name).map(|flag| (flag.name, "see etcd --help", flag.is_switch))
+}
+
+/// Returns whether `name` is a flag of detcd or etcd.
+pub(super) fn is_known(name: &str) -> bool {
+    known(name).is_some()
+}
+
+/// Returns whether `name` is a boolean flag of detcd or etcd.
+pub(super) fn is_switch(name: &str) -> bool {
+    known(name).is_some_and(|(_, _, is_switch)| is_switch)
+}
+
+/// Parses an integer as Go's flags and YAML 1.1 do: with a sign, underscores, and a prefix `0x`, `0b`, `0o` or `0`.
+pub(super) fn integer(text: &str) -> Option<i128> {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text).replace('_', "").to_ascii_lowercase();
+    let prefixes = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)];
+    let unsigned = prefixes.into_iter().find_map(|(prefix, radix)| {
+        u64::from_str_radix(digits.strip_prefix(prefix).filter(|digits| !digits.starts_with('+'))?, radix).ok()
+    })?;
+    Some(if text.starts_with('-') { -i128::from(unsigned) } else { i128::from(unsigned) })
 }
 
 /// The name of a flag, and its value if that stands in the same argument.
@@ -434,6 +491,7 @@ fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsE
             |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
         match name {
             "save" => args.save = Some(value_of("save", "Path of the backup file to write")?.into()),
+            "wal-dir" => args.wal_dir = Some(value_of("wal-dir", "Path to the member's WAL directory")?.into()),
             "write-out" | "w" => {
                 let format = value_of("write-out", "Output format: simple or json")?;
                 args.as_json = match format.as_str() {
@@ -499,6 +557,11 @@ impl Restore {
         match name {
             "skip-hash-check" => self.skip_hash_check = boolean("skip-hash-check", value.clone())?,
             "mark-compacted" => self.revisions.mark_compacted = boolean("mark-compacted", value.clone())?,
+            "source-wal-dir" => {
+                let missing =
+                    FlagsError::MissingValue { name: "source-wal-dir", about: "The stopped etcd's --wal-dir" };
+                self.source_wal_dir = Some(value.clone().or_else(|| rest.next()).ok_or(missing)?.into());
+            }
             "bump-revision" => {
                 let (name, about) = ("bump-revision", "Amount to add to the restored revision");
                 let value = value.clone().or_else(|| rest.next()).ok_or(FlagsError::MissingValue { name, about })?;
@@ -543,17 +606,21 @@ pub fn switch(value: &str) -> Option<bool> {
 }
 
 /// The part of `--help` that lists the subcommands' flags.
-const SUBCOMMANDS: &str = "Flags of detcd restore (it also takes --name, --data-dir and the --initial-* flags):
+const SUBCOMMANDS: &str = "Flags of detcd restore (it also takes --name, --data-dir, --wal-dir and --initial-*):
   --skip-hash-check 'false'
     Do not verify the backup's checksum. Required for a db file copied from an etcd data directory.
   --bump-revision '0'
     Amount to add to the restored revision, so that revisions do not go backwards for existing clients.
   --mark-compacted 'false'
     Mark all earlier revisions as compacted, so that watchers get a compaction error and resynchronize.
+  --source-wal-dir ''
+    The --wal-dir of the stopped etcd whose data directory is imported, if it had one.
 
 Flags of detcd verify:
   --save ''
     Write a backup of the newest recoverable state to this file, even if the data directory is damaged.
+  --wal-dir ''
+    Read the WAL from this directory. Needed only if the symlink member/wal does not lead to it.
   -w, --write-out 'simple'
     Output format: simple or json.
 

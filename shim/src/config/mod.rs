@@ -4,8 +4,11 @@ pub mod config_file;
 pub(crate) mod durations;
 pub mod etcd_flags;
 pub mod flags;
+mod implied;
+mod logging;
 mod security;
 pub mod urls;
+mod yaml;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,12 +24,15 @@ use detcd_wire::limits::STREAMS_MAX;
 use crate::bootstrap::ids;
 use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::urls::Url;
-use crate::disk::DataDir;
+use crate::disk::{DataDir, wal_dir};
 use crate::net::cors::Access;
 use crate::net::tls::TlsConfig;
+use crate::observe::log_outputs::LogConfig;
 use crate::peers::FRAME_BYTES_MAX;
 use crate::runtime::recording::RecordConfig;
 use crate::users::UsersConfig;
+
+pub use implied::Adjustment;
 
 /// No request may be longer: it travels to the other members in one frame, with what the log and Raft add to it.
 const REQUEST_BYTES_MAX: u64 = 32 << 20;
@@ -43,6 +49,8 @@ pub struct Config {
     pub name: String,
     /// The path of the data directory.
     pub data_dir: PathBuf,
+    /// The dedicated WAL directory, or `None` if the WAL is wherever `member/wal` in the data directory leads.
+    pub wal_dir: Option<PathBuf>,
     /// The URLs to listen on for peer traffic.
     pub listen_peer_urls: Vec<Url>,
     /// The URLs to listen on for client traffic.
@@ -100,6 +108,10 @@ pub struct Config {
     pub log_level: tracing::Level,
     /// Whether to log plain text instead of JSON.
     pub console_logs: bool,
+    /// The log destinations and their rotation.
+    pub log: LogConfig,
+    /// The flags whose values do not take effect as given. [`Config::log_adjustments`] warns of them.
+    pub adjustments: Vec<Adjustment>,
     /// The URLs that serve only metrics and health endpoints.
     pub listen_metrics_urls: Vec<Url>,
     /// The per-connection stream limit and gRPC keepalive settings.
@@ -139,21 +151,20 @@ fn invalid(flag: &'static str, what: impl ToString) -> ConfigError {
 impl Config {
     /// Validates the flag values and fills in the defaults.
     pub fn new(given: &FlagValues) -> Result<Config, ConfigError> {
-        if let Some(flag) = given.ignored.iter().find(|flag| flag.is_vital) {
-            return Err(invalid(flag.name, flag.why));
-        }
+        let (given, mut adjustments) = implied::resolve(given);
+        let given = &given;
         let name = text(given, "name").to_string();
         let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
+        let wal_dir = given.get("wal-dir").map(PathBuf::from);
+        let has_data = DataDir::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(wal_dir::holds_wal);
+        check_unsupported(given, has_data)?;
         let advertise_peer_urls = urls(given, "initial-advertise-peer-urls", Url::parse_list)?;
-        if given.get("listen-client-urls").is_some() && given.get("advertise-client-urls").is_none() {
-            return Err(invalid("advertise-client-urls", "is required when --listen-client-urls is given"));
-        }
         let (heartbeat_interval, election_timeout) = timing(given)?;
         let request_bytes_max = number(given, "max-request-bytes", 1, REQUEST_BYTES_MAX)?;
         let founders = founders(given, &name, &advertise_peer_urls);
         // Who has data is a member already, whatever the flags say of the founding.
         let (founders, has_valid_initial_cluster) = match founders {
-            Err(_) if DataDir::holds_member(&data_dir) => (vec![(name.clone(), advertise_peer_urls)], false),
+            Err(_) if has_data => (vec![(name.clone(), advertise_peer_urls)], false),
             founders => (founders?, true),
         };
         let listen_client_urls =
@@ -171,6 +182,7 @@ impl Config {
             has_valid_initial_cluster,
             name,
             data_dir,
+            wal_dir,
             listen_peer_urls,
             listen_client_urls,
             listen_metrics_urls,
@@ -179,7 +191,7 @@ impl Config {
             slow_after: duration(given, "warning-unary-request-duration")?,
             has_gateway: switch(given, "enable-grpc-gateway")?,
             access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
-            advertise_client_urls: urls(given, "advertise-client-urls", Url::parse_list)?,
+            advertise_client_urls: advertise_client_urls(given)?,
             joins: either(given, "initial-cluster-state", ["new", "existing"])?,
             forces_new_cluster: switch(given, "force-new-cluster")?,
             seeks_promotion: switch(given, "auto-promote-learner")?,
@@ -203,7 +215,16 @@ impl Config {
             request_bytes_max: usize_of(request_bytes_max),
             log_level: log_level(given)?,
             console_logs: either(given, "log-format", ["json", "console"])?,
+            log: logging::read(given, &mut adjustments)?,
+            adjustments,
         })
+    }
+
+    /// Logs a warning for each flag whose value does not take effect as given.
+    pub fn log_adjustments(&self) {
+        for Adjustment { flag, why } in &self.adjustments {
+            tracing::warn!(flag, reason = why, "flag does not take effect as given");
+        }
     }
 
     /// Returns the cluster ID and the initial members, with IDs computed as in etcd.
@@ -266,6 +287,18 @@ impl Config {
     pub fn grpc_receive_bytes_max(&self) -> usize {
         self.request_bytes_max + GRPC_OVERHEAD_BYTES
     }
+}
+
+/// Rejects the unsupported etcd flags that are unsafe to ignore. Discovery applies only to a member without data, and
+/// the flags that `--trusted-ca-file` and `--peer-trusted-ca-file` replace do not matter beside them.
+fn check_unsupported(given: &FlagValues, has_data: bool) -> Result<(), ConfigError> {
+    let is_moot = |name: &str| match name {
+        "ca-file" => given.get("trusted-ca-file").is_some(),
+        "peer-ca-file" => given.get("peer-trusted-ca-file").is_some(),
+        _ => has_data && name.starts_with("discovery"),
+    };
+    let unsafe_flag = given.ignored.iter().find(|flag| flag.is_vital && !is_moot(flag.name));
+    unsafe_flag.map_or(Ok(()), |flag| Err(invalid(flag.name, flag.why)))
 }
 
 fn text<'a>(given: &'a FlagValues, name: &str) -> &'a str {
@@ -342,7 +375,8 @@ fn gate(given: &FlagValues, name: &str) -> Result<bool, ConfigError> {
     // Both of ours are among etcd's alphas.
     let (mut is_on, mut all_are) = (None, false);
     for setting in text(given, FLAG).split(',').map(str::trim).filter(|setting| !setting.is_empty()) {
-        let known = setting.split_once('=').filter(|(gate, _)| GATES.contains(gate));
+        let known = setting.split_once('=').map(|(gate, value)| (gate.trim(), value.trim()));
+        let known = known.filter(|(gate, _)| GATES.contains(gate));
         let read = known.and_then(|(gate, value)| Some((gate, flags::switch(value)?)));
         let what = || format!("must be NAME=true or NAME=false, got {setting:?}; known gates: {}", GATES.join(", "));
         let (gate, value) = read.ok_or_else(|| invalid(FLAG, what()))?;
@@ -417,16 +451,24 @@ fn urls<E: ToString>(
     parse(text(given, name)).map_err(|error| invalid(name, error))
 }
 
+fn advertise_client_urls(given: &FlagValues) -> Result<Vec<Url>, ConfigError> {
+    const FLAG: &str = "advertise-client-urls";
+    if given.get("listen-client-urls").is_some() && given.get(FLAG).is_none() {
+        return Err(invalid(FLAG, "is required when --listen-client-urls is given"));
+    }
+    urls(given, FLAG, Url::parse_list)
+}
+
 /// Parses an optional list of URLs to listen on.
 fn more_urls(given: &FlagValues, name: &'static str) -> Result<Vec<Url>, ConfigError> {
     given.get(name).map_or(Ok(Vec::new()), |value| Url::parse_list_to_bind(value).map_err(|error| invalid(name, error)))
 }
 
 fn log_level(given: &FlagValues) -> Result<tracing::Level, ConfigError> {
-    Ok(match text(given, "log-level") {
+    Ok(match text(given, "log-level").to_ascii_lowercase().as_str() {
         "debug" => tracing::Level::DEBUG,
         "info" => tracing::Level::INFO,
-        "warn" => tracing::Level::WARN,
+        "warn" | "warning" => tracing::Level::WARN,
         "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
         other => return Err(invalid("log-level", format!("must be debug, info, warn or error, got {other:?}"))),
     })

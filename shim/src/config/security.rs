@@ -114,7 +114,7 @@ pub(super) fn users(given: &FlagValues) -> Result<UsersConfig, ConfigError> {
     const FLAG: &str = "auth-token";
     let value = text(given, FLAG);
     let jwt = match value.split_once(',').unwrap_or((value, "")) {
-        ("simple" | "", "") => None,
+        ("simple" | "", _) => None,
         ("jwt", options) => Some(JwtConfig::parse(options).map_err(|what| invalid(FLAG, what))?),
         _ => return Err(invalid(FLAG, "must be simple, or jwt followed by its options")),
     };
@@ -135,19 +135,21 @@ impl Config {
             for url in urls.iter().filter(|url| {
                 !url.is_tls() && (tls.identity.is_some() || tls.trusted_cas.is_some() || tls.requires_client_cert)
             }) {
-                tracing::warn!(%url, "flags speak of certificates, but this URL has no TLS: anybody may use it");
+                tracing::warn!(%url, "certificates are configured, but this URL accepts anyone without TLS; use https");
             }
             if let (Some(FlagFile { flag, .. }), None) = (&tls.revoked, &tls.trusted_cas) {
-                tracing::warn!(flag, "without authorities nobody is asked for a certificate, revoked or not");
+                tracing::warn!(flag, "the CRL is not enforced: without a trusted CA file, no certificate is required");
             }
         }
         if self.peer_tls.trusted_cas.is_none() && self.listen_peer_urls.iter().any(Url::is_tls) {
-            tracing::warn!("without --peer-trusted-ca-file, whoever reaches the port for members can act as one");
+            tracing::warn!(
+                "peer certificates are not verified, so anyone can act as a member; set --peer-trusted-ca-file"
+            );
         }
         if !self.tls.suites.left_out.is_empty() {
             tracing::warn!(
                 suites = self.tls.suites.left_out.join(", "),
-                "these cipher suites are too weak to be there"
+                "ignoring insecure cipher suites; remove them from --cipher-suites"
             );
         }
     }

@@ -127,22 +127,24 @@ fn a_bad_value_gives_one_line_that_names_the_flag_and_what_it_takes() {
         ("--heartbeat-interval soon", "--heartbeat-interval: must be an integer from 1"),
         ("--snapshot-count -1", "--snapshot-count: must be an integer of at least 1, got \"-1\""),
         ("--max-txn-ops 0", "--max-txn-ops: must be an integer"),
+        ("--max-request-bytes 32M", "--max-request-bytes: must be an integer from 1 to 33554432, got \"32M\""),
+        ("--enable-log-rotation --log-rotation-config-json {", "--log-rotation-config-json: must be a JSON object"),
         (
-            "--max-request-bytes 33554433",
-            "--max-request-bytes: must be an integer from 1 to 33554432, got \"33554433\"",
+            r#"--enable-log-rotation --log-rotation-config-json {"maxsize":"1"}"#,
+            "--log-rotation-config-json: maxsize must be an integer, got \"1\"",
         ),
+        ("--ca-file ca.crt", "--ca-file: removed in etcd 3.4"),
         ("--quota-backend-bytes 2G", "--quota-backend-bytes: must be an integer number of bytes, got \"2G\""),
         ("--auto-compaction-mode daily", "--auto-compaction-mode: must be periodic or revision, got \"daily\""),
         (
             "--auto-compaction-retention 1d",
             "--auto-compaction-retention: must be hours or a duration of at least 1s with --auto-compaction-mode",
         ),
-        ("--auto-compaction-retention 10ms", "--auto-compaction-retention: must be hours or a duration of at least 1s"),
         (
-            "--auto-compaction-mode revision --auto-compaction-retention 1h",
-            "--auto-compaction-retention: must be a revision count with --auto-compaction-mode=revision, got \"1h\"",
+            "--auto-compaction-mode revision --auto-compaction-retention 1d",
+            "--auto-compaction-retention: must be a revision count with --auto-compaction-mode=revision, got \"1d\"",
         ),
-        ("--compaction-batch-limit 0", "--compaction-batch-limit: must be an integer from 1 to 10000, got \"0\""),
+        ("--compaction-batch-limit x", "--compaction-batch-limit: must be an integer from 1 to 10000, got \"x\""),
         (
             "--compaction-sleep-interval 10",
             "--compaction-sleep-interval: must be a duration such as 10ms or 1h30m, got \"10\"",
@@ -174,7 +176,7 @@ fn the_flags_of_kubeadm_make_a_member() {
     let config = config(line).expect("a member");
     assert!(config.compares_itself);
     assert_eq!(list(&config.listen_metrics_urls), "http://127.0.0.1:2381");
-    for vital in ["--wal-dir /w", "--discovery-srv example.com"] {
+    for vital in ["--discovery-token t", "--discovery-srv example.com"] {
         let why = refusal(&format!("{line} {vital}"));
         assert!(why.starts_with(&vital[..vital.find(['=', ' ']).unwrap_or(vital.len())]), "{why}");
     }
@@ -190,5 +192,62 @@ fn what_clients_may_do_is_as_the_flags_say() {
     let expected = Manners { streams_max: 7, ping_pause_min: second, silence_max: None, sign_time_max };
     assert_eq!(manners(line), expected);
     assert_eq!(manners("--max-concurrent-streams 4294967295"), Manners::default(), "etcd's default");
-    assert!(refusal("--max-concurrent-streams 0").contains("must be an integer"));
+    assert!(refusal("--max-concurrent-streams -1").contains("must be an integer"));
+}
+
+/// Each pair of command lines gives the same configuration. The number says how many warnings the first one causes.
+#[test]
+fn values_that_etcd_does_not_take_literally_have_their_effective_value() {
+    let table = [
+        ("--snapshot-count=0 --compaction-batch-limit=0 --compaction-sleep-interval=0", "", 0),
+        ("--watch-progress-notify-interval=0s --grpc-keepalive-timeout=0s --max-concurrent-streams=0", "", 0),
+        ("--self-signed-cert-validity=0 --compaction-batch-limit=-1 --watch-progress-notify-interval=-1s", "", 0),
+        ("--corrupt-check-time=-1m --grpc-keepalive-interval=-1s", "--grpc-keepalive-interval=0", 0),
+        ("--quota-backend-bytes=0x1_00 --max-txn-ops=010", "--quota-backend-bytes=256 --max-txn-ops=8", 0),
+        ("--auto-compaction-retention=010", "--auto-compaction-retention=10h", 0),
+        ("--auto-compaction-mode=revision --auto-compaction-retention=0s", "", 0),
+        ("--log-level=WARNING --auth-token=simple,ttl=1m", "--log-level=warn", 0),
+        ("--name=a --initial-cluster=default=http://localhost:2380", "--name=a", 0),
+        ("--feature-gates=AllAlpha=true --feature-gates=CompactHashCheck=false", "--initial-corrupt-check", 0),
+        ("--name=a --", "--name=a", 0),
+        ("-v --force=x --peer-election-timeout=9 --log-outputs=stderr,default", "", 0),
+        ("--ca-file=old --trusted-ca-file=ca", "--trusted-ca-file=ca", 0),
+        ("--max-request-bytes=104857600", "--max-request-bytes=33554432", 1),
+        ("--compaction-batch-limit=100000", "--compaction-batch-limit=10000", 1),
+        ("--metrics=all --auto-compaction-retention=10ms", "--auto-compaction-retention=1s", 2),
+        (
+            "--auto-compaction-mode=revision --auto-compaction-retention=1h",
+            "--auto-compaction-mode=revision --auto-compaction-retention=3600000000000",
+            1,
+        ),
+    ];
+    for (line, plain, warnings) in table {
+        let mut effective = config(line).expect(line);
+        assert_eq!(std::mem::take(&mut effective.adjustments).len(), warnings, "{line}");
+        assert_eq!(format!("{effective:?}"), format!("{:?}", config(plain).expect(plain)), "{line}");
+    }
+}
+
+#[test]
+fn discovery_flags_do_not_matter_to_a_member_with_data() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let line = format!("--wal-dir={} --discovery-endpoints=a:1 --discovery-token=t", folder.path().display());
+    assert!(refusal(&line).starts_with("--discovery-endpoints: "));
+    std::fs::write(folder.path().join("0.wal"), "").expect("a segment");
+    config(&line).expect("it does not bootstrap");
+}
+
+#[test]
+fn log_destinations_and_rotation_are_read_as_in_etcd() {
+    use crate::log_outputs::{LogOutput, Rotation};
+    let settings = r#"{"MaxSize":2,"maxage":3,"maxbackups":4,"compress":true,"localtime":false}"#;
+    let outputs = "--log-outputs=file:///a.log,systemd/journal,stdout,/a.log";
+    let all = config(&format!("{outputs} --enable-log-rotation --log-rotation-config-json={settings}")).expect("valid");
+    assert_eq!(all.log.outputs, [LogOutput::Stdout, LogOutput::Journal, LogOutput::File("/a.log".into())]);
+    assert_eq!(all.log.rotation, Some(Rotation { bytes_max: 2 << 20, days_max: 3, backups_max: 4, compresses: true }));
+    assert_eq!(all.adjustments, []);
+    let without_file = config("--enable-log-rotation").expect("valid");
+    assert_eq!((without_file.log.rotation, without_file.adjustments.len()), (Some(Rotation::default()), 1));
+    let local = config(r#"--log-outputs=a --enable-log-rotation --log-rotation-config-json={"localtime":true}"#);
+    assert!(local.expect("valid").adjustments[0].why.contains("UTC"));
 }

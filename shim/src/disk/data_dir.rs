@@ -23,8 +23,29 @@ const MODE: u32 = 0o700;
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// Holds the lock.
-    _locked: File,
+    /// The locks on the directory and on `member/wal`, which may lead outside it.
+    _locked: [Lock; 2],
+}
+
+/// An exclusive lock on a directory.
+#[derive(Debug)]
+pub(super) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing the file is not enough while a child process that has not called exec yet shares it.
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+/// Locks a directory exclusively, without waiting.
+pub(super) fn lock(path: &Path) -> Result<Lock, DataDirError> {
+    let folder = File::open(path).map_err(refused("open", path))?;
+    match rustix::fs::flock(&folder, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(Lock(folder)),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::InUse(path.to_path_buf())),
+        Err(error) => Err(refused("lock", path)(error.into())),
+    }
 }
 
 /// The reason why a data directory cannot be used, as one line for the operator.
@@ -41,6 +62,9 @@ pub enum DataDirError {
         /// The I/O error.
         error: io::Error,
     },
+    /// The dedicated WAL directory cannot be used, or does not belong to the data directory.
+    #[error("--wal-dir: {0}")]
+    WalDir(String),
     /// Another process holds the lock.
     #[error("--data-dir: {} is in use by another process", .0.display())]
     InUse(PathBuf),
@@ -53,7 +77,7 @@ pub enum DataDirError {
     Etcds(PathBuf),
 }
 
-fn refused<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DataDirError + 'a {
+pub(super) fn refused<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DataDirError + 'a {
     move |error| DataDirError::Refused { what, path: path.to_path_buf(), error }
 }
 
@@ -64,12 +88,8 @@ impl DataDir {
             return Err(DataDirError::Etcds(path.to_path_buf()));
         }
         create_durably(path)?;
-        let folder = File::open(path).map_err(refused("open", path))?;
-        match rustix::fs::flock(&folder, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(rustix::io::Errno::WOULDBLOCK) => return Err(DataDirError::InUse(path.to_path_buf())),
-            Err(error) => return Err(refused("lock", path)(error.into())),
-        }
+        let locked = lock(path)?;
+        super::wal_dir::check_id(path, &path.join("member/wal"))?;
         for name in FOLDERS {
             create_durably(&path.join(name))?;
         }
@@ -82,7 +102,7 @@ impl DataDir {
             rustix::fs::access(&inner, Access::WRITE_OK | Access::EXEC_OK)
                 .map_err(|error| refused("write to", &inner)(error.into()))?;
         }
-        Ok(DataDir { path: path.to_path_buf(), _locked: folder })
+        Ok(DataDir { path: path.to_path_buf(), _locked: [locked, lock(&path.join("member/wal"))?] })
     }
 
     /// Returns whether the directory contains a WAL segment, which means that a member has been started there.
@@ -151,9 +171,14 @@ impl DataDir {
 /// Lists the files in `member`, `member/wal` and `member/snap` with their sizes, sorted by name. Symlinks are followed,
 /// so that a WAL behind one is never mistaken for a missing WAL.
 pub(super) fn files_of(root: &Path) -> Result<Vec<(String, u64)>, DataDirError> {
+    files_with_wal(root, &root.join("member/wal"))
+}
+
+/// Like [`files_of`], with the files of `wal_dir` as those of `member/wal`.
+pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String, u64)>, DataDirError> {
     let mut files = Vec::new();
     for name in FOLDERS {
-        let folder = root.join(name);
+        let folder = if name == "member/wal" { wal_dir.to_path_buf() } else { root.join(name) };
         let entries = match fs::read_dir(&folder) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -163,6 +188,10 @@ pub(super) fn files_of(root: &Path) -> Result<Vec<(String, u64)>, DataDirError> 
             let entry = entry.map_err(refused("list", &folder))?;
             // What has no UTF-8 name is not a file of ours.
             let Ok(file) = entry.file_name().into_string() else { continue };
+            if name == "member" && file == "wal" && wal_dir != entry.path() {
+                // The symlink may lead nowhere, and is not used.
+                continue;
+            }
             let metadata = fs::metadata(entry.path()).map_err(refused("stat", &entry.path()))?;
             if metadata.is_file() {
                 files.push((format!("{name}/{file}"), metadata.len()));
@@ -174,7 +203,7 @@ pub(super) fn files_of(root: &Path) -> Result<Vec<(String, u64)>, DataDirError> 
 }
 
 /// Creates a folder and its missing parents, each made durable in the one above it.
-fn create_durably(path: &Path) -> Result<(), DataDirError> {
+pub(super) fn create_durably(path: &Path) -> Result<(), DataDirError> {
     if path.is_dir() {
         return Ok(());
     }

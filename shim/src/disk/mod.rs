@@ -8,6 +8,8 @@
 mod data_dir;
 mod read_only;
 mod reclaim;
+pub mod wal_dir;
+mod wal_reserve;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -115,7 +117,7 @@ impl Disk {
         let threads = self.stop_workers();
         while !threads.iter().all(JoinHandle::is_finished) {
             if host.now() >= deadline {
-                tracing::warn!("the disk has not answered yet; it is not waited for any longer");
+                tracing::warn!("timed out waiting for pending disk writes; exiting without them. Check the disk");
                 return;
             }
             host.pause_thread(LOOK_EVERY);

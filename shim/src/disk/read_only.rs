@@ -6,21 +6,25 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use detcd_core::wal::WAL_DIR;
 use detcd_core::{DiskError, Listing};
 use rustix::fs::FlockOperation;
 
-use super::data_dir::{ETCDS_STORE, files_of};
+use super::data_dir::{ETCDS_STORE, files_with_wal};
+use super::wal_dir::check_id;
 
 /// A detcd or etcd data directory under a shared lock. No member can run on it, but other readers can open it.
 #[derive(Debug)]
 pub struct ReadOnlyDir {
     path: PathBuf,
+    /// The directory with the files of `member/wal`.
+    wal_dir: PathBuf,
     /// The names and sizes of its files.
     pub listing: Listing,
     /// The bbolt database, if the directory belongs to etcd.
     pub etcds_store: Option<File>,
-    /// Holds the lock that a member of detcd takes.
-    _locked: File,
+    /// Holds the locks that a member of detcd takes.
+    _locked: (File, Option<File>),
 }
 
 impl ReadOnlyDir {
@@ -29,12 +33,24 @@ impl ReadOnlyDir {
     /// # Errors
     /// Returns a one-line message if the directory cannot be read or a member is running on it.
     pub fn open(path: &Path) -> Result<ReadOnlyDir, String> {
+        ReadOnlyDir::open_with_wal(path, None)
+    }
+
+    /// Like [`ReadOnlyDir::open`], but reads the WAL from `wal_dir`, if that is given, instead of from `member/wal`.
+    ///
+    /// # Errors
+    /// Also fails if that is not the WAL of this data directory.
+    pub fn open_with_wal(path: &Path, wal_dir: Option<&Path>) -> Result<ReadOnlyDir, String> {
         let locked = opened_and_locked(path)?;
+        let has_wal_dir = wal_dir.is_some() || path.join(WAL_DIR).exists();
+        let wal_dir = wal_dir.map_or_else(|| path.join(WAL_DIR), Path::to_path_buf);
+        let locked = (locked, has_wal_dir.then(|| opened_and_locked(&wal_dir)).transpose()?);
+        check_id(path, &wal_dir).map_err(|error| error.to_string())?;
         let store = path.join(ETCDS_STORE);
         let etcds_store = if store.exists() { Some(opened_and_locked(&store)?) } else { None };
         // What is wrong there names a flag that may not have been given.
-        let files = files_of(path).map_err(|error| error.to_string().replace("--data-dir: ", ""))?;
-        Ok(ReadOnlyDir { path: path.to_path_buf(), listing: Listing { files }, etcds_store, _locked: locked })
+        let files = files_with_wal(path, &wal_dir).map_err(|error| error.to_string().replace("--data-dir: ", ""))?;
+        Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing: Listing { files }, etcds_store, _locked: locked })
     }
 
     /// Returns whether the directory contains a WAL segment or a checkpoint.
@@ -48,7 +64,8 @@ impl ReadOnlyDir {
     /// Fails on an I/O error.
     pub fn read(&self, file: &str, offset: u64, len: u64) -> Result<Bytes, DiskError> {
         let read = || {
-            let opened = File::open(self.path.join(file))?;
+            let in_wal_dir = Path::new(file).strip_prefix(WAL_DIR).map(|name| self.wal_dir.join(name));
+            let opened = File::open(in_wal_dir.unwrap_or_else(|_| self.path.join(file)))?;
             let len = len.min(opened.metadata()?.len().saturating_sub(offset));
             let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
             opened.read_exact_at(&mut bytes, offset)?;
@@ -57,13 +74,11 @@ impl ReadOnlyDir {
         read().map_err(|error: io::Error| DiskError::Io(error.to_string()))
     }
 
-    /// Returns whether the path `file`, which need not exist, is inside this directory.
+    /// Returns whether the path `file`, which need not exist, is inside this directory or its WAL directory.
     pub fn would_hold(&self, file: &Path) -> bool {
         let folder = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        match (fs::canonicalize(folder), fs::canonicalize(&self.path)) {
-            (Ok(folder), Ok(own)) => folder.starts_with(own),
-            _ => false,
-        }
+        let Ok(folder) = fs::canonicalize(folder) else { return false };
+        [&self.path, &self.wal_dir].into_iter().flat_map(fs::canonicalize).any(|own| folder.starts_with(own))
     }
 }
 

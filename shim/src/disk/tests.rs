@@ -196,3 +196,29 @@ fn files_behind_a_link_are_listed_and_strangers_beside_the_folders_are_not() {
     std::os::unix::fs::symlink("nowhere", data.join("member/snap/lost")).expect("a link");
     assert!(dir.listing().is_err(), "a link that leads nowhere is no missing file");
 }
+
+#[test]
+fn a_wal_on_its_own_file_system_has_a_reserve_there() {
+    use std::os::unix::fs::MetadataExt as _;
+    let folder = tempfile::tempdir().expect("a folder");
+    let device = |path: &Path| std::fs::metadata(path).expect("metadata").dev();
+    let Some(wal) = tempfile::tempdir_in("/dev/shm").ok().filter(|wal| device(wal.path()) != device(folder.path()))
+    else {
+        return detcd_harness::etcd::skipped("the WAL's reserve: /dev/shm is not a second file system");
+    };
+    for (name, wal, expected) in [("apart", Some(wal.path()), Some(4096)), ("together", None, None)] {
+        wal_dir::attach(&folder.path().join(name), wal).expect("attached");
+        let mut bench = Bench::new(&folder.path().join(name));
+        let reserve = bench.dir.path_of(wal_reserve::FILE);
+        let reserved = || std::fs::metadata(&reserve).ok().map(|metadata| metadata.len());
+        let allocate = |file: &str, size_bytes| DiskAction::Allocate { file: file.into(), size_bytes };
+        assert_eq!(bench.perform(allocate("member/wal/0.tmp", 4096)), DONE);
+        assert_eq!(reserved(), expected);
+        assert!(bench.perform(allocate("member/snap/0.tmp", 15 << 40)).is_err());
+        assert_eq!(reserved(), expected, "it cannot help a checkpoint");
+        assert!(bench.perform(allocate("member/wal/1.tmp", 15 << 40)).is_err());
+        assert_eq!(reserved(), None);
+        assert_eq!(bench.perform(allocate("member/wal/1.tmp", 4096)), DONE);
+        assert_eq!(reserved(), expected);
+    }
+}

@@ -13,8 +13,8 @@ use detcd_core::{DiskAction, DiskError, DiskReply};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::DataDir;
 use super::reclaim::SpaceReclaimer;
+use super::{DataDir, wal_reserve};
 use crate::runtime::host::Host;
 
 /// Only the owner may read a file.
@@ -75,6 +75,11 @@ impl Worker {
                 if allocated == Err(DiskError::NoSpace) && self.reclaimer.wait_idle() {
                     allocated = self.allocate(&file, size_bytes);
                 }
+                if allocated == Err(DiskError::NoSpace) && wal_reserve::release(&self.dir, &file) {
+                    allocated = self.allocate(&file, size_bytes);
+                } else if allocated.is_ok() {
+                    wal_reserve::replenish(&self.dir, &file, size_bytes);
+                }
                 self.log_disk_space(&file, size_bytes, &allocated);
                 return allocated.map(done);
             }
@@ -131,11 +136,17 @@ impl Worker {
     fn log_disk_space(&mut self, file: &FileName, bytes: u64, allocated: &Result<(), DiskError>) {
         match (allocated, self.lacked_bytes) {
             (Err(DiskError::NoSpace), None) => {
-                tracing::warn!(%file, bytes, "the disk has no room for a file; what needs it waits, or is refused");
+                let path = self.dir.path_of(file);
+                tracing::warn!(
+                    path = %path.display(),
+                    bytes,
+                    "failed to allocate disk space: no space left on device; writes may be rejected. Free space on \
+                     this disk, or delete keys and compact"
+                );
                 self.lacked_bytes = Some(bytes);
             }
             (Ok(()), Some(lacked)) if bytes >= lacked => {
-                tracing::info!(%file, bytes, "the disk has room again");
+                tracing::info!(path = %self.dir.path_of(file).display(), bytes, "disk space is available again");
                 self.lacked_bytes = None;
             }
             _ => {}
@@ -225,13 +236,13 @@ fn no_space(error: &io::Error) -> bool {
 }
 
 /// Reserves room from `from` to `to` bytes, filled with zeros.
-fn grow(file: &File, from: u64, to: u64) -> io::Result<()> {
+pub(super) fn grow(file: &File, from: u64, to: u64) -> io::Result<()> {
     if to <= from {
         return Ok(());
     }
     // Whoever tries what cannot succeed takes all that there is, for a moment, from others who need less.
     if let Ok(disk) = rustix::fs::fstatvfs(file)
-        && (to - from) / disk.f_frsize.max(1) > disk.f_bfree
+        && exceeds_free_space(to - from, disk.f_frsize, disk.f_blocks, disk.f_bfree)
     {
         return Err(Errno::NOSPC.into());
     }
@@ -243,6 +254,12 @@ fn grow(file: &File, from: u64, to: u64) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Returns whether `statvfs` shows that `bytes` do not fit. Some file systems report no size at all: ramfs, tmpfs
+/// without a limit, and many FUSE file systems.
+fn exceeds_free_space(bytes: u64, block_bytes: u64, blocks: u64, free_blocks: u64) -> bool {
+    blocks > 0 && bytes.checked_div(block_bytes).is_some_and(|needed| needed > free_blocks)
 }
 
 fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
@@ -269,6 +286,14 @@ mod tests {
         file.read_exact_at(&mut bytes, 0).expect("read");
         assert!(bytes.starts_with(b"old"));
         assert!(bytes[3..].iter().all(|byte| *byte == 0));
+    }
+
+    #[test]
+    fn a_file_system_that_reports_no_size_is_not_full() {
+        assert!(!exceeds_free_space(1 << 26, 4096, 0, 0));
+        assert!(!exceeds_free_space(1 << 26, 0, 100, 100));
+        assert!(exceeds_free_space(1 << 26, 4096, 1 << 20, 0));
+        assert!(!exceeds_free_space(1 << 26, 4096, 1 << 20, 1 << 14));
     }
 
     #[test]

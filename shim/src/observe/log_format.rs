@@ -14,6 +14,8 @@ use tracing_subscriber::registry::{LookupSpan, Registry};
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::log_outputs::Outputs;
+
 /// A `tracing` formatter that writes etcd-style JSON lines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EtcdFormat;
@@ -89,14 +91,14 @@ impl Levels {
     }
 }
 
-/// Installs the global logger, which writes lines of `level` and above to stderr: plain text if `console` is set, JSON
-/// otherwise. A line that cannot be written, because of a closed pipe or a full disk, is dropped and does not stop the
-/// member.
+/// Installs the global logger, which writes lines of `level` and above to stderr, or to the destinations of
+/// [`crate::log_outputs::open`]: plain text if `console` is set, JSON otherwise. A line that cannot be written, because
+/// of a closed pipe or a full disk, is dropped and does not stop the member.
 pub fn install(level: tracing::Level, console: bool) -> Levels {
     let usual = LevelFilter::from_level(level);
     let (filter, now) = reload::Layer::new(usual);
     // The default tells stderr of what stderr did not take, and panics when it does not take that either.
-    let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(Outputs::default());
     let registry = tracing_subscriber::registry().with(filter);
     match console {
         true => registry.with(lines.with_ansi(false)).init(),

@@ -2,7 +2,9 @@
 
 pub(crate) mod http;
 pub mod log_format;
+pub mod log_outputs;
 pub(crate) mod log_rate_limit;
+pub(crate) mod log_rotation;
 pub(crate) mod metrics;
 pub(crate) mod probes;
 pub mod systemd;

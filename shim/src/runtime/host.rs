@@ -23,8 +23,8 @@ use crate::config::urls::Url;
 /// After so much silence the other end of a connection is asked whether it is there, and again after as much (etcd's
 /// times).
 const SILENCE: Duration = Duration::from_secs(30);
-/// How many connections may wait to be accepted, as the standard library has it.
-const WAITING_MAX: u32 = 1024;
+/// The listen backlog. The kernel reduces it to `net.core.somaxconn`, which is what Go asks for.
+const WAITING_MAX: u32 = 65_535;
 /// How long data may stay unacknowledged by the other end before a connection counts as broken.
 const UNACKNOWLEDGED_MS_MAX: u32 = 5_000;
 
@@ -151,7 +151,10 @@ impl Host {
         {
             return Ok(Listener::Network(listener));
         }
-        TcpListener::bind(address).await.map(Listener::Network)
+        let listener = TcpListener::bind(address).await?;
+        // `bind` sets a backlog of 128, which clients overflow when they all reconnect at once.
+        rustix::net::listen(&listener, WAITING_MAX.cast_signed())?;
+        Ok(Listener::Network(listener))
     }
 
     /// Listens on a unix socket. What is left of an earlier one makes way.

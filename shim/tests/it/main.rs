@@ -2,3 +2,4 @@
 
 mod as_a_service;
 mod bad_input;
+mod etcd_settings;

@@ -51,7 +51,7 @@ fn flags_of_etcd_that_are_not_done_are_told() {
     let quiet = "--client-cert-auth=false --logger zap --pre-vote --cert-file= --experimental-max-learners 2";
     assert_eq!(ignored(quiet, &[("ETCD_ENABLE_PPROF", "false")]), [] as [&str; 0]);
     assert_eq!(given(quiet, &[]).get("max-learners"), Some("2"), "it is no experiment any more");
-    assert_eq!(ignored("--enable-pprof --name m1", &[("ETCD_WAL_DIR", "x")]), ["enable-pprof", "wal-dir"]);
+    assert_eq!(ignored("--enable-pprof --name m1", &[("ETCD_MAX_WALS", "1")]), ["enable-pprof", "max-wals"]);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn flags_that_nobody_knows_end_the_start() {
         assert_eq!(error(line).exit_status(), 2, "{line}");
         assert!(matches!(error(line), FlagsError::Unknown(_)), "{line}");
     }
-    for line in ["name", "--name a b", "-", "--"] {
+    for line in ["name", "--name a b", "-", "-- --name=a"] {
         assert_eq!(error(line).exit_status(), 2, "{line}");
     }
 }

@@ -1,0 +1,211 @@
+//! `--wal-dir`: keeps the WAL in a dedicated directory, by making `member/wal` a symlink to it.
+//!
+//! With the symlink, everything that is given only the data directory finds the WAL: `detcd verify`, a start without
+//! the flag, and older releases. The two directories hold the same random ID in a file `wal.id`. Without it, an
+//! unmounted WAL volume would look like a member that has never run, and could bootstrap an empty cluster, and the WAL
+//! of another member could make this one delete its checkpoints.
+//!
+//! The ID is first written to `member/wal.id.tmp`, then to the WAL directory, and is then renamed. The symlink comes
+//! last. After a crash at any point, the next start continues from there.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use detcd_core::wal::WAL_DIR;
+
+use super::data_dir::{DataDirError, ETCDS_STORE, create_durably, lock, refused};
+use crate::runtime::host::Host;
+
+/// The directory of the checkpoints.
+pub(super) const CHECKPOINT_DIR: &str = "member/snap";
+/// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
+const ID_FILE: &str = "wal.id";
+const NEW_ID_FILE: &str = "wal.id.tmp";
+
+/// Returns whether a directory contains a WAL segment.
+pub fn holds_wal(wal_dir: &Path) -> bool {
+    names_in(wal_dir).any(|name| name.ends_with(".wal"))
+}
+
+/// Returns whether a directory is missing, empty, or a mount point that contains only `lost+found`.
+pub fn is_unused(dir: &Path) -> bool {
+    names_in(dir).all(|name| name == "lost+found")
+}
+
+/// Like [`attach`], but only checks the directories if the member is new, so that a failed join leaves no trace.
+pub fn attach_existing(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+    match wal_dir {
+        Some(wal_dir) if !data_dir.join("member").exists() => check(data_dir, wal_dir),
+        _ => attach(data_dir, wal_dir),
+    }
+}
+
+/// Makes `member/wal` in `data_dir` lead to `wal_dir`, and creates both directories if they are missing. Without a
+/// `wal_dir`, only checks that `member/wal` still leads to the member's WAL.
+///
+/// # Errors
+/// Fails, without changing anything, if the two directories do not belong together or one of them is in use.
+pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+    let link = data_dir.join(WAL_DIR);
+    let Some(wal_dir) = wal_dir.filter(|wal_dir| link.is_symlink() || !is_same(&link, wal_dir)) else {
+        return check_id(data_dir, &link);
+    };
+    if data_dir.join(ETCDS_STORE).exists() && !may_be_restored(data_dir, wal_dir) {
+        return Err(DataDirError::Etcds(data_dir.into()));
+    }
+    check(data_dir, wal_dir)?;
+    create_durably(wal_dir).map_err(of_wal_dir)?;
+    create_durably(data_dir)?;
+    let _locks = (lock(data_dir)?, lock(wal_dir).map_err(of_wal_dir)?);
+    // Another process may have taken one of them in the meantime.
+    check(data_dir, wal_dir)?;
+    let member = data_dir.join("member");
+    create_durably(&member)?;
+    pair(&member, wal_dir)?;
+    if !is_same(&link, wal_dir) {
+        let linked = replace_by_link(&link, data_dir, wal_dir).and_then(|()| File::open(&member)?.sync_all());
+        linked.map_err(refused("create the symlink", &link))?;
+    }
+    Ok(())
+}
+
+/// Deletes the files in `wal_dir`, after a restore into it has failed.
+pub fn clear(wal_dir: &Path) {
+    names_in(wal_dir).for_each(|name| drop(fs::remove_file(wal_dir.join(name))));
+}
+
+/// Checks that `wal_dir` has the ID that the data directory has, if that has one.
+pub(super) fn check_id(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+    match read_id(&data_dir.join("member"), ID_FILE)? {
+        Some(own) if read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?.as_ref() != Some(&own) => {
+            Err(mismatch(data_dir, wal_dir))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that `wal_dir` has the WAL of the member in `data_dir`, or that the member is new and `wal_dir` has no WAL.
+fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+    let (member, link, checkpoints) = (data_dir.join("member"), data_dir.join(WAL_DIR), data_dir.join(CHECKPOINT_DIR));
+    let (own, other) = (data_dir.display(), wal_dir.display());
+    if [data_dir, member.as_path(), checkpoints.as_path()].into_iter().any(|dir| is_same(dir, wal_dir)) {
+        return Err(DataDirError::WalDir(format!(
+            "{other} is part of --data-dir; give the WAL a directory of its own"
+        )));
+    }
+    let is_paired = read_id(&member, ID_FILE)?.is_some();
+    // The symlink of a paired directory may lead to the original of a copied WAL.
+    if holds_wal(&link) && !is_same(&link, wal_dir) && !(is_paired && link.is_symlink()) {
+        return Err(DataDirError::WalDir(format!(
+            "this member's WAL is in {own}/{WAL_DIR}, not in {other}; nothing was written. Start without the flag, or \
+             move all files from there into an empty {other}"
+        )));
+    }
+    if is_paired {
+        return check_id(data_dir, wal_dir);
+    }
+    let found = read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?;
+    let belongs = match holds_wal(wal_dir) {
+        // The operator has moved the WAL there. The node checks its member and cluster IDs.
+        true => checkpoints.is_dir() && (found.is_none() || found == read_id(&member, NEW_ID_FILE)?),
+        false => is_unused(&checkpoints),
+    };
+    if belongs { Ok(()) } else { Err(mismatch(data_dir, wal_dir)) }
+}
+
+/// Returns whether `etcdutl snapshot restore` may have written a directory with etcd's database: it leaves a snapshot
+/// of term 1 and one segment. The conversion of such a directory checks the contents, and may have been interrupted.
+fn may_be_restored(data_dir: &Path, wal_dir: &Path) -> bool {
+    let is_of_first_term = |name: String| name.starts_with("0000000000000001-") && name.ends_with(".snap");
+    let segments = names_in(wal_dir).filter(|name| name.ends_with(".wal")).count();
+    data_dir.join("member").join(ID_FILE).exists()
+        || segments <= 1 && names_in(&data_dir.join(CHECKPOINT_DIR)).any(is_of_first_term)
+}
+
+fn mismatch(data_dir: &Path, wal_dir: &Path) -> DataDirError {
+    let target = fs::read_link(wal_dir).ok().filter(|target| target.is_absolute());
+    let (own, other) = (data_dir.display(), target.as_deref().unwrap_or(wal_dir).display());
+    DataDirError::WalDir(match holds_wal(wal_dir) {
+        true => format!(
+            "{other} holds a WAL that does not belong to --data-dir {own}; nothing was written. Check both paths. For \
+             a new member, empty both directories"
+        ),
+        false => format!(
+            "the WAL of --data-dir {own} is missing from {other}; nothing was written. Check the path, and that its \
+             disk is mounted. If the WAL is lost, replace the member and empty both directories"
+        ),
+    })
+}
+
+/// Gives both directories the same ID, unless they have one.
+fn pair(member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+    if read_id(member, ID_FILE)?.is_some() {
+        return Ok(());
+    }
+    let found = read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?;
+    if found.is_none() || found != read_id(member, NEW_ID_FILE)? {
+        let id = Host::start().seed().map_err(refused("choose an ID for", wal_dir))?;
+        write_new_id(member, id).map_err(refused("write to", member))?;
+        let written = write_new_id(wal_dir, id).and_then(|()| commit_id(wal_dir));
+        written.map_err(refused("write to", wal_dir)).map_err(of_wal_dir)?;
+    }
+    commit_id(member).map_err(refused("write to", member))
+}
+
+fn write_new_id(dir: &Path, id: u64) -> io::Result<()> {
+    let mut file = File::create(dir.join(NEW_ID_FILE))?;
+    file.write_all(format!("{id:016x}\n").as_bytes())?;
+    file.sync_all()?;
+    File::open(dir)?.sync_all()
+}
+
+fn commit_id(dir: &Path) -> io::Result<()> {
+    fs::rename(dir.join(NEW_ID_FILE), dir.join(ID_FILE))?;
+    File::open(dir)?.sync_all()
+}
+
+fn read_id(dir: &Path, name: &str) -> Result<Option<Vec<u8>>, DataDirError> {
+    let file = dir.join(name);
+    match fs::read(&file) {
+        Ok(id) => Ok(Some(id)),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(refused("read", &file)(error)),
+    }
+}
+
+/// Replaces a symlink or an empty directory by a symlink to `wal_dir`. If that is inside the data directory, the
+/// symlink is relative, so that a copy of the data directory uses its own WAL.
+fn replace_by_link(link: &Path, data_dir: &Path, wal_dir: &Path) -> io::Result<()> {
+    let target: PathBuf = match fs::canonicalize(wal_dir)?.strip_prefix(fs::canonicalize(data_dir)?) {
+        Ok(inside) if !data_dir.join("member").is_symlink() => Path::new("..").join(inside),
+        _ => std::path::absolute(wal_dir)?,
+    };
+    if link.is_symlink() {
+        fs::remove_file(link)?;
+    } else if link.exists() {
+        fs::remove_dir(link)?;
+    }
+    symlink(target, link)
+}
+
+/// Returns whether two paths name the same directory, which need not exist yet.
+fn is_same(one: &Path, other: &Path) -> bool {
+    match (fs::metadata(one), fs::metadata(other)) {
+        (Ok(one), Ok(other)) => (one.dev(), one.ino()) == (other.dev(), other.ino()),
+        _ => std::path::absolute(one).ok() == std::path::absolute(other).ok(),
+    }
+}
+
+fn names_in(dir: &Path) -> impl Iterator<Item = String> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name().to_string_lossy().into_owned())
+}
+
+/// Attributes an error to `--wal-dir`.
+pub(super) fn of_wal_dir(error: DataDirError) -> DataDirError {
+    DataDirError::WalDir(error.to_string().trim_start_matches("--data-dir: ").into())
+}
+
+#[cfg(test)]
+mod tests;

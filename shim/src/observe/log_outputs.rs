@@ -1,0 +1,155 @@
+//! Writes log lines to the destinations of `--log-outputs`: stderr, stdout, the systemd journal and files.
+//!
+//! Each line is written with one unbuffered write, so none is lost when the process exits. A line that the journal or
+//! a file does not take goes to stderr instead.
+
+use std::io::{self, Write};
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
+
+use super::log_rotation::LogFile;
+pub use super::log_rotation::Rotation;
+
+/// The socket of journald's native protocol.
+const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
+
+/// The destinations of the global logger. Until they are opened, it writes to stderr.
+static SINKS: OnceLock<Vec<Sink>> = OnceLock::new();
+
+/// A log destination.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogOutput {
+    /// Standard error.
+    Stderr,
+    /// Standard output.
+    Stdout,
+    /// The systemd journal, with each line's level as its priority.
+    Journal,
+    /// A file, which is appended to.
+    File(PathBuf),
+}
+
+/// The validated values of `--log-outputs` and of the rotation flags.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogConfig {
+    /// The destinations, without duplicates. If there are none, the log goes to stderr.
+    pub outputs: Vec<LogOutput>,
+    /// How files are rotated, or `None` if they are not.
+    pub rotation: Option<Rotation>,
+}
+
+/// Opens the destinations of the global logger. Only the first successful call in a process takes effect.
+///
+/// # Errors
+/// Returns a one-line message if a file cannot be opened.
+pub fn open(config: &LogConfig) -> Result<(), String> {
+    let open = |output: &LogOutput| match output {
+        LogOutput::Stderr => Ok(Sink::Stderr),
+        LogOutput::Stdout => Ok(Sink::Stdout),
+        LogOutput::Journal => UnixDatagram::unbound()
+            .map(|socket| Sink::Journal(socket, JOURNAL_SOCKET.into()))
+            .map_err(|error| format!("--log-outputs: cannot create a socket for the journal: {error}")),
+        LogOutput::File(path) => LogFile::open(path, config.rotation)
+            .map(|file| Sink::File(Mutex::new(file)))
+            .map_err(|error| format!("--log-outputs: cannot open {}: {error}", path.display())),
+    };
+    let sinks = config.outputs.iter().map(open).collect::<Result<Vec<Sink>, String>>()?;
+    SINKS.get_or_init(|| sinks);
+    Ok(())
+}
+
+enum Sink {
+    Stderr,
+    Stdout,
+    /// The socket is not connected, so it keeps working when journald restarts.
+    Journal(UnixDatagram, PathBuf),
+    File(Mutex<LogFile>),
+}
+
+impl Sink {
+    fn write(&self, level: Level, line: &[u8]) -> io::Result<()> {
+        match self {
+            Sink::Stderr => io::stderr().write_all(line),
+            Sink::Stdout => io::stdout().write_all(line),
+            Sink::Journal(socket, path) => send_to_journal(socket, path, level, line),
+            Sink::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).append(line),
+        }
+    }
+}
+
+/// Sends one entry in journald's native protocol. The message has the binary form, which may contain newlines.
+fn send_to_journal(socket: &UnixDatagram, path: &Path, level: Level, line: &[u8]) -> io::Result<()> {
+    let priority = match level {
+        Level::ERROR => 3,
+        Level::WARN => 4,
+        Level::INFO => 6,
+        _ => 7,
+    };
+    let message = line.trim_ascii_end();
+    let header = format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=detcd\nMESSAGE\n");
+    let entry = [header.as_bytes(), &(message.len() as u64).to_le_bytes(), message, b"\n"].concat();
+    socket.send_to(&entry, path).map(drop)
+}
+
+/// The writer of the global logger. It passes each formatted line to all destinations.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outputs(Level);
+
+impl Default for Outputs {
+    fn default() -> Outputs {
+        Outputs(Level::INFO)
+    }
+}
+
+impl MakeWriter<'_> for Outputs {
+    type Writer = Outputs;
+
+    fn make_writer(&self) -> Outputs {
+        *self
+    }
+
+    fn make_writer_for(&self, metadata: &Metadata<'_>) -> Outputs {
+        Outputs(*metadata.level())
+    }
+}
+
+impl Write for Outputs {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let sinks = SINKS.get().map_or(&[][..], Vec::as_slice);
+        let failures = sinks.iter().filter(|sink| sink.write(self.0, line).is_err()).count();
+        if sinks.is_empty() || failures > 0 && !sinks.iter().any(|sink| matches!(sink, Sink::Stderr)) {
+            io::stderr().write_all(line)?;
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_journal_gets_each_line_with_its_priority_also_after_a_restart() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("socket");
+        let sink = Sink::Journal(UnixDatagram::unbound().expect("a socket"), path.clone());
+        assert!(sink.write(Level::INFO, b"early\n").is_err(), "the caller falls back to stderr");
+        for (level, priority) in [(Level::WARN, 4), (Level::ERROR, 3)] {
+            let journal = UnixDatagram::bind(&path).expect("a socket");
+            sink.write(level, b"a\nb\n").expect("sent");
+            let mut entry = [0; 100];
+            let length = journal.recv(&mut entry).expect("an entry");
+            let expected = format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=detcd\nMESSAGE\n\x03\0\0\0\0\0\0\0a\nb\n");
+            assert_eq!(&entry[..length], expected.as_bytes());
+            std::fs::remove_file(&path).expect("removed");
+        }
+    }
+}
