@@ -85,6 +85,9 @@ pub struct NodeConfig {
     /// The initial members. Every member must have the same list, in any order. An existing data directory already
     /// knows the membership, so only this member's name is used then.
     pub members: Vec<Member>,
+    /// The name that this member publishes, if `members` lists it under a provisional one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// The URLs at which clients reach this member. They are published through the Raft log.
     pub client_urls: Vec<String>,
     /// The seed of all the node's pseudo-random choices.
@@ -210,6 +213,7 @@ impl NodeConfig {
             cluster_id,
             node_id,
             members,
+            name: None,
             client_urls: Vec::new(),
             seed,
             may_found: true,

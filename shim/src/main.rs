@@ -111,7 +111,7 @@ fn proxy(args: Gateway) -> ExitCode {
         .and_then(|runtime| runtime.block_on(args.run(Host::start())));
     match served {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&format!("--listen-addr: {error}"), EXIT_FAILED),
+        Err(error) => fail(&error, EXIT_FAILED),
     }
 }
 

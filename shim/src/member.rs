@@ -15,6 +15,7 @@ use detcd_wire::{Manners, Server};
 use tokio::sync::{Semaphore, watch};
 
 use crate::bootstrap::force_new_cluster::{self, ForceError};
+use crate::bootstrap::initial_cluster;
 use crate::bootstrap::join::{JoinError, Joining};
 use crate::config::Config;
 use crate::config::urls::Url;
@@ -104,10 +105,11 @@ impl Member {
     /// The node may still be loading when this returns; gRPC requests are accepted once it has loaded. The data
     /// directory is opened only after the ports are bound and any join has succeeded.
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
+        let config = initial_cluster::resolve(config, &host).await?;
         config.warn_of_tls();
         let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
         let tls = Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?;
-        let dialer = Dialer { host: host.clone(), tls: Tls::new(host.clone(), config.peer_tls.clone())? };
+        let dialer = Dialer::new(host.clone(), Tls::new(host.clone(), config.peer_tls.clone())?, &config);
         let users = Users::new(host.clone(), &config.users)?;
         let peer_ports = open(&host, "listen-peer-urls", &config.listen_peer_urls, &dialer.tls).await?;
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;

@@ -107,7 +107,8 @@ impl Opening {
     /// Starts recovery from the names and sizes of the files in the data directory.
     pub(super) fn begin(config: NodeConfig, listing: &Listing, out: &mut Outputs) -> Result<Opened, HaltReason> {
         let own = config.members.iter().find(|member| member.id == config.node_id);
-        let own_name = own.expect("a node is one of the members that it is told of").name.clone();
+        let listed_name = &own.expect("a node is one of the members that it is told of").name;
+        let own_name = config.name.as_ref().unwrap_or(listed_name).clone();
         let recovery = Recovery::new(WalConfig::of(&config), listing);
         let in_dir = |name: &str| name.strip_prefix(CHECKPOINT_DIR).is_some_and(|rest| rest.starts_with('/'));
         let checkpoint_files = listing.files.iter().filter(|(name, _)| in_dir(name));

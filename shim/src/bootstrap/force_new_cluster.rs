@@ -18,10 +18,10 @@ use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError, performer};
-use crate::peers::{Dialer, introduction_on};
+use crate::peers::{Dialer, Occupant, occupant};
 
-/// How long to wait for another member to accept a connection.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a listener may stay silent. A proxy needs several connect timeouts to find that its backend is gone.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The reason why `--force-new-cluster` failed, as one line for the operator. The member's data is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -69,20 +69,20 @@ pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, diale
     }
     if dir.is_forced() {
         tracing::warn!(
-            "--force-new-cluster was given at an earlier start and changes nothing now; take it away, so that it \
-             counts if it is ever needed again"
+            "--force-new-cluster was given at an earlier start and is ignored now; remove the flag, so that it takes \
+             effect if it is needed again"
         );
         return Ok(());
     }
     let others = force(node, dir, dialer).await?;
     dir.set_forced(true)?;
     if others.is_empty() {
-        tracing::warn!("this member is the only one of its cluster, so --force-new-cluster changes nothing");
+        tracing::warn!("--force-new-cluster has no effect: this member is already the only one; remove the flag");
     } else {
         tracing::warn!(
-            without = others.join(","),
-            "this member goes on as the only one of a new cluster, with all that it has; do not start the others again \
-             with their data, and take --force-new-cluster away"
+            "removed-members" = others.join(","),
+            hint = "do not start the removed members with their data, and remove --force-new-cluster",
+            "forcing restart member"
         );
     }
     Ok(())
@@ -103,9 +103,8 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
     if others.is_empty() {
         return Ok(Vec::new());
     }
-    for other in &others {
-        check_unreachable(survivor.cluster_id(), other, dialer).await?;
-    }
+    let checks: Vec<_> = others.iter().map(|other| check_unreachable(survivor.cluster_id(), other, dialer)).collect();
+    futures_util::future::try_join_all(checks).await?;
     survivor.go_on_alone(node, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
     Ok(others
         .iter()
@@ -113,14 +112,16 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
         .collect())
 }
 
-/// Checks that no peer URL of `other` accepts connections. A silent listener may be that member loading its data, so
-/// only a reply from a different cluster is harmless.
+/// Checks that `other` is at none of its peer URLs. A silent listener may be that member loading its data.
 async fn check_unreachable(cluster: ClusterId, other: &pb::Member, dialer: &Dialer) -> Result<(), ForceError> {
     for url in other.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()) {
-        let Some(Ok(stream)) = dialer.host.within(CONNECT_TIME_MAX, dialer.host.connect(&url)).await else { continue };
-        let header = introduction_on(dialer, &url, stream).await.ok().and_then(|answer| answer.header);
-        if header.is_none_or(|header| header.cluster_id == cluster.0) {
-            return Err(ForceError::IsAnswered { member: NodeId(other.id), url });
+        tracing::info!("remote-peer-name" = other.name, %url, "checking that the other member is not running");
+        match occupant(dialer, &url, ANSWER_TIME_MAX).await {
+            Occupant::Nobody => {}
+            Occupant::MemberOf(other_cluster) if other_cluster != cluster => {}
+            Occupant::MemberOf(_) | Occupant::Unknown => {
+                return Err(ForceError::IsAnswered { member: NodeId(other.id), url });
+            }
         }
     }
     Ok(())

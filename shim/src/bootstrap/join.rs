@@ -7,12 +7,15 @@ use std::time::Duration;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{Member, NodeConfig};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message;
 
+use super::initial_cluster::{list, same_urls};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError};
 use crate::peers::{Dialer, introduction};
+use crate::runtime::host::Host;
 
 /// How long to keep asking the peers. A lagging peer may not know yet that this member was added.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,6 +47,21 @@ pub enum JoinError {
         and add it again"
     )]
     Bootstrapped(NodeId),
+    /// The SRV records do not list this member, or cannot be read.
+    #[error("--discovery-srv: {0}")]
+    Discovery(String),
+    /// `--initial-cluster` lists this member at other addresses than it advertises.
+    #[error(
+        "--initial-advertise-peer-urls: is {advertised}, but the initial cluster has {listed} for this member: {why}"
+    )]
+    ListedElsewhere {
+        /// The advertised URLs.
+        advertised: String,
+        /// The listed URLs.
+        listed: String,
+        /// Why they do not match.
+        why: String,
+    },
     /// The saved member list is corrupt.
     #[error("--data-dir: cannot read the member list saved in member/introduction: {0}")]
     Damaged(String),
@@ -84,13 +102,20 @@ impl Joining {
         if others.is_empty() {
             return Err(JoinError::NobodyToAsk);
         }
-        let begun = dialer.host.now();
+        let (begun, mut logged) = (dialer.host.now(), String::new());
         loop {
             match fetch_member_list(config, dialer, &others).await {
                 Ok(joining) => return Ok(Some(joining)),
                 Err(error @ JoinError::Bootstrapped(_)) => return Err(error),
                 Err(error) if dialer.host.now() - begun > JOIN_TIMEOUT => return Err(error),
-                Err(_) => dialer.host.sleep(PAUSE).await,
+                Err(error) => {
+                    let error = error.to_string();
+                    if error != logged {
+                        tracing::warn!(error, "failed to get cluster response");
+                    }
+                    logged = error;
+                    dialer.host.sleep(PAUSE).await;
+                }
             }
         }
     }
@@ -100,7 +125,8 @@ impl Joining {
         let list =
             pb::MemberListResponse::decode(member_list).map_err(|error| JoinError::Damaged(error.to_string()))?;
         let id = list.header.as_ref().map_or(0, |header| header.member_id);
-        let own = listed_at(&list, config.advertised_peer_urls()).map_or(id, |own| own.id);
+        let own = list.members.iter().find(|member| peer_urls(member) == config.advertised_peer_urls());
+        let own = own.map_or(id, |own| own.id);
         if list.members.iter().all(|member| member.id != own) {
             return Err(JoinError::Damaged(format!("it does not contain member {}", NodeId(own))));
         }
@@ -132,38 +158,55 @@ impl Joining {
     }
 }
 
-/// The member that listens at these URLs.
-fn listed_at<'a>(list: &'a pb::MemberListResponse, own_urls: &[Url]) -> Option<&'a pb::Member> {
-    list.members.iter().find(|member| {
-        let mut urls: Vec<Url> = member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-        urls.sort();
-        urls == own_urls
-    })
+/// Returns a member's valid peer URLs, sorted.
+fn peer_urls(member: &pb::Member) -> Vec<Url> {
+    let mut urls: Vec<Url> = member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+    urls.sort();
+    urls
 }
 
-/// Asks one after the other until one knows this member as one that is to join. Some may not have heard of it yet, or
-/// may know another member that had its URLs before; they count only if nobody knows better.
+/// Finds the member with these URLs, or else one whose URLs resolve to the same addresses. One that has not started is
+/// preferred, because a new member may have got the address of one that is gone.
+async fn listed_at<'a>(host: &Host, members: &'a [pb::Member], own_urls: &[Url]) -> Option<&'a pb::Member> {
+    if let Some(own) = members.iter().find(|member| peer_urls(member) == own_urls) {
+        return Some(own);
+    }
+    let mut candidates: Vec<&pb::Member> = members.iter().collect();
+    candidates.sort_by_key(|member| !member.name.is_empty());
+    for member in candidates {
+        if same_urls(host, &peer_urls(member), own_urls).await.unwrap_or(false) {
+            return Some(member);
+        }
+    }
+    None
+}
+
+/// Asks all peers at once, so that absent ones delay nothing, until one lists this member as added. Some may not have
+/// heard of it yet, or may list an earlier member with its URLs; their answers count only if there is no better one.
 async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<Joining, JoinError> {
     let own_urls = config.advertised_peer_urls();
-    let (mut unknown, mut bootstrapped, mut silent) = (None, None, String::new());
+    let (mut unknown, mut bootstrapped, mut silent) = (None, None, Vec::new());
+    let mut answers = FuturesUnordered::new();
     for url in others {
-        let list = match introduction(dialer, url).await {
-            Ok(list) => list,
+        answers.push(async move { introduction(dialer, url).await.map_err(|error| format!("{url}: {error}")) });
+    }
+    while let Some(answer) = answers.next().await {
+        let answer = match answer {
+            Ok(answer) => answer,
             Err(error) => {
-                silent = format!("{url}: {error}");
+                silent.push(error);
                 continue;
             }
         };
-        match listed_at(&list, own_urls).map(|own| (NodeId(own.id), own.name.is_empty())) {
-            Some((own, true)) => return Ok(Joining::of(list, own, &config.name)),
+        let own = listed_at(&dialer.host, &answer.members, own_urls).await;
+        match own.map(|own| (NodeId(own.id), own.name.is_empty())) {
+            Some((own, true)) => return Ok(Joining::of(answer, own, &config.name)),
             Some((own, false)) => bootstrapped = Some(JoinError::Bootstrapped(own)),
-            None => {
-                let own_urls: Vec<String> = own_urls.iter().map(Url::to_string).collect();
-                unknown = Some(JoinError::NotAdded(own_urls.join(",")));
-            }
+            None => unknown = Some(JoinError::NotAdded(list(own_urls))),
         }
     }
-    Err(unknown.or(bootstrapped).unwrap_or(JoinError::NoAnswer(silent)))
+    silent.sort();
+    Err(unknown.or(bootstrapped).unwrap_or(JoinError::NoAnswer(silent.join("; "))))
 }
 
 /// Asks the other founders whether this one, which has no data, was there before. It may have lost its data; or it runs
@@ -171,8 +214,12 @@ async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) ->
 async fn check_not_bootstrapped(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<(), JoinError> {
     let (cluster, founders) = config.members();
     let Some(own) = founders.iter().find(|founder| founder.name == config.name) else { return Ok(()) };
+    let mut answers = FuturesUnordered::new();
     for url in others {
-        let Ok(list) = introduction(dialer, url).await else { continue };
+        answers.push(introduction(dialer, url));
+    }
+    while let Some(answer) = answers.next().await {
+        let Ok(list) = answer else { continue };
         let is_ours = list.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0);
         // Founders have names from the beginning, and URLs for clients when they have started.
         let has_started = |member: &pb::Member| member.id == own.id.0 && !member.client_ur_ls.is_empty();

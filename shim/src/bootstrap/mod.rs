@@ -1,5 +1,6 @@
-//! Cluster bootstrap: computing member and cluster IDs, joining an existing cluster, and `--force-new-cluster`.
+//! Cluster bootstrap: discovery, member and cluster IDs, joining an existing cluster, and `--force-new-cluster`.
 
 pub(crate) mod force_new_cluster;
 pub mod ids;
+pub(crate) mod initial_cluster;
 pub(crate) mod join;

@@ -37,6 +37,9 @@ pub struct Restore {
 /// Creates the data directory from the backup. Returns a one-line summary or a one-line error.
 pub fn restore(args: &Restore) -> Result<String, String> {
     let config = Config::new(&args.given).map_err(|error| error.to_string())?;
+    if config.peering.discovery.is_some() {
+        return Err("--discovery-srv: restore does not discover members; list them in --initial-cluster".into());
+    }
     let dir = config.data_dir.display();
     if !wal_dir::is_unused(&config.data_dir) {
         return Err(format!("--data-dir: {dir} is not empty"));

@@ -14,8 +14,6 @@ use crate::net::client_port;
 use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::runtime::host::{Host, Stream};
 
-/// How long to wait for a member that does not answer before another one is tried.
-const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -28,12 +26,28 @@ pub struct Gateway {
     pub listen: Url,
     /// How long an unreachable endpoint is avoided. It is tried earlier only if no other endpoint is reachable.
     pub retry_delay: Duration,
+    /// The DNS domain whose SRV records replace `endpoints`.
+    pub discovery_domain: Option<String>,
+    /// The suffix of the service name in those records.
+    pub discovery_suffix: Option<String>,
+    /// Whether records of endpoints without TLS are used, too.
+    pub insecure_discovery: bool,
+    /// Whether `--trusted-ca-file` was given. etcd verifies nothing with it either.
+    pub has_ca_file: bool,
 }
 
 impl Default for Gateway {
     fn default() -> Gateway {
         let local = |port| Url::parse(&format!("http://127.0.0.1:{port}")).expect("a URL");
-        Gateway { endpoints: vec![local(2379)], listen: local(23790), retry_delay: Duration::from_secs(60) }
+        Gateway {
+            endpoints: vec![local(2379)],
+            listen: local(23790),
+            retry_delay: Duration::from_secs(60),
+            discovery_domain: None,
+            discovery_suffix: None,
+            insecure_discovery: false,
+            has_ca_file: false,
+        }
     }
 }
 
@@ -41,6 +55,8 @@ impl Default for Gateway {
 struct Members {
     host: Host,
     args: Gateway,
+    /// The SRV priority of each endpoint. Lower values are preferred.
+    priorities: Vec<u16>,
     turn: AtomicUsize,
     /// By the places of the endpoints.
     unreached: Mutex<Vec<Option<Instant>>>,
@@ -51,9 +67,11 @@ impl Gateway {
     /// Accepts connections and forwards them to the endpoints in round-robin order. Never returns once it listens.
     ///
     /// # Errors
-    /// Fails if the listen address cannot be bound.
-    pub async fn run(self, host: Host) -> io::Result<()> {
-        let listener = host.listen(&self.listen).await?;
+    /// Fails if the listen address cannot be bound, or if discovery finds no records. The error names the flag.
+    pub async fn run(mut self, host: Host) -> io::Result<()> {
+        let priorities = self.discover(&host).await?;
+        let listener = host.listen(&self.listen).await;
+        let listener = listener.map_err(|error| io::Error::new(error.kind(), format!("--listen-addr: {error}")))?;
         let endpoints: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
         tracing::info!(endpoints = endpoints.join(","), listen = %self.listen, "ready to proxy client requests");
         // Each takes two files.
@@ -62,6 +80,7 @@ impl Gateway {
         let members = Arc::new(Members {
             host: host.clone(),
             args: self,
+            priorities,
             turn: AtomicUsize::new(0),
             unreached,
             log_limiter: LogRateLimiter::default(),
@@ -87,24 +106,51 @@ impl Gateway {
             });
         }
     }
+
+    /// Replaces the endpoints with the discovered ones, if there are any to use. Returns the priority of each endpoint.
+    async fn discover(&mut self, host: &Host) -> io::Result<Vec<u16>> {
+        if self.has_ca_file {
+            tracing::warn!("--trusted-ca-file has no effect: clients verify the members' certificates themselves");
+        }
+        let Some(domain) = &self.discovery_domain else { return Ok(vec![0; self.endpoints.len()]) };
+        let (mut found, failures) = host.discover("etcd-client", domain, self.discovery_suffix.as_deref()).await;
+        if found.is_empty() {
+            let what = format!("no SRV records of etcd-client-ssl or etcd-client found in {domain}{failures}");
+            return Err(io::Error::other(format!("--discovery-srv: {what}")));
+        }
+        found.retain(|(_, url)| url.is_tls() || self.insecure_discovery);
+        if found.is_empty() {
+            tracing::warn!(
+                error = "all are without TLS; set --insecure-discovery to use them instead of --endpoints",
+                "failed to validate discovered endpoints"
+            );
+            return Ok(vec![0; self.endpoints.len()]);
+        }
+        let (priorities, endpoints) = found.into_iter().unzip();
+        self.endpoints = endpoints;
+        tracing::info!("srv-server" = domain, "discovered cluster from SRV");
+        Ok(priorities)
+    }
 }
 
 impl Members {
     /// A connection to the next member that can be reached. Those that could not be a while ago come last.
     async fn connect(&self) -> Option<Stream> {
-        let count = self.args.endpoints.len();
-        let first = self.turn.fetch_add(1, Ordering::Relaxed);
-        let mut indexes: Vec<usize> = (0..count).map(|next| (first + next) % count).collect();
+        let mut indexes: Vec<usize> = (0..self.args.endpoints.len()).collect();
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let now = self.host.now();
         let is_away = |index: &usize| {
             let unreached = self.unreached.lock().unwrap_or_else(PoisonError::into_inner);
             unreached[*index].is_some_and(|at| now.since(at) < self.args.retry_delay)
         };
-        indexes.sort_by_key(is_away);
+        let mut ranks: Vec<_> = indexes.iter().map(|index| (is_away(index), self.priorities[*index])).collect();
+        indexes.sort_by_key(|index| ranks[*index]);
+        ranks.sort_unstable();
+        let preferred = ranks.iter().take_while(|rank| **rank == ranks[0]).count();
+        indexes[..preferred].rotate_left(turn.checked_rem(preferred)?);
         for index in indexes {
             let url = &self.args.endpoints[index];
-            let connected = self.host.within(DIAL_TIME_MAX, self.host.connect(url)).await;
-            let stream = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
+            let stream = self.host.connect(url).await;
             let failed = stream.is_err().then(|| self.host.now());
             self.unreached.lock().unwrap_or_else(PoisonError::into_inner)[index] = failed;
             match stream {
@@ -131,6 +177,30 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         (listener, Url::parse(&url).expect("a URL"))
+    }
+
+    #[tokio::test]
+    async fn discovered_endpoints_need_tls_and_are_used_by_priority() {
+        let ((plain, plain_url), (secure, secure_url)) = (free().await, free().await);
+        let record = |priority: u16, url: &Url| format!("{priority} member.test {}", url.port());
+        let (host, _) = crate::runtime::dns::mock::Zone::host(&[
+            ("_etcd-client._tcp.test", &[record(1, &plain_url).as_str()]),
+            ("_etcd-client-ssl._tcp.test", &[record(2, &secure_url).as_str()]),
+            ("member.test", &["127.0.0.1"]),
+        ]);
+        for (insecure_discovery, expected) in [(false, &secure), (true, &plain)] {
+            let mut args = Gateway { discovery_domain: Some("test".into()), insecure_discovery, ..Gateway::default() };
+            let priorities = args.discover(&host).await.expect("records");
+            let (turn, unreached) = (AtomicUsize::new(0), Mutex::new(vec![None; priorities.len()]));
+            let log_limiter = LogRateLimiter::default();
+            let members = Members { host: host.clone(), args, priorities, turn, unreached, log_limiter };
+            for _ in 0..2 {
+                let Some(Stream::Left(stream)) = members.connect().await else { panic!("a member listens") };
+                assert_eq!(stream.peer_addr().ok(), expected.local_addr().ok());
+            }
+        }
+        let mut args = Gateway { discovery_domain: Some("other".into()), ..Gateway::default() };
+        assert!(args.discover(&host).await.expect_err("no records").to_string().starts_with("--discovery-srv: "));
     }
 
     #[tokio::test]

@@ -50,12 +50,10 @@ const GROUPS: &[Group] = &[
             ("discovery", EMPTY),
             ("discovery-token", EMPTY),
             ("discovery-endpoints", EMPTY),
-            ("discovery-srv", EMPTY),
-            ("discovery-srv-name", EMPTY),
             ("proxy", &["", "off"]),
         ],
         is_vital: true,
-        why: "discovery and the v2 proxy are not supported; list the members in --initial-cluster",
+        why: "the discovery service and the v2 proxy are not supported; use --initial-cluster or --discovery-srv",
     },
     Group {
         flags: &[("client-cert-file", EMPTY), ("client-key-file", EMPTY)],
@@ -84,7 +82,7 @@ const GROUPS: &[Group] = &[
             ("proxy-read-timeout", EMPTY),
         ],
         is_vital: false,
-        why: "discovery and the v2 proxy are not supported",
+        why: "the discovery service and the v2 proxy are not supported",
     },
     Group {
         flags: &[

@@ -80,6 +80,10 @@ flags! {
         "'new' to bootstrap a cluster, or 'existing' to join the running cluster listed in --initial-cluster";
     "initial-cluster-token", "etcd-cluster",
         "Token used at bootstrap to give distinct IDs to clusters whose members have the same URLs";
+    "discovery-srv", "",
+        "DNS domain whose SRV records list the initial members, instead of --initial-cluster. Used only when the data \
+         directory is empty";
+    "discovery-srv-name", "", "Suffix of the service name in the SRV records of --discovery-srv";
     "force-new-cluster", "false",
         "Force a new one-member cluster from this member's data, after the other members are permanently lost. Takes \
          effect once, until the member is started without it";
@@ -510,6 +514,7 @@ fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsE
 /// Parses the arguments of `detcd gateway start`.
 fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
     let mut args = Gateway::default();
+    let non_empty = |value: String| Some(value).filter(|value| !value.is_empty());
     while let Some(argument) = arguments.next() {
         let (name, value) = flag(&argument)?;
         let mut value_of =
@@ -523,6 +528,10 @@ fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, Flags
                 let value = value_of("listen-addr", "Address to listen on (host:port)")?;
                 args.listen = addresses("listen-addr", &value)?.swap_remove(0);
             }
+            "discovery-srv" => args.discovery_domain = non_empty(value_of("discovery-srv", "DNS domain")?),
+            "discovery-srv-name" => args.discovery_suffix = non_empty(value_of("discovery-srv-name", "Suffix")?),
+            "insecure-discovery" => args.insecure_discovery = boolean("insecure-discovery", value.clone())?,
+            "trusted-ca-file" => args.has_ca_file = !value_of("trusted-ca-file", "Path")?.is_empty(),
             "retry-delay" => {
                 let value = value_of("retry-delay", "Duration, such as 1m0s")?;
                 args.retry_delay =
@@ -535,11 +544,14 @@ fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, Flags
     Ok(Command::Gateway(args))
 }
 
-/// Parses the value of the flag `name`: a non-empty, comma-separated list of addresses, with or without `http://`.
+/// Parses the value of the flag `name`: a non-empty, comma-separated list of addresses, with or without a scheme.
 fn addresses(name: &'static str, text: &str) -> Result<Vec<Url>, FlagsError> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let urls: Result<Vec<Url>, UrlError> =
-        parts.map(|part| Url::parse(&format!("http://{}", part.trim_start_matches("http://")))).collect();
+    let urls: Result<Vec<Url>, UrlError> = parts
+        .map(|part| {
+            Url::parse(&format!("http://{}", part.trim_start_matches("http://").trim_start_matches("https://")))
+        })
+        .collect();
     match urls {
         Ok(urls) if !urls.is_empty() => Ok(urls),
         _ => Err(FlagsError::NotAnAddress { name, value: text.into() }),
@@ -631,6 +643,12 @@ Flags of detcd gateway start:
     Address to listen on for client connections.
   --retry-delay '1m0s'
     How long to avoid an unreachable endpoint before trying it again.
+  --discovery-srv ''
+    DNS domain whose SRV records list the endpoints, instead of --endpoints.
+  --discovery-srv-name ''
+    Suffix of the service name in those SRV records.
+  --insecure-discovery 'false'
+    Also use the SRV records of endpoints without TLS.
 ";
 
 /// The start of `--help`.

@@ -126,7 +126,7 @@ fn derive_urls(given: &mut FlagValues, default_host: fn() -> Option<Ipv4Addr>) {
 }
 
 /// Returns this machine's IPv4 address on the interface of its default route.
-fn default_host() -> Option<Ipv4Addr> {
+pub(super) fn default_host() -> Option<Ipv4Addr> {
     let read = |file| fs::read_to_string(file).ok();
     default_host_in(&read("/proc/net/route")?, &read("/proc/net/fib_trie")?)
 }

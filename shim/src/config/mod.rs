@@ -6,6 +6,7 @@ pub mod etcd_flags;
 pub mod flags;
 mod implied;
 mod logging;
+pub mod peering;
 mod security;
 pub mod urls;
 mod yaml;
@@ -23,6 +24,7 @@ use detcd_wire::limits::STREAMS_MAX;
 
 use crate::bootstrap::ids;
 use crate::config::flags::{FLAGS, FlagValues};
+use crate::config::peering::Peering;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, wal_dir};
 use crate::net::cors::Access;
@@ -62,6 +64,8 @@ pub struct Config {
     /// Whether `--initial-cluster` is consistent with this member's name and peer URLs. If it is not, the data
     /// directory must already hold the membership.
     pub has_valid_initial_cluster: bool,
+    /// Discovery, and where this member advertises itself and dials from.
+    pub peering: Peering,
     /// Whether a member without data joins a running cluster (`--initial-cluster-state=existing`).
     pub joins: bool,
     /// Whether `--force-new-cluster` is set.
@@ -158,15 +162,10 @@ impl Config {
         let wal_dir = given.get("wal-dir").map(PathBuf::from);
         let has_data = DataDir::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(wal_dir::holds_wal);
         check_unsupported(given, has_data)?;
-        let advertise_peer_urls = urls(given, "initial-advertise-peer-urls", Url::parse_list)?;
         let (heartbeat_interval, election_timeout) = timing(given)?;
         let request_bytes_max = number(given, "max-request-bytes", 1, REQUEST_BYTES_MAX)?;
-        let founders = founders(given, &name, &advertise_peer_urls);
-        // Who has data is a member already, whatever the flags say of the founding.
-        let (founders, has_valid_initial_cluster) = match founders {
-            Err(_) if has_data => (vec![(name.clone(), advertise_peer_urls)], false),
-            founders => (founders?, true),
-        };
+        let peering = Peering::new(given, has_data)?;
+        let (founders, has_valid_initial_cluster) = founders(given, &name, &peering.advertised_urls, has_data)?;
         let listen_client_urls =
             [urls(given, "listen-client-urls", Url::parse_list_to_bind)?, more_urls(given, "listen-client-http-urls")?]
                 .concat();
@@ -180,6 +179,7 @@ impl Config {
             tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
             initial_cluster: founders,
             has_valid_initial_cluster,
+            peering,
             name,
             data_dir,
             wal_dir,
@@ -254,9 +254,12 @@ impl Config {
 
     /// Builds the configuration of the core state machine. `seed` seeds its PRNG and should come from the OS.
     pub fn node_config(&self, seed: u64) -> NodeConfig {
-        let (cluster_id, members) = self.members();
-        let own = members.iter().find(|member| member.name == self.name).expect("checked: the cluster has this member");
+        let (cluster_id, mut members) = self.members();
+        let own = members.iter_mut().find(|member| member.name == self.name).expect("checked: it is listed");
+        let own_id = own.id;
+        let name = self.peering.discovered_name.clone().map(|listed| std::mem::replace(&mut own.name, listed));
         NodeConfig {
+            name,
             may_found: self.has_valid_initial_cluster && !self.joins,
             seeks_promotion: self.seeks_promotion,
             holds_version: self.holds_version,
@@ -279,7 +282,7 @@ impl Config {
             watch_fragment_bytes: self.grpc_receive_bytes_max(),
             txn_ops_max: self.txn_ops_max,
             token_ttl: self.token_ttl,
-            ..NodeConfig::with_etcd_defaults(cluster_id, own.id, members.clone(), seed)
+            ..NodeConfig::with_etcd_defaults(cluster_id, own_id, members, seed)
         }
     }
 
@@ -351,8 +354,8 @@ fn duration(given: &FlagValues, flag: &'static str) -> Result<Duration, ConfigEr
         .ok_or_else(|| invalid(flag, format!("must be a duration such as 10ms or 1h30m, got {value:?}")))
 }
 
-/// The gates that `--feature-gates` accepts. The first two are off by default, and `AllAlpha` enables both. The rest
-/// are etcd's and have no effect.
+/// The gates that `--feature-gates` accepts. The first two and `SetMemberLocalAddr` are off by default, and `AllAlpha`
+/// enables them. The rest are etcd's and have no effect.
 const GATES: [&str; 11] = [
     COMPACT_HASH_CHECK,
     INITIAL_CORRUPT_CHECK,
@@ -372,7 +375,7 @@ const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 /// Whether a feature is on.
 fn gate(given: &FlagValues, name: &str) -> Result<bool, ConfigError> {
     const FLAG: &str = "feature-gates";
-    // Both of ours are among etcd's alphas.
+    // All of ours are among etcd's alphas.
     let (mut is_on, mut all_are) = (None, false);
     for setting in text(given, FLAG).split(',').map(str::trim).filter(|setting| !setting.is_empty()) {
         let known = setting.split_once('=').map(|(gate, value)| (gate.trim(), value.trim()));
@@ -501,13 +504,36 @@ fn timing(given: &FlagValues) -> Result<(Duration, Duration), ConfigError> {
     Ok((Duration::from_millis(heartbeat_ms), Duration::from_millis(election_ms)))
 }
 
-/// Parses `--initial-cluster`, and checks that it lists this member with the peer URLs that it advertises.
-fn founders(given: &FlagValues, name: &str, advertised: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
+/// The initial members, each with its name and peer URLs.
+type Founders = Vec<(String, Vec<Url>)>;
+
+/// Returns the initial members, and whether a cluster may be bootstrapped from them. Until discovery has run, it may
+/// not. A member with data needs no valid list.
+fn founders(
+    given: &FlagValues,
+    name: &str,
+    advertised: &[Url],
+    has_data: bool,
+) -> Result<(Founders, bool), ConfigError> {
+    match listed_founders(given, name, advertised, has_data) {
+        Err(_) if has_data => Ok((vec![(name.to_string(), advertised.to_vec())], false)),
+        founders => Ok((founders?, given.get("discovery-srv").is_none())),
+    }
+}
+
+/// Parses `--initial-cluster`, and checks that it lists this member with the peer URLs that it advertises, as far as
+/// that needs no name lookup.
+fn listed_founders(
+    given: &FlagValues,
+    name: &str,
+    advertised: &[Url],
+    has_data: bool,
+) -> Result<Founders, ConfigError> {
     let founders = initial_cluster(given, name, advertised)?;
     let Some((_, own)) = founders.iter().find(|(founder, _)| founder == name) else {
         return Err(invalid("initial-cluster", format!("must include this member, {name:?} (the value of --name)")));
     };
-    if own != advertised {
+    if own != advertised && (has_data || !peering::may_differ(given, own, advertised)) {
         let what = format!("is {}, but --initial-cluster lists {} for {name:?}", list(advertised), list(own));
         return Err(invalid("initial-advertise-peer-urls", what));
     }
@@ -521,7 +547,9 @@ fn initial_cluster(given: &FlagValues, own: &str, own_urls: &[Url]) -> Result<Ve
     };
     let mut members: Vec<(String, Vec<Url>)> = Vec::new();
     for part in value.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
+        // `etcdctl member add` prints no name for other members that have not started yet.
+        let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty() || peering::is_joining(given))
+        else {
             return Err(invalid(FLAG, format!("must be a comma-separated list of name=url, got {part:?}")));
         };
         let url = Url::parse(url).map_err(|error| invalid(FLAG, error))?;

@@ -176,7 +176,7 @@ fn the_flags_of_kubeadm_make_a_member() {
     let config = config(line).expect("a member");
     assert!(config.compares_itself);
     assert_eq!(list(&config.listen_metrics_urls), "http://127.0.0.1:2381");
-    for vital in ["--discovery-token t", "--discovery-srv example.com"] {
+    for vital in ["--discovery-token t", "--discovery-endpoints example.com:1"] {
         let why = refusal(&format!("{line} {vital}"));
         assert!(why.starts_with(&vital[..vital.find(['=', ' ']).unwrap_or(vital.len())]), "{why}");
     }

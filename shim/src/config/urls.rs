@@ -46,25 +46,49 @@ impl Url {
     pub fn parse(text: &str) -> Result<Url, UrlError> {
         let text = text.trim();
         let shape = || UrlError::Shape(text.into());
-        let (scheme, rest) = match text.split_once("://") {
-            Some(("http", rest)) => (Scheme::Http, rest),
-            Some(("https", rest)) => (Scheme::Https, rest),
-            Some(("unix" | "unixs", "")) => return Err(shape()),
-            Some(("unix", path)) => return Ok(Url { host: path.into(), port: 0, scheme: Scheme::Unix }),
-            Some(("unixs", path)) => return Ok(Url { host: path.into(), port: 0, scheme: Scheme::Unixs }),
+        let (scheme, rest) = text.split_once(':').unwrap_or_default();
+        let (is_tls, is_socket) = match scheme.to_ascii_lowercase().as_str() {
+            "http" if rest.starts_with("//") => (false, false),
+            "https" if rest.starts_with("//") => (true, false),
+            "unix" if rest.starts_with('/') => (false, true),
+            "unixs" if rest.starts_with('/') => (true, true),
             _ => return Err(UrlError::Scheme(text.into())),
         };
+        // `unix:/path` is `unix:///path`.
+        let rest = rest.strip_prefix("//").unwrap_or(rest);
+        if is_socket {
+            let scheme = if is_tls { Scheme::Unixs } else { Scheme::Unix };
+            return if rest.is_empty() { Err(shape()) } else { Ok(Url { host: rest.into(), port: 0, scheme }) };
+        }
         let (host, port) = rest.rsplit_once(':').ok_or_else(shape)?;
-        let port = port.parse().map_err(|_| shape())?;
         let bare = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));
-        let host_ok = match bare {
-            Some(inner) => inner.parse::<std::net::Ipv6Addr>().is_ok(),
-            None => !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c)),
-        };
-        if !host_ok {
+        if bare.is_some() != host.contains(':') || host.matches('%').count() != host.matches("%25").count() {
             return Err(shape());
         }
-        Ok(Url { host: bare.unwrap_or(host).into(), port, scheme })
+        Url::of_host(is_tls, &bare.unwrap_or(host).replace("%25", "%"), port.parse().map_err(|_| shape())?)
+            .map_err(|_| shape())
+    }
+
+    /// Creates an `http` or `https` URL. An IPv6 address has no brackets, and may have a zone: `fe80::1%eth0`.
+    pub fn of_host(is_tls: bool, host: &str, port: u16) -> Result<Url, UrlError> {
+        let is_name =
+            |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
+        let is_ipv6 = |address: &str| address.parse::<std::net::Ipv6Addr>().is_ok();
+        let has_zone = host.split_once('%').is_some_and(|(address, zone)| is_ipv6(address) && is_name(zone));
+        if !(is_name(host) || is_ipv6(host) || has_zone) {
+            return Err(UrlError::Shape(host.into()));
+        }
+        Ok(Url { host: host.into(), port, scheme: if is_tls { Scheme::Https } else { Scheme::Http } })
+    }
+
+    /// Returns whether both URLs are equal, or name lookups could show that they lead to the same port.
+    pub fn may_resolve_to(&self, other: &Url) -> bool {
+        let hosts_may_match = match (self.host.parse::<IpAddr>(), other.host.parse::<IpAddr>()) {
+            _ if self.socket().is_some() => self.host == other.host,
+            (Ok(one), Ok(other)) => one.to_canonical() == other.to_canonical(),
+            _ => true,
+        };
+        (self.scheme, self.port) == (other.scheme, other.port) && hosts_may_match
     }
 
     /// Parses a non-empty, comma-separated list of URLs, and returns it sorted and without duplicates.
@@ -110,7 +134,7 @@ impl Url {
     pub fn server_name(&self) -> &str {
         match self.socket() {
             Some(_) => self.host.rsplit_once(':').map_or("localhost", |(name, _)| name),
-            None => &self.host,
+            None => self.host.split('%').next().unwrap_or_default(),
         }
     }
 
@@ -132,7 +156,7 @@ impl fmt::Display for Url {
         match self.scheme {
             Scheme::Unix => write!(f, "unix://{}", self.host),
             Scheme::Unixs => write!(f, "unixs://{}", self.host),
-            _ if self.host.contains(':') => write!(f, "{scheme}://[{}]:{}", self.host, self.port),
+            _ if self.host.contains(':') => write!(f, "{scheme}://[{}]:{}", self.host.replace('%', "%25"), self.port),
             _ => write!(f, "{scheme}://{}:{}", self.host, self.port),
         }
     }
@@ -149,9 +173,22 @@ mod tests {
             "https://10.0.0.1:1",
             "unixs://a:1",
             "http://[::1]:2379",
+            "http://[fe80::1%25eth0]:2380",
             "http://my-host.example:80",
         ] {
             assert_eq!(Url::parse(text).expect(text).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn gos_other_spellings_are_understood() {
+        for (text, same) in [("HTTP://a:1", "http://a:1"), ("unixs:/run/a", "unixs:///run/a")] {
+            assert_eq!(Url::parse(text).expect(text).to_string(), same);
+        }
+        let zoned = Url::parse("https://[fe80::1%25eth0]:1").expect("a URL");
+        assert_eq!((zoned.host(), zoned.server_name()), ("fe80::1%eth0", "fe80::1"));
+        for text in ["http://[fe80::1%eth0]:1", "http://[fe80::1%25]:1", "http://[a]:1", "http://a%25b:1"] {
+            assert!(matches!(Url::parse(text), Err(UrlError::Shape(_))), "{text}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
+use std::task::{Context, Poll};
 
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
@@ -46,6 +47,11 @@ impl Shared<'_> {
     /// Waits until the socket may be ready for `interest`. Spurious wake-ups are possible.
     pub async fn ready(self, interest: Interest) -> io::Result<()> {
         of_either!(self.0, stream => stream.ready(interest).await.map(drop))
+    }
+
+    /// Polls whether the socket may be readable. Spurious wake-ups are possible.
+    pub fn poll_readable(self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        of_either!(self.0, stream => stream.poll_read_ready(context))
     }
 
     /// Waits for the next byte and returns it without consuming it. Returns `None` at the end of the stream.

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use detcd_core::types::NodeId;
-use detcd_core::{Input, NodeStatus, StoreView};
-use prometheus::IntCounter;
-use tokio::sync::{Semaphore, watch};
+use detcd_core::{NodeStatus, StoreView};
+use tokio::sync::{Notify, watch};
 
-use super::wire::{FRAME_BYTES_MAX, HandshakeStatus, Hello, Welcome, read_frame, read_hello, write_welcome};
+use super::receive::Receiver;
+use super::return_path::ReturnWriter;
+use super::wire::{HandshakeStatus, Hello, Welcome, read_hello, write_frame, write_welcome};
 use super::{Outboxes, introduction};
 use crate::config::urls::Url;
 use crate::net::port::{Admitted, PendingHandshakes, Port};
@@ -20,7 +21,7 @@ use crate::net::tls::Http;
 use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::runtime::driver::Published;
 use crate::runtime::host::{Host, Task};
-use crate::runtime::inbox::{Inbox, Item};
+use crate::runtime::inbox::Inbox;
 
 /// How long a connection may take to say who it is.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
@@ -28,9 +29,6 @@ const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
 const HANDSHAKES_MAX: u32 = 256;
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Frames are counted in units of this size, rounded up, against a budget of each member.
-const UNIT_BYTES: usize = 4 << 10;
-const UNITS_WAITING_MAX: usize = FRAME_BYTES_MAX / UNIT_BYTES + 1;
 /// How many members may introduce themselves that this one does not know yet: more than a cluster has.
 const NEWCOMERS_MAX: usize = 16;
 
@@ -38,8 +36,7 @@ const NEWCOMERS_MAX: usize = 16;
 struct Other {
     /// Its newest connection. A new one replaces the old, whose other end is gone.
     connection: Mutex<Option<Task>>,
-    /// How many units of frames may still wait for the node, whichever connection they came on.
-    units_free: Arc<Semaphore>,
+    receiver: Receiver,
 }
 
 /// The receiving side of the peer transport.
@@ -92,7 +89,7 @@ impl Inbound {
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a member's connection");
+                    tracing::warn!(%error, "failed to accept a peer connection; check the limit of open files");
                     self.host.sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -104,14 +101,14 @@ impl Inbound {
         let hello = read_hello(&mut stream).await?;
         let NodeStatus { phase, member: local, .. } = *self.published.status().borrow();
         if !phase.takes_part() {
-            return Err(io::Error::other("this member is over"));
+            return Err(io::Error::other("this member is shutting down"));
         }
         let view = self.published.view();
         let cluster = view.cluster_id();
         let verdict = verdict(&view, local, hello, &self.outboxes);
         let welcome = Welcome { verdict, cluster, local };
         if verdict == HandshakeStatus::Members {
-            return send_member_list(stream, welcome, &view).await;
+            return send_member_list(&self.host, stream, welcome, &view).await;
         }
         write_welcome(&mut stream, welcome).await?;
         let mut buffer = BytesMut::new();
@@ -122,35 +119,66 @@ impl Inbound {
                 self.record_peer_urls(&view, hello.from, urls);
                 None
             }
-            HandshakeStatus::OtherCluster => {
-                Some(format!("member {} belongs to cluster {}, not to {cluster}", hello.from, hello.cluster))
-            }
-            HandshakeStatus::OtherMember => {
-                Some(format!("member {} looks for member {}, and this is {local}", hello.from, hello.to))
-            }
+            HandshakeStatus::OtherCluster => Some(format!(
+                "request cluster ID mismatch: member {} belongs to cluster {}, not to {cluster}",
+                hello.from, hello.cluster
+            )),
+            HandshakeStatus::OtherMember => Some(format!(
+                "ignored streaming request; ID mismatch: member {} dialled {}, but this is {local}",
+                hello.from, hello.to
+            )),
             HandshakeStatus::Members => unreachable!("told above"),
             HandshakeStatus::Removed | HandshakeStatus::NotAMember => {
-                Some(format!("member {} was removed", hello.from))
+                Some(format!("rejected stream from remote peer because it was removed: stop member {}", hello.from))
             }
         };
         if let Some(refused) = refused {
             return Err(io::Error::other(refused));
         }
         let other = self.other(hello.from);
-        let (inbox, units_free) = (Arc::clone(&self.inbox), Arc::clone(&other.units_free));
-        let counted = self.outboxes.counted(hello.from).received;
-        let task = self.host.spawn(async move {
-            if let Err(error) = receive(stream, buffer, hello.from, &units_free, &inbox, &counted).await {
-                tracing::warn!(peer = %hello.from, %error, "lost the connection from a member");
-            }
-        });
+        let name = view.members().find(|member| member.id == hello.from.0).map(|member| member.name.clone());
+        let task = self.host.spawn(self.connection(stream, buffer, local, hello.from, name.unwrap_or_default()));
         *other.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         Ok(())
     }
 
+    /// Returns the task of an accepted connection. It holds no reference to `self`, which owns it.
+    fn connection(
+        &self,
+        stream: Admitted,
+        buffer: BytesMut,
+        local: NodeId,
+        peer: NodeId,
+        name: String,
+    ) -> impl Future<Output = ()> + use<> {
+        let (host, receiver) = (self.host.clone(), self.other(peer).receiver.clone());
+        let (outboxes, inbox) = (self.outboxes.clone(), Arc::clone(&self.inbox));
+        async move {
+            tracing::info!(
+                "local-member-id" = %local, "remote-peer-id" = %peer, "remote-peer-name" = name,
+                direction = "incoming", "established TCP streaming connection with remote peer"
+            );
+            let ((reading, writing), heartbeat) = (tokio::io::split(stream), Notify::new());
+            let write = async {
+                heartbeat.notified().await;
+                ReturnWriter::new(local, peer, outboxes.clone(), inbox).run(&host, writing).await
+            };
+            let error = tokio::select! {
+                error = receiver.run(reading, buffer, || heartbeat.notify_one()) => error,
+                error = write => error,
+            };
+            tracing::warn!(
+                "local-member-id" = %local, "remote-peer-id" = %peer,
+                "remote-peer-name" = outboxes.get(peer).map_or(name, |outbox| outbox.name()),
+                direction = "incoming", %error, "lost TCP streaming connection with remote peer"
+            );
+        }
+    }
+
     fn other(&self, peer: NodeId) -> Arc<Other> {
         let other = || {
-            Arc::new(Other { connection: Mutex::default(), units_free: Arc::new(Semaphore::new(UNITS_WAITING_MAX)) })
+            let receiver = Receiver::new(self.host.clone(), peer, Arc::clone(&self.inbox), self.outboxes.counted(peer));
+            Arc::new(Other { connection: Mutex::default(), receiver })
         };
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(others.entry(peer).or_insert_with(other))
@@ -190,32 +218,12 @@ fn verdict(view: &StoreView, local: NodeId, hello: Hello, outboxes: &Outboxes) -
     }
 }
 
-/// Tells who the members are. Whoever asked may not have waited for the answer.
-async fn send_member_list(mut stream: Admitted, welcome: Welcome, view: &StoreView) -> io::Result<()> {
-    let sent = match write_welcome(&mut stream, welcome).await {
-        Ok(()) => introduction::write_member_list(&mut stream, view, welcome.local).await,
-        Err(error) => Err(error),
+/// Sends the member list, and then the time for the prober. The remote end may not wait for either.
+async fn send_member_list(host: &Host, mut stream: Admitted, welcome: Welcome, view: &StoreView) -> io::Result<()> {
+    let send = async {
+        write_welcome(&mut stream, welcome).await?;
+        introduction::write_member_list(&mut stream, view, welcome.local).await?;
+        write_frame(&mut stream, &host.calendar_nanos().to_be_bytes()).await
     };
-    sent.or_else(|error| match error.kind() {
-        io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(()),
-        _ => Err(error),
-    })
-}
-
-/// Hands frames to the node; reads no further than the node can follow.
-async fn receive(
-    mut stream: Admitted,
-    mut buffer: BytesMut,
-    from: NodeId,
-    units_free: &Arc<Semaphore>,
-    inbox: &Inbox,
-    counted: &IntCounter,
-) -> io::Result<()> {
-    while let Some(frame) = read_frame(&mut stream, &mut buffer).await? {
-        counted.inc_by(frame.len() as u64);
-        let units = u32::try_from(frame.len() / UNIT_BYTES + 1).expect("a frame's length is limited");
-        let permit = Arc::clone(units_free).acquire_many_owned(units).await.expect("this semaphore is never closed");
-        inbox.enqueue(Item::Input { input: Input::Peer { from, frame }, permit: Some(permit) });
-    }
-    Ok(())
+    send.await.or_else(|error| if super::dialer::is_closed(&error) { Ok(()) } else { Err(error) })
 }

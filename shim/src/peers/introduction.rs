@@ -7,17 +7,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use detcd_core::StoreView;
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{LogIndex, NodeId};
+use detcd_core::types::{ClusterId, LogIndex, NodeId};
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
-use super::dialer::{Dialer, Dialled};
+use super::dialer::{Dialer, Dialled, is_closed};
 use super::wire::{HandshakeStatus, Hello, read_frame, read_welcome, write_frame, write_hello};
 use crate::config::urls::Url;
-use crate::runtime::host::{Host, Stream};
-
-/// How long one member may take to tell who is there.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Sends this member's peer URLs in one frame.
 pub(super) async fn write_urls(stream: &mut (impl AsyncWrite + Unpin), urls: &[Url]) -> io::Result<()> {
@@ -39,7 +35,7 @@ pub(super) async fn write_member_list(
     local: NodeId,
 ) -> io::Result<()> {
     if view.applied() == LogIndex(0) {
-        return Err(io::Error::other("somebody asks for the members, and this one has just been told of them itself"));
+        return Err(io::Error::other("cannot send the member list: this member has not received a snapshot yet"));
     }
     let header = pb::ResponseHeader { cluster_id: view.cluster_id().0, member_id: local.0, ..Default::default() };
     let list = pb::MemberListResponse { header: Some(header), members: view.members().cloned().collect() };
@@ -48,20 +44,53 @@ pub(super) async fn write_member_list(
 
 /// Fetches the member list from the member at `url`.
 pub async fn introduction(dialer: &Dialer, url: &Url) -> io::Result<pb::MemberListResponse> {
-    ask_in_time(&dialer.host, dialer.connect(url)).await
+    let stream = dialer.open(url).await?;
+    dialer.handshake(async { ask(dialer.secure(stream, url).await?).await }).await
 }
 
-/// Fetches the member list over `stream`, an open connection to `url` on which no TLS handshake has been made yet.
-pub async fn introduction_on(dialer: &Dialer, url: &Url, stream: Stream) -> io::Result<pb::MemberListResponse> {
-    ask_in_time(&dialer.host, dialer.secure(stream, url)).await
+/// Who is at a peer URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occupant {
+    /// No member: connections fail, are closed without a byte as by a proxy without a backend, or get an HTTP response.
+    Nobody,
+    /// A member of this cluster.
+    MemberOf(ClusterId),
+    /// Something that may be a member: it stays silent, or the TLS handshake fails.
+    Unknown,
 }
 
-async fn ask_in_time(
-    host: &Host,
-    dialled: impl Future<Output = io::Result<Dialled>>,
-) -> io::Result<pb::MemberListResponse> {
-    let asked = host.within(ANSWER_TIME_MAX, async { ask(dialled.await?).await }).await;
-    asked.ok_or(io::ErrorKind::TimedOut)?.map_err(crate::net::tls::describe_error)
+/// Finds out who is at `url`, and waits at most `timeout` for each answer.
+pub async fn occupant(dialer: &Dialer, url: &Url, timeout: Duration) -> Occupant {
+    let Ok(mut stream) = dialer.open(url).await else { return Occupant::Nobody };
+    if url.is_tls() {
+        let secured = async { Ok::<_, io::Error>(greet(dialer.secure(stream, url).await?).await) };
+        match dialer.host.within(timeout, secured).await {
+            Some(Ok(member @ Occupant::MemberOf(_))) => return member,
+            Some(Err(error)) if is_closed(&error) => {}
+            // A member closes the connection after the TLS handshake if it rejects this one's address.
+            _ => return Occupant::Unknown,
+        }
+        // A member without TLS closes a TLS handshake, too. It answers in plaintext.
+        let Ok(again) = dialer.open(url).await else { return Occupant::Nobody };
+        stream = again;
+    }
+    dialer.host.within(timeout, greet(Dialled::Left(stream))).await.unwrap_or(Occupant::Unknown)
+}
+
+async fn greet(mut stream: Dialled) -> Occupant {
+    let first = async {
+        write_hello(&mut stream, Hello::MEMBER_LIST_REQUEST).await?;
+        stream.read_u8().await
+    };
+    match first.await {
+        Ok(b'H') => Occupant::Nobody,
+        Ok(first) => match read_welcome(&mut (&[first][..]).chain(stream)).await {
+            Ok(welcome) => Occupant::MemberOf(welcome.cluster),
+            Err(_) => Occupant::Unknown,
+        },
+        Err(error) if is_closed(&error) => Occupant::Nobody,
+        Err(_) => Occupant::Unknown,
+    }
 }
 
 async fn ask(mut stream: Dialled) -> io::Result<pb::MemberListResponse> {

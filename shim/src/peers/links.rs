@@ -31,6 +31,7 @@ pub struct Links {
 /// A connection that is kept, and where the other member listens.
 struct Link {
     urls: watch::Sender<Vec<Url>>,
+    name: String,
     _tasks: [Task; 2],
 }
 
@@ -93,6 +94,7 @@ impl Links {
             let said = wanted.remove(&NodeId(member.id)).unwrap_or_default();
             urls.extend(said.into_iter().filter(|url| !member.peer_ur_ls.contains(&url.to_string())));
             wanted.insert(NodeId(member.id), urls);
+            self.outboxes.counted.set_known(local, NodeId(member.id), true);
         }
         // One that was removed still listens where it did.
         if let Some(mut urls) = wanted.remove(&local) {
@@ -101,23 +103,40 @@ impl Links {
             local_urls.send_replace(urls);
         }
         self.inbound.forget_removed(&view);
-        links.retain(|peer, _| wanted.contains_key(peer));
+        for (peer, link) in links.extract_if(|peer, _| !wanted.contains_key(peer)) {
+            tracing::info!("removed-remote-peer-id" = %peer, "remote-peer-name" = link.name, "removed remote peer");
+            self.outboxes.counted.set_known(local, peer, false);
+            self.outboxes.counted.set_active(local, peer, false, false);
+        }
         self.outboxes.keep(|peer| wanted.contains_key(peer));
         for (peer, urls) in wanted {
-            if let Some(link) = links.get(&peer) {
-                link.urls.send_replace(urls);
+            let name = view.members().find(|member| member.id == peer.0).map(|member| member.name.clone());
+            // Before the outbox exists, because an accepted connection can make it active at once.
+            if !links.contains_key(&peer) {
+                self.outboxes.counted.set_active(local, peer, false, false);
+            }
+            let (name, outbox) = (name.unwrap_or_default(), self.outboxes.to(peer));
+            outbox.set_name(&name);
+            let list = urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
+            let log = |message: &str| {
+                tracing::info!(
+                    "remote-peer-id" = %peer, "remote-peer-name" = name, "remote-peer-urls" = list, "{message}"
+                );
+            };
+            if let Some(link) = links.get_mut(&peer) {
+                if link.urls.send_replace(urls.clone()) != urls {
+                    log("updated remote peer");
+                }
+                link.name = name;
                 continue;
             }
+            log("added remote peer");
             let identity = Identity { cluster: view.cluster_id(), local, urls: local_urls.subscribe() };
             let (urls, urls_of) = watch::channel(urls);
-            let (outbox, inbox) = (self.outboxes.to(peer), Arc::clone(&self.inbox));
-            let round_trips = self.outboxes.counted(peer).round_trips;
-            let probing = probe(self.dialer.clone(), Arc::clone(&self.published), urls_of.clone(), round_trips);
-            let dialling = dial(self.dialer.clone(), identity, peer, urls_of, outbox, inbox);
-            links.insert(
-                peer,
-                Link { urls, _tasks: [self.dialer.host.spawn(dialling), self.dialer.host.spawn(probing)] },
-            );
+            let probing = probe(self.dialer.clone(), Arc::clone(&self.published), urls_of.clone(), Arc::clone(&outbox));
+            let dialling = dial(self.dialer.clone(), identity, peer, urls_of, outbox, Arc::clone(&self.inbox));
+            let _tasks = [self.dialer.host.spawn(dialling), self.dialer.host.spawn(probing)];
+            links.insert(peer, Link { urls, name, _tasks });
         }
     }
 }
@@ -127,7 +146,9 @@ fn parse(member: u64, urls: &[String]) -> Vec<Url> {
     let parsed = urls.iter().filter_map(|url| match Url::parse(url) {
         Ok(parsed) => Some(parsed),
         Err(error) => {
-            tracing::warn!(peer = %NodeId(member), %error, "a member's URL cannot be dialled");
+            tracing::warn!(
+                "remote-peer-id" = %NodeId(member), %error, "invalid peer URL; fix it with `etcdctl member update`"
+            );
             None
         }
     });

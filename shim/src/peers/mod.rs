@@ -1,8 +1,8 @@
 //! The transport between members: one connection in each direction, with or without TLS.
 //!
-//! Each member dials every peer. It sends only on connections that it dialled, and receives only on those that it
-//! accepted. A connection starts with a handshake that names the cluster and both members; length-prefixed frames
-//! follow. Frames that cannot be sent are dropped, and Raft retransmits.
+//! Each member dials every peer, and sends on the connection that it dialled. While it has none, it sends on the one
+//! that it accepted (`return_path`). A connection starts with a handshake that names the cluster and both members;
+//! length-prefixed frames follow. Frames that cannot be sent are dropped, and Raft retransmits.
 //!
 //! A member that was offline through membership changes may not know any current peer's address. So a dialling member
 //! that the other side cannot reach announces its URLs, and is dialled back there. A removed member learns of its
@@ -13,6 +13,8 @@ mod inbound;
 mod introduction;
 mod links;
 mod outbound;
+mod receive;
+mod return_path;
 mod round_trip;
 mod wire;
 
@@ -25,7 +27,7 @@ use tokio::sync::watch;
 
 pub use dialer::Dialer;
 pub use inbound::Inbound;
-pub use introduction::{introduction, introduction_on};
+pub use introduction::{Occupant, introduction, occupant};
 pub use links::Links;
 pub use outbound::dial;
 pub use wire::FRAME_BYTES_MAX;
@@ -68,13 +70,17 @@ impl Outboxes {
     /// Returns the queue for `peer`, creating it if needed.
     pub fn to(&self, peer: NodeId) -> Arc<Outbox> {
         let mut queues = self.queues.write().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(queues.entry(peer).or_insert_with(|| Arc::new(Outbox::new(self.counted(peer)))))
+        Arc::clone(queues.entry(peer).or_insert_with(|| Arc::new(Outbox::new(peer, self.counted.clone()))))
     }
 
-    /// Whether there is a connection to a member.
+    /// Returns the queue for `peer`, if there is one.
+    fn get(&self, peer: NodeId) -> Option<Arc<Outbox>> {
+        self.queues.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
+    }
+
+    /// Returns whether there is an outgoing connection to `peer`.
     fn is_connected(&self, peer: NodeId) -> bool {
-        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
-        queues.get(&peer).is_some_and(|outbox| outbox.is_connected())
+        self.get(peer).is_some_and(|outbox| outbox.is_connected())
     }
 
     /// Removes the queues and metrics of the peers for which `is_wanted` returns false.
@@ -101,7 +107,9 @@ impl Outboxes {
     pub fn send(&self, to: NodeId, frame: Bytes) {
         if frame.len() > FRAME_BYTES_MAX {
             let limit = FRAME_BYTES_MAX;
-            tracing::error!(peer = %to, bytes = frame.len(), limit, "dropped a message that is too long for a member");
+            tracing::error!(
+                "remote-peer-id" = %to, bytes = frame.len(), limit, "dropped a message that exceeds the size limit"
+            );
             return;
         }
         if let Some(outbox) = self.queues.read().unwrap_or_else(PoisonError::into_inner).get(&to) {

@@ -1,35 +1,37 @@
 //! Sends frames to one peer, through a bounded queue and a connection that is redialled when it breaks.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use detcd_core::Input;
 use detcd_core::types::NodeId;
 use detcd_wire::outgoing::Outgoing;
 use rustls::ClientConnection;
-use tokio::io::Interest;
+use tokio::io::{AsyncRead, Interest, ReadBuf};
 use tokio::sync::{Notify, watch};
 
 use super::dialer::{Dialer, Dialled};
-use super::wire::{HandshakeStatus, Hello, prefix, read_welcome, write_hello};
+use super::receive::{HEARTBEAT_INTERVAL, Receiver};
+use super::return_path::ReturnPath;
+use super::wire::{HandshakeStatus, Hello, Welcome, prefix, read_welcome, write_hello};
 use super::{Identity, introduction};
 use crate::config::urls::Url;
 use crate::net::socket::Shared;
-use crate::net::tls;
-use crate::observe::metrics::PeerCounters;
-use crate::runtime::host::Stream;
+use crate::observe::metrics::{PeerCounters, PeerMetrics};
+use crate::runtime::host::{Host, Stream};
 use crate::runtime::inbox::Inbox;
 
-/// The queue to one member holds at most so much; what comes beyond is dropped.
-const FRAMES_MAX: usize = 4_096;
-const BYTES_MAX: usize = 64 << 20;
-/// Between two attempts to dial: doubled after each failure.
+/// The limits of the queue to one peer. Further frames are dropped.
+pub(super) const FRAMES_MAX: usize = 4_096;
+pub(super) const BYTES_MAX: usize = 64 << 20;
+/// The pause between attempts to dial, which doubles after each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// How long dialling and the handshake may take.
-const DIAL_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -42,38 +44,101 @@ struct Queue {
     /// Its keys, if it has TLS, and what is encrypted and not out yet.
     tls: Option<ClientConnection>,
     failed: Option<io::Error>,
+    /// The frames dropped because the queue was full, since that was last logged.
+    dropped: u64,
+    /// Where frames go while there is no outgoing connection.
+    return_path: Option<ReturnPath>,
 }
 
 /// The send queue for one peer. The node's thread writes to the socket itself, because waking another thread costs more
 /// than the system call. The connection's task sends whatever the socket does not accept immediately.
 #[derive(Debug)]
 pub struct Outbox {
-    counted: PeerCounters,
+    pub(super) peer: NodeId,
+    pub(super) counted: PeerCounters,
+    metrics: PeerMetrics,
+    /// The peer's name, for the log.
+    name: Mutex<String>,
+    /// Whether the peer was last reported as active.
+    is_active: Mutex<bool>,
     queue: Mutex<Queue>,
     /// The task has something to do.
     left: Notify,
 }
 
+/// The outbox for the peer that tests dial.
 #[cfg(test)]
 impl Default for Outbox {
     fn default() -> Outbox {
-        Outbox::new(crate::observe::metrics::PeerMetrics::default().of(NodeId(2)))
+        Outbox::new(super::tests::B, PeerMetrics::default())
     }
 }
 
 impl Outbox {
     /// Creates an empty queue with no connection.
-    pub fn new(counted: PeerCounters) -> Outbox {
-        Outbox { counted, queue: Mutex::default(), left: Notify::new() }
+    pub fn new(peer: NodeId, metrics: PeerMetrics) -> Outbox {
+        let (name, is_active, queue) = Default::default();
+        Outbox { peer, counted: metrics.of(peer), metrics, name, is_active, queue, left: Notify::new() }
     }
 
-    /// Queues a frame, which must not exceed the size limit, for the next [`Outbox::flush`]. Drops it if the queue is
-    /// full, or if there is no connection, since it would be stale by the time there is one.
+    /// Returns the peer's name, which is empty until an added member has started.
+    pub(super) fn name(&self) -> String {
+        self.name.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_name(&self, name: &str) {
+        *self.name.lock().unwrap_or_else(PoisonError::into_inner) = name.into();
+    }
+
+    /// Takes `path` as the return path unless there is an open one. Returns whether frames now go there.
+    pub(super) fn offer(&self, path: &ReturnPath) -> bool {
+        let mut queue = self.lock();
+        if queue.return_path.as_ref().is_some_and(ReturnPath::is_open) {
+            return false;
+        }
+        queue.return_path = Some(path.clone());
+        !queue.connected
+    }
+
+    /// Tells the node whether frames can be sent to the peer, and the operator if that has changed. `cause` says why a
+    /// connection was lost.
+    pub(super) fn report(&self, local: NodeId, inbox: &Inbox, cause: &str) {
+        let mut is_active = self.is_active.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue = self.lock();
+        let up = queue.connected || queue.return_path.as_ref().is_some_and(ReturnPath::is_open);
+        drop(queue);
+        let (was_up, peer, name) = (std::mem::replace(&mut *is_active, up), self.peer, self.name());
+        if !up && !was_up {
+            return;
+        }
+        self.metrics.set_active(local, peer, up, was_up);
+        inbox.enqueue(Input::Link { peer, up }.into());
+        if !was_up {
+            tracing::info!("peer-id" = %peer, "peer-name" = name, "peer became active");
+        } else if !up {
+            tracing::warn!(
+                "peer-id" = %peer,
+                "peer-name" = name,
+                error = cause,
+                "peer became inactive (message send to peer failed)"
+            );
+        }
+    }
+
+    /// Queues a frame, which must not exceed the size limit, for the next [`Outbox::flush`]. Without an outgoing
+    /// connection it takes the return path. Drops it if the queue is full, or if there is no connection at all, since
+    /// it would be stale by the time there is one.
     pub fn push(&self, frame: Bytes) {
         let mut queue = self.lock();
         let full = queue.frames.len() >= FRAMES_MAX || queue.bytes + queue.out.len() + frame.len() > BYTES_MAX;
         if !queue.connected || full {
-            self.counted.failed.inc();
+            let length = frame.len() as u64;
+            if !queue.connected && queue.return_path.as_ref().is_some_and(|path| path.push(frame)) {
+                self.counted.sent.inc_by(length);
+            } else {
+                queue.dropped += 1;
+                self.counted.failed.inc();
+            }
             return;
         }
         self.counted.sent.inc_by(frame.len() as u64);
@@ -95,9 +160,11 @@ impl Outbox {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets or clears the connection, and discards queued frames. Frames are accepted only while there is a connection.
+    /// Sets or clears the connection, and discards queued frames.
     pub(super) fn connect(&self, stream: Option<Arc<Stream>>, tls: Option<ClientConnection>) {
-        *self.lock() = Queue { connected: stream.is_some(), stream, tls, ..Queue::default() };
+        let mut queue = self.lock();
+        let return_path = queue.return_path.take();
+        *queue = Queue { connected: stream.is_some(), stream, tls, return_path, ..Queue::default() };
     }
 
     /// Makes the queue accept frames without a connection, so that tests can inspect them.
@@ -146,31 +213,37 @@ impl Queue {
         drain(tls)
     }
 
-    /// How many bytes the other end has said, 0 at the end of the connection. TLS has words of its own, about new keys.
-    fn read(&mut self, mut socket: Shared<'_>) -> io::Result<usize> {
-        let Some(tls) = &mut self.tls else { return socket.read(&mut [0]) };
-        if tls.read_tls(&mut socket)? == 0 {
-            return Ok(0);
+    /// Reads what the peer has sent, without blocking. Returns 0 at the end of the connection.
+    fn read(&mut self, mut socket: Shared<'_>, into: &mut [u8]) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else { return socket.read(into) };
+        loop {
+            match tls.reader().read(into) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return read,
+            }
+            if tls.read_tls(&mut socket)? == 0 {
+                return Ok(0);
+            }
+            tls.process_new_packets().map_err(io::Error::other)?;
         }
-        tls.process_new_packets().map_err(io::Error::other)?;
-        tls.reader().read(&mut [0])
     }
 }
 
-/// Why a connection could not be made.
-#[derive(Debug, thiserror::Error)]
-enum DialError {
-    #[error("{0}")]
-    Io(io::Error),
-    #[error("no answer in time")]
-    Silent,
-    #[error("refused: {}", .0.reason())]
-    Refused(HandshakeStatus),
-}
+/// The reading side of an outgoing connection, whose TLS state is in the outbox.
+struct Incoming<'a>(&'a Stream, &'a Outbox);
 
-impl From<io::Error> for DialError {
-    fn from(error: io::Error) -> DialError {
-        DialError::Io(tls::describe_error(error))
+impl AsyncRead for Incoming<'_> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Incoming(stream, outbox) = *self;
+        loop {
+            let read = outbox.lock().read(Shared(stream), into.initialize_unfilled_to(into.remaining().min(16 << 10)));
+            match read {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    ready!(Shared(stream).poll_readable(context))?
+                }
+                read => return Poll::Ready(read.map(|length| into.advance(length))),
+            }
+        }
     }
 }
 
@@ -186,48 +259,50 @@ pub async fn dial(
     inbox: Arc<Inbox>,
 ) {
     let host = &dialer.host;
+    let receiver = Receiver::new(host.clone(), peer, Arc::clone(&inbox), outbox.counted.clone());
     let mut pause = PAUSE_MIN;
-    let mut last_logged = String::new();
+    // Each URL's error is logged when it changes, and not at each attempt.
+    let mut logged = BTreeMap::new();
     for attempt in 0.. {
         let Some(url) = turn(&urls.borrow(), attempt) else {
             host.sleep(PAUSE_MAX).await;
             continue;
         };
-        let dialled = host.within(DIAL_TIME_MAX, connect(&dialer, &identity, peer, &url)).await;
-        match dialled.unwrap_or(Err(DialError::Silent)) {
-            Ok(stream) => {
-                tracing::info!(%peer, %url, "connected to a member");
-                let (stream, tls) = match stream {
-                    Dialled::Left(stream) => (stream, None),
-                    Dialled::Right(stream) => {
-                        let (stream, tls) = stream.into_inner();
-                        (stream, Some(tls))
-                    }
-                };
-                let stream = Arc::new(stream);
-                outbox.connect(Some(Arc::clone(&stream)), tls);
-                inbox.enqueue(Input::Link { peer, up: true }.into());
-                let error = send(&stream, &outbox).await;
-                outbox.connect(None, None);
-                inbox.enqueue(Input::Link { peer, up: false }.into());
-                tracing::warn!(%peer, %url, %error, "lost the connection to a member");
+        let (error, other_cluster) = match connect(&dialer, &identity, peer, &url).await {
+            Ok((stream, Welcome { verdict: HandshakeStatus::Taken | HandshakeStatus::Unknown, .. })) => {
+                let link = Link { host, local: identity.local, url: &url, outbox: &outbox, inbox: &inbox };
+                link.run(stream, &receiver).await;
+                logged.clear();
                 pause = PAUSE_MIN;
-                last_logged.clear();
+                host.sleep(pause).await;
+                continue;
             }
-            Err(DialError::Refused(HandshakeStatus::Removed)) => {
+            Ok((_, Welcome { verdict: HandshakeStatus::Removed, .. })) => {
                 inbox.enqueue(Input::Removed { by: peer }.into());
                 return;
             }
-            Err(error) => {
-                // The same words again and again would bury everything else.
-                let words = error.to_string();
-                if words != last_logged {
-                    tracing::warn!(%peer, %url, error = %words, "cannot connect to a member");
-                    last_logged = words;
-                }
-                pause = (pause * 2).min(PAUSE_MAX);
+            Ok((_, Welcome { verdict, cluster, .. })) => (
+                format!("refused: {}", verdict.reason()),
+                (verdict == HandshakeStatus::OtherCluster).then_some(cluster),
+            ),
+            Err(error) => (error.to_string(), None),
+        };
+        if logged.insert(url.clone(), error.clone()).as_ref() != Some(&error) {
+            let name = outbox.name();
+            match other_cluster {
+                Some(cluster) => tracing::error!(
+                    "remote-peer-id" = %peer, "remote-peer-name" = name, %url, error,
+                    "remote-peer-cluster-id" = %cluster, "local-member-cluster-id" = %identity.cluster,
+                    "request sent was ignored by remote peer due to cluster ID mismatch"
+                ),
+                None => tracing::warn!(
+                    "remote-peer-id" = %peer, "remote-peer-name" = name, %url, error,
+                    hint = "check that the member runs, and that this URL reaches it",
+                    "cannot connect to a member"
+                ),
             }
         }
+        pause = (pause * 2).min(PAUSE_MAX);
         host.sleep(pause).await;
     }
 }
@@ -237,30 +312,69 @@ fn turn(urls: &[Url], attempt: usize) -> Option<Url> {
     urls.get(attempt.checked_rem(urls.len())?).cloned()
 }
 
-async fn connect(dialer: &Dialer, identity: &Identity, peer: NodeId, url: &Url) -> Result<Dialled, DialError> {
-    let mut stream = dialer.connect(url).await?;
-    write_hello(&mut stream, Hello { cluster: identity.cluster, from: identity.local, to: peer }).await?;
-    match read_welcome(&mut stream).await?.verdict {
-        HandshakeStatus::Taken => Ok(stream),
-        HandshakeStatus::Unknown => {
+async fn connect(dialer: &Dialer, identity: &Identity, peer: NodeId, url: &Url) -> io::Result<(Dialled, Welcome)> {
+    let stream = dialer.open(url).await?;
+    let exchange = async {
+        let mut stream = dialer.secure(stream, url).await?;
+        write_hello(&mut stream, Hello { cluster: identity.cluster, from: identity.local, to: peer }).await?;
+        let welcome = read_welcome(&mut stream).await?;
+        if welcome.verdict == HandshakeStatus::Unknown {
             let urls = identity.urls.borrow().clone();
             introduction::write_urls(&mut stream, &urls).await?;
-            Ok(stream)
         }
-        refused => Err(DialError::Refused(refused)),
-    }
+        Ok((stream, welcome))
+    };
+    dialer.handshake(exchange).await
 }
 
-/// Sends what the node's thread could not, until the connection breaks; says how.
-async fn send(stream: &Stream, outbox: &Outbox) -> io::Error {
-    let heard = || outbox.lock().read(Shared(stream));
-    loop {
-        tokio::select! {
-            () = outbox.left.notified() => loop {
+/// An established outgoing connection.
+struct Link<'a> {
+    host: &'a Host,
+    local: NodeId,
+    url: &'a Url,
+    outbox: &'a Outbox,
+    inbox: &'a Inbox,
+}
+
+impl Link<'_> {
+    /// Uses the connection until it breaks.
+    async fn run(&self, stream: Dialled, receiver: &Receiver) {
+        let Link { local, url, outbox, inbox, .. } = *self;
+        let (stream, tls) = match stream {
+            Dialled::Left(stream) => (Arc::new(stream), None),
+            Dialled::Right(stream) => {
+                let (stream, tls) = stream.into_inner();
+                (Arc::new(stream), Some(tls))
+            }
+        };
+        outbox.connect(Some(Arc::clone(&stream)), tls);
+        outbox.report(local, inbox, "");
+        tracing::info!(
+            "local-member-id" = %local, "remote-peer-id" = %outbox.peer, "remote-peer-name" = outbox.name(), %url,
+            direction = "outgoing", "established TCP streaming connection with remote peer"
+        );
+        let error = tokio::select! {
+            error = self.write_backlog(&stream) => error,
+            error = receiver.run(Incoming(&stream, outbox), BytesMut::new(), || {}) => error,
+            never = self.send_heartbeats() => match never {},
+        };
+        tracing::warn!(
+            "local-member-id" = %local, "remote-peer-id" = %outbox.peer, "remote-peer-name" = outbox.name(), %url,
+            direction = "outgoing", %error, "lost TCP streaming connection with remote peer"
+        );
+        outbox.connect(None, None);
+        outbox.report(local, inbox, &error.to_string());
+    }
+
+    /// Writes what the socket did not accept from the node's thread, until that fails.
+    async fn write_backlog(&self, stream: &Stream) -> io::Error {
+        loop {
+            self.outbox.left.notified().await;
+            loop {
                 if let Err(error) = Shared(stream).ready(Interest::WRITABLE).await {
                     return error;
                 }
-                let mut queue = outbox.lock();
+                let mut queue = self.outbox.lock();
                 let is_all = queue.write();
                 if let Some(error) = queue.failed.take() {
                     return error;
@@ -268,14 +382,28 @@ async fn send(stream: &Stream, outbox: &Outbox) -> io::Error {
                 if is_all {
                     break;
                 }
-            },
-            // The other end never speaks here: what comes is the end of the connection.
-            ready = Shared(stream).ready(Interest::READABLE) => match ready.and_then(|()| heard()) {
-                Ok(0) => return io::Error::other("the member closed it"),
-                Ok(_) => return io::Error::other("the member spoke out of turn"),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return error,
-            },
+            }
+        }
+    }
+
+    /// Sends link heartbeats. They also make `TCP_USER_TIMEOUT` break an idle link to an older peer that has vanished.
+    async fn send_heartbeats(&self) -> std::convert::Infallible {
+        loop {
+            let dropped = {
+                let mut queue = self.outbox.lock();
+                if queue.frames.len() < FRAMES_MAX {
+                    queue.frames.push(Bytes::new());
+                }
+                std::mem::take(&mut queue.dropped)
+            };
+            self.outbox.flush();
+            if dropped > 0 {
+                tracing::warn!(
+                    "remote-peer-id" = %self.outbox.peer, "remote-peer-name" = self.outbox.name(), dropped,
+                    "dropped internal Raft message since sending buffer is full (overloaded network)"
+                );
+            }
+            self.host.sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 }

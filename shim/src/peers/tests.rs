@@ -10,6 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+mod links;
+
 use super::wire::{
     FRAME_BYTES_MAX, HandshakeStatus, Hello, read_frame, read_hello, read_welcome, write_frame, write_hello,
 };
@@ -23,7 +25,7 @@ use crate::runtime::inbox::{Inbox, Item};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const A: NodeId = NodeId(0xa);
-const B: NodeId = NodeId(0xb);
+pub(super) const B: NodeId = NodeId(0xb);
 
 /// Frames of many sizes, around the limits at which they are written together.
 fn frames() -> Vec<Bytes> {

@@ -66,13 +66,15 @@ impl HandshakeStatus {
     /// Returns a description of the outcome for the log.
     pub fn reason(self) -> &'static str {
         match self {
-            HandshakeStatus::Taken => "taken",
-            HandshakeStatus::OtherCluster => "it belongs to another cluster",
-            HandshakeStatus::OtherMember => "another member listens there",
+            HandshakeStatus::Taken => "accepted",
+            HandshakeStatus::OtherCluster => {
+                "cluster ID mismatch; the members differ in --initial-cluster, --initial-cluster-token or data"
+            }
+            HandshakeStatus::OtherMember => "a member with another ID listens at this URL",
             HandshakeStatus::NotAMember => "it does not know this member",
             HandshakeStatus::Removed => "this member was removed from the cluster",
-            HandshakeStatus::Unknown => "it wants to know more",
-            HandshakeStatus::Members => "it tells who the members are",
+            HandshakeStatus::Unknown => "the peer asks for this member's URLs",
+            HandshakeStatus::Members => "the peer sent its member list",
         }
     }
 }
@@ -113,12 +115,15 @@ pub async fn read_welcome(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<W
     let verdicts = [Taken, OtherCluster, OtherMember, NotAMember, Removed, Unknown, Members];
     let number = rest.get_u8();
     let verdict = verdicts.into_iter().find(|verdict| *verdict as u8 == number);
-    let verdict = verdict.ok_or_else(|| io::Error::other(format!("an unknown verdict {number}")))?;
+    let verdict =
+        verdict.ok_or_else(|| io::Error::other(format!("not a detcd peer port: unknown handshake status {number}")))?;
     Ok(Welcome { verdict, cluster: ClusterId(rest.get_u64()), local: NodeId(rest.get_u64()) })
 }
 
 fn after_magic(bytes: &[u8]) -> io::Result<&[u8]> {
-    bytes.strip_prefix(MAGIC).ok_or_else(|| io::Error::other("it does not speak detcd's protocol of this version"))
+    bytes.strip_prefix(MAGIC).ok_or_else(|| {
+        io::Error::other("not detcd's peer protocol; is it an etcd member, a client or a TLS connection?")
+    })
 }
 
 /// Returns the big-endian length prefix for `frame`.

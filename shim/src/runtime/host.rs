@@ -8,9 +8,11 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_core::Instant;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
@@ -19,6 +21,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 pub use crate::net::socket::{Listener, Stream};
 
 use crate::config::urls::Url;
+use crate::runtime::dns::{NameService, Resolver, System};
 
 /// After so much silence the other end of a connection is asked whether it is there, and again after as much (etcd's
 /// times).
@@ -27,11 +30,16 @@ const SILENCE: Duration = Duration::from_secs(30);
 const WAITING_MAX: u32 = 65_535;
 /// How long data may stay unacknowledged by the other end before a connection counts as broken.
 const UNACKNOWLEDGED_MS_MAX: u32 = 5_000;
+/// How long one address of a name may take before the next is dialled as well (RFC 8305).
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+/// How long [`Host::connect`] waits for each address.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A member's access to the clock, entropy, sockets, tasks and threads. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Host {
     start: std::time::Instant,
+    resolver: Arc<Resolver>,
 }
 
 /// A spawned task that is aborted when this handle is dropped.
@@ -56,7 +64,11 @@ impl Drop for Task {
 impl Host {
     /// Creates a host whose monotonic clock starts at 0 now.
     pub fn start() -> Host {
-        Host { start: std::time::Instant::now() }
+        Host::with_name_service(Arc::new(System))
+    }
+
+    pub(crate) fn with_name_service(service: Arc<dyn NameService>) -> Host {
+        Host { start: std::time::Instant::now(), resolver: Arc::new(Resolver::new(service)) }
     }
 
     /// Returns the time on this host's monotonic clock.
@@ -96,12 +108,50 @@ impl Host {
 
     /// Resolves a host name to its IP addresses. Returns an empty list if the lookup fails.
     pub async fn addresses(&self, name: &str) -> Vec<IpAddr> {
-        tokio::net::lookup_host((name, 0)).await.map_or(Vec::new(), |found| found.map(|one| one.ip()).collect())
+        self.resolver.addresses(name, 0).await.unwrap_or_default().iter().map(SocketAddr::ip).collect()
     }
 
-    /// Returns the host name of an IP address, by reverse DNS lookup.
+    /// Returns the first host name of an IP address, by reverse lookup.
     pub async fn name(&self, address: IpAddr) -> Option<String> {
-        self.spawn_blocking(move || dns_lookup::lookup_addr(&address).ok()).await
+        self.names(address).await.into_iter().next()
+    }
+
+    /// Returns all host names of an IP address, without trailing dots. Returns an empty list if the lookup fails.
+    pub async fn names(&self, address: IpAddr) -> Vec<String> {
+        self.resolver.names(address).await.unwrap_or_default()
+    }
+
+    /// Returns the addresses of a TCP URL: at least one, IPv4 first.
+    pub async fn resolve(&self, url: &Url) -> io::Result<Vec<SocketAddr>> {
+        self.resolver.addresses(url.host(), url.port()).await
+    }
+
+    /// Looks up `_SERVICE-ssl[-SUFFIX]._tcp.DOMAIN` for `https` URLs, and the same without `-ssl` for `http` URLs.
+    /// Returns each URL with its priority, and the failures as a text to append to an error message.
+    pub(crate) async fn discover(
+        &self,
+        service: &str,
+        domain: &str,
+        suffix: Option<&str>,
+    ) -> (Vec<(u16, Url)>, String) {
+        let ask = |is_tls| self.resolver.services((service, suffix), is_tls, domain);
+        let (secure, plain) = tokio::join!(ask(true), ask(false));
+        let (mut urls, mut failures) = (Vec::new(), String::new());
+        for (is_tls, records) in [(true, secure), (false, plain)] {
+            match records {
+                // The target "." says that there is no such service, and makes no URL.
+                Ok(records) => urls.extend(
+                    records
+                        .iter()
+                        .filter_map(|srv| Some((srv.priority, Url::of_host(is_tls, &srv.target, srv.port).ok()?))),
+                ),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to resolve during SRV discovery");
+                    failures.push_str(&format!("; {error}"));
+                }
+            }
+        }
+        (urls, failures)
     }
 
     /// Spawns a task that runs until it finishes or the returned handle is dropped.
@@ -145,7 +195,7 @@ impl Host {
         if let Some(path) = url.socket() {
             return self.listen_on_socket(path).map(Listener::Socket);
         }
-        let address = resolve(url).await?;
+        let address = self.resolve(url).await?[0];
         if address.ip().is_unspecified()
             && let Ok(listener) = listen_everywhere(address.port())
         {
@@ -192,16 +242,52 @@ impl Host {
         Ok((Stream::Left(stream), Some(SocketAddr::new(from.ip().to_canonical(), from.port()))))
     }
 
-    /// Connects to a URL. Sets `TCP_NODELAY` and a `TCP_USER_TIMEOUT` of 5 seconds.
+    /// Connects to a URL like [`Host::connect_within`], with a timeout of 5 seconds.
     pub async fn connect(&self, url: &Url) -> io::Result<Stream> {
+        self.connect_within(url, CONNECT_TIME_MAX, None).await
+    }
+
+    /// Connects to whichever address of a URL accepts first, from the address `source` if it is of the same family.
+    /// `timeout` applies to each address, and not to the name lookup. Sets `TCP_NODELAY` and a `TCP_USER_TIMEOUT` of 5
+    /// seconds.
+    pub async fn connect_within(&self, url: &Url, timeout: Duration, source: Option<IpAddr>) -> io::Result<Stream> {
         if let Some(path) = url.socket() {
             return UnixStream::connect(path).await.map(Stream::Right);
         }
-        let stream = TcpStream::connect(resolve(url).await?).await?;
-        stream.set_nodelay(true)?;
-        sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX)?;
-        Ok(Stream::Left(stream))
+        let attempt = |address: SocketAddr| async move {
+            let connected = self.within(timeout, connect_to(address, source)).await;
+            let connected = connected.unwrap_or_else(|| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")));
+            connected.map_err(|error| (error.kind(), format!("dial tcp {address}: {error}")))
+        };
+        let mut untried = self.resolve(url).await?.into_iter();
+        let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            attempts.extend(untried.next().map(attempt));
+            tokio::select! {
+                ended = attempts.next() => match ended {
+                    Some(Ok(stream)) => return Ok(Stream::Left(stream)),
+                    Some(Err(failure)) => failures.push(failure),
+                    None => break,
+                },
+                () = self.sleep(NEXT_ADDRESS_DELAY), if untried.len() > 0 => {}
+            }
+        }
+        // In a fixed order, so that callers can tell a repeated error from a new one.
+        failures.sort();
+        let (kinds, texts): (Vec<io::ErrorKind>, Vec<String>) = failures.into_iter().unzip();
+        Err(io::Error::new(kinds[0], texts.join("; ")))
     }
+}
+
+async fn connect_to(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+        socket.bind((source, 0).into())?;
+    }
+    let stream = socket.connect(address).await?;
+    stream.set_nodelay(true)?;
+    sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX)?;
+    Ok(stream)
 }
 
 /// Listens on all addresses of both families; fails where there is no IPv6.
@@ -211,13 +297,4 @@ fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
     socket.listen(WAITING_MAX)
-}
-
-async fn resolve(url: &Url) -> io::Result<SocketAddr> {
-    let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host((url.host(), url.port())).await?.collect();
-    addresses.sort_by_key(SocketAddr::is_ipv6);
-    addresses
-        .first()
-        .copied()
-        .ok_or_else(|| io::Error::other(format!("{} does not resolve to any address", url.host())))
 }

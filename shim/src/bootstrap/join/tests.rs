@@ -9,6 +9,7 @@ use super::*;
 use crate::config::flags::{self, Command};
 use crate::net::port::{Acceptor, Port};
 use crate::peers::{Inbound, Outboxes};
+use crate::runtime::dns::mock::Zone;
 use crate::runtime::driver::Published;
 use crate::runtime::host::Host;
 use crate::runtime::host::Task;
@@ -48,7 +49,7 @@ fn joins(others: &[&str], own_url: &str) -> Config {
 
 #[tokio::test]
 async fn one_who_lags_does_not_keep_a_member_from_joining() {
-    let host = Host::start();
+    let (host, _) = Zone::host(&[]);
     // The first one still knows whoever listened there before.
     let (lags, _lags) = knows(&host, &[(1, "other1", "http://a:1"), (7, "gone", OWN_URL)]).await;
     let (leads, _leads) = knows(&host, &[(1, "other1", "http://a:1"), (8, "", OWN_URL)]).await;
@@ -61,7 +62,7 @@ async fn one_who_lags_does_not_keep_a_member_from_joining() {
 
 #[tokio::test]
 async fn a_member_that_has_joined_keeps_its_id_wherever_it_listens_later() {
-    let host = Host::start();
+    let (host, _) = Zone::host(&[]);
     let (other, _other) = knows(&host, &[(1, "other1", "http://a:1"), (8, "", OWN_URL)]).await;
     let joining = Joining::begin(&joins(&[&other], OWN_URL), &Dialer::plain(&host))
         .await
@@ -70,4 +71,19 @@ async fn a_member_that_has_joined_keeps_its_id_wherever_it_listens_later() {
     let from_saved =
         Joining::from_saved(&joining.member_list, &joins(&[&other], "http://moved:1")).expect("it is known");
     assert_eq!(from_saved, joining);
+}
+
+#[tokio::test]
+async fn a_member_joins_under_another_name_for_its_address_and_past_a_silent_peer() {
+    let (host, _) = Zone::host(&[("own", &["10.0.0.2"]), ("gone", &["10.0.0.2"])]);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let silent = format!("http://{}", silent.local_addr().expect("an address"));
+    let members = [(1, "other1", "http://a:1"), (7, "gone", "http://gone:1"), (8, "", "http://10.0.0.2:1")];
+    let (other, _other) = knows(&host, &members).await;
+    let (config, dialer) = (joins(&[&silent, &other], OWN_URL), Dialer::plain(&host));
+    let joining = host.within(Duration::from_secs(4), Joining::begin(&config, &dialer)).await;
+    assert_eq!(
+        joining.expect("no timeout is awaited").expect("it is added").map(|joining| joining.own),
+        Some(NodeId(8))
+    );
 }

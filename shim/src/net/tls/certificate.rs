@@ -58,14 +58,39 @@ fn named(certificate: &[u8]) -> io::Result<(Vec<IpAddr>, Vec<String>)> {
     Ok((addresses, hosts))
 }
 
-/// Whether an address belongs to one of these hosts. Of a name for many, `*.example.com`, only the address can tell.
+/// Returns whether `address` belongs to one of these hosts: one resolves to it, or one of its own names matches.
+/// Only the latter can match a wildcard. The lookups run concurrently, so a slow one does not delay a match.
 async fn is_one_of(host: &Host, address: IpAddr, names: &[String]) -> bool {
+    use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+    let checks = FuturesUnordered::new();
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        if host.addresses(name).await.contains(&address) {
-            return true;
+        checks.push(async move { host.addresses(name).await.contains(&address) }.boxed());
+    }
+    let is_listed =
+        |own: &String| names.iter().any(|name| name == own || (name.starts_with("*.") && own.ends_with(&name[1..])));
+    checks.push(async move { host.names(address).await.iter().any(is_listed) }.boxed());
+    checks.any(std::future::ready).await
+}
+
+#[cfg(test)]
+mod origin_tests {
+    use super::*;
+    use crate::runtime::dns::mock::Zone;
+
+    #[tokio::test]
+    async fn any_name_of_an_address_and_any_address_of_a_name_matches() {
+        let (host, _) =
+            Zone::host(&[("10.0.0.1", &["pod.clients.test", "a.members.test"]), ("b.test", &["10.0.0.2", "10.0.0.1"])]);
+        let table = [
+            ("*.members.test", true),
+            ("a.members.test", true),
+            ("b.test", true),
+            ("*.other.test", false),
+            ("*", false),
+        ];
+        for (name, expected) in table {
+            let names = ["unknown.test".to_string(), name.to_string()];
+            assert_eq!(is_one_of(&host, IpAddr::from([10, 0, 0, 1]), &names).await, expected, "{name}");
         }
     }
-    let Some(own) = host.name(address).await else { return false };
-    let own = own.trim_end_matches('.');
-    names.iter().any(|name| name == own || name.strip_prefix('*').is_some_and(|end| own.ends_with(end)))
 }

@@ -50,6 +50,8 @@ const UNMET: &[(&str, &str)] = &[
     ("Dedicated WAL directories", "shim's tests of its disk and of etcd's settings have them"),
     ("Exit status", "the programs' own tests have it"),
     ("Compaction batch size", "as before"),
+    ("SRV discovery", "it needs a name server; shim's tests of the initial cluster have a mock"),
+    ("HTTP proxies between members", "nothing that a client sees"),
     ("Mixed clusters", "nothing that a client sees"),
     ("Data directories", "as before"),
     ("Concurrent membership changes", "the clusters that are compared keep their members"),

@@ -8,6 +8,7 @@ mod learners;
 mod lost_members;
 mod operator;
 mod peer_urls;
+mod reachability;
 mod removal;
 mod under_load;
 

@@ -53,7 +53,7 @@ fn a_member_is_let_in_only_with_a_certificate_that_counts_and_at_once_when_it_ge
         {
             wait_for(why, || cluster.members()[0].log().lines().any(|line| line.contains(way) && line.contains(why)));
         }
-        assert!(!cluster.members()[2].log().contains("connected to a member"), "{reasons:?}");
+        assert!(!cluster.members()[2].log().contains("established TCP streaming connection"), "{reasons:?}");
     }
     give(&good);
     cluster.wait_ready(2).expect("it needs no restart");

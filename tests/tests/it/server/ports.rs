@@ -6,7 +6,7 @@ use tokio::net::UnixStream;
 use super::*;
 
 /// What etcd's dashboard and alert rules read, beside what Prometheus knows by itself.
-const WATCHED: [&str; 19] = [
+const WATCHED: [&str; 20] = [
     "etcd_disk_backend_commit_duration_seconds_bucket",
     "etcd_disk_wal_fsync_duration_seconds_bucket",
     "etcd_mvcc_db_total_size_in_bytes",
@@ -14,6 +14,7 @@ const WATCHED: [&str; 19] = [
     "etcd_network_client_grpc_received_bytes_total",
     "etcd_network_client_grpc_sent_bytes_total",
     "etcd_network_peer_received_bytes_total",
+    "etcd_network_peer_received_failures_total",
     "etcd_network_peer_round_trip_time_seconds_bucket",
     "etcd_network_peer_sent_bytes_total",
     "etcd_network_peer_sent_failures_total",

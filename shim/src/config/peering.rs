@@ -1,0 +1,131 @@
+//! The flags that say where a member is and how it finds the others, beyond a literal `--initial-cluster`.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::{ConfigError, gate, implied, invalid, text, urls};
+use crate::config::flags::FlagValues;
+use crate::config::urls::Url;
+
+const ADVERTISE: &str = "initial-advertise-peer-urls";
+
+/// How a member finds its peers. What needs name lookups is completed when the member starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peering {
+    /// `--initial-advertise-peer-urls`. `--initial-cluster` may list the same addresses under other names.
+    pub advertised_urls: Vec<Url>,
+    /// Where to discover the initial members, or `None` if they are listed or the member has data.
+    pub discovery: Option<SrvDiscovery>,
+    /// The name under which all members discover this one, which it has until it publishes its own.
+    pub discovered_name: Option<String>,
+    /// The local address of outgoing peer connections (`SetMemberLocalAddr`).
+    pub source_address: Option<IpAddr>,
+}
+
+/// The DNS SRV records to discover members in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SrvDiscovery {
+    /// `--discovery-srv`.
+    pub domain: String,
+    /// `--discovery-srv-name`.
+    pub suffix: Option<String>,
+}
+
+impl Peering {
+    pub(super) fn new(given: &FlagValues, has_data: bool) -> Result<Peering, ConfigError> {
+        let suffix = given.get("discovery-srv-name").map(String::from);
+        let discovery = match (given.get("discovery-srv"), given.get("initial-cluster")) {
+            (Some(_), Some(_)) => return Err(invalid("discovery-srv", "cannot be combined with --initial-cluster")),
+            (None, None) if suffix.is_some() => return Err(invalid("discovery-srv-name", "requires --discovery-srv")),
+            (domain, _) => domain.filter(|_| !has_data).map(|domain| SrvDiscovery { domain: domain.into(), suffix }),
+        };
+        let advertised_urls = advertised_urls(given, implied::default_host)?;
+        let mut addresses = advertised_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
+        let source_address = addresses.find(|address| !address.is_loopback() && !address.is_unspecified());
+        let source_address = if gate(given, "SetMemberLocalAddr")? { source_address } else { None };
+        Ok(Peering { advertised_urls, discovery, discovered_name: None, source_address })
+    }
+}
+
+/// Reads the advertised peer URLs. As in etcd, a named member that listens on `0.0.0.0` and advertises nothing uses the
+/// address of its default route, unless `--initial-cluster` lists it at the default URL.
+fn advertised_urls(given: &FlagValues, default_route: fn() -> Option<Ipv4Addr>) -> Result<Vec<Url>, ConfigError> {
+    let listed = urls(given, ADVERTISE, Url::parse_list)?;
+    let listen = &urls(given, "listen-peer-urls", Url::parse_list_to_bind)?[0];
+    let name = text(given, "name");
+    let at_default = format!("{name}={}", listed[0]);
+    let is_listed = text(given, "initial-cluster").split(',').any(|member| member.trim() == at_default);
+    if given.get(ADVERTISE).is_some() || listen.host() != "0.0.0.0" || name == "default" || is_listed {
+        return Ok(listed);
+    }
+    let url = default_route().and_then(|at| Url::of_host(listen.is_tls(), &at.to_string(), listen.port()).ok());
+    Ok(url.map_or(listed, |url| vec![url]))
+}
+
+/// Returns whether a member may start although `--initial-cluster` lists it at other URLs than it advertises. A joining
+/// member goes by the list, as in etcd. For a founding member, name lookups must be able to make the two equal.
+pub(super) fn may_differ(given: &FlagValues, listed: &[Url], advertised: &[Url]) -> bool {
+    let may_match = |url: &Url| advertised.iter().any(|other| other.may_resolve_to(url));
+    is_joining(given) || (listed.len() == advertised.len() && listed.iter().all(may_match))
+}
+
+/// Returns whether `--initial-cluster-state` is `existing`.
+pub(super) fn is_joining(given: &FlagValues) -> bool {
+    text(given, "initial-cluster-state") == "existing"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::flags::{self, Command};
+    use crate::config::{Config, list};
+
+    fn given(line: &str) -> FlagValues {
+        let Ok(Command::Run(given)) = flags::parse(line.split_whitespace().map(String::from), []) else {
+            panic!("{line}")
+        };
+        given
+    }
+
+    #[test]
+    fn a_named_member_on_all_addresses_advertises_that_of_its_default_route() {
+        for (line, expected) in [
+            ("--name a", "http://10.0.0.7:1"),
+            ("--name a --initial-cluster a=http://10.0.0.7:1,b=http://localhost:2380", "http://10.0.0.7:1"),
+            ("--name a --initial-cluster a=http://localhost:2380", "http://localhost:2380"),
+            ("--name a --initial-advertise-peer-urls http://a:1", "http://a:1"),
+            ("--name a --listen-peer-urls http://127.0.0.1:1", "http://localhost:2380"),
+            ("", "http://localhost:2380"),
+        ] {
+            let given = given(&format!("--listen-peer-urls http://0.0.0.0:1 {line}"));
+            assert_eq!(list(&advertised_urls(&given, || "10.0.0.7".parse().ok()).expect(line)), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_flags_of_a_cluster_combine_as_in_etcd() {
+        for (line, is_valid) in [
+            ("--discovery-srv example.com --discovery-srv-name x", true),
+            ("--discovery-srv-name x", false),
+            ("--discovery-srv example.com --initial-cluster default=http://localhost:2380", false),
+            ("--initial-cluster default=http://127.0.0.1:2380", true),
+            ("--initial-cluster default=https://127.0.0.1:2380", false),
+            ("--initial-cluster default=http://[::1]:1 --initial-advertise-peer-urls http://[0::1]:1", true),
+            ("--initial-cluster default=http://[::1]:1 --initial-advertise-peer-urls http://[::2]:1", false),
+            // `etcdctl member add` prints no name for a member that has not started.
+            ("--initial-cluster default=http://a:1,=http://b:1 --initial-cluster-state existing", true),
+            ("--initial-cluster default=http://localhost:2380,=http://b:1", false),
+        ] {
+            assert_eq!(Config::new(&given(line)).is_ok(), is_valid, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_gate_makes_a_member_dial_from_its_advertised_address() {
+        let source = |gates: &str| {
+            let line =
+                format!("--initial-advertise-peer-urls http://127.0.0.1:1,http://192.0.2.1:1,http://a:1 {gates}");
+            Peering::new(&given(&line), false).expect("valid").source_address
+        };
+        assert_eq!([source(""), source("--feature-gates SetMemberLocalAddr=true")], [None, "192.0.2.1".parse().ok()]);
+    }
+}

@@ -1,0 +1,154 @@
+//! Tests shared lookups, dialling by name, and the DNS client against name servers on loopback.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, UdpSocket};
+use std::sync::atomic::Ordering;
+
+use simple_dns::rdata::{PTR, RData, SRV};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, RCODE, ResourceRecord};
+
+use super::mock::Zone;
+use super::system::{Client, names_in_hosts_file};
+use super::*;
+use crate::config::urls::Url;
+
+fn ip(text: &str) -> IpAddr {
+    text.parse().expect("an address")
+}
+
+#[tokio::test]
+async fn a_fast_name_server_is_obeyed_at_once() {
+    let (host, zone) = Zone::host(&[("a", &["::1", "127.0.0.1"])]);
+    assert_eq!(host.addresses("a").await, [ip("127.0.0.1"), ip("::1")]);
+    for (values, expected) in [(&["127.0.0.2"][..], vec![ip("127.0.0.2")]), (&[], vec![])] {
+        zone.set("a", values);
+        // Only a starved thread makes this repeat.
+        let asked = async { while host.addresses("a").await != expected {} };
+        host.within(ANSWER_AGE_MAX / 3, asked).await.expect("nothing is cached");
+    }
+}
+
+#[tokio::test]
+async fn a_slow_lookup_outlives_its_callers_who_share_it_and_serves_the_next_one() {
+    let (host, zone) = Zone::host(&[("a", &["127.0.0.1"])]);
+    *zone.delay.lock().expect("a lock") = Duration::from_secs(1);
+    assert_eq!(host.within(Duration::from_millis(1), host.addresses("a")).await, None);
+    assert_eq!(host.addresses("a").await, [ip("127.0.0.1")]);
+    assert_eq!(zone.lookups.load(Ordering::SeqCst), 1);
+    zone.set("a", &["127.0.0.2"]);
+    assert_eq!(host.addresses("a").await, [ip("127.0.0.1")], "the previous answer stands in");
+    let asked = async { while host.addresses("a").await != [ip("127.0.0.2")] {} };
+    host.within(ANSWER_AGE_MAX / 3, asked).await.expect("the new answer replaces it");
+}
+
+#[tokio::test]
+async fn every_address_of_a_name_is_dialled_and_the_lookup_does_not_count_towards_the_timeout() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("an address").port();
+    // The first address drops packets, because its accept queue is full. The second refuses.
+    let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
+    silent.bind((ip("127.0.0.2"), port).into()).expect("a free port");
+    let silent = silent.listen(0).expect("it listens");
+    let _queued = std::net::TcpStream::connect(silent.local_addr().expect("an address")).expect("connected");
+    let (host, zone) = Zone::host(&[("a", &["127.0.0.2", "127.0.0.3", "127.0.0.1"]), ("b", &["127.0.0.3"])]);
+    *zone.delay.lock().expect("a lock") = Duration::from_millis(1_100);
+    let url = |name: &str| Url::parse(&format!("http://{name}:{port}")).expect("a URL");
+    let (source, timeout) = (ip("127.0.0.9"), Duration::from_secs(1));
+    let _stream = host.connect_within(&url("a"), timeout, Some(source)).await.expect("the third address");
+    assert_eq!(listener.accept().expect("it was dialled").1.ip(), source);
+    *zone.delay.lock().expect("a lock") = Duration::ZERO;
+    let error = host.connect(&url("b")).await.expect_err("refused").to_string();
+    assert!(error.starts_with(&format!("dial tcp 127.0.0.3:{port}: ")), "{error}");
+    assert_eq!(host.connect(&url("c")).await.expect_err("unknown").to_string(), "lookup c: no such host");
+}
+
+#[test]
+fn the_hosts_file_gives_every_name_on_every_line_of_an_address() {
+    let text = "10.0.0.1 a b.test. # c\n# 10.0.0.1 d\n10.0.0.10 e\n\n\t::ffff:10.0.0.1\tf\n";
+    assert_eq!(names_in_hosts_file(text, ip("10.0.0.1")), ["a", "b.test", "f"]);
+}
+
+#[test]
+fn names_are_searched_as_resolv_conf_says() {
+    let client = Client::configured("nameserver 127.0.0.1\nnonsense\nsearch x y.\noptions ndots:2 timeout:3\n");
+    assert_eq!((&client.servers[..], client.timeout.as_secs()), (&[(ip("127.0.0.1"), 53).into()][..], 3));
+    assert_eq!(client.search_order("a.b"), ["a.b.x", "a.b.y", "a.b"]);
+    assert_eq!(client.search_order("a.b.c"), ["a.b.c", "a.b.c.x", "a.b.c.y"]);
+    assert_eq!(client.search_order("a."), ["a"]);
+}
+
+/// The reply of a server that has `_s._tcp.found` with two SRV records, and two names for `::1` and `10.0.0.1`.
+fn reply(query: &[u8], change: impl Fn(&mut Packet<'_>)) -> Vec<u8> {
+    let mut reply = Packet::parse(query).expect("a query").into_reply();
+    let name = reply.questions[0].qname.clone();
+    for target in ["a.test", "b.test"].map(Name::new_unchecked) {
+        let data = match name.to_string() {
+            asked if asked == "_s._tcp.found" => RData::SRV(SRV { priority: 1, weight: 0, port: 2380, target }),
+            asked if asked == "1.0.0.10.in-addr.arpa" => RData::PTR(PTR(target)),
+            asked if asked == format!("1.{}ip6.arpa", "0.".repeat(31)) => RData::PTR(PTR(target)),
+            _ => {
+                *reply.rcode_mut() = RCODE::NameError;
+                continue;
+            }
+        };
+        reply.answers.push(ResourceRecord::new(name.clone(), CLASS::IN, 5, data));
+    }
+    change(&mut reply);
+    reply.build_bytes_vec_compressed().expect("a packet")
+}
+
+/// Starts a name server that precedes each UDP reply, which `change` edits, with noise and a reply to another query.
+fn name_server(change: fn(&mut Packet<'_>)) -> SocketAddr {
+    let bind = || {
+        let tcp = TcpListener::bind("127.0.0.1:0").ok()?;
+        Some((UdpSocket::bind(tcp.local_addr().ok()?).ok()?, tcp))
+    };
+    let (udp, tcp) = (0..100).find_map(|_| bind()).expect("a free port");
+    let address = udp.local_addr().expect("an address");
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((length, from)) = udp.recv_from(&mut query) {
+            let other = reply(&query[..length], |reply| {
+                reply.set_id(!reply.id());
+                reply.answers.clear();
+            });
+            for bytes in [vec![1], other, reply(&query[..length], change)] {
+                let _ = udp.send_to(&bytes, from);
+            }
+        }
+    });
+    std::thread::spawn(move || {
+        for mut stream in tcp.incoming().flatten() {
+            let mut query = [0; 512];
+            let length = stream.read(&mut query).expect("a query");
+            let bytes = reply(&query[2..length], |_| {});
+            stream.write_all(&[&(bytes.len() as u16).to_be_bytes()[..], &bytes[..]].concat()).expect("written");
+        }
+    });
+    address
+}
+
+#[test]
+fn the_client_gets_all_records_past_silent_failing_and_truncating_servers() {
+    let silent = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let silent = silent.local_addr().expect("an address");
+    let failing = name_server(|reply| *reply.rcode_mut() = RCODE::ServerFailure);
+    let truncating = name_server(|reply| {
+        reply.set_flags(PacketFlag::TRUNCATION);
+        reply.answers.truncate(1);
+    });
+    let client = |servers: &[SocketAddr]| {
+        let mut client = Client::configured("search missing found\n");
+        (client.servers, client.timeout) = (servers.to_vec(), Duration::from_millis(500));
+        client
+    };
+    let srv = |target: &str| Srv { priority: 1, target: target.into(), port: 2380 };
+    for servers in [&[name_server(|_| {})][..], &[failing, truncating]] {
+        assert_eq!(client(servers).services("_s._tcp").expect("records"), [srv("a.test"), srv("b.test")]);
+        assert!(client(servers).services("_other._tcp").expect("an answer").is_empty());
+        assert_eq!(client(servers).names(ip("::1")).expect("records"), ["a.test", "b.test"]);
+    }
+    assert_eq!(client(&[silent, truncating]).names(ip("10.0.0.1")).expect("records"), ["a.test", "b.test"]);
+    let error = client(&[silent]).services("_s._tcp.found.").expect_err("no answer");
+    assert_eq!(error.to_string(), format!("name server {silent} does not respond"));
+}
