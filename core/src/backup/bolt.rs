@@ -3,6 +3,14 @@
 //! A page has a header, then an array of elements that point to their keys and values, then the keys and values. A leaf
 //! larger than a page overflows into the following pages. The layout depends only on the lengths of the keys and
 //! values, so each bucket is scanned twice: once to compute its [`Tree`], and once to write its bytes.
+//!
+//! bbolt relies on these invariants when it modifies a tree, and its own check verifies only the last two:
+//!
+//! - A branch has at least two children, or the next deletion below it panics (`node.rebalance`).
+//! - All leaves are at the same depth, because siblings are merged without a look at their type.
+//! - Only a root leaf is empty, and no key is.
+//! - Keys are sorted, and each key of a branch is the first key below it.
+//! - Every page is reachable exactly once, or is on the free list.
 
 /// How long a page is.
 pub(super) const PAGE_BYTES: usize = 4096;
@@ -79,10 +87,11 @@ impl Shape {
         while level.len() > 1 {
             let (mut above, mut rest) = (Vec::new(), &level[..]);
             while !rest.is_empty() {
-                let (children, behind) = rest.split_at(fits_a_branch(rest));
+                let (children, behind) = rest.split_at(children_of_next_branch(rest));
                 above.push((children[0].0, next));
-                branches.extend(branch(next, children));
-                next += 1;
+                let bytes = branch(next, children);
+                next += (bytes.len() / PAGE_BYTES) as u64;
+                branches.extend(bytes);
                 rest = behind;
             }
             level = above;
@@ -109,20 +118,26 @@ impl Tree {
     }
 }
 
-/// Returns how many of these children fit into one branch page. Their keys must be short.
-fn fits_a_branch(children: &[(&[u8], u64)]) -> usize {
+/// Returns how many of these children the next branch gets: those that fit into a page, but at least two, and never all
+/// but one. With long keys, such as user names, the branch overflows into the following pages.
+fn children_of_next_branch(children: &[(&[u8], u64)]) -> usize {
     let mut bytes = HEAD_BYTES;
     let fits = |(key, _): &&(&[u8], u64)| {
         bytes += ELEMENT_BYTES + key.len();
         bytes <= PAGE_BYTES
     };
-    let count = children.iter().take_while(fits).count();
-    assert!(count > 1 || children.len() == 1, "a level has less pages than the one below");
-    count
+    let count = children.iter().take_while(fits).count().max(2);
+    match children.len() - count {
+        1 if count == 2 => 3,
+        1 => count - 1,
+        _ => count,
+    }
 }
 
 fn branch(page: u64, children: &[(&[u8], u64)]) -> Vec<u8> {
-    let mut bytes = head(page, BRANCH, children.len(), PAGE_BYTES);
+    assert!(children.len() >= 2, "bbolt requires two children below a branch");
+    let bytes_all = HEAD_BYTES + children.iter().map(|(key, _)| ELEMENT_BYTES + key.len()).sum::<usize>();
+    let mut bytes = head(page, BRANCH, children.len(), bytes_all);
     let mut offset = ELEMENT_BYTES * children.len();
     for (key, child) in children {
         bytes.extend(short(offset).to_le_bytes());
@@ -230,42 +245,70 @@ mod tests {
         u64::from_le_bytes(number)
     }
 
-    /// The elements below a page, in order; each key on a branch is the first one of the page that it leads to.
-    fn walk(file: &[u8], page: u64, found: &mut Vec<(Vec<u8>, Vec<u8>)>) {
+    /// Collects the elements and the page numbers below `page`, asserts bbolt's invariants, and returns the depth.
+    fn walk(file: &[u8], page: u64, found: &mut Vec<(Vec<u8>, Vec<u8>)>, pages: &mut Vec<u64>) -> usize {
         let at = usize::try_from(page).unwrap() * PAGE_BYTES;
         assert_eq!(number::<8>(file, at), page);
         let (kind, elements) = (number::<2>(file, at + 8), number::<2>(file, at + 10));
+        let overflow = number::<4>(file, at + 12);
+        pages.extend(page..=page + overflow);
+        let own = &file[at..at + usize::try_from(1 + overflow).unwrap() * PAGE_BYTES];
+        let slice = |from: usize, len: u64| own[from..from + usize::try_from(len).unwrap()].to_vec();
+        let mut depths = Vec::new();
         for element in 0..usize::try_from(elements).unwrap() {
-            let at = at + HEAD_BYTES + element * ELEMENT_BYTES;
-            let slice = |from: usize, len: u64| file[from..from + usize::try_from(len).unwrap()].to_vec();
+            let at = HEAD_BYTES + element * ELEMENT_BYTES;
             if kind == u64::from(BRANCH) {
-                let key = slice(at + usize::try_from(number::<4>(file, at)).unwrap(), number::<4>(file, at + 4));
+                assert!(elements >= 2, "page {page} has one child");
+                let key = slice(at + usize::try_from(number::<4>(own, at)).unwrap(), number::<4>(own, at + 4));
                 let first = found.len();
-                walk(file, number::<8>(file, at + 8), found);
+                depths.push(walk(file, number::<8>(own, at + 8), found, pages));
                 assert_eq!(found[first].0, key);
             } else {
                 assert_eq!(kind, u64::from(LEAF));
-                let key_at = at + usize::try_from(number::<4>(file, at + 4)).unwrap();
-                let key = slice(key_at, number::<4>(file, at + 8));
-                let value = slice(key_at + key.len(), number::<4>(file, at + 12));
+                let key_at = at + usize::try_from(number::<4>(own, at + 4)).unwrap();
+                let key = slice(key_at, number::<4>(own, at + 8));
+                let value = slice(key_at + key.len(), number::<4>(own, at + 12));
                 found.push((key, value));
             }
         }
+        assert!(depths.iter().all(|depth| *depth == depths[0]), "the leaves below page {page} differ in depth");
+        depths.first().map_or(0, |depth| depth + 1)
+    }
+
+    fn check(elements: &[(Vec<u8>, Vec<u8>)]) {
+        let (tree, bytes) = bucket(3, elements);
+        let file = [first_pages(3, 3 + tree.pages()), bytes].concat();
+        assert_eq!(file.len() as u64, (3 + tree.pages()) * PAGE_BYTES as u64);
+        let (mut found, mut pages) = (Vec::new(), Vec::new());
+        walk(&file, tree.root, &mut found, &mut pages);
+        assert!(found == elements, "{} elements", elements.len());
+        pages.sort_unstable();
+        assert!(pages.into_iter().eq(3..3 + tree.pages()), "every page is reachable once");
+    }
+
+    fn key(n: usize, bytes: usize) -> Vec<u8> {
+        [&(n as u64).to_be_bytes()[..], &vec![b'k'; bytes - 8]].concat()
     }
 
     #[test]
     fn whatever_a_bucket_has_is_found_below_its_root() {
         for count in [0, 1, 2, 300, 50_000] {
             let value = |n: usize| vec![7; if n % 1_000 == 10 { 9_000 } else { n % 90 }];
-            let elements: Vec<(Vec<u8>, Vec<u8>)> =
-                (0..count).map(|n| ((n as u64).to_be_bytes().to_vec(), value(n))).collect();
-            let (tree, pages) = bucket(3, &elements);
-            let mut file = first_pages(3, 3 + tree.pages());
-            file.extend(pages);
-            assert_eq!(file.len() as u64, (3 + tree.pages()) * PAGE_BYTES as u64);
-            let mut found = Vec::new();
-            walk(&file, tree.root, &mut found);
-            assert!(found == elements, "{count} elements");
+            check(&(0..count).map(|n| (key(n, 8), value(n))).collect::<Vec<_>>());
+        }
+    }
+
+    /// A branch page holds 123 keys of 17 bytes, which is the size of a revision.
+    #[test]
+    fn a_branch_has_two_children_for_any_number_of_leaves_and_any_key_size() {
+        let leaves = |count: usize, key_bytes| (0..count).map(|n| (key(n, key_bytes), vec![7; 2_100])).collect();
+        let mut buckets: Vec<(usize, usize)> = [122, 123, 124, 125, 247].map(|count| (count, 17)).to_vec();
+        for key_bytes in [1_000, 1_344, 2_024, 2_025, 4_065, 32_768] {
+            buckets.extend((1..=18).map(|count| (count, key_bytes)));
+        }
+        for (count, key_bytes) in buckets {
+            let elements: Vec<_> = leaves(count, key_bytes);
+            check(&elements);
         }
     }
 }

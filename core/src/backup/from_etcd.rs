@@ -10,21 +10,22 @@ use std::fmt;
 use prost::Message;
 
 use super::read::{ReadAt, Reader};
-use super::restore::{RestoreError, Revisions, each, restore};
+use super::replay::Replay;
+use super::restore::{RestoreError, RestoreWarning, Restored, Revisions, auth_scalars, each, restore_with_warnings};
 use crate::config::NodeConfig;
+use crate::contract::Request;
 use crate::contract::validate::Limits;
-use crate::contract::{Caller, Request};
 use crate::effect::HaltReason;
 use crate::fields::{BYTES, NUMBER, Tag, delimited, key, varint};
 use crate::input::Listing;
 use crate::log::{Entry, EntryKind};
 use crate::proto::etcdserverpb as pb;
+use crate::state_machine::StateMachine;
 use crate::state_machine::alarm::Alarms;
 use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::Position;
 use crate::state_machine::store::Store;
-use crate::state_machine::{Asker, Command, StateMachine};
-use crate::types::{LeaseId, LogIndex, NodeId, Revision, Term};
+use crate::types::{LogIndex, NodeId, Term};
 use crate::wal::ReadFile;
 use crate::wal::etcds_log::read_etcds_log;
 
@@ -49,6 +50,8 @@ pub struct BroughtIn {
     /// The term and index of the last WAL entry. Among several members, the one with the highest pair has every
     /// acknowledged write.
     pub last: (Term, LogIndex),
+    /// What the operator should be told.
+    pub warnings: Vec<RestoreWarning>,
 }
 
 /// The reason why a stopped etcd's data cannot be imported. Nothing was written.
@@ -61,6 +64,8 @@ pub enum StoppedEtcdError {
     Log(HaltReason),
     /// The WAL entry at this index contains a request that detcd does not support.
     Unknown(LogIndex),
+    /// Whether etcd applied the WAL entry at this index depends on its patch release, which its data does not record.
+    Ambiguous(LogIndex),
 }
 
 impl fmt::Display for StoppedEtcdError {
@@ -71,6 +76,11 @@ impl fmt::Display for StoppedEtcdError {
             StoppedEtcdError::Unknown(index) => write!(
                 f,
                 "WAL entry {index} has a request that detcd does not support: start that etcd again, then stop it"
+            ),
+            StoppedEtcdError::Ambiguous(index) => write!(
+                f,
+                "some patch releases of that etcd version apply WAL entry {index}, and others reject it: start that \
+                etcd again, then stop it with SIGTERM"
             ),
         }
     }
@@ -87,56 +97,55 @@ pub fn restore_stopped_etcd(
     config: &NodeConfig,
     revisions: Revisions,
 ) -> Result<BroughtIn, StoppedEtcdError> {
-    let begun = restore(etcd.store, config, Revisions::default()).map_err(StoppedEtcdError::Store)?;
+    let Restored { state, mut warnings } =
+        restore_with_warnings(etcd.store, config, Revisions::default()).map_err(StoppedEtcdError::Store)?;
     let known = EtcdMeta::read(etcd.store).map_err(StoppedEtcdError::Store)?;
     let log = read_etcds_log(etcd.listing, known.applied, etcd.read).map_err(StoppedEtcdError::Log)?;
-    let mut store = Store::clone(&begun.view().store);
-    drop(begun);
+    let mut store = Store::clone(&state.view().store);
+    drop(state);
     // What an etcd refused for an alarm has to be refused again.
     known.alarms.iter().for_each(|alarm| store.alarms.activate(*alarm));
+    let auth_offset = store.auth.revision() - known.auth_revision;
+    let mut replay = Replay::new(store, known.minor_version);
     for entry in &log.entries {
-        if let Some(mut request) = request_of(entry, config)? {
-            if etcd_lets_pass(&store, &request) {
-                request.header = Some(Caller::Member.header(0));
-            }
-            // What is granted here has to look as if it had been there when the new cluster was founded.
-            let index = store.applied;
-            store.applied = LogIndex(index.0 - 1);
-            store.apply(index, &Command::from(request), Asker::IsElsewhere);
+        let Some(mut request) = request_of(entry, config)? else { continue };
+        if let Some(header) = request.header.as_mut().filter(|header| header.auth_revision > 0) {
+            header.auth_revision = header.auth_revision.saturating_add(auth_offset);
         }
+        replay.apply(entry.index, request).map_err(StoppedEtcdError::Ambiguous)?;
+    }
+    let Replay { mut store, assumed, .. } = replay;
+    if !assumed.is_empty() {
+        warnings.push(RestoreWarning::AssumedApplied(assumed));
     }
     store.alarms = Alarms::default();
     bump_revision(&mut store, revisions).map_err(StoppedEtcdError::Store)?;
     let last = LogIndex(known.applied.0.0 + log.entries.len() as u64);
-    Ok(BroughtIn { state: StateMachine::from_store(store), last: (log.last_term, last) })
+    Ok(BroughtIn { state: StateMachine::from_store(store), last: (log.last_term, last), warnings })
 }
 
-/// Returns whether etcd applies an entry that detcd's authorization might reject. etcd checks the auth revision only
-/// for requests that name keys, and authorizes some requests only before proposing them.
-fn etcd_lets_pass(store: &Store, request: &pb::InternalRaftRequest) -> bool {
-    let user = request.header.as_ref().and_then(|header| store.auth.user(&header.username));
-    let is_root = user.is_some_and(|user| user.is_root());
-    match request {
-        pb::InternalRaftRequest { auth: Some(_), .. } => is_root,
-        pb::InternalRaftRequest { lease_revoke: Some(revoke), .. } => {
-            is_root || store.leases.get(LeaseId(revoke.id)).is_none_or(|lease| lease.keys.is_empty())
-        }
-        _ => request.compaction.is_some() || request.lease_grant.is_some() || request.alarm.is_some(),
-    }
-}
-
-/// The applied index, term and alarms stored in an etcd database.
+/// What an etcd database records besides keys, leases and users.
 #[derive(Default)]
-struct EtcdMeta {
-    /// The last entry that it has, and its term; 0 where that is not said.
-    applied: (LogIndex, Term),
+pub(super) struct EtcdMeta {
+    /// The index and term of the last applied entry; 0 if they are not recorded.
+    pub(super) applied: (LogIndex, Term),
     alarms: Vec<(i32, NodeId)>,
+    auth_revision: u64,
+    /// The 5 of cluster version 3.5.0. The patch number is always 0.
+    minor_version: Option<u32>,
 }
 
 impl EtcdMeta {
-    fn read(store: ReadAt<'_>) -> Result<EtcdMeta, RestoreError> {
+    pub(super) fn read(store: ReadAt<'_>) -> Result<EtcdMeta, RestoreError> {
         let file = Reader::open(store)?;
-        let mut known = EtcdMeta::default();
+        let mut known = EtcdMeta { auth_revision: auth_scalars(&file)?.1, ..EtcdMeta::default() };
+        each(&file, "cluster", &mut |key, value| {
+            if key == b"clusterVersion" {
+                let minor = str::from_utf8(value).ok().and_then(|version| version.split('.').nth(1));
+                known.minor_version = minor.and_then(|minor| minor.parse().ok());
+            }
+            Ok(())
+        })?;
         each(&file, "meta", &mut |key, value| {
             let number = || {
                 let bytes = value.try_into().map_err(|_| RestoreError::Damaged("invalid consistent index or term"))?;
@@ -239,13 +248,10 @@ fn subject(mut data: &[u8]) -> Option<Subject> {
 fn bump_revision(store: &mut Store, revisions: Revisions) -> Result<(), RestoreError> {
     let Revisions { bump, mark_compacted } = revisions;
     let before = &store.mvcc;
-    if !(0..=Revision::MAX / 4).contains(&bump) || before.revision() > Revision::MAX / 4 {
-        return Err(RestoreError::Damaged("revision out of range"));
-    }
+    let revision = revisions.bumped(before.revision())?;
     if bump == 0 && !mark_compacted {
         return Ok(());
     }
-    let revision = before.revision() + bump;
     let (compacted, sweep_next) =
         if mark_compacted { (revision, Position::default()) } else { (before.compacted(), before.sweep_next()) };
     let mut mvcc = Mvcc::with_scalars(revision, compacted, sweep_next);

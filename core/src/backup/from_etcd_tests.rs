@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::Member;
+use crate::state_machine::Command;
 use crate::types::ClusterId;
 
 fn config() -> NodeConfig {

@@ -5,8 +5,11 @@ mod bolt;
 mod from_etcd;
 mod inspect;
 mod read;
+mod replay;
 mod restore;
 mod survivor;
+#[cfg(test)]
+mod tests;
 mod write;
 
 use bytes::Bytes;
@@ -25,7 +28,7 @@ use self::bolt::{PAGE_BYTES, Shape, Tree};
 pub use self::from_etcd::{BroughtIn, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd};
 pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect};
 pub use self::read::ReadAt;
-pub use self::restore::{RestoreError, Revisions, restore};
+pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
 pub use self::survivor::Survivor;
 pub use self::write::{Perform, write_member};
 
@@ -48,6 +51,9 @@ pub struct BackupWriter {
     page: u64,
     leaf: usize,
     after: Option<Position>,
+    /// The key of an empty record at the current revision, if no other record has that revision. etcd derives its
+    /// revision from the last record, and `etcdutl` marks a bumped revision in the same way.
+    revision_marker: Option<Vec<u8>>,
     pages: u64,
 }
 
@@ -66,11 +72,16 @@ impl BackupWriter {
             first.extend(pages);
         }
         let mut shape = Shape::default();
-        let mut stored = Vec::new();
+        let (mut stored, mut newest) = (Vec::new(), 1);
         for record in view.store.mvcc.records_after(None) {
+            newest = record.at().revision;
             stored.clear();
             let key_bytes = store_record(record, &mut stored);
             shape.add(&stored[..key_bytes], stored.len() - key_bytes);
+        }
+        let revision_marker = (newest < view.revision()).then(|| revision_key(view.revision()));
+        if let Some(key) = &revision_marker {
+            shape.add(key, 0);
         }
         let keys = shape.tree(page);
         named.push((KEYS, keys.root));
@@ -79,7 +90,7 @@ impl BackupWriter {
         let mut head = bolt::first_pages(NAMES_PAGE, pages);
         head.extend(bolt::buckets(NAMES_PAGE, &named));
         head.append(&mut first);
-        BackupWriter { view, first: head, keys, page, leaf: 0, after: None, pages }
+        BackupWriter { view, first: head, keys, page, leaf: 0, after: None, revision_marker, pages }
     }
 
     /// Returns the total size of the file, in bytes.
@@ -100,6 +111,10 @@ impl BackupWriter {
                 let start = ends.last().map_or(0, |(_, end)| *end);
                 ends.push((start + key_bytes, stored.len()));
                 self.after = Some(record.at());
+            }
+            if ends.len() < self.keys.elements_at(self.leaf) {
+                stored.extend(self.revision_marker.take().expect("only the marker follows the records"));
+                ends.push((stored.len(), stored.len()));
             }
             let starts = std::iter::once(0).chain(ends.iter().map(|(_, end)| *end));
             let elements = starts.zip(&ends).map(|(start, (key, end))| (&stored[start..*key], &stored[*key..*end]));
@@ -130,7 +145,7 @@ fn small_buckets(view: &StoreView, term: Term) -> Small {
         (text("confState"), text(&conf_state.to_string())),
         (text("storageVersion"), text(STORAGE_VERSION)),
     ];
-    if view.compacted() > 0 {
+    if view.store.mvcc.compacted() >= 0 {
         meta.push((text("scheduledCompactRev"), revision_key(view.compacted())));
         // Whoever restores it finishes what is not swept yet.
         if !view.is_sweeping() {

@@ -54,14 +54,18 @@ impl<'a> Reader<'a> {
             let is_bbolt = number::<4>(&bytes, 0)? == u64::from(MAGIC) && number::<4>(&bytes, 4)? == u64::from(FORMAT);
             let is_whole = fnv_1a(&bytes[..META_BYTES - 8]) == number::<8>(&bytes, META_BYTES - 8)?;
             let page_bytes = number::<4>(&bytes, 8)?;
-            let is_plausible = page_bytes.is_power_of_two() && (512..=PAGE_BYTES_MAX).contains(&page_bytes);
+            let is_plausible = page_bytes.is_power_of_two()
+                && (512..=PAGE_BYTES_MAX).contains(&page_bytes)
+                && (at == 0 || at == page_bytes);
             let (root, pages, transaction) =
                 (number::<8>(&bytes, 16)?, number::<8>(&bytes, 40)?, number::<8>(&bytes, 48)?);
             (is_bbolt && is_whole && is_plausible).then_some((transaction, page_bytes, pages, root))
         };
-        // The second one is a page behind the first, whose length may be known from neither.
-        let offsets = (9..=16).map(|shift| 1u64 << shift);
-        let found = std::iter::once(0).chain(offsets).filter_map(meta).max();
+        // Search for the second meta page only if the first does not give the page size: a value may look like one.
+        let found = match meta(0) {
+            Some(first @ (_, page_bytes, _, _)) => meta(page_bytes).max(Some(first)),
+            None => (9..=16).map(|shift| 1u64 << shift).find_map(meta),
+        };
         let (_, page_bytes, pages, root) = found.ok_or(RestoreError::NoBackup)?;
         Ok(Reader { read, page_bytes, pages, root, unseen: Cell::default() })
     }

@@ -1,17 +1,21 @@
 //! Restores a detcd or etcd backup: its keys, their history, its leases and its users become the state of a new
 //! cluster.
 
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bytes::Bytes;
 use prost::Message;
 
 use super::read::{ReadAt, Reader};
 use crate::config::NodeConfig;
 use crate::log::{ConfState, SnapshotMeta};
-use crate::proto::{leasepb, mvccpb};
+use crate::proto::{authpb, leasepb, mvccpb};
 use crate::snapshot::Assembly;
-use crate::state_machine::StateMachine;
 use crate::state_machine::auth::{Auth, Role, User};
 use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::{Contents, Position};
+use crate::state_machine::{LEASE_TTL_MAX_S, StateMachine};
 use crate::types::{LogIndex, NodeId, Revision, Term};
 
 /// The reason why a backup cannot be restored. Nothing was written.
@@ -24,8 +28,8 @@ pub enum RestoreError {
     Damaged(&'static str),
 }
 
-impl std::fmt::Display for RestoreError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for RestoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RestoreError::NoBackup => f.write_str("not an etcd backup file"),
             RestoreError::Damaged(what) => write!(f, "the backup is damaged: {what}"),
@@ -34,6 +38,60 @@ impl std::fmt::Display for RestoreError {
 }
 
 impl std::error::Error for RestoreError {}
+
+/// A way in which the restored state may differ from its source. It displays as one line for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestoreWarning {
+    /// Keys were attached to leases that the backup lacks. They are restored without a lease. In etcd, too, such keys
+    /// never expire.
+    MissingLeases {
+        /// The number of such keys.
+        keys: usize,
+        /// The oldest of them.
+        first_key: Bytes,
+        /// Its lease ID.
+        lease: i64,
+    },
+    /// A user or role was left out because its name is not UTF-8, which etcd accepted before 3.7.
+    InvalidName(Bytes),
+    /// These WAL entries were applied, as early patch releases of that etcd version do. Later ones reject them.
+    AssumedApplied(Vec<LogIndex>),
+}
+
+impl fmt::Display for RestoreWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RestoreWarning::MissingLeases { keys, first_key, lease } => write!(
+                f,
+                "failed to attach a lease to {keys} key(s), such as lease {lease:016x} to \"{}\": the backup lacks the \
+                lease; these keys have no lease now, so delete them if they should have expired",
+                first_key.escape_ascii()
+            ),
+            RestoreWarning::InvalidName(name) => write!(
+                f,
+                "the user or role \"{}\" was not restored, because its name is not UTF-8; add it under another name",
+                name.escape_ascii()
+            ),
+            RestoreWarning::AssumedApplied(entries) => write!(
+                f,
+                "applied {} transaction(s), the first at WAL entry {}, that etcd 3.4.23 and 3.5.23 accept and later \
+                patch releases may reject; if that etcd was newer, start it, stop it with SIGTERM and restore again",
+                entries.len(),
+                entries.first().copied().unwrap_or_default()
+            ),
+        }
+    }
+}
+
+/// The result of restoring a backup.
+#[derive(Clone, Debug)]
+pub struct Restored {
+    /// The initial state for the members of the new cluster.
+    pub state: StateMachine,
+    /// What the operator should be told.
+    pub warnings: Vec<RestoreWarning>,
+}
 
 /// How a restore adjusts the revision (etcd's `--bump-revision` and `--mark-compacted`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +102,16 @@ pub struct Revisions {
     pub mark_compacted: bool,
 }
 
+impl Revisions {
+    /// Returns `revision` after the bump. A bump leaves ample room below the highest revision that a checkpoint may
+    /// have, so that later backups restore, too.
+    pub(super) fn bumped(self, revision: Revision) -> Result<Revision, RestoreError> {
+        let max = if self.bump == 0 { Revision::MAX / 2 } else { Revision::MAX / 4 };
+        let is_valid = (1..=max).contains(&revision) && (0..=max).contains(&self.bump);
+        is_valid.then(|| revision + self.bump).ok_or(RestoreError::Damaged("revision out of range"))
+    }
+}
+
 /// Returns the log position at which a restored cluster starts: just after the entries that a bootstrap would write.
 pub(super) fn beginning(config: &NodeConfig) -> SnapshotMeta {
     let mut voters: Vec<NodeId> = config.members.iter().map(|member| member.id).collect();
@@ -52,17 +120,57 @@ pub(super) fn beginning(config: &NodeConfig) -> SnapshotMeta {
     SnapshotMeta { index, term: Term(1), conf_state: ConfState { voters, ..ConfState::default() } }
 }
 
-/// Builds the initial state for the cluster in `config` from a backup.
+/// Builds the initial state for the cluster in `config` from a backup, and discards the warnings.
 ///
 /// # Errors
 /// Fails if the file that `read` reads is not a valid backup.
 pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> Result<StateMachine, RestoreError> {
+    restore_with_warnings(read, config, revisions).map(|restored| restored.state)
+}
+
+/// Builds the initial state for the cluster in `config` from a backup. Of `config`, only the cluster ID and the members
+/// count, so that all members get the same state.
+///
+/// # Errors
+/// Fails if the file that `read` reads is not a valid backup.
+pub fn restore_with_warnings(
+    read: ReadAt<'_>,
+    config: &NodeConfig,
+    revisions: Revisions,
+) -> Result<Restored, RestoreError> {
     let file = Reader::open(read)?;
+    let mut warnings = Vec::new();
+    let mvcc = empty_mvcc(&file, revisions)?;
+    let (auth, leases) = (users(&file, &mut warnings)?, leases(&file)?);
+    let assemble = |detached: &BTreeSet<Position>| -> Result<Assembly, RestoreError> {
+        let mut assembly =
+            Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc.clone(), auth.clone());
+        for lease in &leases {
+            assembly.lease(lease.id, lease.ttl, lease.remaining_ttl).ok_or(RestoreError::Damaged("invalid lease"))?;
+        }
+        add_records(&file, &mut assembly, detached)?;
+        Ok(assembly)
+    };
+    let mut assembly = assemble(&BTreeSet::new())?;
+    // Which version of a key is its last is known only now. This is rare, so a second pass is acceptable.
+    let dangling = assembly.dangling();
+    if let Some(first) = dangling.first() {
+        let first_key = Bytes::copy_from_slice(first.key());
+        warnings.push(RestoreWarning::MissingLeases { keys: dangling.len(), first_key, lease: first.lease() });
+        drop(assembly);
+        assembly = assemble(&dangling.iter().map(|record| record.at()).collect())?;
+    }
+    let state = assembly.finish().ok_or(RestoreError::Damaged("a key is attached to a lease that does not exist"))?;
+    Ok(Restored { state, warnings })
+}
+
+/// Returns an MVCC store without records that has the backup's current and compacted revision.
+fn empty_mvcc(file: &Reader<'_>, revisions: Revisions) -> Result<Mvcc, RestoreError> {
     let keys = file.bucket("key")?.ok_or(RestoreError::NoBackup)?;
     let (mut newest, mut finished, mut scheduled) = (1, -1, -1);
-    each(&file, "meta", &mut |key, value| {
+    each(file, "meta", &mut |key, value| {
         match key {
-            b"finishedCompactRev" => finished = position(value)?.0.revision,
+            b"finishedCompactRev" => finished = position(value)?.0.revision.max(-1),
             b"scheduledCompactRev" => scheduled = position(value)?.0.revision,
             _ => {}
         }
@@ -72,55 +180,65 @@ pub fn restore(read: ReadAt<'_>, config: &NodeConfig, revisions: Revisions) -> R
         newest = position(key)?.0.revision;
         Ok(())
     })?;
-    let mut compacted = finished.max(scheduled);
-    let mut revision = newest.max(compacted);
-    if !(1..Revision::MAX / 4).contains(&revision) || revisions.bump > Revision::MAX / 4 {
-        return Err(RestoreError::Damaged("revision out of range"));
-    }
-    revision += revisions.bump;
-    if revisions.mark_compacted {
-        compacted = revision;
-    }
-    // What a compaction has still to remove is looked for from the beginning.
-    let is_swept = compacted == finished || compacted < 0;
-    let sweep_next = if is_swept { Position::first_of(compacted + 1) } else { Position::default() };
-    let mvcc = Mvcc::with_scalars(revision, compacted, sweep_next);
+    let revision = revisions.bumped(newest.max(finished).max(scheduled))?;
+    let compacted = if revisions.mark_compacted { revision } else { finished.max(scheduled) };
+    // An unfinished compaction starts over.
+    let sweep_next = if compacted == finished { Position::first_of(compacted + 1) } else { Position::default() };
+    Ok(Mvcc::with_scalars(revision, compacted, sweep_next))
+}
 
-    let mut assembly = Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, users(&file)?);
-    for lease in leases(&file)? {
-        assembly.lease(lease.id, lease.ttl, lease.remaining_ttl).ok_or(RestoreError::Damaged("invalid lease"))?;
-    }
-    file.each(&keys, &mut |_, key, value| {
+/// Adds all versions of all keys. Those at the positions `detached` lose their lease.
+fn add_records(file: &Reader<'_>, assembly: &mut Assembly, detached: &BTreeSet<Position>) -> Result<(), RestoreError> {
+    each(file, "key", &mut |key, value| {
         let (at, is_tombstone) = position(key)?;
         let stored = mvccpb::KeyValue::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a key"))?;
         if stored.key.is_empty() {
-            // etcd's own tool marks a bumped revision so.
+            // The marker of a bumped revision.
             return Ok(());
         }
         let mvccpb::KeyValue { key, value, create_revision, version, lease, .. } = &stored;
         let record = if is_tombstone {
             Contents::tombstone(key, at)
         } else {
-            Contents { key, value, at, create_revision: *create_revision, version: *version, lease: *lease }
+            let lease = if detached.contains(&at) { 0 } else { *lease };
+            Contents { key, value, at, create_revision: *create_revision, version: *version, lease }
         };
         assembly.record(&record).ok_or(RestoreError::Damaged("invalid key version"))
-    })?;
-    assembly.finish().ok_or(RestoreError::Damaged("a key is attached to a lease that does not exist"))
+    })
 }
 
 /// Reads the leases, sorted by ID. The file has them in the order of their keys' bytes, with negative IDs last.
 fn leases(file: &Reader<'_>) -> Result<Vec<leasepb::Lease>, RestoreError> {
     let mut leases = Vec::new();
     each(file, "lease", &mut |_, value| {
-        leases.push(leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a lease"))?);
+        let mut lease = leasepb::Lease::decode(value).map_err(|_| RestoreError::Damaged("cannot decode a lease"))?;
+        lease.ttl = lease.ttl.min(LEASE_TTL_MAX_S);
+        // etcd rounds the remaining TTL up and extends it at elections, so it can reach the TTL. 0 is the full TTL.
+        if !(0..lease.ttl).contains(&lease.remaining_ttl) {
+            lease.remaining_ttl = 0;
+        }
+        leases.push(lease);
         Ok(())
     })?;
     leases.sort_by_key(|lease| lease.id);
     Ok(leases)
 }
 
-/// Reads the users and roles. Backups contain no tokens, so clients have to log in again.
-fn users(file: &Reader<'_>) -> Result<Auth, RestoreError> {
+/// [`authpb::User`] with role names that need not be UTF-8.
+#[derive(Clone, PartialEq, Message)]
+struct StoredUser {
+    #[prost(bytes = "bytes", tag = "1")]
+    name: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    password: Bytes,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    roles: Vec<Bytes>,
+    #[prost(message, optional, tag = "4")]
+    options: Option<authpb::UserAddOptions>,
+}
+
+/// Reads whether authentication is enabled, and the auth revision.
+pub(super) fn auth_scalars(file: &Reader<'_>) -> Result<(bool, u64), RestoreError> {
     let damaged = || RestoreError::Damaged("invalid users or roles");
     let (mut is_enabled, mut revision) = (false, 1);
     each(file, "auth", &mut |key, value| {
@@ -132,16 +250,34 @@ fn users(file: &Reader<'_>) -> Result<Auth, RestoreError> {
         }
         Ok(())
     })?;
-    if revision <= 1 && !is_enabled {
-        return Ok(Auth::default());
-    }
+    Ok((is_enabled, revision.max(1)))
+}
+
+/// Reads the users and roles. Backups contain no tokens, so clients have to log in again.
+fn users(file: &Reader<'_>, warnings: &mut Vec<RestoreWarning>) -> Result<Auth, RestoreError> {
+    let damaged = || RestoreError::Damaged("invalid users or roles");
+    let (is_enabled, stored_revision) = auth_scalars(file)?;
+    // Here, revision 1 means that there never was a user. etcd may have users that predate auth revisions.
+    let revision = stored_revision.max(2);
     let mut auth = Auth::with_scalars(is_enabled, revision).ok_or_else(damaged)?;
-    each(file, "authRoles", &mut |_, value| Role::decode(value).map(|role| auth.set_role(role)).ok_or_else(damaged))?;
-    // Since when each has its password is not known: who was established before the last change logs in again.
-    each(file, "authUsers", &mut |_, value| {
-        User::decode(value, revision).map(|user| auth.set_user(user)).ok_or_else(damaged)
-    })?;
-    Ok(auth)
+    let mut is_used = is_enabled || stored_revision > 1;
+    for bucket in ["authRoles", "authUsers"] {
+        each(file, bucket, &mut |name, value| {
+            is_used = true;
+            if str::from_utf8(name).is_err() {
+                warnings.push(RestoreWarning::InvalidName(Bytes::copy_from_slice(name)));
+            } else if bucket == "authRoles" {
+                auth.set_role(Role::decode(value).ok_or_else(damaged)?);
+            } else {
+                let mut user = StoredUser::decode(value).map_err(|_| damaged())?;
+                user.roles.retain(|role| str::from_utf8(role).is_ok());
+                // The backup does not say when a password was set, so assume the last change.
+                auth.set_user(User::decode(&user.encode_to_vec(), revision).ok_or_else(damaged)?);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(if is_used { auth } else { Auth::default() })
 }
 
 /// A callback that receives an element's key and value.

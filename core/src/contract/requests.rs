@@ -89,7 +89,7 @@ macro_rules! requests {
             user_revoke_role: UserRevokeRole(AuthUserRevokeRoleRequest => AuthUserRevokeRoleResponse)
                 writes, for root, checked by anything, costs nothing, answered by auth UserRevokeRole;
             role_add: RoleAdd(AuthRoleAddRequest => AuthRoleAddResponse)
-                writes, for root, checked by anything, costs nothing, answered by auth RoleAdd;
+                writes, for root, checked by role_add, costs nothing, answered by auth RoleAdd;
             role_delete: RoleDelete(AuthRoleDeleteRequest => AuthRoleDeleteResponse)
                 writes, for root, checked by anything, costs nothing, answered by auth RoleDelete;
             role_grant_permission:

@@ -20,6 +20,9 @@ pub(super) use downgrade::downgrade;
 /// also be decoded from the log, which wraps it once more.
 const TXN_DEPTH_MAX: usize = 32;
 
+/// The maximum length of a user or role name. Names are keys in a backup, and this is bbolt's limit for a key.
+const NAME_BYTES_MAX: usize = 32_768;
+
 /// Request size limits. They are per member, and are checked before proposing, never at apply time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -103,9 +106,19 @@ pub(super) fn member_update(request: &pb::MemberUpdateRequest, _: &Limits) -> Re
     check_peer_urls(&request.peer_ur_ls)
 }
 
-/// Rejects a new user whose password is not hashed.
+/// Rejects a new user whose name is too long or whose password is not hashed.
 pub(super) fn user_add(request: &pb::AuthUserAddRequest, _: &Limits) -> Result<(), Status> {
+    check_name(&request.name)?;
     check_hashed(&request.password)
+}
+
+/// Rejects a new role whose name is too long.
+pub(super) fn role_add(request: &pb::AuthRoleAddRequest, _: &Limits) -> Result<(), Status> {
+    check_name(&request.name)
+}
+
+fn check_name(name: &str) -> Result<(), Status> {
+    if name.len() > NAME_BYTES_MAX { Err(Status::RequestTooLarge) } else { Ok(()) }
 }
 
 /// Rejects a new password that is not hashed.

@@ -17,7 +17,7 @@ use crate::state_machine::alarm::Alarms;
 use crate::state_machine::lease::{LEASE_TTL_MAX_S, Leases};
 use crate::state_machine::members::Members;
 use crate::state_machine::mvcc::{Mvcc, ReadAt};
-use crate::state_machine::record::{Contents, Position};
+use crate::state_machine::record::{Contents, Position, Record};
 use crate::state_machine::store::{Settled, Store};
 use crate::state_machine::{Auth, StateMachine, StoreView};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision, Term};
@@ -210,6 +210,20 @@ impl Assembly {
     /// Adds a record; records must come in revision order. Returns `None` if it is invalid.
     pub(crate) fn record(&mut self, record: &Contents<'_>) -> Option<()> {
         self.0.record(record)
+    }
+
+    /// Returns the current versions of the keys that are attached to a lease that does not exist, oldest first.
+    pub(crate) fn dangling(&self) -> Vec<Record> {
+        if self.0.dangling == 0 {
+            return Vec::new();
+        }
+        let Store { mvcc, leases, .. } = &self.0.store;
+        let is_dangling = |record: &&Record| {
+            record.lease() != 0
+                && leases.get(LeaseId(record.lease())).is_none()
+                && mvcc.get(record.key(), ReadAt::Latest).is_some_and(|newest| newest.at() == record.at())
+        };
+        mvcc.records_after(None).filter(is_dangling).cloned().collect()
     }
 
     /// Returns the state, or `None` if a key is attached to a lease that does not exist.

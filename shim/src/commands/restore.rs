@@ -7,8 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use detcd_core::NodeConfig;
-use detcd_core::backup::{self, BroughtIn, Revisions, StoppedEtcd};
-use detcd_core::state_machine::StateMachine;
+use detcd_core::backup::{self, BroughtIn, Restored, Revisions, StoppedEtcd};
 use sha2::{Digest as _, Sha256};
 
 use crate::config::Config;
@@ -34,7 +33,8 @@ pub struct Restore {
     pub given: FlagValues,
 }
 
-/// Creates the data directory from the backup. Returns a one-line summary or a one-line error.
+/// Creates the data directory from the backup. Returns a one-line summary and a line for each warning, or a one-line
+/// error.
 pub fn restore(args: &Restore) -> Result<String, String> {
     let config = Config::new(&args.given).map_err(|error| error.to_string())?;
     if config.peering.discovery.is_some() {
@@ -52,10 +52,10 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     }
     let node = config.node_config(0);
     let cannot = |why: String| format!("cannot restore {}: {why}", args.file.display());
-    let (state, remark) = if args.file.is_dir() {
-        let BroughtIn { state, last: (term, index) } = stopped_etcd(args, &node).map_err(cannot)?;
+    let (Restored { state, warnings }, remark) = if args.file.is_dir() {
+        let BroughtIn { state, last: (term, index), warnings } = stopped_etcd(args, &node).map_err(cannot)?;
         let remark = format!("; the last entry in etcd's WAL has term {term} and index {index}");
-        (state, remark)
+        (Restored { state, warnings }, remark)
     } else {
         (backup(args, &node).map_err(cannot)?, String::new())
     };
@@ -70,15 +70,17 @@ pub fn restore(args: &Restore) -> Result<String, String> {
         reason.to_string()
     })?;
     let revision = view.revision();
-    Ok(format!("restored revision {revision} to {dir}; start each member with the same --initial-cluster{remark}"))
+    let done =
+        format!("restored revision {revision} to {dir}; start each member with the same --initial-cluster{remark}");
+    Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
 }
 
 /// The state in a backup.
-fn backup(args: &Restore, node: &NodeConfig) -> Result<StateMachine, String> {
+fn backup(args: &Restore, node: &NodeConfig) -> Result<Restored, String> {
     let file = File::open(&args.file).map_err(|error| error.to_string())?;
     let length = file.metadata().map_err(|error| error.to_string())?.len();
     check(&file, length, args.skip_hash_check).map_err(|error| error.to_string())?;
-    backup::restore(&|offset, bytes| read_at(&file, length, offset, bytes), node, args.revisions)
+    backup::restore_with_warnings(&|offset, bytes| read_at(&file, length, offset, bytes), node, args.revisions)
         .map_err(|error| error.to_string())
 }
 

@@ -26,6 +26,7 @@ pub use self::counters::{Counters, Use};
 use self::drive::{Found, Run};
 pub use self::feed::Told;
 pub use self::known::{Counts, Known};
+pub use self::prng::Prng;
 use self::server::Server;
 pub use self::server::ServerError;
 pub use self::step::{Answer, Refusal, Reply, Step};

@@ -5,7 +5,7 @@ use detcd_core::seed::draw_below;
 
 /// The draws of one position of a run.
 #[derive(Debug)]
-pub(super) struct Prng {
+pub struct Prng {
     seed: u64,
     position: u64,
     drawn: u64,

@@ -24,6 +24,8 @@ const UNMET: &[(&str, &str)] = &[
     ("Expensive transactions", "drawn ones are small; core's `cluster::costs` has tests"),
     ("Promotion", "drawn requests change no members; core's `reconfigured` has tests"),
     ("Alarms and backups", "tests/it/backups is about them"),
+    ("Keys without their lease", "no request leads to such a key; core's `backup` has tests"),
+    ("Long names", "etcd would exit; core's `backup` has tests"),
     ("Database size", "each server's own figure, like the rest of its status"),
     ("Defragment", "the answer is the same, and its time no promise"),
     ("Downgrades", "etcd would begin one; the contract's own tests ask for it"),

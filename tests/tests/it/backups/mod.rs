@@ -2,13 +2,18 @@
 //! serves them, and detcd does the same with etcd's.
 
 mod corrupt;
+mod released;
+mod round_trip;
 mod stopped_etcd;
 mod users;
 mod verify;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use detcd_core::backup::BackupWriter;
+use detcd_core::state_machine::StateMachine;
+use detcd_core::types::Term;
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{block_on, etcd, launch};
 use etcd_client::{Client, Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
@@ -59,6 +64,29 @@ fn run(program: &Path, arguments: &[&str]) -> String {
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{arguments:?}: {said}{}", String::from_utf8_lossy(&output.stderr));
     said
+}
+
+/// Returns the path of `etcdutl`, or reports the test described by `untested` as skipped.
+fn find_etcdutl(untested: &str) -> Option<PathBuf> {
+    let program = etcd::program("etcdutl");
+    if program.is_none() {
+        etcd::skipped(&format!("{untested}: etcdutl was not found; `.ci/run packages` builds it"));
+    }
+    program
+}
+
+/// Runs `etcdutl snapshot restore` with the flags of the member at `place`.
+fn etcdutl_restore(etcdutl: &Path, cluster: &Cluster, place: usize, file: &Path, more: &[&str]) {
+    let flags = founding(cluster, place);
+    let mut arguments = vec!["snapshot", "restore", file.to_str().expect("a name")];
+    arguments.extend(flags.iter().map(String::as_str).chain(more.iter().copied()));
+    run(etcdutl, &arguments);
+}
+
+/// Returns a backup of `state`, as `etcdctl snapshot save` writes it but without the checksum.
+fn backup_of(state: &StateMachine) -> Vec<u8> {
+    let mut writer = BackupWriter::new(state.view(), Term(1));
+    std::iter::from_fn(|| writer.next_piece(1 << 20)).collect::<Vec<_>>().concat()
 }
 
 /// The flags that say where the member's data is, and who founds its cluster.

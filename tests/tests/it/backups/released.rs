@@ -1,0 +1,27 @@
+//! Tests that backups written by released versions restore.
+
+use super::*;
+
+/// The backup has the lease IDs 5, -5 and both extremes, a user, a compaction, and 124 leaves of keys, so that one
+/// branch has a single child.
+#[test]
+fn a_backup_of_404a566_restores() {
+    let mut cluster = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/released/404a566-backup.tar.gz");
+    run(Path::new("tar"), &["-xzf", packed, "-C", cluster.folder().to_str().expect("a name")]);
+    let (is_done, said) = restore(&cluster, 0, &cluster.folder().join("backup.db"), &[]);
+    assert!(is_done && said.starts_with("restored revision 130 to ") && said.lines().count() == 1, "{said}");
+    cluster.start_all().expect("it opens");
+    block_on(async {
+        let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
+        assert_eq!(client.hash_kv(0).await.expect("it answers").hash(), 3_401_302_613, "as 404a566 reported it");
+        assert_eq!(client.user_list().await.expect("it answers").users(), ["alice"]);
+        for lease in [i64::MIN, -5, 5, i64::MAX] {
+            client.lease_revoke(lease).await.expect("the lease is restored");
+        }
+        let leased = client.get("leased", Some(GetOptions::new().with_prefix().with_revision(130))).await;
+        assert_eq!(leased.expect("it reads").count(), 4);
+        let leased = client.get("leased", Some(GetOptions::new().with_prefix())).await;
+        assert_eq!(leased.expect("it reads").count(), 0, "the keys go with their leases");
+    });
+}
