@@ -14,6 +14,7 @@ use detcd_recording::Recorder;
 use detcd_wire::{Manners, Server};
 use tokio::sync::{Semaphore, watch};
 
+use crate::bootstrap::etcdutl::{self, RestoredDirError};
 use crate::bootstrap::force_new_cluster::{self, ForceError};
 use crate::bootstrap::initial_cluster;
 use crate::bootstrap::join::{JoinError, Joining};
@@ -73,6 +74,9 @@ pub enum StartError {
     /// The member cannot join or bootstrap the cluster.
     #[error(transparent)]
     Joining(#[from] JoinError),
+    /// The data directory has etcd's files, and cannot be converted.
+    #[error(transparent)]
+    Restored(#[from] RestoredDirError),
     /// `--force-new-cluster` was rejected or failed.
     #[error(transparent)]
     ForceNewCluster(#[from] ForceError),
@@ -122,6 +126,7 @@ impl Member {
         crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
         let mut node = config.node_config(host.seed()?);
+        etcdutl::convert(&config, &node, &dir)?;
         if let Some(joining) = joining {
             joining.save(&dir)?;
             node = joining.configure(node);

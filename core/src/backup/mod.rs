@@ -2,6 +2,7 @@
 //! restore it. This module also reads the data directories of stopped detcd and etcd members.
 
 mod bolt;
+pub mod etcdutl;
 mod from_etcd;
 mod inspect;
 mod read;

@@ -10,9 +10,9 @@ use crate::effect::{FileName, HaltReason};
 use crate::input::Listing;
 use crate::log::{Entry, EntryKind};
 use crate::proto::raftpb;
-use crate::types::{LogIndex, Term};
+use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
-use super::payload::decode;
+use super::payload::{decode, decode_metadata};
 use super::record::{Frame, RecordKind, detect_corruption, parse_frame};
 use super::recover::{ReadFile, damaged, read_failed};
 use super::segment::segments_of;
@@ -28,7 +28,12 @@ pub(crate) struct EtcdsLog {
 }
 
 /// The log as far as it is read.
+#[derive(Default)]
 struct Reader {
+    /// The member and cluster IDs.
+    owner: Option<(NodeId, ClusterId)>,
+    /// The term of the last hard state.
+    term: Term,
     /// The last entry that the database has, and its term, 0 if that is not known.
     after: (LogIndex, Term),
     /// The running checksum, once a segment has said with which one it begins.
@@ -66,15 +71,7 @@ pub(crate) fn read_etcds_log(
     };
     let segments = &segments[first..];
     let (begin, _) = segments[0];
-    let mut log = Reader {
-        after,
-        crc: None,
-        entries: Vec::new(),
-        commit: LogIndex(0),
-        last: LogIndex(begin.index.0.saturating_sub(1)),
-        snapshot: LogIndex(0),
-        term_here: None,
-    };
+    let mut log = Reader { after, last: LogIndex(begin.index.0.saturating_sub(1)), ..Reader::default() };
     for (at, (name, size_bytes)) in segments.iter().enumerate() {
         let (file, expected) = (name.file(), begin.seq + at as u64);
         if name.seq != expected {
@@ -84,6 +81,22 @@ pub(crate) fn read_etcds_log(
         log.segment(&file, &bytes, at + 1 == segments.len())?;
     }
     log.finish()
+}
+
+/// Returns the member ID, the cluster ID and the entries of a WAL as `etcdutl snapshot restore` leaves it: entries of
+/// term 1, all committed and covered by a snapshot record. Term 1 has no leader, so such a member has acknowledged
+/// nothing. Returns `None` for any other WAL. `bytes` is the start of its only segment.
+pub(crate) fn read_restored_log(file: &FileName, bytes: &Bytes) -> Option<(NodeId, ClusterId, Vec<Entry>)> {
+    let mut log = Reader::default();
+    // A torn record is not tolerated, because it shows that an etcd has written here.
+    log.segment(file, bytes, false).ok()?;
+    let Reader { owner, term, entries, commit, last, snapshot, .. } = log;
+    let is_restored = term == Term(1)
+        && !entries.is_empty()
+        && entries.iter().all(|entry| entry.term == Term(1) && entry.kind == EntryKind::ConfChange)
+        && [commit, last, snapshot] == [LogIndex(entries.len() as u64); 3];
+    let (node_id, cluster_id) = owner.filter(|_| is_restored)?;
+    Some((node_id, cluster_id, entries))
 }
 
 impl Reader {
@@ -128,11 +141,12 @@ impl Reader {
     fn take(&mut self, kind: RecordKind, data: Bytes) -> Result<(), String> {
         let malformed = || "record has a valid checksum but an invalid payload".to_string();
         match kind {
-            RecordKind::Crc | RecordKind::Metadata => {}
+            RecordKind::Crc => {}
+            RecordKind::Metadata => self.owner = decode_metadata(data),
             RecordKind::Entry => self.take_entry(decode_entry(data).ok_or_else(malformed)?)?,
             RecordKind::HardState => {
                 let state = decode::<raftpb::HardState>(data).ok_or_else(malformed)?;
-                self.commit = LogIndex(state.commit());
+                (self.term, self.commit) = (Term(state.term()), LogIndex(state.commit()));
             }
             RecordKind::Snapshot => {
                 let snapshot = decode::<raftpb::SnapshotMark>(data).ok_or_else(malformed)?;

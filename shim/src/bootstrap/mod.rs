@@ -1,5 +1,7 @@
-//! Cluster bootstrap: discovery, member and cluster IDs, joining an existing cluster, and `--force-new-cluster`.
+//! Cluster bootstrap: discovery, member and cluster IDs, joining an existing cluster, starting on a directory that
+//! `etcdutl` restored, and `--force-new-cluster`.
 
+pub(crate) mod etcdutl;
 pub(crate) mod force_new_cluster;
 pub mod ids;
 pub(crate) mod initial_cluster;

@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use detcd_core::Listing;
+use detcd_core::backup::etcdutl;
 use rustix::fs::{Access, FlockOperation};
 
 /// The folders inside a data directory, as etcd has them.
@@ -83,8 +84,9 @@ pub(super) fn refused<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io:
 
 impl DataDir {
     /// Locks the data directory, first creating and fsyncing it and its subdirectories if they are missing.
+    /// Rejects an etcd data directory, unless its file names are those that `etcdutl snapshot restore` leaves.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
-        if path.join(ETCDS_STORE).exists() {
+        if path.join(ETCDS_STORE).exists() && !etcdutl::may_be_restored(&Listing { files: files_of(path)? }) {
             return Err(DataDirError::Etcds(path.to_path_buf()));
         }
         create_durably(path)?;

@@ -1,7 +1,9 @@
 //! Tests backup compatibility in both directions: etcd's tools verify and restore detcd's backups and a real etcd
 //! serves them, and detcd does the same with etcd's.
 
+mod conversion;
 mod corrupt;
+mod etcdutl;
 mod released;
 mod round_trip;
 mod stopped_etcd;
