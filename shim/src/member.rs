@@ -158,10 +158,11 @@ impl Member {
             (http::router(Arc::clone(&calls), metrics.clone()), memory(), connections(host.files_max()));
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
-        tasks.extend(client_port::all(&host, probe_ports, probes, client_port::probes(), &stops));
+        tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));
         let routes = Routes::new(&config, services, http::with_variables(plain, Arc::clone(&calls)), refuses, &metrics);
         let server = Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory);
-        tasks.extend(client_port::all(&host, client_ports, server, Arc::clone(&connections.0), &stops));
+        let http_urls = &config.listen_client_http_urls;
+        tasks.extend(client_port::all(&host, client_ports, http_urls, server, Arc::clone(&connections.0), &stops));
         Ok(Member { host, calls, inbox, published, end, stopping, refusing, connections, client_addresses, tasks })
     }
 

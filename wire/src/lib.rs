@@ -20,6 +20,7 @@ mod messages;
 pub mod outgoing;
 mod ready;
 mod request;
+mod responses;
 mod service;
 mod serving;
 
@@ -27,10 +28,11 @@ pub use limits::ConnectionConfig;
 pub use memory::Memory;
 pub use messages::Messages;
 pub use request::Request;
+pub use responses::{IntoPart, Many, Part, Reply};
 pub use service::{
-    Beginning, Body, Call, CallResponse, Many, Method, Peer, Reply, ReplyResult, Report, RequestCount, Service,
+    Beginning, Body, Call, CallResponse, Method, Peer, ReplyResult, Report, RequestCount, Service, Transport,
 };
-pub use serving::Server;
+pub use serving::{Protocol, Server, Socket, Upgrade, catching_panics};
 
 // Former names, which keep working.
 #[doc(hidden)]

@@ -14,8 +14,8 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 pub const FIELDS_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of HEADERS and CONTINUATION frames that one header block may span.
 pub const FIELDS_FRAMES_MAX: u32 = 64;
-/// How long a client may stall: before sending the connection preface, in the middle of a header block or frame, or (on
-/// HTTP/1, or when memory is short) without reading its responses.
+/// How long a client may stall: before sending the connection preface, in the middle of a header block or frame, or
+/// (when memory is short, or the service does not wait for slow readers) without reading its responses.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a connection's write buffer. When it is full, the server stops reading from the client and pauses its
 /// calls.

@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, TryFutureExt, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
-use prost::Message;
 
 use crate::grpc::{Code, Status};
 use crate::messages::Messages;
 use crate::request::Request;
+use crate::responses::{IntoPart, Many, Reply};
 
 /// The body of a non-gRPC HTTP request or response.
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
@@ -25,6 +25,21 @@ pub struct Peer {
     pub address: Option<SocketAddr>,
     /// The TLS certificate that the client presented, DER-encoded.
     pub certificate: Option<Bytes>,
+}
+
+/// The properties of a connection that the server cannot see for itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Transport {
+    /// Whether the connection uses TLS.
+    pub is_tls: bool,
+    /// Whether a client that pings too often is disconnected, by gRPC's keepalive enforcement policy.
+    pub limits_pings: bool,
+}
+
+impl Default for Transport {
+    fn default() -> Transport {
+        Transport { is_tls: false, limits_pings: true }
+    }
 }
 
 /// An incoming gRPC call, without its messages.
@@ -40,30 +55,8 @@ pub struct Call {
     pub timeout: Option<Duration>,
 }
 
-/// A response message that can be encoded. Every prost message implements it.
-pub trait Reply: Send {
-    /// Returns the encoded length in bytes.
-    fn length(&self) -> usize;
-    /// Appends the encoded message to `out`: exactly [`Reply::length`] bytes.
-    fn write(&self, out: &mut Vec<u8>);
-}
-
-impl<M: Message> Reply for M {
-    fn length(&self) -> usize {
-        self.encoded_len()
-    }
-
-    fn write(&self, out: &mut Vec<u8>) {
-        // A `Vec` always has room.
-        self.encode_raw(out);
-    }
-}
-
 /// A response message, or the status with which the call fails.
 pub type ReplyResult = Result<Box<dyn Reply>, Status>;
-
-/// The stream of response messages of a server-streaming call.
-pub type Many = Pin<Box<dyn Stream<Item = ReplyResult> + Send>>;
 
 /// A future that resolves to the response stream, or to the status that rejects the call. The response headers are sent
 /// as soon as it resolves, before the first message.
@@ -84,14 +77,14 @@ impl CallResponse {
         CallResponse::One(Box::pin(answer.map_ok(|message| Box::new(message) as Box<dyn Reply>)))
     }
 
-    /// Creates a streaming response from a future that yields the stream, or fails with a status.
+    /// Creates a streaming response from a future that yields the stream, or fails with a status. The call ends with
+    /// OK only if the stream yields [`Part::Finished`](crate::Part::Finished).
     pub fn many<M, S>(answers: impl Future<Output = Result<S, Status>> + Send + 'static) -> CallResponse
     where
-        M: Reply + 'static,
+        M: IntoPart + 'static,
         S: Stream<Item = Result<M, Status>> + Send + 'static,
     {
-        let boxed = |message: M| Box::new(message) as Box<dyn Reply>;
-        CallResponse::Many(Box::pin(async move { Ok(Box::pin(answers.await?.map_ok(boxed)) as Many) }))
+        CallResponse::Many(Box::pin(async move { Ok(Many::new(answers.await?.map_ok(M::into_part))) }))
     }
 
     /// Creates a response that fails the call with `status` immediately.
@@ -152,7 +145,9 @@ pub trait Service: Send + Sync + 'static {
     /// Handles a call that has a stream of request messages, as soon as its headers have arrived.
     fn many(&self, call: Call, messages: Messages) -> CallResponse;
 
-    /// Handles a non-gRPC request, over HTTP/1 or HTTP/2. The request's extensions hold the client as an `Arc<Peer>`.
+    /// Handles a non-gRPC request, over HTTP/1 or HTTP/2, as soon as its headers have arrived. The request's extensions
+    /// hold the client as an `Arc<Peer>`, and the [`Transport`]. Over HTTP/1.1, the response may have an
+    /// [`Upgrade`](crate::Upgrade).
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static;
 
     /// Returns whether the service accepts gRPC calls yet. While it does not, new HTTP/2 connections are closed at
@@ -164,6 +159,13 @@ pub trait Service: Send + Sync + 'static {
     /// Returns whether new streams are rejected with REFUSED_STREAM, which tells clients that it is safe to retry
     /// elsewhere.
     fn is_refusing(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a client may keep its connection although it has read nothing of a non-gRPC response for
+    /// [`STALL_TIMEOUT`](crate::limits::STALL_TIMEOUT). Asked again after each such period. Socket buffers are large,
+    /// so a client that reads slowly can look stalled for minutes.
+    fn waits_for_slow_readers(&self) -> bool {
         false
     }
 

@@ -1,16 +1,18 @@
 //! Tests the server over byte streams, with scripted clients that are well-behaved or misbehave.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_wire::frame::{self, HEAD_BYTES, Head, PREFACE, flag, kind};
 use detcd_wire::grpc::{Code, Status};
 use detcd_wire::{
-    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Peer, Report, RequestCount, Server, Service,
+    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Part, Peer, Report, RequestCount, Server,
+    Service,
 };
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, Full};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
@@ -31,6 +33,7 @@ struct Text {
 struct Echo {
     open: Arc<AtomicUsize>,
     ended: Mutex<Vec<Report>>,
+    waits_for_slow_readers: AtomicBool,
 }
 
 /// Counts a call as long as it is answered.
@@ -55,7 +58,7 @@ impl Service for Echo {
     fn find(&self, path: &[u8]) -> Result<Method, Status> {
         match path {
             b"/echo/Many" | b"/echo/Deaf" => Ok(Method { number: 2, asks: RequestCount::Often }),
-            b"/echo/One" | b"/echo/Never" | b"/echo/Panics" | b"/echo/Flood" | b"/echo/Whose" => {
+            b"/echo/One" | b"/echo/Never" | b"/echo/Panics" | b"/echo/Flood" | b"/echo/Whose" | b"/echo/Ends" => {
                 Ok(Method { number: 1, asks: RequestCount::Once })
             }
             _ => Err(Status::unknown_method(path, path.starts_with(b"/echo/"))),
@@ -76,6 +79,16 @@ impl Service for Echo {
                 let text = Text { text: vec![b'f'; 100_000].into() };
                 Ok(Box::pin(stream::repeat(Ok(text)).map(move |text| (&open, text).1)) as Texts)
             }),
+            b"/echo/Ends" => CallResponse::many(async move {
+                let how = detcd_wire::grpc::decode::<Text>(message)?;
+                let first = stream::iter([Ok(Part::Message(how.clone()))]);
+                Ok(first.chain(stream::iter(std::iter::from_fn(move || match &how.text[..] {
+                    b"finishes" => Some(Ok(Part::Finished)),
+                    b"fails" => Some(Err(Status::new(Code::Aborted, "on purpose"))),
+                    b"panics" => panic!("a bug in the service"),
+                    _ => None,
+                }))))
+            }),
             b"/echo/Whose" => {
                 CallResponse::one(async move { Ok(Text { text: format!("{:?}", call.peer.address).into() }) })
             }
@@ -88,18 +101,25 @@ impl Service for Echo {
             let kept = stream::pending::<Result<Text, Status>>().map(move |text| (&messages, text).1);
             return CallResponse::many(async move { Ok(Box::pin(kept) as Texts) });
         }
-        CallResponse::many(
-            async move { Ok(messages.map(|message| message.and_then(detcd_wire::grpc::decode::<Text>))) },
-        )
+        let texts = messages.map(|message| message.and_then(detcd_wire::grpc::decode::<Text>)).map_ok(Part::Message);
+        CallResponse::many(async move { Ok(texts.chain(stream::iter([Ok(Part::Finished)]))) })
     }
 
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
         let path = request.uri().path().to_string();
         async move {
-            let body = request.into_body().collect().await.expect("a body").to_bytes();
-            let words = format!("{path}: {} bytes", body.len());
+            let words = match path.as_str() {
+                "/mirror" => return http::Response::new(request.into_body()),
+                "/large" => "l".repeat(200_000),
+                "/panics" => panic!("a bug in the service"),
+                _ => format!("{path}: {} bytes", request.into_body().collect().await.expect("a body").to_bytes().len()),
+            };
             http::Response::new(Body::new(Full::from(words).map_err(|never| match never {})))
         }
+    }
+
+    fn waits_for_slow_readers(&self) -> bool {
+        self.waits_for_slow_readers.load(Ordering::SeqCst)
     }
 
     fn ended(&self, report: Report) {
@@ -180,6 +200,22 @@ impl Client {
         let block = fields(&[&head[..], more].concat());
         self.write_headers(&framed(kind::HEADERS, flag::END_HEADERS, stream, &block)).await;
         stream
+    }
+
+    /// Sends the headers of a non-gRPC request on stream 1.
+    async fn request(&mut self, method: &str, path: &str, flags: u8, more: &[(&str, &str)]) {
+        let block = fields(&[&[(":method", method), (":scheme", "http"), (":path", path)][..], more].concat());
+        self.write_headers(&framed(kind::HEADERS, flag::END_HEADERS | flags, 1, &block)).await;
+    }
+
+    /// Returns the next frame on stream 1.
+    async fn response_frame(&mut self) -> (Head, Vec<u8>) {
+        loop {
+            let (head, payload) = self.frame().await.expect("the connection lives");
+            if head.stream == 1 {
+                return (head, payload);
+            }
+        }
     }
 
     /// Makes a call of one message.
@@ -419,7 +455,7 @@ async fn who_is_always_amid_some_words_and_goes_on_is_served() {
     client.write_headers(&ping[..5]).await;
     for _ in 0..20 {
         client.write_headers(&[&ping[5..], &ping[..5]].concat()).await;
-        tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+        tokio::time::sleep(Duration::from_secs(6)).await;
     }
     client.write_headers(&ping[5..]).await;
     client.write_headers(&framed(kind::RST_STREAM, 0, call, &[0, 0, 0, 8])).await;
@@ -516,6 +552,90 @@ async fn what_a_stream_keeps_until_it_is_flushed_arrives() {
     let far = tokio::io::BufWriter::new(far);
     tokio::select! {
         served = server.serve(far, Peer::default(), std::future::pending()) => panic!("{served:?}"),
-        read = tokio::time::timeout(std::time::Duration::from_secs(20), near.read_u8()) => assert!(read.is_ok()),
+        read = tokio::time::timeout(Duration::from_secs(20), near.read_u8()) => assert!(read.is_ok()),
     }
+}
+
+#[tokio::test]
+async fn a_stream_ends_with_ok_only_if_the_service_finishes_it() {
+    let served = Served::new();
+    let mut client = served.client().await;
+    for (how, code, text) in [
+        ("finishes", Code::Ok, ""),
+        ("fails", Code::Aborted, "on purpose"),
+        ("panics", Code::Internal, "panicked"),
+        ("stops", Code::Internal, "cut short"),
+    ] {
+        let stream = client.call("/echo/Ends", how.as_bytes(), &[]).await;
+        let (body, trailers) = client.answer(stream).await;
+        assert_eq!(body, message(how.as_bytes()));
+        assert!(trailers.contains(text), "{how}: {trailers}");
+        assert_eq!(served.server.service().ended.lock().expect("free").pop().map(|call| call.code), Some(code));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_request_over_http2_is_answered_while_its_body_is_open() {
+    let served = Served::new();
+    let mut client = served.client().await;
+    // This timeout is the service's business.
+    client.request("POST", "/mirror", 0, &[("expect", "100-continue"), ("grpc-timeout", "1m")]).await;
+    assert!(client.response_frame().await.1.ends_with(b"100"));
+    assert_eq!(client.response_frame().await.0.kind, kind::HEADERS);
+    // In total, more than a stream's window and more than the largest message.
+    let (chunk, window) = ([b'c'; 16_000], 16_000_u32.to_be_bytes());
+    for _ in 0..150 {
+        let updates = [0, 1].map(|stream| framed(kind::WINDOW_UPDATE, 0, stream, &window)).concat();
+        client.write_headers(&[updates, framed(kind::DATA, 0, 1, &chunk)].concat()).await;
+        let mut frame = client.response_frame().await;
+        if frame.0.kind == kind::WINDOW_UPDATE {
+            frame = client.response_frame().await;
+        }
+        assert!(frame.1 == chunk, "{:?}", frame.0);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    client.write_headers(&framed(kind::DATA, flag::END_STREAM, 1, &[])).await;
+    assert!(client.response_frame().await.0.has(flag::END_STREAM));
+}
+
+#[tokio::test]
+async fn a_response_to_head_has_a_length_and_no_body() {
+    let served = Served::new();
+    let mut client = served.client().await;
+    client.request("HEAD", "/large", flag::END_STREAM, &[]).await;
+    let (head, fields) = client.response_frame().await;
+    assert!(head.kind == kind::HEADERS && head.has(flag::END_STREAM));
+    assert!(String::from_utf8_lossy(&fields).contains("200000"));
+}
+
+#[tokio::test]
+async fn a_plain_request_that_panics_gets_status_500_on_every_version_of_http() {
+    let served = Served::new();
+    let mut client = served.client().await;
+    client.request("GET", "/panics", flag::END_STREAM, &[]).await;
+    assert!(client.response_frame().await.1.ends_with(b"500"));
+    let (mut older, _task) = served.dial(1 << 16);
+    older.write_all(b"GET /panics HTTP/1.1\r\nconnection: close\r\n\r\n").await.expect("it listens");
+    let mut response = String::new();
+    older.read_to_string(&mut response).await.expect("a response");
+    assert!(response.starts_with("HTTP/1.1 500"), "{response}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_reader_stays_connected_for_as_long_as_the_service_waits_for_it() {
+    let served = Served::new();
+    let waits = &served.server.service().waits_for_slow_readers;
+    waits.store(true, Ordering::SeqCst);
+    let mut newer = served.client().await;
+    newer.request("GET", "/large", flag::END_STREAM, &[]).await;
+    let [(mut resumes, _), (mut older, older_task)] = [(); 2].map(|()| served.dial(1 << 10));
+    for client in [&mut resumes, &mut older] {
+        client.write_all(b"GET /large HTTP/1.1\r\nconnection: close\r\n\r\n").await.expect("it listens");
+    }
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(resumes.read_to_end(&mut Vec::new()).await.expect("a response") > 200_000);
+    assert!(!older_task.is_finished() && !newer.task.is_finished());
+    waits.store(false, Ordering::SeqCst);
+    tokio::time::sleep(Duration::from_secs(40)).await;
+    assert!(older_task.is_finished() && newer.task.is_finished());
 }

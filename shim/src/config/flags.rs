@@ -100,7 +100,7 @@ flags! {
     "max-concurrent-streams", "16384",
         "Maximum number of concurrent gRPC streams per client connection. Values above 16384 are treated as 16384";
     "grpc-keepalive-min-time", "5s",
-        "Minimum interval between a client's keepalive pings. Clients that ping more often are disconnected";
+        "Minimum interval between a client's keepalive pings. With TLS, it applies only with --listen-client-http-urls";
     "grpc-keepalive-interval", "2h",
         "Idle time after which the server pings a client to check that the connection is alive. 0s disables pings";
     "grpc-keepalive-timeout", "20s", "How long to wait for a reply to a keepalive ping before closing the connection";
@@ -144,7 +144,7 @@ flags! {
          server";
     "cors", "*", "Comma-separated list of origins (http://host:port) allowed by CORS. '*' allows all";
     "host-whitelist", "*",
-        "Comma-separated list of host names accepted in the Host header of HTTP requests. '*' allows all";
+        "Comma-separated list of host names accepted in the Host header of HTTP requests without TLS. '*' allows all";
 
     "peer-cert-file", "", "Path to the PEM certificate chain presented to peers, leaf certificate first";
     "peer-key-file", "", "Path to the private key for --peer-cert-file";

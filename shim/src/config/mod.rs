@@ -57,6 +57,8 @@ pub struct Config {
     pub listen_peer_urls: Vec<Url>,
     /// The URLs to listen on for client traffic.
     pub listen_client_urls: Vec<Url>,
+    /// Those of `listen_client_urls` that come from `--listen-client-http-urls`.
+    pub listen_client_http_urls: Vec<Url>,
     /// The client URLs that this member advertises.
     pub advertise_client_urls: Vec<Url>,
     /// The initial members, each with its name and peer URLs. Used only when the data directory is empty.
@@ -185,6 +187,7 @@ impl Config {
             wal_dir,
             listen_peer_urls,
             listen_client_urls,
+            listen_client_http_urls: more_urls(given, "listen-client-http-urls")?,
             listen_metrics_urls,
             manners: manners(given)?,
             extensive_metrics: either(given, "metrics", ["basic", "extensive"])?,

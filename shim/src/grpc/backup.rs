@@ -1,7 +1,6 @@
 //! Implements `Maintenance.Snapshot`, which streams a backup of the store as a bbolt file (contract, section 1.5).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use detcd_core::StoreView;
 use detcd_core::api::{self, STORAGE_VERSION};
@@ -10,8 +9,8 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_wire::grpc::Status;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
+use super::producer::Produced;
 use super::{CallMetadata, Services, status};
 
 /// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
@@ -19,10 +18,8 @@ pub const BACKUPS_MAX: usize = 4;
 /// How much is made at once, and how much one message has.
 const PIECE_BYTES: usize = 1 << 20;
 const BLOB_BYTES: usize = 32 << 10;
-/// A client that takes nothing for so long is given up.
-const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Blobs = mpsc::Sender<Result<pb::SnapshotResponse, Status>>;
+type Blobs = mpsc::Sender<pb::SnapshotResponse>;
 
 impl Services {
     /// Authorizes the caller, and starts to stream a backup of this member's store.
@@ -30,7 +27,7 @@ impl Services {
         self: Arc<Self>,
         metadata: CallMetadata,
         _: pb::SnapshotRequest,
-    ) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Status> {
+    ) -> Result<Produced<pb::SnapshotResponse>, Status> {
         self.admit(&metadata).await?;
         // What the member had shown before it was started belongs to it.
         let is_whole = self.calls.host().within(self.calls.timeout(), self.calls.caught_up()).await;
@@ -44,30 +41,23 @@ impl Services {
             .permits_backup(&caller)
             .inspect_err(|why| self.audit_refusal(&metadata, "snapshot", String::new, *why));
         permitted.map_err(status::to_grpc)?;
-        self.back_up(view)
-    }
-
-    /// Begins to send a store.
-    fn back_up(
-        self: Arc<Self>,
-        view: StoreView,
-    ) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Status> {
-        let permit = Arc::clone(&self.backups_free).try_acquire_owned();
-        let permit = permit.map_err(|_| status::to_grpc(api::Status::TooManyRequests))?;
-        let (blobs, stream) = mpsc::channel(1);
+        let take_slot = || {
+            let permit = Arc::clone(&self.backups_free).try_acquire_owned();
+            std::future::ready(permit.map_err(|_| api::Status::TooManyRequests))
+        };
+        let permit = self.stalled_backups.admit(take_slot).await.map_err(status::to_grpc)?;
         let services = Arc::clone(&self);
-        self.calls.host().spawn_detached(async move {
+        Ok(Produced::spawn(self.calls.host(), move |blobs| async move {
+            let _permit = permit;
             tokio::select! {
-                () = services.send_backup(view, &blobs) => {}
-                why = services.stopped() => drop(blobs.send(Err(why)).await),
+                sent = services.send_backup(view, &blobs) => sent,
+                why = services.stopped() => Err(why),
             }
-            drop(permit);
-        });
-        Ok(ReceiverStream::new(stream))
+        }))
     }
 
     /// Sends piece after piece as they are taken, and the checksum of all.
-    async fn send_backup(&self, view: StoreView, blobs: &Blobs) {
+    async fn send_backup(&self, view: StoreView, blobs: &Blobs) -> Result<(), Status> {
         let term = self.calls.status().term;
         let mut backup = self.calls.spawn_blocking(move || BackupWriter::new(view, term), ()).await;
         let (mut checksum, mut left) = (Sha256::new(), backup.file_bytes());
@@ -87,15 +77,15 @@ impl Services {
             while !piece.is_empty() {
                 let part = piece.split_to(piece.len().min(BLOB_BYTES));
                 left -= part.len() as u64;
-                if !self.is_taken(blobs, blob(part, left)).await {
-                    return;
-                }
+                self.send_blob(blobs, blob(part, left)).await?;
             }
         }
-        self.is_taken(blobs, blob(checksum.finalize().to_vec().into(), 0)).await;
+        self.send_blob(blobs, blob(checksum.finalize().to_vec().into(), 0)).await
     }
 
-    async fn is_taken(&self, blobs: &Blobs, blob: pb::SnapshotResponse) -> bool {
-        matches!(self.calls.host().within(SEND_TIMEOUT, blobs.send(Ok(blob))).await, Some(Ok(())))
+    async fn send_blob(&self, blobs: &Blobs, blob: pb::SnapshotResponse) -> Result<(), Status> {
+        // As in etcd, a compaction does not affect a backup.
+        self.stalled_backups.reserve(blobs, || false).await?.send(blob);
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! The standard gRPC health service, used by orchestrators and client load balancers (contract, section 1). Any member
 //! that responds reports `SERVING`. Use `/health` to check for quorum and alarms.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use detcd_wire::grpc::{Code, Status};
@@ -26,6 +27,14 @@ pub struct HealthCheckResponse {
     pub status: i32,
 }
 
+/// The response message of `Health.List`, whose request is empty.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HealthListResponse {
+    /// The status of each service, by name.
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub statuses: BTreeMap<String, HealthCheckResponse>,
+}
+
 const SERVING: i32 = 1;
 const SERVICE_UNKNOWN: i32 = 3;
 
@@ -36,6 +45,11 @@ impl Services {
             SERVICE_UNKNOWN => Err(Status::new(Code::NotFound, "unknown service")),
             status => Ok(HealthCheckResponse { status }),
         }
+    }
+
+    /// Implements `Health.List`.
+    pub(super) async fn list_health(self: Arc<Self>, _: CallMetadata, (): ()) -> Result<HealthListResponse, Status> {
+        Ok(HealthListResponse { statuses: [(String::new(), HealthCheckResponse { status: status_of("") })].into() })
     }
 
     /// Implements `Health.Watch`: sends the status once, and keeps the stream open until the member stops.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_wire::Messages;
 use detcd_wire::grpc::{Status, decode};
-use futures_util::StreamExt;
+use detcd_wire::{Messages, Part};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio_stream::Stream;
 
 use super::abortable::Abortable;
@@ -23,11 +23,13 @@ impl Services {
         self: Arc<Self>,
         metadata: CallMetadata,
         requests: Messages,
-    ) -> Result<impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>>, Status> {
+    ) -> Result<impl Stream<Item = Result<Part<pb::LeaseKeepAliveResponse>, Status>>, Status> {
         self.admit(&metadata).await?;
         let (services, of_each) = (Arc::clone(&self), metadata.clone());
         let answers = requests.map(move |request| Arc::clone(&services).keep_one_alive(of_each.clone(), request));
-        Ok(Abortable::new(answers.buffered(TOGETHER_MAX), async move { self.cut_off(&metadata).await }))
+        // The requests end without an error only if the client has closed its side.
+        let answers = answers.buffered(TOGETHER_MAX).map_ok(Part::Message).chain(stream::iter([Ok(Part::Finished)]));
+        Ok(Abortable::new(answers, async move { self.cut_off(&metadata).await }))
     }
 
     async fn keep_one_alive(

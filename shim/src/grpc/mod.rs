@@ -10,6 +10,7 @@ mod gateway;
 mod health;
 mod lease_keepalive;
 mod lock_election;
+mod producer;
 mod range_stream;
 mod routes;
 pub mod status;
@@ -50,6 +51,8 @@ pub struct Services {
     stopping: Receiver<bool>,
     /// How large the chunks of a range become, in bytes.
     chunk_bytes: usize,
+    stalled_ranges: producer::Stalled,
+    stalled_backups: producer::Stalled,
     backups_free: Arc<Semaphore>,
     unauthenticated_streams_free: Arc<Semaphore>,
 }
@@ -92,6 +95,8 @@ impl Services {
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
         let unauthenticated_streams_free = Arc::new(Semaphore::new(watch::UNAUTHENTICATED_STREAMS_MAX));
         Arc::new(Services {
+            stalled_ranges: producer::Stalled::new(calls.host()),
+            stalled_backups: producer::Stalled::new(calls.host()),
             calls,
             users,
             leadership,

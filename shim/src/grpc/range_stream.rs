@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use detcd_core::api;
 use detcd_core::api::read_stream::{self, RangeChunks};
 use detcd_core::api::validate::check_range;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::Revision;
 use detcd_wire::grpc::{Code, Status};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::mpsc;
 
+use super::producer::Produced;
 use super::{CallMetadata, Services, status};
 use crate::users::audit;
 
@@ -21,7 +23,7 @@ fn check_streamed(request: &pb::RangeRequest) -> Result<(), Status> {
     }
 }
 
-type Chunks = mpsc::Sender<Result<pb::RangeStreamResponse, Status>>;
+type Chunks = mpsc::Sender<pb::RangeStreamResponse>;
 
 impl Services {
     /// Validates a range request and starts to stream its result in chunks.
@@ -29,37 +31,39 @@ impl Services {
         self: Arc<Self>,
         metadata: CallMetadata,
         request: pb::RangeRequest,
-    ) -> Result<ReceiverStream<Result<pb::RangeStreamResponse, Status>>, Status> {
+    ) -> Result<Produced<pb::RangeStreamResponse>, Status> {
         self.admit(&metadata).await?;
         check_streamed(&request)?;
         let caller = self.users.caller(&metadata.credentials);
-        let chunks = self.calls.range_in_chunks(caller, request.clone(), self.chunk_bytes).await;
+        let open = || self.calls.range_in_chunks(caller.clone(), request.clone(), self.chunk_bytes);
+        let chunks = self.stalled_ranges.admit(open).await;
         let keys = || audit::keys(&request.key, &request.range_end);
         let chunks = chunks.inspect_err(|why| self.audit_refusal(&metadata, "range", keys, *why));
         let (chunks, permit) = chunks.map_err(status::to_grpc)?;
-        // One chunk may wait; the next is made when it has been taken.
-        let (responses, stream) = mpsc::channel(1);
+        let revision = if request.revision > 0 { request.revision } else { self.calls.view().revision() };
         let services = Arc::clone(&self);
-        self.calls.host().spawn_detached(async move { services.send_chunks(chunks, &responses, permit).await });
-        Ok(ReceiverStream::new(stream))
+        Ok(Produced::spawn(self.calls.host(), move |responses| async move {
+            let _permit = permit;
+            tokio::select! {
+                sent = services.send_chunks(chunks, revision, &responses) => sent,
+                // Like a unary read, it may finish while the member drains its connections.
+                () = services.calls.gone() => Err(status::to_grpc(api::Status::Stopped)),
+            }
+        }))
     }
 
-    /// Makes chunk after chunk as they are taken, to the end or until none was taken for as long as requests may wait:
-    /// what is not told yet is of a store that nobody else may need any more.
-    async fn send_chunks(&self, mut chunks: RangeChunks, responses: &Chunks, permit: OwnedSemaphorePermit) {
+    /// Produces each chunk of a range at `revision` when the client has taken the previous one.
+    async fn send_chunks(&self, mut chunks: RangeChunks, revision: Revision, responses: &Chunks) -> Result<(), Status> {
         loop {
-            let taken = self.calls.host().within(self.calls.timeout(), responses.reserve()).await;
-            let Some(Ok(taken)) = taken else { break };
+            let slot = self.stalled_ranges.reserve(responses, || self.calls.view().compacted() > revision).await?;
             let make = move || {
                 let chunk = chunks.next_chunk();
                 (chunk, chunks)
             };
             let (chunk, rest) = self.calls.spawn_blocking(make, ()).await;
             chunks = rest;
-            let Some(chunk) = chunk else { break };
-            let response = |range| pb::RangeStreamResponse { range_response: Some(range) };
-            taken.send(chunk.map(response).map_err(status::to_grpc));
+            let Some(chunk) = chunk else { return Ok(()) };
+            slot.send(pb::RangeStreamResponse { range_response: Some(chunk.map_err(status::to_grpc)?) });
         }
-        drop(permit);
     }
 }

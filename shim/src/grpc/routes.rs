@@ -116,7 +116,7 @@ impl Row {
 
 /// All methods, each with its gRPC path, gateway path and implementation. Lookup is linear, so the most frequently
 /// called come first.
-pub static METHODS: [Row; 51] = [
+pub static METHODS: [Row; 52] = [
     row("/etcdserverpb.KV/Range", "kv/range", node!(Range)),
     row("/etcdserverpb.KV/Put", "kv/put", node!(Put)),
     row("/etcdserverpb.KV/Txn", "kv/txn", node!(Txn)),
@@ -183,6 +183,7 @@ pub static METHODS: [Row; 51] = [
         "",
         Answering::One(|services, _, message| Answers::one(async move { services.check_health(&decode(message)?) })),
     ),
+    row("/grpc.health.v1.Health/List", "", answer!(Services::list_health)),
     row("/grpc.health.v1.Health/Watch", "", stream!(Services::watch_health)),
 ];
 
@@ -280,7 +281,10 @@ impl Service for Routes {
         let admission = self.access.admit(&request);
         let answer = match &admission {
             Ok(_) => Either::Left(self.answer(request)),
-            Err(refusal) => Either::Right(std::future::ready(crate::observe::http::boxed(refusal.answer()))),
+            Err(refusal) => {
+                refusal.log(self.services.calls.host().now());
+                Either::Right(std::future::ready(crate::observe::http::boxed(refusal.answer())))
+            }
         };
         async move {
             let mut answer = answer.await;
@@ -297,6 +301,10 @@ impl Service for Routes {
 
     fn is_refusing(&self) -> bool {
         *self.refusing.borrow()
+    }
+
+    fn waits_for_slow_readers(&self) -> bool {
+        self.gateway.as_ref().is_none_or(|gateway| gateway.has_spare_memory())
     }
 
     fn begun(&self, method: Method) {

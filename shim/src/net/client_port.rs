@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_wire::{Memory, Server, Service};
+use detcd_wire::{Memory, Server, Service, Transport};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::net::port::{Acceptor, PendingHandshakes, Port};
+use crate::config::urls::Url;
+use crate::net::port::{Acceptor, Admitted, PendingHandshakes, Port};
 use crate::net::tls::Http;
 use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::runtime::host::{Host, Stream, Task};
@@ -33,10 +34,12 @@ pub fn memory() -> Arc<Memory> {
 }
 
 /// Spawns an accept loop for each port, which runs until `stopping` becomes true. Each connection holds a permit of
-/// `open`, so all permits are free once the last connection has closed.
+/// `open`, so all permits are free once the last connection has closed. `http_urls` is
+/// `--listen-client-http-urls`.
 pub fn all<S: Service>(
     host: &Host,
     ports: Vec<Port>,
+    http_urls: &[Url],
     server: Server<S>,
     open: Arc<Semaphore>,
     stopping: &watch::Receiver<bool>,
@@ -45,7 +48,21 @@ pub fn all<S: Service>(
     let handshakes = PendingHandshakes::new(host.clone(), half.min(HANDSHAKES_MAX), HANDSHAKE_TIME_MAX);
     let (stopping, refused) = (stopping.clone(), LogRateLimiter::default());
     let serving = Arc::new(Serving { host: host.clone(), server, open, handshakes, stopping, refused });
-    ports.into_iter().map(|port| host.spawn(Arc::clone(&serving).serve(port))).collect()
+    let serve = |port| {
+        let is_for_grpc = is_for_grpc(&port, http_urls);
+        host.spawn(Arc::clone(&serving).serve(port, is_for_grpc))
+    };
+    ports.into_iter().map(serve).collect()
+}
+
+/// Returns whether etcd would serve only gRPC on this port. With TLS it limits pings only there: on its other TLS ports
+/// gRPC runs inside Go's HTTP server, which has no keepalive enforcement (`embed/serve.go`).
+fn is_for_grpc(port: &Port, http_urls: &[Url]) -> bool {
+    let is_this_port = |url: &Url| match port.listener.address() {
+        Some(address) => url.socket().is_none() && url.port() == address.port(),
+        None => url.socket().is_some(),
+    };
+    !http_urls.is_empty() && !http_urls.iter().any(is_this_port)
 }
 
 /// What serves the connections of some ports.
@@ -61,7 +78,7 @@ struct Serving<S> {
 
 impl<S: Service> Serving<S> {
     /// Serves a port until the member stops; then the open connections finish what they have begun.
-    async fn serve(self: Arc<Self>, port: Port) {
+    async fn serve(self: Arc<Self>, port: Port, is_for_grpc: bool) {
         loop {
             let permit = Arc::clone(&self.open).acquire_owned().await.expect("this semaphore is never closed");
             let accepted = tokio::select! {
@@ -69,9 +86,12 @@ impl<S: Service> Serving<S> {
                 _ = wait_for_end(self.stopping.clone()) => return,
             };
             match accepted {
-                Ok((stream, address)) => self.attend(port.acceptor.clone(), stream, address, permit).await,
+                Ok((stream, address)) => self.attend(port.acceptor.clone(), is_for_grpc, stream, address, permit).await,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a client's connection");
+                    if let Some(more) = self.refused.allow(self.host.now()) {
+                        let advice = "check the limit on open files";
+                        tracing::warn!(%error, advice, more, "failed to accept client connection");
+                    }
                     self.host.sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -82,6 +102,7 @@ impl<S: Service> Serving<S> {
     async fn attend(
         self: &Arc<Self>,
         acceptor: Acceptor,
+        is_for_grpc: bool,
         stream: Stream,
         address: Option<SocketAddr>,
         permit: OwnedSemaphorePermit,
@@ -92,7 +113,11 @@ impl<S: Service> Serving<S> {
             // Until there are calls HTTP/2 is closed, so that their clients go elsewhere. Probes speak both.
             let preferred = if server.service().takes_calls() { Http::Two } else { Http::One };
             let served = match slot.run(acceptor.admit(stream, address, preferred)).await {
-                Ok((stream, peer)) => server.serve(stream, peer, end).await,
+                Ok((stream, peer)) => {
+                    let is_tls = matches!(stream, Admitted::Right(_));
+                    let transport = Transport { is_tls, limits_pings: !is_tls || is_for_grpc };
+                    server.serve_over(transport, stream, peer, end).await
+                }
                 // Load balancers look whether a port is open, and say nothing.
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(error),
                 Err(error) => {
@@ -104,7 +129,7 @@ impl<S: Service> Serving<S> {
                 }
             };
             if let Err(error) = served {
-                tracing::debug!(?address, %error, "a client's connection ended");
+                tracing::debug!(from = crate::net::socket::origin(address), %error, "client connection failed");
             }
             drop(permit);
         });

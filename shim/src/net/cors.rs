@@ -1,10 +1,16 @@
 //! Protects the client port from web pages: checks the `Host` header against `--host-whitelist` to prevent DNS
-//! rebinding, and sets CORS headers according to `--cors`. gRPC requests are not checked.
+//! rebinding, and sets CORS headers according to `--cors`. gRPC requests are not checked. With TLS the host is not
+//! checked either, because a browser would reject the certificate of a rebound name.
+
+use std::sync::LazyLock;
 
 use axum::response::{IntoResponse, Response};
+use detcd_core::Instant;
+use detcd_wire::Transport;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 
 use crate::observe::http::answer;
+use crate::observe::log_rate_limit::LogRateLimiter;
 
 /// What stands for every host, and for every page.
 const ALL: &str = "*";
@@ -35,6 +41,8 @@ pub enum Refusal {
     Preflight(AllowedOrigin),
     /// The request's host is not in the whitelist.
     Host(String),
+    /// A page whose origin is not allowed opens a WebSocket, to which browsers do not apply CORS.
+    WebSocketOrigin(String),
 }
 
 impl Access {
@@ -43,7 +51,8 @@ impl Access {
         let has = |list: &[String], one: &str| list.iter().any(|known| known == ALL || known == one);
         let field = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host = field(header::HOST).or(request.uri().host()).unwrap_or_default();
-        if !has(&self.hosts, without_port(host)) {
+        let is_tls = request.extensions().get::<Transport>().is_some_and(|transport| transport.is_tls);
+        if !is_tls && !has(&self.hosts, without_port(host)) {
             return Err(Refusal::Host(without_port(host).into()));
         }
         let origin = match field(header::ORIGIN) {
@@ -51,11 +60,26 @@ impl Access {
             Some(origin) if has(&self.origins, origin) => request.headers().get(header::ORIGIN).cloned(),
             _ => None,
         };
+        if let Some(page) = field(header::ORIGIN).filter(|_| origin.is_none() && is_websocket(request.headers()))
+            // Client libraries send the server's own origin.
+            && page.split_once("://").is_none_or(|(_, authority)| !authority.eq_ignore_ascii_case(host))
+        {
+            return Err(Refusal::WebSocketOrigin(page.into()));
+        }
         match request.method() == Method::OPTIONS {
             true => Err(Refusal::Preflight(AllowedOrigin(origin))),
             false => Ok(AllowedOrigin(origin)),
         }
     }
+}
+
+/// Returns whether a request with these headers asks for an upgrade to WebSocket.
+pub(crate) fn is_websocket(fields: &HeaderMap) -> bool {
+    let has = |name, token: &str| {
+        let lines = fields.get_all(name).into_iter().filter_map(|line| line.to_str().ok());
+        lines.flat_map(|line| line.split(',')).any(|item| item.trim().eq_ignore_ascii_case(token))
+    };
+    has(header::UPGRADE, "websocket") && has(header::CONNECTION, "upgrade")
 }
 
 /// `::1` of `[::1]:2379`, and `a` of `a:2379`.
@@ -78,7 +102,26 @@ impl AllowedOrigin {
 }
 
 impl Refusal {
-    /// Builds the HTTP response: 200 for a preflight, 421 for a rejected host.
+    /// Logs a rejected host or origin, at most once per second.
+    pub(crate) fn log(&self, now: Instant) {
+        static LIMITER: LazyLock<LogRateLimiter> = LazyLock::new(LogRateLimiter::default);
+        let (host, origin, advice, message) = match self {
+            Refusal::Preflight(_) => return,
+            Refusal::Host(host) => {
+                let message = "rejecting HTTP request to prevent DNS rebinding attacks";
+                (Some(host), None, "if the host is this member's, add it to --host-whitelist", message)
+            }
+            Refusal::WebSocketOrigin(origin) => {
+                let message = "rejecting WebSocket request from another origin";
+                (None, Some(origin), "if the origin is trusted, add it to --cors", message)
+            }
+        };
+        if let Some(more) = LIMITER.allow(now) {
+            tracing::warn!(host, origin, advice, more, "{message}");
+        }
+    }
+
+    /// Builds the HTTP response: 200 for a preflight, 421 for a rejected host, 403 for a rejected origin.
     pub fn answer(&self) -> Response {
         match self {
             Refusal::Preflight(allowed) => {
@@ -88,10 +131,14 @@ impl Refusal {
             }
             Refusal::Host(host) => {
                 let words = format!(
-                    "Host {host:?} is not allowed. To reach this member by that name, add it to --host-whitelist.\n\
+                    "Host {host:?} is not allowed. To reach this member by that name, use TLS or add it to \
+                     --host-whitelist.\n\
                      (This check protects against DNS rebinding attacks.)\n"
                 );
                 answer(StatusCode::MISDIRECTED_REQUEST, words)
+            }
+            Refusal::WebSocketOrigin(origin) => {
+                answer(StatusCode::FORBIDDEN, format!("Origin {origin:?} is not allowed. Add it to --cors.\n"))
             }
         }
     }
@@ -116,6 +163,19 @@ mod tests {
                 assert_eq!(refusal.answer().status(), 421);
             }
             assert!(Access::default().admit(&request("GET", host, "http://page")).is_ok(), "{host}");
+        }
+    }
+
+    #[test]
+    fn a_websocket_needs_an_allowed_origin_or_the_servers_own() {
+        let access = Access { origins: vec!["http://page".into()], ..Access::default() };
+        for (origin, expected) in [("http://page", true), ("http://a:1", true), ("http://a:2", false), ("null", false)]
+        {
+            let mut request = request("GET", "a:1", origin);
+            request.headers_mut().insert(header::UPGRADE, HeaderValue::from_static("WebSocket"));
+            request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("keep-alive, Upgrade"));
+            assert_eq!(access.admit(&request).is_ok(), expected, "{origin}");
+            assert!(Access::default().admit(&request).is_ok(), "{origin}");
         }
     }
 

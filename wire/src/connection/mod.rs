@@ -126,6 +126,8 @@ struct Pings {
     strikes: u32,
     /// Whether something was sent to the client since the last one.
     is_excused: bool,
+    /// Whether the client may ping as often as it likes.
+    is_unlimited: bool,
 }
 
 impl Pings {
@@ -136,7 +138,7 @@ impl Pings {
     /// `pause_min` is `None` without open streams.
     fn is_too_much(&mut self, now: Duration, pause_min: Option<Duration>) -> bool {
         let last = self.last.replace(now);
-        if std::mem::take(&mut self.is_excused) {
+        if std::mem::take(&mut self.is_excused) || self.is_unlimited {
             self.strikes = 0;
             return false;
         }
@@ -223,6 +225,11 @@ impl Connection {
     pub fn incomplete_input(&self) -> Option<u64> {
         let is_partial = !matches!(self.expected, Expected::Head | Expected::Body { .. }) || !self.partial.is_empty();
         is_partial.then_some(self.said)
+    }
+
+    /// Turns off the keepalive enforcement policy, so that every ping is answered.
+    pub fn allow_all_pings(&mut self) {
+        self.pings.is_unlimited = true;
     }
 
     /// Queues a keepalive PING.

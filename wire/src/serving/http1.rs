@@ -1,10 +1,10 @@
-//! Serves HTTP/1 connections with hyper.
+//! Serves HTTP/1 connections with hyper, and the protocols to which they upgrade.
 
 use std::convert::Infallible;
 use std::io;
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -14,19 +14,40 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::{Server, linger};
+use super::panics::catching_panics;
+use super::{Server, linger, plain};
 use crate::limits::STALL_TIMEOUT;
-use crate::service::{Body, Peer, Service};
+use crate::memory::Usage;
+use crate::service::{Body, Peer, Service, Transport};
 
-/// A stream with the bytes that were read for protocol detection put back in front, and with a write timeout.
-struct Begun<IO> {
-    preface: Vec<u8>,
-    io: IO,
-    /// Runs while the client takes nothing of what there is for it.
-    stuck: Option<Pin<Box<Sleep>>>,
+/// What a connection is charged while its client does not read: about the size of hyper's write buffer.
+const STALLED_BYTES: usize = 400 << 10;
+
+/// The byte stream of an upgraded connection.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin + Send> Socket for IO {}
+
+/// A protocol to which an HTTP/1.1 connection can upgrade, such as WebSocket.
+pub trait Protocol: Send + Sync {
+    /// Serves the connection on its own task. The connection is closed when the future completes.
+    fn serve<'a>(&'a self, socket: &'a mut dyn Socket) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + 'a>>;
 }
 
-impl<IO: AsyncRead + Unpin> AsyncRead for Begun<IO> {
+/// The extension of a response with status 101: the protocol that takes over once the response is sent.
+#[derive(Clone)]
+pub struct Upgrade(pub Arc<dyn Protocol>);
+
+/// A stream with the bytes that were read for protocol detection put back in front, and with a write timeout.
+struct Begun<'a, S, IO> {
+    server: &'a Server<S>,
+    preface: Vec<u8>,
+    io: IO,
+    /// The timer and the memory charge while the client reads nothing.
+    stalled: Option<(Pin<Box<Sleep>>, Usage)>,
+}
+
+impl<S, IO: AsyncRead + Unpin> AsyncRead for Begun<'_, S, IO> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.preface.is_empty() {
             return Pin::new(&mut self.io).poll_read(cx, buf);
@@ -38,15 +59,24 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Begun<IO> {
     }
 }
 
-impl<IO: AsyncWrite + Unpin> AsyncWrite for Begun<IO> {
+impl<S: Service, IO: AsyncWrite + Unpin> AsyncWrite for Begun<'_, S, IO> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(cx, buf);
         if written.is_ready() {
-            self.stuck = None;
+            self.stalled = None;
             return written;
         }
-        let stuck = self.stuck.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
-        stuck.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        let server = self.server;
+        let (timer, usage) =
+            self.stalled.get_or_insert_with(|| (Box::pin(sleep(STALL_TIMEOUT)), Usage::new(&server.memory)));
+        usage.set(STALLED_BYTES);
+        loop {
+            ready!(timer.as_mut().poll(cx));
+            if usage.is_too_much() || !server.service.waits_for_slow_readers() {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            timer.set(sleep(STALL_TIMEOUT));
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -64,15 +94,26 @@ pub async fn serve<S: Service, IO>(
     preface: Vec<u8>,
     mut io: IO,
     peer: Arc<Peer>,
+    transport: Transport,
     stopping: impl Future<Output = ()>,
 ) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    let upgrade = OnceLock::new();
     let answer = service_fn(|mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&peer));
+        request.extensions_mut().insert(transport);
+        let (uri, upgrade) = (request.uri().clone(), &upgrade);
         let answer = server.service.plain(request.map(|body| Body::new(body.map_err(Into::into))));
-        async move { Ok::<_, Infallible>(answer.await) }
+        async move {
+            let response = catching_panics(uri.path().as_bytes(), answer).await;
+            let mut response = response.unwrap_or_else(|_| plain::text(http::StatusCode::INTERNAL_SERVER_ERROR, ""));
+            if let Some(protocol) = response.extensions_mut().remove::<Upgrade>() {
+                upgrade.get_or_init(|| protocol);
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(STALL_TIMEOUT);
@@ -80,20 +121,22 @@ where
     builder.title_case_headers(true);
     // Who has taken this version for want of the other is to choose again.
     builder.keep_alive(server.service.takes_calls());
-    let served = {
-        let begun = Begun { preface, io: &mut io, stuck: None };
-        let mut connection = pin!(builder.serve_connection(TokioIo::new(begun), answer));
-        tokio::select! {
-            served = connection.as_mut() => served,
-            () = stopping => {
-                connection.as_mut().graceful_shutdown();
-                return connection.await.map_err(io::Error::other);
-            }
+    let begun = Begun { server, preface, io: &mut io, stalled: None };
+    let mut connection = builder.serve_connection(TokioIo::new(begun), answer);
+    tokio::select! {
+        served = &mut connection => served.map_err(io::Error::other)?,
+        () = stopping => {
+            Pin::new(&mut connection).graceful_shutdown();
+            return connection.await.map_err(io::Error::other);
         }
-    };
-    // A client may still be sending what it has been refused.
-    if served.is_ok() {
-        linger(io).await;
     }
-    served.map_err(io::Error::other)
+    let http1::Parts { io: begun, read_buf, .. } = connection.into_parts();
+    let mut begun = begun.into_inner();
+    if let Some(Upgrade(protocol)) = upgrade.get() {
+        begun.preface = [&read_buf[..], &begun.preface].concat();
+        protocol.serve(&mut begun).await?;
+    }
+    // A client may still be sending what it has been refused.
+    linger(begun).await;
+    Ok(())
 }

@@ -11,12 +11,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep};
 
-use super::running::{self, Intake, Running, Work, catch_panic};
-use super::{LINGER, Server};
+use super::panics::catch_panic;
+use super::running::{self, Intake, Running, Work};
+use super::{LINGER, Server, plain};
 use crate::connection::{Connection, Event, Failure};
 use crate::frame::Reason;
 use crate::grpc::{self, Code, Encoding, MessageDecoder, Status};
@@ -25,7 +27,7 @@ use crate::memory::Usage;
 use crate::messages::channel;
 use crate::ready::{CallWaker, Ready};
 use crate::request::Request;
-use crate::service::{Call, Method, Peer, Report, RequestCount, Service};
+use crate::service::{Call, Method, Peer, Report, RequestCount, Service, Transport};
 
 /// How much is read at once.
 const READ_BYTES: usize = 32 << 10;
@@ -47,7 +49,10 @@ struct Http2<'a, S: Service, IO> {
     server: &'a Server<S>,
     io: &'a mut IO,
     peer: Arc<Peer>,
+    transport: Transport,
     connection: Connection,
+    /// Whether the client has made a non-gRPC request.
+    has_plain_requests: bool,
     /// In boxes, since a tree moves its values whenever one comes or goes.
     running: BTreeMap<u32, Box<Running>>,
     ready: Arc<Ready>,
@@ -90,25 +95,32 @@ pub async fn serve<S: Service, IO: AsyncRead + AsyncWrite + Unpin>(
     preface: &[u8],
     io: &mut IO,
     peer: Peer,
+    transport: Transport,
     stopping: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
     let mut stopping = pin!(stopping);
-    let mut http2 = Http2::new(server, io, peer);
+    let mut http2 = Http2::new(server, io, peer, transport);
     http2.receive_bytes(preface);
     // It gives way to others by rules of its own; the runtime's would have it ask calls for nothing.
     unconstrained(poll_fn(|cx| http2.poll(cx, stopping.as_mut()))).await
 }
 
 impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
-    fn new(server: &'a Server<S>, io: &'a mut IO, peer: Peer) -> Self {
+    fn new(server: &'a Server<S>, io: &'a mut IO, peer: Peer, transport: Transport) -> Self {
         let ready = Arc::new(Ready::default());
         let housekeeping = CallWaker::new(&ready, HOUSEKEEPING);
         let begun = Instant::now();
+        let mut connection = Connection::new(server.config);
+        if !transport.limits_pings {
+            connection.allow_all_pings();
+        }
         Http2 {
             server,
             io,
             peer: Arc::new(peer),
-            connection: Connection::new(server.config),
+            transport,
+            connection,
+            has_plain_requests: false,
             running: BTreeMap::new(),
             ready,
             housekeeping: Waker::from(Arc::clone(&housekeeping)),
@@ -223,14 +235,14 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             }
         };
         call_waker.reuse(number);
-        let timeout = request.field("grpc-timeout").and_then(grpc::timeout);
         let (path, head_bytes) = (request.path.clone(), request.held_bytes());
-        let is_call = grpc::is_call(request.field("content-type"));
+        let (is_call, is_head) = (grpc::is_call(request.field("content-type")), request.method == "HEAD");
+        let timeout = request.field("grpc-timeout").filter(|_| is_call).and_then(grpc::timeout);
         let method = if is_call { Some(self.server.service.find(&path)) } else { None };
         let (intake, work) = match &method {
             Some(Ok(method)) => self.begin_call(*method, request, timeout),
             Some(Err(status)) => refused(status.clone()),
-            None => (Intake::Plain(request, Arc::clone(&self.peer), Vec::new()), Work::Waiting),
+            None => self.begin_plain(number, &request, is_last),
         };
         // Not from the beginning of this turn on: who is told too early that the time is over may ask again.
         let deadline = timeout.map(|timeout| self.begun.elapsed() + timeout);
@@ -245,7 +257,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let took = Duration::ZERO;
         let report = Report { method, path, code: Code::Ok, received_bytes: 0, sent_bytes: 0, peer, took };
         let begun = self.now;
-        let running = Running { intake, work, call_waker, waker, begun, deadline, is_call, head_bytes, report };
+        let running =
+            Running { intake, work, call_waker, waker, begun, deadline, is_call, is_head, head_bytes, report };
         self.running.insert(number, Box::new(running));
         self.requests += 1;
         self.head_bytes += head_bytes;
@@ -271,6 +284,23 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         match catch_panic(&path, || self.server.service.many(call, messages)) {
             Ok(answers) => (Intake::Many(sender, decoder), answers.into()),
             Err(status) => refused(status),
+        }
+    }
+
+    fn begin_plain(&mut self, number: u32, request: &Request, is_last: bool) -> (Intake, Work) {
+        self.has_plain_requests = true;
+        let refused =
+            |status, text| (Intake::Nothing, Work::Plain(Box::pin(std::future::ready(plain::text(status, text)))));
+        let (sender, body) = channel(Arc::clone(&self.waiting_bytes));
+        let Some(converted) = plain::request(request, Arc::clone(&self.peer), self.transport, body) else {
+            return refused(StatusCode::BAD_REQUEST, "malformed request\n");
+        };
+        if !is_last && request.field("expect").is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue")) {
+            self.connection.head(number, 100, &[], false);
+        }
+        match catch_panic(&request.path, || Work::Plain(Box::pin(self.server.service.plain(converted)))) {
+            Ok(work) => (Intake::Plain(sender), work),
+            Err(_) => refused(StatusCode::INTERNAL_SERVER_ERROR, ""),
         }
     }
 
@@ -302,7 +332,9 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     /// Refuses a request that is not whole if there is no memory for the rest of it.
     fn expect_memory(&mut self, number: u32) {
         let Some(running) = self.running.get(&number) else { return };
-        let is_growing = running.intake.held_bytes() > 0 || matches!(running.work, Work::Waiting);
+        let is_growing = running.intake.held_bytes() > 0
+            || matches!(running.work, Work::Waiting)
+            || matches!(running.intake, Intake::Plain(_));
         if is_growing {
             self.hold();
             if self.usage.is_too_much() {
@@ -358,7 +390,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
 
     fn poll_response(&mut self, number: u32) {
         let Some(running) = self.running.get_mut(&number) else { return };
-        if let Intake::Many(sender, _) = &mut running.intake {
+        if let Intake::Many(sender, _) | Intake::Plain(sender) = &mut running.intake {
             let room = sender.room(0, &running.waker);
             self.connection.taken(number, room);
         }
@@ -436,7 +468,9 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 );
             }
         }
-        if is_late(self.takes_nothing_since.map(|since| since + STALL_TIMEOUT)) && self.usage.is_too_much() {
+        if is_late(self.takes_nothing_since.map(|since| since + STALL_TIMEOUT))
+            && (self.usage.is_too_much() || self.has_plain_requests && !self.server.service.waits_for_slow_readers())
+        {
             self.end = Some(Err(io::Error::other("the client stopped reading while memory is short")));
         }
         let ConnectionConfig { silence_max, sign_time_max, .. } = self.server.config;
@@ -450,10 +484,11 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             _ => {}
         }
         let silence = self.pinged_at.map(|asked| asked + sign_time_max).or(ping_at);
-        let stall_deadlines = [owes_since, self.assembles_since, self.takes_nothing_since]
-            .into_iter()
-            .flatten()
-            .map(|at| at + STALL_TIMEOUT);
+        // Memory may become short later, so a client that stays stalled is checked again.
+        let stalled_since =
+            self.takes_nothing_since.map(|since| if since + STALL_TIMEOUT <= now { now } else { since });
+        let stall_deadlines =
+            [owes_since, self.assembles_since, stalled_since].into_iter().flatten().map(|at| at + STALL_TIMEOUT);
         let deadlines = self.running.values().filter_map(|running| running.deadline);
         let next = deadlines.chain(stall_deadlines).chain(silence).filter(|at| *at > now).min();
         next.unwrap_or(now + SLEEP_MAX)

@@ -2,6 +2,7 @@
 
 mod http1;
 mod http2;
+mod panics;
 mod plain;
 mod running;
 
@@ -13,10 +14,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
+pub use self::http1::{Protocol, Socket, Upgrade};
+pub use self::panics::catching_panics;
 use crate::frame::PREFACE;
 use crate::limits::{ConnectionConfig, STALL_TIMEOUT};
 use crate::memory::Memory;
-use crate::service::{Peer, Service};
+use crate::service::{Peer, Service, Transport};
 
 /// How long to keep reading from a connection after shutting it down. Closing a socket that has unread data resets it,
 /// and the client could lose the last bytes sent to it.
@@ -56,7 +59,24 @@ impl<S: Service> Server<S> {
     ///
     /// # Errors
     /// Fails on an I/O error, a protocol violation or a timeout.
-    pub async fn serve<IO>(&self, mut io: IO, peer: Peer, stopping: impl Future<Output = ()> + Send) -> io::Result<()>
+    pub async fn serve<IO>(&self, io: IO, peer: Peer, stopping: impl Future<Output = ()> + Send) -> io::Result<()>
+    where
+        IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        self.serve_over(Transport::default(), io, peer, stopping).await
+    }
+
+    /// Like [`Server::serve`], for a connection that does not have the default [`Transport`].
+    ///
+    /// # Errors
+    /// Fails on an I/O error, a protocol violation or a timeout.
+    pub async fn serve_over<IO>(
+        &self,
+        transport: Transport,
+        mut io: IO,
+        peer: Peer,
+        stopping: impl Future<Output = ()> + Send,
+    ) -> io::Result<()>
     where
         IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -69,13 +89,13 @@ impl<S: Service> Server<S> {
         let Ok(preface) = preface else { return Ok(()) };
         let preface = preface?;
         if METHODS.iter().any(|method| preface.starts_with(method)) {
-            return http1::serve(self, preface, io, Arc::new(peer), stopping).await;
+            return http1::serve(self, preface, io, Arc::new(peer), transport, stopping).await;
         }
         if preface == PREFACE && !self.service.takes_calls() {
             return Ok(());
         }
         let served = match preface == PREFACE {
-            true => http2::serve(self, &preface, &mut io, peer, stopping).await,
+            true => http2::serve(self, &preface, &mut io, peer, transport, stopping).await,
             false => Err(io::Error::other("the client sent neither HTTP/1 nor HTTP/2")),
         };
         linger(io).await;

@@ -5,16 +5,26 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody};
 
+use crate::messages::Messages;
 use crate::request::Request;
-use crate::service::{Body, Peer};
+use crate::service::{Body, Peer, Transport};
 
 /// Converts a request; returns `None` if its method, path or a header is invalid. `:authority` becomes the `Host`
 /// header, unless there is one.
-pub fn request(request: &Request, peer: Arc<Peer>, body: Bytes) -> Option<http::Request<Body>> {
-    let mut plain = http::Request::new(whole(body));
+pub fn request(
+    request: &Request,
+    peer: Arc<Peer>,
+    transport: Transport,
+    body: Messages,
+) -> Option<http::Request<Body>> {
+    let frames = StreamExt::map(body, |chunk| chunk.map(Frame::data).map_err(|status| status.message.into()));
+    let mut plain = http::Request::new(Body::new(StreamBody::new(frames)));
+    plain.extensions_mut().insert(transport);
     plain.extensions_mut().insert(peer);
     *plain.method_mut() = Method::from_bytes(&request.method).ok()?;
     *plain.uri_mut() = Uri::try_from(&request.path[..]).ok()?;
@@ -42,8 +52,12 @@ fn whole(bytes: Bytes) -> Body {
     Body::new(Full::new(bytes).map_err(|never| match never {}))
 }
 
-/// Returns the response's header fields for HTTP/2: removes the connection-specific ones, and adds `date`.
-pub fn fields(response: &mut http::response::Parts) -> Vec<(&[u8], &[u8])> {
+/// Returns the response's header fields for HTTP/2: removes the connection-specific ones, and adds `date` and,
+/// if it is known, the `content-length`.
+pub fn fields(response: &mut http::response::Parts, length: Option<u64>) -> Vec<(&[u8], &[u8])> {
+    if let Some(length) = length {
+        response.headers.entry(header::CONTENT_LENGTH).or_insert(length.into());
+    }
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
         response.headers.remove(name);
     }

@@ -1,25 +1,25 @@
 //! The state of one request in progress, gRPC or plain HTTP, from its headers to the end of its response.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::Response;
 use http_body::Body as _;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
 
+use super::panics::catch_panic;
 use super::{Server, plain};
 use crate::connection::Connection;
 use crate::frame::Reason;
 use crate::grpc::{Code, MessageDecoder, PREFIX_BYTES, Status};
 use crate::messages::MessageSender;
 use crate::ready::CallWaker;
-use crate::request::Request;
-use crate::service::{Beginning, Body, Call, CallResponse, Many, Peer, Reply, ReplyResult, Report, Service};
+use crate::responses::{Many, Part, Reply};
+use crate::service::{Beginning, Body, Call, CallResponse, ReplyResult, Report, Service};
 
 /// The longest message that any client can take.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
@@ -33,8 +33,8 @@ pub enum Intake {
     One(Option<Call>, MessageDecoder),
     /// Messages are streamed to a call that has already started.
     Many(MessageSender, MessageDecoder),
-    /// The body of a non-gRPC request is buffered. The request starts when it is complete.
-    Plain(Request, Arc<Peer>, Vec<u8>),
+    /// The body of a non-gRPC request is streamed to the service, which has already started.
+    Plain(MessageSender),
     /// Any further body is discarded.
     Nothing,
 }
@@ -62,6 +62,8 @@ pub struct Running {
     pub deadline: Option<Duration>,
     /// Whether this is a gRPC call rather than a plain HTTP request.
     pub is_call: bool,
+    /// Whether the method is HEAD, so that the response has no body.
+    pub is_head: bool,
     /// The memory that the request headers occupy.
     pub head_bytes: usize,
     pub report: Report,
@@ -74,14 +76,6 @@ impl From<CallResponse> for Work {
             CallResponse::Many(beginning) => Work::Beginning(beginning),
         }
     }
-}
-
-/// Runs `work`, and converts a panic into an `Internal` status, so that only this call fails.
-pub fn catch_panic<T>(path: &Bytes, work: impl FnOnce() -> T) -> Result<T, Status> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|_| {
-        tracing::error!(path = %String::from_utf8_lossy(path), "a call panicked; this is a fault of the server");
-        Status::new(Code::Internal, "the call panicked; see the server's log")
-    })
 }
 
 fn broken() -> Status {
@@ -108,12 +102,11 @@ pub fn end(connection: &mut Connection, number: u32, has_begun: bool, end: &Resu
 }
 
 impl Intake {
-    /// Returns the number of buffered bytes of an incomplete message or body.
+    /// Returns the number of buffered bytes of an incomplete message.
     pub fn held_bytes(&self) -> usize {
         match self {
             Intake::One(_, decoder) | Intake::Many(_, decoder) => decoder.held_bytes(),
-            Intake::Plain(_, _, body) => body.len(),
-            Intake::Nothing => 0,
+            Intake::Plain(_) | Intake::Nothing => 0,
         }
     }
 }
@@ -183,21 +176,16 @@ impl Running {
                 Ok(None) => Ok(()),
                 Err(status) => Err(status),
             },
-            Intake::Plain(request, peer, body) => {
-                let is_too_long = body.len() + length > server.message_bytes_max;
-                if !is_too_long {
-                    body.extend_from_slice(bytes);
+            Intake::Plain(sender) => {
+                if length > 0 {
+                    sender.put(Bytes::copy_from_slice(bytes));
                 }
-                if is_last || is_too_long {
-                    let request = plain::request(request, Arc::clone(peer), std::mem::take(body).into());
+                let room = sender.room(length, &self.waker);
+                if is_last {
+                    sender.end(Ok(()));
                     self.intake = Intake::Nothing;
-                    self.work = match request {
-                        _ if is_too_long => refused(StatusCode::PAYLOAD_TOO_LARGE, "request body too large\n"),
-                        Some(request) => Work::Plain(Box::pin(server.service.plain(request))),
-                        None => refused(StatusCode::BAD_REQUEST, "malformed request\n"),
-                    };
                 }
-                Ok(())
+                return (Ok(()), room);
             }
         };
         (taken, length)
@@ -236,15 +224,9 @@ impl Running {
                     if connection.is_full() || !connection.is_all_sent(number) {
                         return Poll::Pending;
                     }
-                    match answers.as_mut().poll_next(context) {
-                        Poll::Pending => return Poll::Pending,
-                        Poll::Ready(None) => return Poll::Ready(Ok(())),
-                        Poll::Ready(Some(answer)) => {
-                            match answer.and_then(|message| Ok((length_of(&*message)?, message))) {
-                                Ok((length, message)) => self.send(number, &*message, length, connection),
-                                Err(status) => return Poll::Ready(Err(status)),
-                            }
-                        }
+                    match std::task::ready!(answers.poll_part(context))? {
+                        Part::Message(message) => self.send(number, &*message, length_of(&*message)?, connection),
+                        Part::Finished => return Poll::Ready(Ok(())),
                     }
                 }
                 Work::Plain(_) | Work::Body(_) => return self.step_plain(number, connection, context),
@@ -262,8 +244,9 @@ impl Running {
         if let Work::Plain(answer) = &mut self.work {
             let Poll::Ready(response) = answer.as_mut().poll(context) else { return Poll::Pending };
             let (mut head, body) = response.into_parts();
-            let is_last = body.is_end_stream();
-            connection.head(number, head.status.as_u16(), &plain::fields(&mut head), is_last);
+            let is_last = body.is_end_stream() || self.is_head;
+            let length = body.size_hint().exact().filter(|length| *length > 0);
+            connection.head(number, head.status.as_u16(), &plain::fields(&mut head, length), is_last);
             self.work = Work::Body(body);
             if is_last {
                 return Poll::Ready(Ok(()));
@@ -328,9 +311,4 @@ fn length_of(message: &dyn Reply) -> Result<usize, Status> {
         }
         false => Ok(length),
     }
-}
-
-/// What a request that is no call is told if it cannot be one.
-fn refused(status: StatusCode, text: &'static str) -> Work {
-    Work::Plain(Box::pin(std::future::ready(plain::text(status, text))))
 }

@@ -1,11 +1,12 @@
-//! The JSON gateway, which serves the gRPC API as JSON over plain HTTP (contract, section 3). Requests go to the same
-//! services as gRPC requests; only the messages are converted.
+//! The JSON gateway, which serves the gRPC API as JSON over HTTP/1, HTTP/2 and WebSocket (contract, section 3).
+//! Requests go to the same services as gRPC requests; only the messages are converted.
 
 mod duplicate_fields;
 mod json;
 mod request_body;
+mod websocket;
+mod websocket_frames;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,18 +14,20 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use detcd_core::{Instant, api};
 use detcd_wire::grpc::{self, Code, Status};
-use detcd_wire::{Answer, Answers, Asks, Body, Messages, Method, Peer, Reply, Report};
-use futures_util::{StreamExt, stream};
-use http::{HeaderMap, HeaderName, Request, StatusCode, header};
+use detcd_wire::{Answers, Asks, Body, Many, Messages, Method, Part, Peer, Reply, Report, catching_panics};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use http::request::Parts;
+use http::{HeaderName, Request, StatusCode, header};
 use serde_json::json;
 
 use self::json::Translation;
 use self::request_body::{Bodies, requests};
-use super::abortable::Abortable;
 use super::call_stats::CallStats;
 use super::routes::{METHODS, Row};
 use super::status::to_grpc;
 use super::{CallMetadata, SHORT_BYTES_MAX, Services};
+use crate::net::cors::is_websocket;
+use crate::runtime::host::Host;
 use crate::users::audit::AuditEvent;
 
 /// Where its paths begin. The second is that of etcd 3.3.
@@ -34,6 +37,7 @@ const METADATA: &str = "grpc-metadata-";
 /// What a client is told whose certificate names a user, in etcd's words.
 const COMMON_NAME_IGNORED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
+const JSON: (HeaderName, &str) = (header::CONTENT_TYPE, "application/json");
 /// Nobody waits longer.
 const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
 
@@ -49,9 +53,81 @@ struct GatewayCall {
     row: &'static Row,
     translation: Translation,
     metadata: CallMetadata,
-    /// How long the client waits.
-    timeout: Duration,
+    guard: Guard,
     report: Reporting,
+}
+
+/// Does for a gateway call what the gRPC server does for its own: it fails the call on a timeout or a panic.
+#[derive(Clone)]
+struct Guard {
+    host: Host,
+    path: &'static str,
+    deadline: Instant,
+}
+
+impl Guard {
+    async fn run<T>(self, step: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let (now, late) = (self.host.now(), || to_grpc(api::Status::DeadlineExceeded));
+        if now >= self.deadline {
+            return Err(late());
+        }
+        let step = catching_panics(self.path.as_bytes(), step);
+        self.host.within(self.deadline.since(now), step).await.ok_or_else(late)??
+    }
+}
+
+/// The response to a call, for any transport. An error instead of it is that of a unary call or of an invalid request.
+enum JsonResponse {
+    One(Bytes),
+    Stream(Box<JsonStream>),
+}
+
+/// The responses of a streaming call as lines of JSON.
+struct JsonStream {
+    gateway: Arc<Gateway>,
+    call: GatewayCall,
+    parts: Many,
+}
+
+impl JsonStream {
+    /// Waits for the next line, or for the end of the call.
+    async fn line(&mut self) -> Result<Part<Bytes>, Status> {
+        let JsonStream { gateway, call, parts } = self;
+        let guard = call.guard.clone();
+        let line = guard.run(async {
+            let Part::Message(message) = parts.part().await? else { return Ok(Part::Finished) };
+            let text = gateway.translate(call, message).await;
+            gateway.bodies.hold([br#"{"result":"#, &text[..], b"}\n"].concat()).map(Part::Message)
+        });
+        let line = line.await;
+        match &line {
+            Ok(Part::Message(_)) => {}
+            Ok(Part::Finished) => call.report.edit().code = Code::Ok,
+            Err(status) => call.report.edit().code = status.code,
+        }
+        line
+    }
+
+    /// Builds the HTTP response, once the first line has determined its status.
+    async fn into_http(mut self: Box<Self>) -> Response {
+        let first = self.line().await;
+        if let Err(status) = &first {
+            return (http_status(status.code), [JSON], error_line(status)).into_response();
+        }
+        let lines = stream::unfold(Some((self, Some(first))), async |state| {
+            let (mut stream, first) = state?;
+            let line = match first {
+                Some(first) => first,
+                None => stream.line().await,
+            };
+            match line {
+                Ok(Part::Message(line)) => Some((line, Some((stream, None)))),
+                Ok(Part::Finished) => None,
+                Err(status) => Some((error_line(&status), None)),
+            }
+        });
+        (fields(), axum::body::Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>))).into_response()
+    }
 }
 
 /// Counts a call when it is over, or when nobody wants its answer any more.
@@ -88,38 +164,51 @@ impl Gateway {
         Arc::new(Gateway { services, stats, bodies })
     }
 
+    /// Returns whether so little JSON is buffered that clients may keep unread responses for as long as they like.
+    pub fn has_spare_memory(&self) -> bool {
+        self.bodies.has_spare_memory()
+    }
+
     /// Serves one HTTP request to the gateway.
     pub async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
-        let call = call(request.uri().path()).unwrap_or_default();
-        let Some(number) = METHODS.iter().position(|row| !row.gateway.is_empty() && row.gateway == call) else {
-            return refused(&Status::new(Code::NotFound, "Not Found"));
-        };
-        if request.method() != http::Method::POST {
-            return refused(&Status::new(Code::Unimplemented, "Method Not Allowed"));
-        }
-        let peer = request.extensions().get::<Arc<Peer>>().cloned().unwrap_or_default();
+        let (head, body) = request.into_parts();
         if self.services.calls.published().auth_enabled()
-            && let caller @ api::Caller::User { .. } = &self.services.users.certified(&peer)
+            && let Some(peer) = head.extensions.get::<Arc<Peer>>()
+            && let caller @ api::Caller::User { .. } = &self.services.users.certified(peer)
         {
-            let event = AuditEvent { caller, from: peer.address, call: "gateway", what: request.uri().path() };
+            let event = AuditEvent { caller, from: peer.address, call: "gateway", what: head.uri.path() };
             event.refused(api::Status::UserEmpty);
             return crate::observe::http::answer(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED);
         }
-        // A browser shows its certificate for whichever page asks.
-        let peer = Arc::new(Peer { address: peer.address, certificate: None });
-        let call = self.begin(number, request.headers(), peer);
-        self.run(call, request.into_body()).await.unwrap_or_else(|status| refused(&status))
+        if is_websocket(&head.headers) {
+            return websocket::accept(self, head);
+        }
+        match self.run(&head, body).await {
+            Ok(JsonResponse::One(text)) => (fields(), text).into_response(),
+            Ok(JsonResponse::Stream(stream)) => stream.into_http().await,
+            Err(status) => refused(&status),
+        }
     }
 
-    fn begin(&self, number: usize, fields: &HeaderMap, peer: Arc<Peer>) -> GatewayCall {
+    /// Finds the method that a request calls, and starts to measure the call.
+    fn begin(&self, head: &Parts) -> Result<GatewayCall, Status> {
+        let call = call(head.uri.path()).unwrap_or_default();
+        let number = METHODS.iter().position(|row| !row.gateway.is_empty() && row.gateway == call);
+        let number = number.ok_or(Status::new(Code::NotFound, "Not Found"))?;
+        if head.method != http::Method::POST {
+            return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
+        }
+        let field = |name: &str| head.headers.get(name).map(|value| value.as_bytes());
+        let timeout = timeout(field("grpc-timeout").unwrap_or_default())?;
         let row = &METHODS[number];
         let method = Method { number, asks: row.asks() };
         self.stats.begun(number);
-        let field = |name: &str| fields.get(name).map(|value| value.as_bytes());
+        // A browser shows its certificate for whichever page asks.
+        let address = head.extensions.get::<Arc<Peer>>().and_then(|peer| peer.address);
+        let peer = Arc::new(Peer { address, certificate: None });
         let metadata_field =
             |name: &str| field(&format!("{METADATA}{name}")).or(field(name).filter(|_| name == header::AUTHORIZATION));
         let metadata = CallMetadata::new(metadata_field, Arc::clone(&peer));
-        let timeout = field("grpc-timeout").and_then(grpc::timeout).unwrap_or(FOR_EVER);
         let report = Report {
             method: Some(method),
             path: Bytes::from_static(row.path.as_bytes()),
@@ -132,49 +221,46 @@ impl Gateway {
         let begun = self.stats.host.now();
         let report = Reporting { begun, stats: Arc::clone(&self.stats), report: Some(report) };
         let translation = Translation::of(row.path).expect("what has a path here is described");
-        GatewayCall { row, translation, metadata, timeout, report }
+        let guard = Guard { host: self.stats.host.clone(), path: row.path, deadline: begun + timeout };
+        Ok(GatewayCall { row, translation, metadata, guard, report })
     }
 
-    async fn run(self: Arc<Self>, mut call: GatewayCall, body: Body) -> Result<Response, Status> {
-        let (host, timeout) = (self.services.calls.host().clone(), call.timeout);
-        let late = || to_grpc(api::Status::DeadlineExceeded);
-        let result = host.within(timeout, self.ask(&mut call, body)).await;
-        match result.unwrap_or_else(|| Err(late())) {
-            Ok(JsonAnswers::One(text)) => {
-                call.report.edit().code = Code::Ok;
-                Ok((fields(), text).into_response())
+    /// Runs a call until it has its only response, or its stream of responses.
+    async fn run(self: Arc<Self>, head: &Parts, body: Body) -> Result<JsonResponse, Status> {
+        let mut call = self.begin(head)?;
+        let guard = call.guard.clone();
+        let text = match guard.clone().run(self.start(&mut call, body)).await {
+            Ok((Answers::Many(beginning), _)) => {
+                let parts = guard.run(beginning).await.unwrap_or_else(Many::failed);
+                return Ok(JsonResponse::Stream(Box::new(JsonStream { gateway: self, call, parts })));
             }
-            Ok(JsonAnswers::Many(first, rest)) => Ok(self.stream_response(call, first, rest)),
-            Err(status) => {
-                call.report.edit().code = status.code;
-                Err(status)
+            Ok((Answers::One(answer), rest)) => {
+                let text = guard.run(async {
+                    let answer = tokio::select! {
+                        biased;
+                        answer = answer => answer?,
+                        never = discard(rest) => match never {},
+                    };
+                    self.bodies.hold(self.translate(&mut call, answer).await)
+                });
+                text.await
             }
-        }
-    }
-
-    async fn ask(&self, call: &mut GatewayCall, body: Body) -> Result<JsonAnswers, Status> {
-        let mut requests = Box::pin(requests(body, call.translation.clone(), self.bodies.clone()));
-        let services = Arc::clone(&self.services);
-        let answers = match call.row.asks() {
-            Asks::Once => {
-                let request = requests.next().await.transpose()?.unwrap_or_default();
-                call.report.edit().received_bytes += request.len() as u64;
-                call.row.one(services, call.metadata.clone(), request)
-            }
-            Asks::Often => call.row.many(services, call.metadata.clone(), Messages::new(requests)),
+            Err(status) => Err(status),
         };
-        match answers {
-            Answers::One(answer) => {
-                let answer = answer.await?;
-                Ok(JsonAnswers::One(self.bodies.hold(self.translate(call, answer).await)?))
-            }
-            Answers::Many(answers) => {
-                let mut answers = answers.await?;
-                // An error instead of the first answer has a status of its own.
-                let first = answers.next().await.transpose()?;
-                Ok(JsonAnswers::Many(first, answers))
-            }
+        call.report.edit().code = text.as_ref().map_or_else(|status| status.code, |_| Code::Ok);
+        text.map(JsonResponse::One)
+    }
+
+    /// Calls the method. Also returns the requests that it does not take.
+    async fn start(&self, call: &mut GatewayCall, body: Body) -> Result<(Answers, Requests), Status> {
+        let mut requests = requests(body, call.translation.clone(), self.bodies.clone()).boxed();
+        let (services, metadata) = (Arc::clone(&self.services), call.metadata.clone());
+        if call.row.asks() == Asks::Often {
+            return Ok((call.row.many(services, metadata, Messages::new(requests)), stream::empty().boxed()));
         }
+        let request = requests.next().await.transpose()?.unwrap_or_default();
+        call.report.edit().received_bytes += request.len() as u64;
+        Ok((call.row.one(services, metadata, request), requests))
     }
 
     async fn translate(&self, call: &mut GatewayCall, answer: Box<dyn Reply>) -> Vec<u8> {
@@ -186,55 +272,36 @@ impl Gateway {
         let translation = call.translation.clone();
         self.services.calls.spawn_blocking(move || translation.response(&*answer), ()).await
     }
-
-    /// Builds a streaming response with one line of JSON for each message.
-    fn stream_response(self: Arc<Self>, call: GatewayCall, first: Option<Box<dyn Reply>>, rest: Many) -> Response {
-        let (host, timeout) = (self.services.calls.host().clone(), call.timeout);
-        let is_over = async move {
-            host.sleep(timeout).await;
-            to_grpc(api::Status::DeadlineExceeded)
-        };
-        let answers = Box::pin(Abortable::new(stream::iter(first.map(Ok)).chain(rest), is_over));
-        let lines = stream::unfold(Some((self, call, answers)), async |state| {
-            let (gateway, mut call, mut answers) = state?;
-            match answers.next().await {
-                Some(answer) => {
-                    let line = match answer {
-                        Ok(answer) => {
-                            let text = gateway.translate(&mut call, answer).await;
-                            gateway.bodies.hold([br#"{"result":"#, &text[..], b"}\n"].concat())
-                        }
-                        Err(status) => Err(status),
-                    };
-                    match line {
-                        Ok(line) => Some((line, Some((gateway, call, answers)))),
-                        Err(status) => {
-                            call.report.edit().code = status.code;
-                            Some((format!("{}\n", json!({"error": words(&status)})).into(), None))
-                        }
-                    }
-                }
-                None => {
-                    call.report.edit().code = Code::Ok;
-                    None
-                }
-            }
-        });
-        (fields(), axum::body::Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>))).into_response()
-    }
 }
 
-type Many = Pin<Box<dyn stream::Stream<Item = Answer> + Send>>;
+type Requests = BoxStream<'static, Result<Bytes, Status>>;
 
-/// The result of a call: one JSON response, or the first message and the rest of a stream.
-enum JsonAnswers {
-    One(Bytes),
-    Many(Option<Box<dyn Reply>>, Many),
+/// Reads the rest of a unary request, as a transport notices that the client has left only if it can keep reading.
+async fn discard(mut rest: Requests) -> std::convert::Infallible {
+    while let Some(Ok(_)) = rest.next().await {}
+    drop(rest);
+    std::future::pending().await
+}
+
+/// Parses a `Grpc-Timeout` header. Unlike over gRPC, it may have more than eight digits, and 0 means no timeout.
+fn timeout(text: &[u8]) -> Result<Duration, Status> {
+    let Some((unit, digits)) = text.split_last() else { return Ok(FOR_EVER) };
+    let count = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u64>().ok());
+    let Some((count, unit)) = count.zip(grpc::timeout(&[b'1', *unit])) else {
+        let message = format!("invalid grpc-timeout: {}", String::from_utf8_lossy(text));
+        return Err(Status::new(Code::InvalidArgument, message));
+    };
+    let nanos = u64::try_from(unit.as_nanos() * u128::from(count)).ok().filter(|nanos| *nanos > 0);
+    Ok(nanos.map_or(FOR_EVER, Duration::from_nanos).min(FOR_EVER))
 }
 
 fn fields() -> [(HeaderName, &'static str); 2] {
-    let of_the_call = HeaderName::from_static("grpc-metadata-content-type");
-    [(header::CONTENT_TYPE, "application/json"), (of_the_call, "application/grpc")]
+    [JSON, (HeaderName::from_static("grpc-metadata-content-type"), "application/grpc")]
+}
+
+/// Returns the last line of a stream that fails.
+fn error_line(status: &Status) -> Bytes {
+    format!("{}\n", json!({"error": words(status)})).into()
 }
 
 fn words(status: &Status) -> serde_json::Value {
@@ -243,7 +310,11 @@ fn words(status: &Status) -> serde_json::Value {
 
 /// Converts a gRPC error to an HTTP response with the matching status code and a JSON body.
 pub fn refused(status: &Status) -> Response {
-    let code = match status.code {
+    (http_status(status.code), [JSON], words(status).to_string()).into_response()
+}
+
+fn http_status(code: Code) -> StatusCode {
+    match code {
         Code::Ok => StatusCode::OK,
         Code::Cancelled => StatusCode::from_u16(499).expect("a number of three digits"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
@@ -256,6 +327,5 @@ pub fn refused(status: &Status) -> Response {
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    (code, [(header::CONTENT_TYPE, "application/json")], words(status).to_string()).into_response()
+    }
 }

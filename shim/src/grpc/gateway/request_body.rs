@@ -50,6 +50,11 @@ impl Bodies {
         Ok(Bytes::from_owner(Held(text, reserved)))
     }
 
+    /// Returns whether at least half of the budget is free.
+    pub fn has_spare_memory(&self) -> bool {
+        self.free.available_permits() >= TEXT_BYTES_MAX / 2
+    }
+
     fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
         let reserved = u32::try_from(bytes).ok().map(|bytes| Arc::clone(&self.free).try_acquire_many_owned(bytes));
         reserved.and_then(Result::ok).ok_or_else(|| to_grpc(api::Status::TooManyRequests))
@@ -129,6 +134,10 @@ pub fn requests(
 impl Reading {
     /// The text of the next object, or what is there instead of one.
     async fn next(&mut self) -> Result<Option<BytesMut>, Status> {
+        // The time in which the service did not ask for more is not the client's.
+        if let Some((_, since)) = &mut self.reserved {
+            *since = self.bodies.calls.host().now();
+        }
         loop {
             while let Some(byte) = self.read.get(self.seen) {
                 self.seen += 1;

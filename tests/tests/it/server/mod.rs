@@ -25,9 +25,11 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 mod errors;
 mod gateway;
+mod gateway_transports;
 mod hostile;
 mod ports;
 mod tls;
+mod tls_policies;
 
 /// How long anything may take that does happen, on a machine that does much else.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -269,6 +271,13 @@ async fn a_member_that_cannot_reach_the_others_lives_and_is_not_ready() {
 }
 
 /// The health service of gRPC: what probes ask, and no stream of theirs holds up a stop.
+/// `grpc.health.v1.HealthListResponse`, which tonic-health lacks.
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthList {
+    #[prost(btree_map = "string, message", tag = "1")]
+    statuses: std::collections::BTreeMap<String, HealthCheckResponse>,
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn grpcs_health_service_says_that_a_member_serves() {
     let plan = Plan::new(1);
@@ -280,6 +289,11 @@ async fn grpcs_health_service_says_that_a_member_serves() {
     assert_eq!(health.check(ask("")).await.expect("an answer").into_inner(), serving);
     let unknown = health.check(ask("etcdserverpb.KV")).await.expect_err("etcd knows none by name either");
     assert_eq!((unknown.code(), unknown.message()), (Code::NotFound, "unknown service"));
+    let mut grpc = tonic::client::Grpc::new(plan.channel(0).await);
+    grpc.ready().await.expect("connected");
+    let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/List");
+    let list = grpc.unary::<(), HealthList, _>(tonic::Request::new(()), path, tonic_prost::ProstCodec::default()).await;
+    assert_eq!(list.expect("a list").into_inner().statuses, [(String::new(), serving)].into());
     let mut watch = health.watch(ask("")).await.expect("a stream").into_inner();
     assert_eq!(watch.message().await.expect("no error"), Some(serving));
     stop(member).await;

@@ -1,0 +1,113 @@
+//! Response streams that a task produces from a view of the store: `RangeStream` and `Snapshot`.
+//!
+//! As in etcd, the client may read as slowly as it likes. But each stream occupies one of a few slots and pins its
+//! view, so a stalled one fails when its slot is needed, or when its revision has been compacted.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use detcd_core::api;
+use detcd_wire::Part;
+use detcd_wire::grpc::{Code, Status};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_stream::Stream;
+
+use super::status::to_grpc;
+use crate::runtime::host::{Host, Task};
+
+/// A stream is stalled if its client has not taken a message for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a new call waits for evicted streams to release their slots.
+const EVICTION_PAUSE: Duration = Duration::from_millis(100);
+
+/// The messages that a task sends, followed by the task's result. Dropping the stream aborts the task.
+pub struct Produced<M> {
+    messages: mpsc::Receiver<M>,
+    /// Separate from the messages, so that a task can fail without waiting for the client.
+    result: oneshot::Receiver<Result<(), Status>>,
+    _task: Task,
+}
+
+impl<M> Produced<M> {
+    /// Spawns `produce`, which can be one message ahead of the client. The call succeeds only if it returns `Ok`.
+    pub fn spawn<F>(host: &Host, produce: impl FnOnce(mpsc::Sender<M>) -> F) -> Produced<M>
+    where
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let ((sender, messages), (end, result)) = (mpsc::channel(1), oneshot::channel());
+        let producing = produce(sender);
+        Produced { messages, result, _task: host.spawn(async move { drop(end.send(producing.await)) }) }
+    }
+}
+
+impl<M> Stream for Produced<M> {
+    type Item = Result<Part<M>, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Some(message) = ready!(self.messages.poll_recv(context)) {
+            return Poll::Ready(Some(Ok(Part::Message(message))));
+        }
+        if self.result.is_terminated() {
+            return Poll::Ready(None);
+        }
+        // A task that panicked or was aborted leaves no result, so the stream ends unfinished.
+        let result = ready!(Pin::new(&mut self.result).poll(context)).ok();
+        Poll::Ready(result.map(|result| result.map(|()| Part::Finished)))
+    }
+}
+
+/// The stalled streams among those that share a limited number of slots.
+pub struct Stalled {
+    host: Host,
+    /// Each stalled stream has a receiver, and fails when it is notified.
+    evict: watch::Sender<()>,
+}
+
+impl Stalled {
+    /// Creates an empty set.
+    pub fn new(host: &Host) -> Stalled {
+        Stalled { host: host.clone(), evict: watch::Sender::new(()) }
+    }
+
+    /// Runs `open`, which takes a slot. If there is none, evicts the stalled streams, if any, and tries once more.
+    pub async fn admit<T, F>(&self, open: impl Fn() -> F) -> Result<T, api::Status>
+    where
+        F: Future<Output = Result<T, api::Status>>,
+    {
+        match open().await {
+            Err(api::Status::TooManyRequests) if self.evict.send(()).is_ok() => {}
+            opened => return opened,
+        }
+        self.host.sleep(EVICTION_PAUSE).await;
+        open().await
+    }
+
+    /// Waits until the client has taken the previous message. Fails if the stream stalls, and then is evicted or
+    /// `is_compacted` becomes true.
+    pub async fn reserve<'a, M>(
+        &self,
+        sender: &'a mpsc::Sender<M>,
+        is_compacted: impl Fn() -> bool,
+    ) -> Result<mpsc::Permit<'a, M>, Status> {
+        let given_up = async {
+            self.host.sleep(STALL_TIMEOUT).await;
+            let mut evicted = self.evict.subscribe();
+            while !is_compacted() {
+                if self.host.within(STALL_TIMEOUT, evicted.changed()).await.is_some() {
+                    let message = "the client stopped reading, and another call needed the stream's slot";
+                    return Status::new(Code::ResourceExhausted, message);
+                }
+            }
+            to_grpc(api::Status::Compacted)
+        };
+        tokio::select! {
+            biased;
+            permit = sender.reserve() => permit.map_err(|_| Status::new(Code::Cancelled, "context canceled")),
+            why = given_up => Err(why),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

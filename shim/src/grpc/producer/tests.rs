@@ -1,0 +1,110 @@
+//! Tests how `RangeStream` and `Snapshot` end when the client is slow, the task fails or the member stops.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use detcd_core::StoreView;
+use detcd_core::api::ReadRequest;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_wire::{IntoPart, Many, Reply};
+use futures_util::TryStreamExt;
+
+use super::*;
+use crate::grpc::backup::BACKUPS_MAX;
+use crate::grpc::{CallMetadata, Services};
+use crate::runtime::fake_node::FakeNode;
+use crate::runtime::inbox::{Answer, Item};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn services(fake: &FakeNode) -> (Arc<Services>, watch::Sender<bool>) {
+    let (stop, stopping) = watch::channel(false);
+    let users = crate::users::Users::new(fake.calls.host().clone(), &Default::default()).expect("no keys");
+    (Services::new(Arc::clone(&fake.calls), users, stopping, Duration::from_secs(1), 1 << 20), stop)
+}
+
+async fn backup(services: &Arc<Services>) -> Result<Produced<pb::SnapshotResponse>, Status> {
+    Arc::clone(services).snapshot(CallMetadata::default(), pb::SnapshotRequest {}).await
+}
+
+/// Reads a stream as a transport does, and returns the number of messages and the final status.
+async fn read<M: Reply + 'static>(stream: Produced<M>) -> (usize, Code) {
+    let (mut parts, mut messages) = (Many::new(stream.map_ok(IntoPart::into_part)), 0);
+    loop {
+        match parts.part().await {
+            Ok(Part::Message(_)) => messages += 1,
+            Ok(Part::Finished) => return (messages, Code::Ok),
+            Err(status) => return (messages, status.code),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_task_that_panics_or_is_aborted_fails_its_stream() {
+    let host = Host::start();
+    let panics = Produced::spawn(&host, |sender| async move {
+        sender.send(()).await.expect("the stream is open");
+        panic!("a bug")
+    });
+    assert_eq!(read(panics).await, (1, Code::Internal));
+    let mut aborted = Produced::<()>::spawn(&host, |_| std::future::pending());
+    aborted._task = host.spawn(async {});
+    assert_eq!(read(aborted).await, (0, Code::Internal));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_pauses_for_an_hour_gets_the_whole_backup_and_range() {
+    let fake = FakeNode::new(1);
+    let (services, _stop) = services(&fake);
+    let (messages, code) = read(backup(&services).await.expect("a stream")).await;
+    assert!(messages > 1 && code == Code::Ok, "{messages} {code:?}");
+    let backup = backup(&services).await.expect("a stream");
+    let request = pb::RangeRequest { key: "a".into(), ..Default::default() };
+    let range = tokio::spawn(services.range_stream(CallMetadata::default(), request.clone()));
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let Some(Item::Call { waiting, .. }) = fake.take().pop() else { panic!("a call is expected") };
+    let (request, view) = (ReadRequest::Range(request), StoreView::default());
+    waiting.answer(Answer::Read { request, view, header: Default::default() });
+    let range = range.await.expect("no panic").expect("a stream");
+    tokio::time::sleep(HOUR).await;
+    assert_eq!(read(backup).await, (messages, Code::Ok));
+    assert_eq!(read(range).await, (1, Code::Ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_backups_fail_when_another_needs_a_slot_or_the_member_stops() {
+    let fake = FakeNode::new(1);
+    let (services, stop) = services(&fake);
+    let mut stalled = Vec::new();
+    for _ in 0..BACKUPS_MAX {
+        stalled.push(backup(&services).await.expect("a free slot"));
+    }
+    tokio::time::sleep(STALL_TIMEOUT / 2).await;
+    assert_eq!(backup(&services).await.err(), Some(to_grpc(api::Status::TooManyRequests)), "none is stalled yet");
+    tokio::time::sleep(STALL_TIMEOUT).await;
+    let newest = backup(&services).await.expect("the stalled ones are evicted");
+    for stream in stalled {
+        assert_eq!(read(stream).await, (1, Code::ResourceExhausted));
+    }
+    tokio::time::sleep(HOUR).await;
+    stop.send_replace(true);
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    assert_eq!(read(newest).await, (1, Code::Unavailable));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_stream_does_not_pin_compacted_history() {
+    let (host, is_compacted) = (Host::start(), Arc::new(AtomicBool::new(false)));
+    let (stalled, flag) = (Stalled::new(&host), Arc::clone(&is_compacted));
+    let stream = Produced::spawn(&host, move |sender| async move {
+        loop {
+            stalled.reserve(&sender, || flag.load(Ordering::Relaxed)).await?.send(());
+        }
+    });
+    tokio::time::sleep(HOUR).await;
+    assert_eq!(Arc::strong_count(&is_compacted), 2, "the task still runs");
+    is_compacted.store(true, Ordering::Relaxed);
+    tokio::time::sleep(2 * STALL_TIMEOUT).await;
+    assert_eq!(Arc::strong_count(&is_compacted), 1, "the task has ended without waiting for the client");
+    assert_eq!(read(stream).await, (1, Code::OutOfRange));
+}

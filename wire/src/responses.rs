@@ -1,0 +1,106 @@
+//! Response messages and streams. A stream succeeds only by an explicit [`Part::Finished`]: one that just stops because
+//! its sender was dropped or its task panicked or was aborted fails the call.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_util::Stream;
+use prost::Message;
+
+use crate::grpc::{Code, Status};
+
+/// A response message that can be encoded. Every prost message implements it.
+pub trait Reply: Send {
+    /// Returns the encoded length in bytes.
+    fn length(&self) -> usize;
+    /// Appends the encoded message to `out`: exactly [`Reply::length`] bytes.
+    fn write(&self, out: &mut Vec<u8>);
+}
+
+impl<M: Message> Reply for M {
+    fn length(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        // A `Vec` always has room.
+        self.encode_raw(out);
+    }
+}
+
+/// An item of a response stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part<M = Box<dyn Reply>> {
+    /// A response message.
+    Message(M),
+    /// The response is complete, and the call ends with OK.
+    Finished,
+}
+
+/// What a service's stream may yield: a [`Part`], or a bare message if the stream never finishes, such as a watch.
+pub trait IntoPart {
+    /// Boxes the message, if there is one.
+    fn into_part(self) -> Part;
+}
+
+impl<M: Reply + 'static> IntoPart for M {
+    fn into_part(self) -> Part {
+        Part::Message(Box::new(self))
+    }
+}
+
+impl<M: Reply + 'static> IntoPart for Part<M> {
+    fn into_part(self) -> Part {
+        match self {
+            Part::Message(message) => Part::Message(Box::new(message)),
+            Part::Finished => Part::Finished,
+        }
+    }
+}
+
+/// The responses of a server-streaming call. It is not a [`Stream`], so that a transport has no `None` to mistake for
+/// success.
+pub struct Many(State);
+
+enum State {
+    Open(Pin<Box<dyn Stream<Item = Result<Part, Status>> + Send>>),
+    Ended(Result<(), Status>),
+}
+
+impl Many {
+    /// Wraps `parts`, which is dropped after its first error or [`Part::Finished`]. If it ends without either, the call
+    /// fails with `Internal`.
+    pub fn new(parts: impl Stream<Item = Result<Part, Status>> + Send + 'static) -> Many {
+        Many(State::Open(Box::pin(parts)))
+    }
+
+    /// Creates a stream that fails with `status` before its first message.
+    pub fn failed(status: Status) -> Many {
+        Many(State::Ended(Err(status)))
+    }
+
+    /// Polls for the next message or the end. After the end, it returns the same end again.
+    pub fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Result<Part, Status>> {
+        loop {
+            let end = match &mut self.0 {
+                State::Ended(end) => return Poll::Ready(end.clone().map(|()| Part::Finished)),
+                State::Open(parts) => match ready!(parts.as_mut().poll_next(context)) {
+                    Some(Ok(Part::Finished)) => Ok(()),
+                    Some(Ok(message)) => return Poll::Ready(Ok(message)),
+                    Some(Err(status)) => Err(status),
+                    None => Err(Status::new(Code::Internal, "the response stream was cut short; see the server's log")),
+                },
+            };
+            self.0 = State::Ended(end);
+        }
+    }
+
+    /// Waits for the next message or the end.
+    ///
+    /// # Errors
+    /// Returns the status with which the call fails.
+    pub async fn part(&mut self) -> Result<Part, Status> {
+        poll_fn(|context| self.poll_part(context)).await
+    }
+}
