@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::activity::Activity;
 use crate::contract::{ReadRequest, Response, Status};
 use crate::digest::Digest;
 use crate::input::{DiskError, Input};
@@ -278,13 +279,16 @@ pub struct Outputs {
     pub effects: Vec<Effect>,
     /// Events inside the node. They are informational, and a driver may ignore them.
     pub notes: Vec<Note>,
+    /// Counts and events for metrics and the log. A driver may ignore them.
+    pub activity: Activity,
 }
 
 impl Outputs {
-    /// Clears both lists and keeps their capacity.
+    /// Clears everything, and keeps the capacity of the lists.
     pub fn clear(&mut self) {
         self.effects.clear();
         self.notes.clear();
+        self.activity.clear();
     }
 
     /// Records that a coverage mark was reached. `docs/coverage-marks.md` lists the marks.

@@ -10,6 +10,7 @@
 //! never iterates over a hashed collection: the driver supplies time, bytes and seeds. Sockets, files, gRPC, simulation
 //! scenarios and client retry policies all live in other crates.
 
+pub mod activity;
 pub mod api;
 pub mod backup;
 pub mod config;

@@ -20,6 +20,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Exit status for an invalid configuration, a runtime failure, or a damaged data directory.
 const EXIT_FAILED: u8 = 1;
 
+/// The messages of the fatal log line, before the node runs and afterwards.
+const START_FAILED: &str = "failed to start";
+const SERVER_ERROR: &str = "server error";
+
+/// The message and the error of a fatal log line.
+type Failure = (&'static str, String);
+
 fn main() -> ExitCode {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let environment = std::env::vars_os()
@@ -29,7 +36,7 @@ fn main() -> ExitCode {
             let file = given.get("config-file").map(|path| config_file::read(path.as_ref()));
             match file.unwrap_or(Ok(given)) {
                 Ok(given) => run(&given),
-                Err(why) => fail(&why, EXIT_FAILED),
+                Err(why) => reject_flags(&why, EXIT_FAILED),
             }
         }
         Ok(Command::Restore(args)) => match restore::restore(&args) {
@@ -49,7 +56,8 @@ fn main() -> ExitCode {
             print(&format!("etcd Version: {}\ndetcd Version: {}\n", version::SERVER, env!("CARGO_PKG_VERSION")))
         }
         Ok(Command::Help) => print(&flags::help()),
-        Err(error) => fail(&error, error.exit_status()),
+        Err(error) if is_subcommand() => fail(&error, error.exit_status()),
+        Err(error) => reject_flags(&error, error.exit_status()),
     }
 }
 
@@ -59,7 +67,24 @@ fn print(text: &str) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Prints a one-line error to stderr and returns `status`.
+/// Returns whether the command line starts with a word, and not with a flag of the server.
+fn is_subcommand() -> bool {
+    std::env::args_os().nth(1).is_some_and(|first| !first.as_encoded_bytes().starts_with(b"-"))
+}
+
+/// Logs the error with which the server exits, at the level `fatal` that start scripts wait for, and returns `status`.
+fn fatal(message: &str, error: &dyn std::fmt::Display, status: u8) -> ExitCode {
+    tracing::error!(fatal = true, %error, "{message}");
+    ExitCode::from(status)
+}
+
+/// Logs an error in the server's configuration, in the default format because the configured one is not known.
+fn reject_flags(error: &dyn std::fmt::Display, status: u8) -> ExitCode {
+    log_format::install(tracing::Level::ERROR, false);
+    fatal("failed to verify flags", error, status)
+}
+
+/// Prints the one-line error of a subcommand to stderr and returns `status`.
 fn fail(why: &dyn std::fmt::Display, status: u8) -> ExitCode {
     let _ = writeln!(io::stderr(), "detcd: {why}");
     ExitCode::from(status)
@@ -68,10 +93,10 @@ fn fail(why: &dyn std::fmt::Display, status: u8) -> ExitCode {
 fn run(given: &FlagValues) -> ExitCode {
     let config = match Config::new(given) {
         Ok(config) => config,
-        Err(error) => return fail(&error, EXIT_FAILED),
+        Err(error) => return reject_flags(&error, EXIT_FAILED),
     };
     if let Err(why) = detcd::log_outputs::open(&config.log) {
-        return fail(&why, EXIT_FAILED);
+        return reject_flags(&why, EXIT_FAILED);
     }
     let levels = log_format::install(config.log_level, config.console_logs);
     config.log_adjustments();
@@ -82,13 +107,13 @@ fn run(given: &FlagValues) -> ExitCode {
         tracing::warn!(field, "unrecognized field in the configuration file");
     }
     for flag in &given.ignored {
-        tracing::warn!(flag = flag.name, why = flag.why, "a flag changes nothing");
+        tracing::warn!(flag = flag.name, reason = flag.why, "ignoring a flag that has no effect in detcd");
     }
     allow_many_files();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(connection_threads()).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return fail(&format!("cannot start the async runtime: {error}"), EXIT_FAILED),
+        Err(error) => return fatal(START_FAILED, &format!("cannot start the async runtime: {error}"), EXIT_FAILED),
     };
     let outcome = runtime.block_on(live(config, levels));
     // Whatever still runs, say a client that does not take its answer, is not waited for.
@@ -96,7 +121,7 @@ fn run(given: &FlagValues) -> ExitCode {
     match outcome {
         Ok(Some(signal)) => die_by(signal),
         Ok(None) => ExitCode::SUCCESS,
-        Err(why) => fail(&why, EXIT_FAILED),
+        Err((message, error)) => fatal(message, &error, EXIT_FAILED),
     }
 }
 
@@ -131,8 +156,9 @@ fn allow_many_files() {
 
 /// Runs a member until a signal arrives, and returns that signal or a one-line error. Returns `Ok(None)` if the member
 /// was removed from its cluster, so that a supervisor which restarts failed services leaves it stopped.
-async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, String> {
-    let listening = |kind| signal(kind).map_err(|error| format!("cannot register for signals: {error}"));
+async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Failure> {
+    let listening =
+        |kind| signal(kind).map_err(|error| (START_FAILED, format!("cannot register for signals: {error}")));
     let mut interrupt = listening(SignalKind::interrupt())?;
     let mut terminate = listening(SignalKind::terminate())?;
     let (mut more, mut usual) = (listening(SignalKind::user_defined1())?, listening(SignalKind::user_defined2())?);
@@ -153,10 +179,18 @@ async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Stri
         started = Member::start(config, host.clone()) => started,
         signal = first(&mut interrupt, &mut terminate) => return Ok(Some(signal)),
     };
-    let member = member.map_err(|error| error.to_string())?;
+    let member = member.map_err(|error| (START_FAILED, error.to_string()))?;
     let lives = async {
         member.ready().await?;
         tracing::info!(urls = urls.join(","), "ready to serve client requests");
+        for url in &urls {
+            match url.starts_with("https:") || url.starts_with("unixs:") {
+                true => tracing::info!(address = url, "serving client traffic securely"),
+                false => {
+                    tracing::info!(address = url, "serving client traffic insecurely; this is strongly discouraged!")
+                }
+            }
+        }
         systemd::ready();
         tokio::select! {
             end = member.ended() => Err(end),
@@ -167,11 +201,19 @@ async fn live(config: Config, levels: Levels) -> Result<Option<SignalKind>, Stri
         end = lives => return exit_result(end).map(|()| None),
         signal = first(&mut interrupt, &mut terminate) => signal,
     };
-    tracing::info!(signal = signal.as_raw_value(), "received signal; shutting down");
+    let name = if signal == SignalKind::interrupt() { "interrupt" } else { "terminated" };
+    tracing::info!(signal = name, "received signal; shutting down");
     systemd::stopping();
     tokio::select! {
         end = member.stop() => match end {
-            Some(End::Stopped) | None => Ok(Some(signal)),
+            Some(End::Stopped) => {
+                tracing::info!("closed etcd server");
+                Ok(Some(signal))
+            }
+            None => {
+                tracing::warn!("next-step" = "check whether the disk hangs", "timed out stopping the server; exiting");
+                Ok(Some(signal))
+            }
             Some(end) => exit_result(Err(end)).map(|()| Some(signal)),
         },
         again = first(&mut interrupt, &mut terminate) => Ok(Some(again)),
@@ -186,11 +228,12 @@ async fn first(interrupt: &mut Signal, terminate: &mut Signal) -> SignalKind {
 }
 
 /// Converts the node's exit reason to an error, unless the member was removed from the cluster.
-fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), String> {
-    Err(match end {
+fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), Failure> {
+    let error = match end {
         Ok(never) => match never {},
         Err(End::Halted(reason @ HaltReason::Removed)) => {
-            tracing::warn!("{reason}");
+            tracing::warn!(error = "the member has been permanently removed from the cluster", "{SERVER_ERROR}");
+            tracing::warn!(%reason, "data-dir used by this member must be removed");
             return Ok(());
         }
         Err(End::Halted(reason)) => reason.to_string(),
@@ -198,7 +241,8 @@ fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), String>
             "internal error (see the panic above); the member stopped to protect the cluster's data".into()
         }
         Err(End::Stopped) => "the member stopped unexpectedly".into(),
-    })
+    };
+    Err((SERVER_ERROR, error))
 }
 
 /// Ends the process the way the signal would have done it, as etcd does. Process 1 just exits: for it the operating
@@ -208,7 +252,7 @@ fn die_by(signal: SignalKind) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match signal_hook::low_level::emulate_default_handler(signal.as_raw_value()) {
-        Ok(()) => fail(&"re-raising the signal did not terminate the process", EXIT_FAILED),
-        Err(error) => fail(&format!("cannot re-raise the signal: {error}"), EXIT_FAILED),
+        Ok(()) => fatal(SERVER_ERROR, &"re-raising the signal did not terminate the process", EXIT_FAILED),
+        Err(error) => fatal(SERVER_ERROR, &format!("cannot re-raise the signal: {error}"), EXIT_FAILED),
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use detcd_core::api::{Caller, Request};
 use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::types::NodeId;
-use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role};
+use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Unheard};
 use detcd_recording::Recorder;
 use detcd_wire::{Manners, Server};
 use tokio::sync::{Semaphore, watch};
@@ -26,9 +26,11 @@ use crate::net::client_port::{self, connections, memory};
 use crate::net::port::Port;
 use crate::net::tls::{Tls, TlsConfig, TlsError};
 use crate::observe::http;
-use crate::observe::log_rate_limit::LogRateLimiter;
-use crate::observe::metrics::Metrics;
+use crate::observe::log_rate_limit::limited;
+use crate::observe::metrics::{DiskMetrics, Metrics};
+use crate::observe::node::{NodeObserver, name_of};
 use crate::observe::probes::Probes;
+use crate::observe::startup;
 use crate::peers::{Dialer, Links, Outboxes};
 use crate::runtime::calls::Calls;
 use crate::runtime::driver::{Driver, End, Published};
@@ -109,6 +111,7 @@ impl Member {
     /// The node may still be loading when this returns; gRPC requests are accepted once it has loaded. The data
     /// directory is opened only after the ports are bound and any join has succeeded.
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
+        startup::log_start(&config);
         let config = initial_cluster::resolve(config, &host).await?;
         config.warn_of_tls();
         let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
@@ -134,9 +137,11 @@ impl Member {
         force_new_cluster::begin(&config, &node, &dir, &dialer).await?;
         let inbox = Arc::new(Inbox::default());
         let (timeout, calls_max) = (node.request_timeout(), node.calls_waiting_max);
-        let metrics = Metrics::new(node.node_id, config.quota_bytes);
+        let metrics = Metrics::new(&config);
+        let observer = NodeObserver::new(host.clone(), metrics.node.clone(), &config);
         let outboxes = Outboxes::new(metrics.peers.clone());
-        let (published, end) = start_driver(&host, node, dir, &inbox, outboxes.clone(), metrics.clone(), recorder)?;
+        let observers = (observer, metrics.disk.clone());
+        let (published, end) = start_driver(&host, node, dir, &inbox, outboxes.clone(), observers, recorder)?;
 
         // A member that is still loading, or that will refuse its data, talks to nobody.
         let listens = config.peer_urls_in_use();
@@ -146,7 +151,7 @@ impl Member {
             tasks.push(host.spawn(after_loading(published.status(), links.clone().accept(port))));
         }
         tasks.push(host.spawn(after_loading(published.status(), links.dial())));
-        tasks.push(host.spawn(after_loading(published.status(), log_changes(published.status(), metrics.clone()))));
+        tasks.push(host.spawn(after_loading(published.status(), log_changes(Arc::clone(&published), metrics.clone()))));
 
         let calls = Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max);
         let calls = Arc::new(calls);
@@ -240,10 +245,24 @@ impl Member {
         let mut status = self.published.status();
         let leads = status.borrow().role == Role::Leader;
         if leads && self.published.view().members().count() > 1 {
+            tracing::info!("leadership transfer starting");
             self.inbox.enqueue(Input::HandOn.into());
             let is_done = |status: &NodeStatus| status.role != Role::Leader && status.leader != NodeId(0);
-            // Where nobody can, the node looks once more when it stops.
-            let _ = self.host.within(LEADERSHIP_TRANSFER_TIMEOUT, status.wait_for(is_done)).await;
+            let done = self.host.within(LEADERSHIP_TRANSFER_TIMEOUT, status.wait_for(is_done)).await;
+            match done.and_then(Result::ok).map(|status| status.leader) {
+                Some(leader) => {
+                    let view = self.published.view();
+                    tracing::info!(
+                        "new-leader-member-id" = %leader,
+                        "new-leader-name" = name_of(&view, leader),
+                        "leadership transfer finished"
+                    );
+                }
+                None => tracing::warn!(
+                    error = "no member took over in time; trying once more",
+                    "leadership transfer failed"
+                ),
+            }
         }
     }
 
@@ -268,7 +287,7 @@ fn start_driver(
     dir: Arc<DataDir>,
     inbox: &Arc<Inbox>,
     peers: Outboxes,
-    metrics: Metrics,
+    (observer, disk_metrics): (NodeObserver, DiskMetrics),
     recorder: Option<Recorder>,
 ) -> Result<Running, StartError> {
     let epoch_ns = (host.calendar_nanos() as u64).saturating_sub(host.now().as_nanos());
@@ -277,7 +296,7 @@ fn start_driver(
         let inbox = Arc::clone(inbox);
         Arc::new(move |op, result| inbox.enqueue(Input::DiskDone { op, result }.into()))
     };
-    let disk = Disk::new(host.clone(), dir, done, Arc::new(move |what, time| metrics.synced(what, time)));
+    let disk = Disk::new(host.clone(), dir, done, Arc::new(move |what, time| disk_metrics.record(what, time)));
     let (garbage, garbage_of) = mpsc::channel::<Garbage>();
     host.thread("garbage", move || garbage_of.into_iter().for_each(drop))?;
     let (hashes, hashes_of) = mpsc::channel::<HashWork>();
@@ -293,7 +312,7 @@ fn start_driver(
         unsent: None,
         hashes,
         garbage,
-        compactions: LogRateLimiter::default(),
+        observer,
     };
     let (opened, published) = std::sync::mpsc::sync_channel(1);
     host.thread("node", move || {
@@ -318,14 +337,14 @@ async fn after_loading(mut status: watch::Receiver<NodeStatus>, task: impl Futur
     }
 }
 
-/// Tells the operator who leads, which version the cluster has, and whom the member does not listen to.
-async fn log_changes(mut status: watch::Receiver<NodeStatus>, metrics: Metrics) {
-    let mut led_by = NodeId(0);
-    let (mut logged_version, mut logged_rejection, mut logged) = (0, None, None);
+/// Counts leader changes, and logs the cluster version and the peers whose messages the member rejects.
+async fn log_changes(published: Arc<Published>, metrics: Metrics) {
+    let (mut status, mut led_by) = (published.status(), NodeId(0));
+    let (mut logged_version, mut logged_rejection) = (0, None);
     loop {
-        let NodeStatus { phase, role, term, leader, unheard, version, .. } = *status.borrow_and_update();
+        let NodeStatus { phase, leader, unheard, version, .. } = *status.borrow_and_update();
         if let Some((peer, why)) = unheard.filter(|_| logged_rejection != unheard) {
-            tracing::error!(%peer, %why, "this member does not listen to another one");
+            log_rejection(&published, peer, why);
         }
         if version > logged_version {
             tracing::info!(version, "this member is listed in a cluster of this version");
@@ -337,13 +356,26 @@ async fn log_changes(mut status: watch::Receiver<NodeStatus>, metrics: Metrics) 
         if leader != NodeId(0) && leader != std::mem::replace(&mut led_by, leader) {
             metrics.leader_changed();
         }
-        let soft_state = Some((phase, role, term, leader));
-        if logged != soft_state {
-            tracing::info!(?phase, ?role, term = term.0, %leader, "node status");
-        }
-        logged = soft_state;
         if status.changed().await.is_err() {
             return;
         }
     }
+}
+
+fn log_rejection(published: &Published, peer: NodeId, why: Unheard) {
+    let next_step = match why {
+        Unheard::OlderVersion => "upgrade the peer",
+        Unheard::OtherDirectory => "restore the peer's data directory, or remove the peer and add it again",
+        _ => "this is a split brain; stop the members on the wrong side, and keep their data directories",
+    };
+    let view = published.view();
+    limited!(
+        5,
+        error,
+        "remote-peer-id" = %peer,
+        "remote-peer-name" = name_of(&view, peer),
+        error = %why,
+        "next-step" = next_step,
+        "rejecting Raft messages from remote peer"
+    );
 }

@@ -486,7 +486,9 @@ impl Member {
         }
         self.clients.end_overdue(&self.ctx, &self.log, out);
         let term = self.log.consensus.soft_state().term;
-        self.clients.reads.give_up_stale(self.ctx.now, term);
+        if let Some(event) = self.clients.reads.give_up_stale(self.ctx.now, term) {
+            out.activity.events.push(event);
+        }
         self.store.expire_leases(&self.ctx, &mut self.clients, &mut self.log, out);
         self.store.checkpoint_leases(&self.ctx, &mut self.clients, &mut self.log);
         self.store.compact_automatically(&self.ctx, &mut self.clients, &self.log, out);

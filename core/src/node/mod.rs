@@ -135,6 +135,14 @@ impl Node {
         }
     }
 
+    /// Returns the number of watchers that lag behind the store. Takes time linear in the number of watch streams.
+    pub fn slow_watcher_count(&self) -> usize {
+        match &self.lifecycle {
+            Lifecycle::Serving(member) => member.store.watches.watchers().1,
+            Lifecycle::Opening(_) | Lifecycle::Terminated => 0,
+        }
+    }
+
     fn step_opening(&mut self, input: Input, out: &mut Outputs) {
         let Lifecycle::Opening(opening) = std::mem::replace(&mut self.lifecycle, Lifecycle::Terminated) else {
             unreachable!("only called while opening");

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::activity::Event;
 use crate::config::{Member, NodeConfig};
 use crate::consensus::Start;
 use crate::disk_queue::DiskQueue;
@@ -423,8 +424,10 @@ impl Reading {
     fn check_cut_tail(&self, recovered: &Recovered, out: &mut Outputs) -> Result<(), HaltReason> {
         let Some(CutTail { file, offset, zero_until, rot }) = &recovered.cut else { return Ok(()) };
         assert!(zero_until > offset, "a cut tail has bytes");
+        let truncated = Event::WalTruncated { file: file.to_string(), offset: *offset, is_corrupt: rot.is_some() };
         let Some(rot) = rot else {
             out.mark(Mark::TornTailCut);
+            out.activity.events.push(truncated);
             return Ok(());
         };
         let newest = recovered.marks.iter().rev().find(|record| record.index > LogIndex(0));
@@ -434,6 +437,7 @@ impl Reading {
             return Err(HaltReason::Damaged { file: file.to_string(), offset: *offset, what });
         }
         out.mark(Mark::RottenTailCut);
+        out.activity.events.push(truncated);
         Ok(())
     }
 

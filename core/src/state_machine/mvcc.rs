@@ -50,6 +50,8 @@ pub(crate) struct Mvcc {
     sweep_next: Position,
     /// What the live records take by the replicated measure.
     live_bytes: i64,
+    /// The number of records removed since the store was loaded. Only metrics use it; it is not replicated state.
+    pub(super) swept_records: u64,
 }
 
 impl Default for Mvcc {
@@ -63,6 +65,7 @@ impl Default for Mvcc {
             compacted: NEVER_COMPACTED,
             sweep_next: Position::default(),
             live_bytes: 0,
+            swept_records: 0,
         }
     }
 }
@@ -181,7 +184,9 @@ impl Mvcc {
     pub(crate) fn sweep(&mut self, records: u32) {
         // Every entry asks, and most of the time there is nothing to do.
         if self.is_sweeping() {
+            let before = self.history.len();
             self.sweep_some(records);
+            self.swept_records += (before - self.history.len()) as u64;
         }
     }
 

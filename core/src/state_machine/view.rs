@@ -70,6 +70,17 @@ impl StoreView {
         self.store.mvcc.is_sweeping()
     }
 
+    /// Returns the number of compacted records that were physically removed since this store was loaded. It is for
+    /// metrics, and differs between members.
+    pub fn swept_records(&self) -> u64 {
+        self.store.mvcc.swept_records
+    }
+
+    /// Returns the number of keys that currently exist, in O(1).
+    pub fn key_count(&self) -> u64 {
+        self.store.mvcc.live_keys()
+    }
+
     /// Returns whether all records compacted at `revision` have been physically removed.
     pub(crate) fn has_swept(&self, revision: Revision) -> bool {
         self.store.mvcc.sweep_next().revision > revision

@@ -129,7 +129,6 @@ const GROUPS: &[Group] = &[
             ("distributed-tracing-service-name", EMPTY),
             ("distributed-tracing-instance-id", EMPTY),
             ("distributed-tracing-sampling-rate", EMPTY),
-            ("warning-apply-duration", EMPTY),
         ],
         is_vital: false,
         why: "pprof and tracing are not supported; --warning-unary-request-duration logs slow requests",

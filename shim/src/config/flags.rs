@@ -188,6 +188,7 @@ flags! {
     "log-rotation-config-json", r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "compress": false}"#,
         "Log rotation settings: the size (in MiB) at which a file is rotated, the age (in days) and number of rotated \
          files to keep (0 keeps all), and whether to gzip them";
+    "warning-apply-duration", "100ms", "Log a warning when applying entries, or serving a read, takes longer than this";
     "warning-unary-request-duration", "300ms", "Log a warning when a unary request takes longer than this";
     "metrics", "basic", "Level of detail of the metrics: 'basic', or 'extensive' to add gRPC latency histograms";
     "listen-metrics-urls", "",

@@ -136,6 +136,8 @@ pub struct Config {
     pub extensive_metrics: bool,
     /// Unary requests that take at least this long are logged.
     pub slow_after: Duration,
+    /// Applied entries and reads that take longer are logged.
+    pub slow_apply_after: Duration,
     /// Whether the JSON gateway is enabled.
     pub has_gateway: bool,
     /// The CORS origins and `Host` names that the client port accepts.
@@ -191,7 +193,8 @@ impl Config {
             listen_metrics_urls,
             manners: manners(given)?,
             extensive_metrics: either(given, "metrics", ["basic", "extensive"])?,
-            slow_after: duration(given, "warning-unary-request-duration")?,
+            slow_after: slow_after(given)?,
+            slow_apply_after: duration(given, "warning-apply-duration")?,
             has_gateway: switch(given, "enable-grpc-gateway")?,
             access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
             advertise_client_urls: advertise_client_urls(given)?,
@@ -338,6 +341,13 @@ fn number(given: &FlagValues, name: &'static str, min: u64, max: u64) -> Result<
         _ if max == u64::MAX => Err(invalid(name, format!("must be an integer of at least {min}, got {value:?}"))),
         _ => Err(invalid(name, format!("must be an integer from {min} to {max}, got {value:?}"))),
     }
+}
+
+/// As in etcd, 0 stands for the default.
+fn slow_after(given: &FlagValues) -> Result<Duration, ConfigError> {
+    const FLAG: &str = "warning-unary-request-duration";
+    duration(given, FLAG)
+        .and_then(|time| if time.is_zero() { duration(&FlagValues::default(), FLAG) } else { Ok(time) })
 }
 
 /// 0 stands for etcd's default (contract, section 4).

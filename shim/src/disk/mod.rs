@@ -32,13 +32,20 @@ use crate::runtime::host::Host;
 /// The callback that receives the result of a disk action. It runs on a worker thread.
 pub type Done = Arc<dyn Fn(DiskOp, Result<DiskReply, DiskError>) + Send + Sync>;
 
-/// The kind of file whose fsync latency was measured.
+/// The kind of fsync, or write, whose latency was measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Synced {
     /// A WAL segment.
     Log,
     /// The durability watermark file, `durable.marks`.
     Marks,
+    /// A checkpoint or a received snapshot.
+    Checkpoint,
+    /// A write to a WAL segment. A large one includes an fsync.
+    LogWrite {
+        /// The number of bytes written.
+        bytes: usize,
+    },
 }
 
 /// The callback that receives the duration of an fsync. It runs on a worker thread.
@@ -160,6 +167,10 @@ fn syncs(action: &DiskAction) -> Option<Synced> {
     match action {
         DiskAction::Sync { file } if file.ends_with(".wal") => Some(Synced::Log),
         DiskAction::Sync { file } if **file == *MARKS_FILE => Some(Synced::Marks),
+        DiskAction::Sync { file } if file.contains(".ckpt") => Some(Synced::Checkpoint),
+        DiskAction::Append { file, bytes, .. } if file.ends_with(".wal") => {
+            Some(Synced::LogWrite { bytes: bytes.len() })
+        }
         _ => None,
     }
 }

@@ -1,24 +1,27 @@
-//! Records metrics for every gRPC and JSON gateway call, and logs slow ones.
+//! Records metrics for every gRPC and JSON gateway call.
 
 use std::time::Duration;
 
-use detcd_wire::{Asks, Call, Method, Report};
+use detcd_wire::{Call, Report};
 
 use super::routes::METHODS;
-use crate::observe::log_rate_limit::LogRateLimiter;
-use crate::observe::metrics::CallMetrics;
+use crate::net::socket::origin;
+use crate::observe::log_rate_limit::limited;
+use crate::observe::metrics::{CallMetrics, RequestMetrics};
 use crate::runtime::host::Host;
 
-/// Updates the RPC metrics and logs slow requests.
+/// The metrics of calls, and the thresholds from which `request_log` logs a call.
 pub struct CallStats {
     /// The clock.
     pub host: Host,
-    /// The RPC metrics.
+    /// The metrics by gRPC method.
     pub counted: CallMetrics,
-    /// Unary requests that take at least this long are logged.
+    /// The metrics by type of request.
+    pub requests: RequestMetrics,
+    /// Unary requests that take longer are logged.
     pub slow_after: Duration,
-    /// Rate-limits the log lines about slow requests.
-    pub slow: LogRateLimiter,
+    /// Reads that take longer are logged as slow applies, as in etcd.
+    pub slow_read_after: Duration,
 }
 
 impl CallStats {
@@ -32,19 +35,29 @@ impl CallStats {
         self.counted.count_client_version(call);
     }
 
-    /// Records a finished RPC, and logs it if it was slow.
+    /// Records a finished RPC. Logs a slow login, which is not a single request to the node.
     pub fn ended(&self, report: Report) {
         self.counted.ended(&report);
-        let Report { method, path, code, received_bytes, sent_bytes, peer, took } = report;
-        // Who waits for a lock or to be elected may have to wait for long, and so may who follows something.
-        let is_short = |method: Method| method.asks == Asks::Once && METHODS[method.number].is_short();
-        let (path, from) = (String::from_utf8_lossy(&path), peer.address);
-        if took >= self.slow_after
-            && method.is_some_and(is_short)
-            && let Some(more) = self.slow.allow(self.host.now())
-        {
-            tracing::warn!(%path, ?took, ?code, ?from, received_bytes, sent_bytes, more, "request stats: a slow call");
+        let Report { method, code, received_bytes, sent_bytes, peer, took, .. } = report;
+        let Some(path) = method.map(|method| METHODS[method.number].path) else { return };
+        if took > self.slow_after && path == "/etcdserverpb.Auth/Authenticate" {
+            limited!(
+                1,
+                warn,
+                reason = "slow login; the password check takes the time that --bcrypt-cost sets",
+                "time spent" = ?took,
+                remote = origin(peer.address),
+                "response type" = path,
+                "request stats"
+            );
         }
-        tracing::trace!(%path, ?code, ?from, received_bytes, sent_bytes, "a call has ended");
+        tracing::trace!(
+            path,
+            code = code.name(),
+            remote = origin(peer.address),
+            received_bytes,
+            sent_bytes,
+            "call ended"
+        );
     }
 }

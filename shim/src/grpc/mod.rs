@@ -12,13 +12,15 @@ mod lease_keepalive;
 mod lock_election;
 mod producer;
 mod range_stream;
+mod request_log;
 mod routes;
 pub mod status;
+mod stream_stats;
 mod watch;
 mod watch_credit;
 mod watch_responses;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,6 +57,8 @@ pub struct Services {
     stalled_backups: producer::Stalled,
     backups_free: Arc<Semaphore>,
     unauthenticated_streams_free: Arc<Semaphore>,
+    /// Set by the [`Routes`] that serve these services.
+    stats: OnceLock<Arc<call_stats::CallStats>>,
 }
 
 /// The metadata and credentials that come with a gRPC call.
@@ -104,6 +108,7 @@ impl Services {
             chunk_bytes,
             backups_free,
             unauthenticated_streams_free,
+            stats: OnceLock::new(),
         })
     }
 

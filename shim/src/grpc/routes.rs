@@ -15,15 +15,16 @@ use tokio::sync::watch::Receiver;
 use super::call_stats::CallStats;
 use super::gateway::{self, Gateway};
 use super::status::to_grpc;
+use super::stream_stats::StreamStats;
 use super::{CallMetadata, Services};
 use crate::config::Config;
 use crate::net::cors::Access;
-use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::observe::metrics::{MethodInfo, Metrics};
 
 /// What answers a method.
 enum Answering {
     One(fn(Arc<Services>, CallMetadata, Bytes) -> Answers),
+    Stream(fn(Arc<Services>, CallMetadata, Bytes) -> Answers),
     Many(fn(Arc<Services>, CallMetadata, Messages) -> Answers),
 }
 
@@ -35,10 +36,12 @@ macro_rules! node {
     ($name:ident, $ready:expr) => {
         Answering::One(|services, metadata, message| {
             Answers::one(async move {
+                let mut observed = services.measure(&metadata, stringify!($name), message.clone());
                 let mut request = services.read(message).await?;
                 $ready(&services, &metadata, &mut request).await?;
                 services.admit(&metadata).await?;
-                match services.call(&metadata, Request::$name(request)).await.map_err(to_grpc)? {
+                let result = services.call(&metadata, observed.submit(Request::$name(request))).await;
+                match observed.finish(result).map_err(to_grpc)? {
                     Response::$name(answer) => Ok(answer),
                     other => unreachable!("an answer has the name of its request, and this is {other:?}"),
                 }
@@ -68,7 +71,7 @@ macro_rules! answer {
 /// Many answers to one message.
 macro_rules! stream {
     ($answer:expr) => {
-        Answering::One(|services, metadata, message| {
+        Answering::Stream(|services, metadata, message| {
             Answers::many(async move { $answer(services, metadata, decode(message)?).await })
         })
     };
@@ -87,20 +90,19 @@ impl Row {
     /// Returns whether the client sends one request message or a stream.
     pub fn asks(&self) -> Asks {
         match self.answering {
-            Answering::One(_) => Asks::Once,
+            Answering::One(_) | Answering::Stream(_) => Asks::Once,
             Answering::Many(_) => Asks::Often,
         }
-    }
-
-    /// Returns whether the method normally responds promptly, unlike server streams and Lock and Election calls.
-    pub fn is_short(&self) -> bool {
-        !STREAMS.contains(&self.path) && !["lock/", "election/"].iter().any(|prefix| self.gateway.starts_with(prefix))
     }
 
     /// Calls a method that takes one request message. Panics if the method is client-streaming.
     pub fn one(&self, services: Arc<Services>, metadata: CallMetadata, message: Bytes) -> Answers {
         match &self.answering {
             Answering::One(answer) => answer(services, metadata, message),
+            Answering::Stream(answer) => {
+                let stats = StreamStats::new(self, &services, &metadata, &message);
+                stats.count_responses(answer(services, metadata, message))
+            }
             Answering::Many(_) => unreachable!("this method was not found to take one message"),
         }
     }
@@ -108,8 +110,12 @@ impl Row {
     /// Calls a client-streaming method. Panics for any other method.
     pub fn many(&self, services: Arc<Services>, metadata: CallMetadata, messages: Messages) -> Answers {
         match &self.answering {
-            Answering::Many(answer) => answer(services, metadata, messages),
-            Answering::One(_) => unreachable!("this method was not found to take many messages"),
+            Answering::Many(answer) => {
+                let stats = StreamStats::new(self, &services, &metadata, &Bytes::new());
+                let messages = stats.count_requests(messages);
+                stats.count_responses(answer(services, metadata, messages))
+            }
+            Answering::One(_) | Answering::Stream(_) => unreachable!("this method was not found to take many messages"),
         }
     }
 }
@@ -191,14 +197,6 @@ const fn row(path: &'static str, gateway: &'static str, answering: Answering) ->
     Row { path, gateway, answering }
 }
 
-/// Methods that answer one message with many.
-const STREAMS: [&str; 4] = [
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/v3electionpb.Election/Observe",
-    "/grpc.health.v1.Health/Watch",
-];
-
 /// Methods that write, by their names in the gateway.
 const WRITES: [&str; 6] = ["kv/put", "kv/txn", "kv/deleterange", "kv/compaction", "lease/grant", "lease/revoke"];
 
@@ -223,16 +221,18 @@ impl Routes {
         metrics: &Metrics,
     ) -> Routes {
         let methods = METHODS.iter().map(|row| {
-            let many = row.asks() == Asks::Often;
-            let (streams, writes) = ((many, many || STREAMS.contains(&row.path)), WRITES.contains(&row.gateway));
+            let (many, is_stream) = (row.asks() == Asks::Often, matches!(row.answering, Answering::Stream(_)));
+            let (streams, writes) = ((many, many || is_stream), WRITES.contains(&row.gateway));
             MethodInfo { path: row.path, streams, writes }
         });
         let stats = Arc::new(CallStats {
             host: services.calls.host().clone(),
             counted: metrics.calls(methods, config.extensive_metrics),
             slow_after: config.slow_after,
-            slow: LogRateLimiter::default(),
+            slow_read_after: config.slow_apply_after,
+            requests: metrics.requests(),
         });
+        services.stats.get_or_init(|| Arc::clone(&stats));
         let gateway = config
             .has_gateway
             .then(|| Gateway::new(Arc::clone(&services), Arc::clone(&stats), config.grpc_receive_bytes_max()));

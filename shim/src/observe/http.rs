@@ -18,6 +18,7 @@ use http_body_util::BodyExt;
 use serde_json::json;
 use tower::ServiceExt;
 
+use crate::observe::log_rate_limit::limited;
 use crate::observe::metrics::Metrics;
 use crate::observe::probes::with_probes;
 use crate::observe::version;
@@ -28,7 +29,7 @@ const HEALTH_KEY: &[u8] = b"health";
 
 /// Builds the router for the HTTP endpoints that both client and metrics ports serve.
 pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
-    let counted = metrics.clone();
+    let (counted, probed) = (metrics.clone(), metrics.clone());
     let healthy = async move |state: State<Arc<Calls>>, query: RawQuery, method: Method| {
         health(state, query, method, &counted).await
     };
@@ -37,7 +38,9 @@ pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
     };
     let router =
         Router::new().route("/health", any(healthy)).route("/version", any(version)).route("/metrics", any(measured));
-    with_probes(router).fallback(async || answer(StatusCode::NOT_FOUND, "404 page not found\n")).with_state(calls)
+    with_probes(router, &probed)
+        .fallback(async || answer(StatusCode::NOT_FOUND, "404 page not found\n"))
+        .with_state(calls)
 }
 
 /// Adds `/debug/vars`, which only client ports serve. It omits etcd's Go runtime and command-line variables.
@@ -89,7 +92,7 @@ async fn health(
     match checked {
         Ok(()) => (StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()).into_response(),
         Err(reason) => {
-            tracing::warn!(%reason, "/health error");
+            limited!(1, warn, reason, "/health error");
             let body = json!({"health": "false", "reason": reason}).to_string() + "\n";
             (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
         }

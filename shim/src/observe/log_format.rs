@@ -62,7 +62,9 @@ where
         event.record(&mut fields);
         let metadata = event.metadata();
         let message = fields.0.remove("msg").unwrap_or_default();
-        let level = metadata.level().as_str().to_ascii_lowercase();
+        // `tracing` has no level above `error`, so a field marks the line with which the process exits.
+        let is_fatal = fields.0.remove("fatal").is_some();
+        let level = if is_fatal { "fatal".into() } else { metadata.level().as_str().to_ascii_lowercase() };
         let caller = metadata.target().trim_start_matches("detcd::");
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;

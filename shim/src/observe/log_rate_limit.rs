@@ -1,27 +1,80 @@
 //! Rate-limits log lines that could otherwise repeat thousands of times.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 use detcd_core::Instant;
 
+use crate::runtime::host::Host;
+
 /// Between two lines about one thing.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Allows one log line per second, and counts the suppressed ones.
-#[derive(Debug, Default)]
-pub struct LogRateLimiter(Mutex<(Option<Instant>, u64)>);
+/// Logs a line at most `$lines` times per second from this place in the code. The next line that is logged has the
+/// number of suppressed ones in its field `more`. The fields of a suppressed line are not evaluated.
+///
+/// The arguments are a level and those of its `tracing` macro, or a closure that logs the line and takes `more`.
+macro_rules! limited {
+    ($lines:literal, $level:ident, $($line:tt)+) => {
+        $crate::observe::log_rate_limit::limited!($lines, |more: Option<u64>| tracing::$level!(more, $($line)+))
+    };
+    ($lines:literal, $log:expr) => {{
+        static LIMITER: $crate::observe::log_rate_limit::LogRateLimiter =
+            $crate::observe::log_rate_limit::LogRateLimiter::new($lines);
+        LIMITER.log($log)
+    }};
+}
+
+pub(crate) use limited;
+
+/// Allows a number of log lines per second, by default one, and counts the suppressed ones.
+#[derive(Debug)]
+pub struct LogRateLimiter {
+    lines_max: u32,
+    window: Mutex<Window>,
+}
+
+/// The current second.
+#[derive(Debug)]
+struct Window {
+    began: Option<Instant>,
+    lines: u32,
+    suppressed: u64,
+}
+
+impl Default for LogRateLimiter {
+    fn default() -> LogRateLimiter {
+        LogRateLimiter::new(1)
+    }
+}
 
 impl LogRateLimiter {
+    /// Creates a limiter that allows `lines_max` lines per second.
+    pub const fn new(lines_max: u32) -> LogRateLimiter {
+        LogRateLimiter { lines_max, window: Mutex::new(Window { began: None, lines: 0, suppressed: 0 }) }
+    }
+
     /// Returns `None` if this line must be suppressed. Otherwise returns the number of lines suppressed since the last
     /// one.
     pub fn allow(&self, now: Instant) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.0.is_some_and(|last| now.since(last) < EVERY) {
-            state.1 += 1;
+        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        if window.began.is_none_or(|began| now.since(began) >= EVERY) {
+            (window.began, window.lines) = (Some(now), 0);
+        }
+        if window.lines >= self.lines_max {
+            window.suppressed += 1;
             return None;
         }
-        Some(std::mem::replace(&mut *state, (Some(now), 0)).1)
+        window.lines += 1;
+        Some(std::mem::take(&mut window.suppressed))
+    }
+
+    /// Calls `log` unless the line must be suppressed, with the number of suppressed lines if there are any.
+    pub fn log(&self, log: impl FnOnce(Option<u64>)) {
+        static CLOCK: LazyLock<Host> = LazyLock::new(Host::start);
+        if let Some(suppressed) = self.allow(CLOCK.now()) {
+            log(Some(suppressed).filter(|lines| *lines > 0));
+        }
     }
 }
 
@@ -35,5 +88,12 @@ mod tests {
         let allow = |nanos| limiter.allow(Instant::from_nanos(nanos));
         assert_eq!([allow(0), allow(1), allow(second - 1), allow(second)], [Some(0), None, None, Some(2)]);
         assert_eq!([allow(second + 1), allow(5 * second)], [None, Some(1)]);
+    }
+
+    #[test]
+    fn a_burst_within_the_limit_is_logged_whole() {
+        let limiter = LogRateLimiter::new(2);
+        let allowed = [0, 1, 2, 3, 1_000, 1_001].map(|ms| limiter.allow(Instant::from_millis(ms)));
+        assert_eq!(allowed, [Some(0), Some(0), None, None, Some(2), Some(0)]);
     }
 }

@@ -16,6 +16,8 @@ use detcd_wire::grpc::Status;
 use detcd_wire::{Answers, Body, Call, Messages, Method, Service};
 
 use crate::observe::http::{answer, method_not_allowed, parameters, read};
+use crate::observe::log_rate_limit::limited;
+use crate::observe::metrics::Metrics;
 use crate::runtime::calls::Calls;
 
 /// One thing that can be wrong.
@@ -27,6 +29,7 @@ enum Check {
     NonLearner,
 }
 
+const LIVEZ: &str = "/livez";
 const LIVES: &[Check] = &[Check::SerializableRead];
 const IS_READY: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
@@ -61,13 +64,14 @@ impl Check {
 }
 
 /// Adds the `/livez` and `/readyz` routes to `router`.
-pub fn with_probes(mut router: Router<Arc<Calls>>) -> Router<Arc<Calls>> {
-    for (path, checks, waits) in [("/livez", LIVES, true), ("/readyz", IS_READY, false)] {
+pub fn with_probes(mut router: Router<Arc<Calls>>, metrics: &Metrics) -> Router<Arc<Calls>> {
+    for (path, checks) in [(LIVEZ, LIVES), ("/readyz", IS_READY)] {
         let probe = move |checks: &'static [Check]| {
+            let metrics = metrics.clone();
             any(move |State(calls): State<Arc<Calls>>, RawQuery(query): RawQuery, method: plain::Method| async move {
                 let query = query.unwrap_or_default();
                 match method {
-                    plain::Method::GET => run(&calls, checks, &query, waits).await,
+                    plain::Method::GET => run(&calls, &metrics, path, checks, &query).await,
                     _ => method_not_allowed(),
                 }
             })
@@ -82,7 +86,7 @@ pub fn with_probes(mut router: Router<Arc<Calls>>) -> Router<Arc<Calls>> {
 
 /// Makes the checks that `query` does not leave out. A member that still reads its data lives, if it is asked only
 /// that, and is not ready.
-async fn run(calls: &Calls, checks: &[Check], query: &str, lives_while_loading: bool) -> Response {
+async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], query: &str) -> Response {
     let is_left_out = |check: &Check| parameters(query).any(|part| part == ("exclude", check.name()));
     let status = calls.status();
     let is_behind = status.readiness == Readiness::CatchingUp && status.phase.takes_part();
@@ -95,10 +99,11 @@ async fn run(calls: &Calls, checks: &[Check], query: &str, lives_while_loading: 
     let (mut told, mut is_well) = (String::new(), true);
     for check in checks.iter().filter(|check| !is_left_out(check)) {
         let result = match not_yet {
-            Some(_) if lives_while_loading => Ok(()),
+            Some(_) if path == LIVEZ => Ok(()),
             Some(why) => Err(why.to_string()),
             None => check.run(calls).await,
         };
+        metrics.record_probe(path.trim_start_matches('/'), check.name(), result.is_ok());
         match result {
             Ok(()) => told.push_str(&format!("[+]{} ok\n", check.name())),
             Err(why) => {
@@ -109,8 +114,8 @@ async fn run(calls: &Calls, checks: &[Check], query: &str, lives_while_loading: 
     }
     if !is_well {
         match not_yet {
-            Some(_) => tracing::debug!(%told, "a probe failed"),
-            None => tracing::warn!(%told, "a probe failed"),
+            Some(_) => tracing::debug!(path, reason = told, "Health check error"),
+            None => limited!(1, error, path, reason = told, "Health check error"),
         }
         return answer(StatusCode::SERVICE_UNAVAILABLE, told + "\n");
     }

@@ -57,8 +57,28 @@ pub trait IoBackend {
         let _ = (notes, status, view);
     }
 
+    /// Observes everything about a step, for metrics and the log. It is called before [`IoBackend::stepped`].
+    fn observe(&mut self, step: &Step<'_>) {
+        let _ = step;
+    }
+
     /// Closes the input queue after the node has exited. Queued and future items are dropped.
     fn close(&mut self);
+}
+
+/// A step that the node has just taken, or its opening.
+#[non_exhaustive]
+pub struct Step<'a> {
+    /// The time at which the step began.
+    pub began: Instant,
+    /// Its effects, notes and activity.
+    pub outputs: &'a Outputs,
+    /// The node after the step.
+    pub node: &'a Node,
+    /// The node's status after the step.
+    pub status: &'a NodeStatus,
+    /// The store after the step.
+    pub view: &'a StoreView,
 }
 
 /// The former name of [`IoBackend`].
@@ -211,7 +231,7 @@ impl<B: IoBackend> Driver<B> {
     ///
     /// After a clean stop no disk action is in flight. After a halt some may be.
     pub async fn run(&mut self) -> End {
-        self.perform();
+        self.perform(self.backend.now());
         let mut items = Vec::new();
         let end = loop {
             if let Some(end) = self.end.clone() {
@@ -279,15 +299,16 @@ impl<B: IoBackend> Driver<B> {
             recorder.takes(now, &input);
         }
         self.node.step(now, input, &mut self.outputs);
-        self.perform();
+        self.perform(now);
     }
 
     /// Publishes, then hands out the effects of the last step.
-    fn perform(&mut self) {
+    fn perform(&mut self, began: Instant) {
         let (view, status) = (self.node.view(), self.node.status());
         if let Some(recorder) = &mut self.recorder {
             recorder.gave(&self.outputs, &status, &view);
         }
+        self.backend.observe(&Step { began, outputs: &self.outputs, node: &self.node, status: &status, view: &view });
         self.backend.stepped(&self.outputs.notes, &status, &view);
         if !view.is_same(&self.view) {
             self.published.publish_view(view.clone());

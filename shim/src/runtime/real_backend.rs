@@ -12,9 +12,9 @@ use detcd_core::{DiskAction, Instant, NodeStatus, Note, StoreView};
 use tokio::sync::watch;
 
 use crate::disk::Disk;
-use crate::observe::log_rate_limit::LogRateLimiter;
+use crate::observe::node::NodeObserver;
 use crate::peers::Outboxes;
-use crate::runtime::driver::{Driver, End, IoBackend};
+use crate::runtime::driver::{Driver, End, IoBackend, Step};
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Inbox, Item};
 
@@ -40,8 +40,8 @@ pub struct RealBackend {
     pub hashes: mpsc::Sender<HashWork>,
     /// The channel to the thread that drops large values.
     pub garbage: mpsc::Sender<Garbage>,
-    /// Rate-limits the log lines about compactions.
-    pub compactions: LogRateLimiter,
+    /// Turns steps into metrics and log lines.
+    pub observer: NodeObserver,
 }
 
 impl IoBackend for RealBackend {
@@ -74,39 +74,17 @@ impl IoBackend for RealBackend {
         let _ = self.garbage.send(garbage);
     }
 
-    fn stepped(&mut self, notes: &[Note], _: &NodeStatus, _: &StoreView) {
+    fn stepped(&mut self, _: &[Note], _: &NodeStatus, _: &StoreView) {
         if let Some(steps) = &mut self.unsent {
             *steps += 1;
             if *steps == STEPS_TOGETHER_MAX {
                 self.flush();
             }
         }
-        for note in notes {
-            match note {
-                Note::Damaged(what) => tracing::error!("{what}; the member gets everything back from the others"),
-                Note::MembersDiffer { revision, corrupt } => {
-                    let corrupt = corrupt.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-                    tracing::error!(revision, corrupt, "members have different data; see \"etcdctl alarm list\"");
-                }
-                Note::StateDiffers { member } => tracing::error!(
-                    %member,
-                    "a member has made something else of the log; if it has the same keys, then other leases: compare \
-                     what `detcd verify` says of each, and replace the one that is wrong"
-                ),
-                Note::Installed { index, .. } => tracing::info!(%index, "has taken over another member's snapshot"),
-                Note::Configured { conf, .. } => {
-                    let names = |ids: &[NodeId]| ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-                    let (voters, learners) = (names(&conf.voters), names(&conf.learners));
-                    tracing::info!(voters, learners, "the members of the cluster");
-                }
-                Note::Compacted { revision, .. } => {
-                    if let Some(more) = self.compactions.allow(self.host.now()) {
-                        tracing::info!(revision, more, "compacted the store");
-                    }
-                }
-                _ => {}
-            }
-        }
+    }
+
+    fn observe(&mut self, step: &Step<'_>) {
+        self.observer.observe(step);
     }
 
     fn close(&mut self) {
@@ -162,7 +140,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = Arc::new(DataDir::open(folder.path()).expect("a data directory"));
         let Ok(Command::Run(given)) = flags::parse([], []) else { panic!("no flags at all make a member") };
-        let config = Config::new(&given).expect("a configuration").node_config(1);
+        let config = Config::new(&given).expect("a configuration");
+        let observer = NodeObserver::new(Host::start(), crate::observe::metrics::Metrics::new(&config).node, &config);
+        let config = config.node_config(1);
         let listing = dir.listing().expect("a listing");
         let (host, inbox) = (Host::start(), Arc::new(Inbox::default()));
         // The first action fails, and then the disk does not come back.
@@ -183,16 +163,7 @@ mod tests {
         let driver = Driver::open(
             config,
             listing,
-            RealBackend {
-                host,
-                inbox,
-                disk,
-                peers,
-                unsent: None,
-                hashes,
-                garbage,
-                compactions: LogRateLimiter::default(),
-            },
+            RealBackend { host, inbox, disk, peers, unsent: None, hashes, garbage, observer },
         );
         let thread = std::thread::spawn(move || run(driver, &end));
         let begin = std::time::Instant::now();

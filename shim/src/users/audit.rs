@@ -8,6 +8,7 @@ use detcd_core::proto::etcdserverpb::TxnRequest;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 
 use crate::net::socket::origin;
+use crate::observe::log_rate_limit::limited;
 
 /// So much of a name or key is shown, and so many keys of a transaction: a line has a bound, whatever clients send.
 const SHOWN_BYTES_MAX: usize = 128;
@@ -36,7 +37,7 @@ impl AuditEvent<'_> {
     /// Logs that the request was denied.
     pub fn refused(&self, why: Status) {
         let (user, from, AuditEvent { call, what, .. }) = (self.user(), origin(self.from), self);
-        tracing::warn!(user, from, call, what, error = why.message(), "audit: refused");
+        limited!(100, warn, user, from, call, what, error = why.message(), "audit: refused");
     }
 
     /// Logs the outcome of a change to users, roles or members. `None` means that the client disconnected before the
@@ -55,7 +56,9 @@ impl AuditEvent<'_> {
 
 /// Logs a failed login.
 pub fn login_failed(name: &str, from: Option<SocketAddr>, why: Status) {
-    tracing::warn!(
+    limited!(
+        100,
+        warn,
         user = short(name),
         from = origin(from),
         call = "authenticate",

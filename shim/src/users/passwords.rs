@@ -66,7 +66,12 @@ impl Passwords {
     /// Creates a hasher with this bcrypt cost. As in etcd, a cost outside 4 to 31 is replaced by the default.
     pub fn new(host: Host, mut cost: u32) -> Passwords {
         if !(4..=31).contains(&cost) {
-            tracing::warn!(given = cost, used = COST_USUAL, "--bcrypt-cost takes 4 to 31");
+            tracing::warn!(
+                "given-cost" = cost,
+                "default-cost" = COST_USUAL,
+                "next-step" = "set --bcrypt-cost to a number from 4 to 31",
+                "use default bcrypt cost instead of the invalid given cost"
+            );
             cost = COST_USUAL;
         }
         let threads = std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));

@@ -1,4 +1,4 @@
-//! Checks that invalid input produces one clear line on stderr and a non-zero exit status, and modifies no files.
+//! Checks that invalid input produces one fatal log line and a non-zero exit status, and modifies no files.
 
 use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
@@ -21,13 +21,15 @@ fn detcd(folder: &Path, arguments: &[&str]) -> Output {
     command.current_dir(folder).args(arguments).output().expect("detcd runs")
 }
 
-/// The one line on stderr; fails if there are more, or another exit status.
+/// Returns the error in the fatal log line. Fails if any other line is above `info`, or on another exit status.
 fn line(output: &Output, status: i32) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(status), "{text}");
-    assert_eq!(text.lines().count(), 1, "{text}");
     assert!(output.stdout.is_empty());
-    text
+    let mut problems = text.lines().filter(|line| !line.starts_with(r#"{"level":"info","#));
+    let line: serde_json::Value = serde_json::from_str(problems.next().expect("a line")).expect("JSON");
+    assert!(line["level"] == "fatal" && problems.next().is_none(), "{text}");
+    line["error"].as_str().expect("an error").to_string()
 }
 
 fn is_empty(folder: &Path) -> bool {
@@ -57,7 +59,7 @@ fn an_occupied_port_is_named_and_no_data_directory_appears() {
     for flag in ["--listen-client-urls", "--listen-peer-urls"] {
         let output = on_free_ports(folder.path(), &[&format!("{flag}=http://{address}")]);
         let line = line(&output, 1);
-        assert!(line.starts_with(&format!("detcd: {flag}: cannot listen on http://{address}: ")), "{line}");
+        assert!(line.starts_with(&format!("{flag}: cannot listen on http://{address}: ")), "{line}");
         assert!(is_empty(folder.path()));
     }
 }
@@ -70,7 +72,7 @@ fn an_unwritable_data_directory_is_named() {
     for path in [file.join("data"), file.clone(), "/proc/detcd".into()] {
         let output = on_free_ports(folder.path(), &["--data-dir", path.to_str().expect("UTF-8")]);
         let line = line(&output, 1);
-        assert!(line.starts_with("detcd: --data-dir: cannot create "), "{line}");
+        assert!(line.starts_with("--data-dir: cannot create "), "{line}");
     }
     assert_eq!(std::fs::read(&file).expect("the file"), b"not a folder");
 }
@@ -80,21 +82,21 @@ fn a_data_directory_in_use_is_named() {
     let folder = tempfile::tempdir().expect("a folder");
     let _in_use = detcd::disk::DataDir::open(&folder.path().join("d")).expect("a data directory");
     let line = line(&on_free_ports(folder.path(), &["--data-dir=d"]), 1);
-    assert_eq!(line, "detcd: --data-dir: d is in use by another process\n");
+    assert_eq!(line, "--data-dir: d is in use by another process");
 }
 
 #[test]
 fn flags_that_are_unknown_or_wrong_end_with_their_exit_status() {
     let folder = tempfile::tempdir().expect("a folder");
     let table = [
-        (&["--cert-folder", "x"][..], 2, "detcd: unknown flag --cert-folder"),
-        (&["--peer-cert-file", "x"], 1, "detcd: --peer-key-file: is required for TLS"),
-        (&["--cert-file", "x"], 1, "detcd: --key-file: is required for TLS"),
-        (&["start"], 2, "detcd: \"start\" is not a flag"),
-        (&["-heartbeat-interval"], 1, "detcd: --heartbeat-interval needs a value"),
-        (&["-election-timeout=1"], 1, "detcd: --election-timeout: must be at least 5 times --heartbeat-interval"),
-        (&["--initial-cluster", "a=http://h:1"], 1, "detcd: --initial-cluster: must include this member"),
-        (&["--initial-cluster-state=existing"], 1, "detcd: --initial-cluster-state: existing requires either"),
+        (&["--cert-folder", "x"][..], 2, "unknown flag --cert-folder"),
+        (&["--peer-cert-file", "x"], 1, "--peer-key-file: is required for TLS"),
+        (&["--cert-file", "x"], 1, "--key-file: is required for TLS"),
+        (&["start"], 2, "\"start\" is not a flag"),
+        (&["-heartbeat-interval"], 1, "--heartbeat-interval needs a value"),
+        (&["-election-timeout=1"], 1, "--election-timeout: must be at least 5 times --heartbeat-interval"),
+        (&["--initial-cluster", "a=http://h:1"], 1, "--initial-cluster: must include this member"),
+        (&["--initial-cluster-state=existing"], 1, "--initial-cluster-state: existing requires either"),
     ];
     for (arguments, status, expected) in table {
         let line = line(&on_free_ports(folder.path(), arguments), status);
@@ -136,7 +138,7 @@ async fn a_log_with_a_flipped_byte_in_the_middle_is_named_with_file_and_offset()
     let before = contents(folder.path());
     let line = line(&on_free_ports(folder.path(), &[&data]), 1);
     let name = format!("member/wal/{}", path.file_name().expect("a name").to_string_lossy());
-    assert!(line.starts_with(&format!("detcd: data is damaged: {name} at offset ")), "{line}");
+    assert!(line.starts_with(&format!("data is damaged: {name} at offset ")), "{line}");
     assert!(contents(folder.path()) == before, "nothing was written");
 }
 

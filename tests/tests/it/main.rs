@@ -10,6 +10,7 @@ mod examples;
 mod flags_table;
 mod locks;
 mod members;
+mod monitoring;
 mod real_cluster;
 mod restarts;
 mod security;

@@ -4,6 +4,7 @@
 //! its own request context. A follower requests the read index from the leader with a detcd message. A read then waits
 //! until that index is applied locally. Lease keepalives and time-to-live requests go through the same rounds.
 
+use crate::activity::Event;
 use crate::contract::ReadRequest;
 use crate::node::context::PeerCall;
 use crate::time::Instant;
@@ -129,10 +130,12 @@ impl Reads {
     }
 
     /// Abandons the current round if it has timed out or the term has changed. Its reads wait for the next round.
-    pub(crate) fn give_up_stale(&mut self, now: Instant, term: Term) {
-        if self.round.as_ref().is_some_and(|round| round.until <= now || round.term != term) {
-            self.give_up();
-        }
+    /// Returns the event to report, if it did.
+    pub(crate) fn give_up_stale(&mut self, now: Instant, term: Term) -> Option<Event> {
+        let round = self.round.as_ref().filter(|round| round.until <= now || round.term != term)?;
+        let event = if round.term == term { Event::ReadIndexTimedOut } else { Event::ReadIndexLost };
+        self.give_up();
+        Some(event)
     }
 
     fn give_up(&mut self) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::send;
+use crate::activity::Event;
 use crate::consensus::RaftReady;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Note, Outputs};
@@ -257,6 +258,8 @@ impl Snapshots {
         let file = CheckpointFile::new(&announced.meta);
         let give_up_at = ctx.now + sender_timeout(ctx);
         let fetch = Fetch { announced, file, next: 0, is_whole: false, stage: Stage::begun(), give_up_at };
+        let Announced { from, meta, .. } = &fetch.announced;
+        out.activity.events.push(Event::SnapshotFetchStarted { from: *from, index: meta.index });
         (self.receiving.fetch, self.receiving.retries) = (Some(fetch), 0);
         self.receiving_send_fetch(ctx, out);
     }
@@ -439,6 +442,7 @@ impl Snapshots {
         }
         fetch.file.abandon(&mut log.disk);
         fetch.stage.discard(out);
+        out.activity.events.push(Event::SnapshotFetchAbandoned);
     }
 
     /// Passes a loaded snapshot's message to raft-rs if no WAL write is outstanding. Returns whether it did.

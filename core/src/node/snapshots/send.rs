@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::activity::Event;
 use crate::effect::Outputs;
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
@@ -58,11 +59,14 @@ impl Sending {
     /// Drops all transfers. Called when this member stops being leader.
     pub(crate) fn forget_all(&mut self, out: &mut Outputs) {
         self.catching_up.clear();
-        std::mem::take(&mut self.to).into_values().for_each(|mut attempt| attempt.window.discard(out));
+        while let Some(&peer) = self.to.keys().next() {
+            self.forget(peer, false, out);
+        }
     }
 
-    fn forget(&mut self, peer: NodeId, out: &mut Outputs) {
+    fn forget(&mut self, peer: NodeId, is_acknowledged: bool, out: &mut Outputs) {
         if let Some(mut attempt) = self.to.remove(&peer) {
+            out.activity.events.push(Event::SnapshotSendEnded { to: peer, is_acknowledged });
             attempt.window.discard(out);
         }
     }
@@ -87,7 +91,8 @@ impl Snapshots {
         let writer = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
         let window = Window::new(writer, ctx.config.checkpoint_chunk_bytes);
         let until = sending_until(ctx);
-        self.sending.forget(to, out);
+        self.sending.forget(to, false, out);
+        out.activity.events.push(Event::SnapshotSendStarted { to, index: meta.index });
         self.sending.catching_up.remove(&to);
         self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until });
         true
@@ -126,7 +131,7 @@ impl Snapshots {
             }
             // Both begin anew.
             WindowAction::Ahead => {
-                self.sending.forget(from, out);
+                self.sending.forget(from, false, out);
                 log.consensus.snapshot_sent(from, false);
                 out.mark(Mark::SnapshotAttemptOutdated);
                 reply_snapshot_gone(ctx, from, fetch, out);
@@ -145,7 +150,7 @@ impl Snapshots {
             if !acknowledged && !late {
                 continue;
             }
-            self.sending.forget(peer, out);
+            self.sending.forget(peer, acknowledged, out);
             if !acknowledged {
                 // It may have it all, and the acknowledgement was lost or is late.
                 log.consensus.snapshot_sent(peer, all_sent);

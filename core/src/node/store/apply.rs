@@ -109,6 +109,7 @@ impl Store {
         if ctx.config.notes_entries {
             out.notes.push(Note::Applying(entry.clone()));
         }
+        let keys_before = self.state.as_view().key_count();
         self.begin_lease_clock(ctx, entry);
         clients.proposals.requeue_lost(entry.term);
         let proposal = ctx.sequence_of(command);
@@ -139,6 +140,8 @@ impl Store {
         }
         self.quota.applied(command);
         self.token_clock.applied(command);
+        let deleted_keys = keys_before.saturating_sub(self.state.as_view().key_count());
+        out.activity.count_applied(entry, command, &applied.result, applied.scanned_keys + deleted_keys);
         let state = self.state.digest();
         out.notes.push(Note::Applied { index: entry.index, term: entry.term, state });
         self.divergence.applied(entry.index, state);

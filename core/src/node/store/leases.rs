@@ -50,6 +50,7 @@ impl Store {
         out: &mut Outputs,
     ) -> Renewal {
         let renewal = self.leases.renew(lease, ctx.now);
+        out.activity.leases_renewed += u64::from(matches!(renewal, Renewal::Renewed { .. }));
         if renewal == (Renewal::Checkpointed { clear: true }) {
             out.mark(Mark::LeaseCheckpointCleared);
             if !self.propose_lease_checkpoint(ctx, clients, log, &[(lease, 0)], caller) {

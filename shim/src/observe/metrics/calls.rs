@@ -5,9 +5,9 @@ use std::sync::{PoisonError, RwLock};
 use bytes::Bytes;
 use detcd_wire::grpc::Code;
 use detcd_wire::{Asks, Call, Report};
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec};
 
-use super::{Metrics, add, powers_of_two};
+use super::{Metrics, add, counter, counters, histograms};
 
 /// Describes an RPC method for the purpose of labelling its metrics.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +36,8 @@ pub struct CallMetrics {
     other_versions: [IntCounter; 2],
 }
 
+/// The length prefix of a gRPC message.
+const PREFIX_BYTES: u64 = 5;
 /// So many versions are told apart: clients may say anything.
 const VERSIONS_MAX: usize = 16;
 /// None that is known is longer.
@@ -49,7 +51,11 @@ fn by_version(client_requests: &IntCounterVec, version: &str) -> [IntCounter; 2]
 struct MethodCounters {
     is_range: bool,
     writes: bool,
+    /// Whether the client sends a stream, and whether the server does.
+    streams: (bool, bool),
     begun: IntCounter,
+    messages_received: IntCounter,
+    messages_sent: IntCounter,
     /// How many have ended with each code.
     ended: Vec<IntCounter>,
     /// How long they took, if that is wanted.
@@ -61,10 +67,10 @@ impl Metrics {
     /// extensive`.
     pub fn calls<'a>(&self, methods: impl Iterator<Item = MethodInfo<'a>>, is_extensive: bool) -> CallMetrics {
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
-        let counters = |name: &str, help: &str, labels: &[&str]| {
-            add(&self.registry, IntCounterVec::new(Opts::new(name, help), labels).expect("a right name"))
-        };
+        let counters = |name: &str, help: &str, labels: &[&str]| counters(&self.registry, name, help, labels);
         let started = counters("grpc_server_started_total", "Total number of RPCs started.", &labels);
+        let received = counters("grpc_server_msg_received_total", "Messages received from clients.", &labels);
+        let sent = counters("grpc_server_msg_sent_total", "Messages sent to clients.", &labels);
         let with_code = [&labels[..], &["grpc_code"]].concat();
         let handled =
             counters("grpc_server_handled_total", "Total number of RPCs completed, by status code.", &with_code);
@@ -72,7 +78,7 @@ impl Metrics {
             let times = HistogramOpts::new("grpc_server_handling_seconds", "Latency of RPCs in seconds.");
             add(&self.registry, HistogramVec::new(times, &labels).expect("a right name"))
         });
-        let bytes = |name, help| add(&self.registry, IntCounter::new(name, help).expect("a right name"));
+        let bytes = |name, help| counter(&self.registry, name, help);
         let methods = methods.map(|MethodInfo { path, streams, writes }| {
             let kind = match streams {
                 (false, false) => "unary",
@@ -86,13 +92,15 @@ impl Metrics {
                 is_range: method == "Range",
                 writes,
                 begun: started.with_label_values(&[kind, service, method]),
+                streams,
+                messages_received: received.with_label_values(&[kind, service, method]),
+                messages_sent: sent.with_label_values(&[kind, service, method]),
                 ended: ended.collect(),
                 times: times.as_ref().map(|times| times.with_label_values(&[kind, service, method])),
             }
         });
-        let ranges = HistogramOpts::new("etcd_server_range_duration_seconds", "Latency of Range RPCs in seconds.");
-        let ranges = HistogramVec::new(ranges.buckets(powers_of_two(0.0001, 20)), &["success"]).expect("a right name");
-        let ranges = add(&self.registry, ranges);
+        let (name, help) = ("etcd_server_range_duration_seconds", "Latency of Range RPCs in seconds.");
+        let ranges = histograms(&self.registry, name, help, &["success"], (0.0001, 20));
         let client_requests = counters(
             "etcd_server_client_requests_total",
             "Total number of client requests, by client API version.",
@@ -136,10 +144,30 @@ impl CallMetrics {
         versions.push((Bytes::copy_from_slice(version), counters));
     }
 
+    /// Counts a message of `bytes` bytes from a client-streaming method.
+    pub fn received_on_stream(&self, method: usize, bytes: usize) {
+        self.methods[method].messages_received.inc();
+        self.received.inc_by(PREFIX_BYTES + bytes as u64);
+    }
+
+    /// Counts a message of `bytes` bytes of a server-streaming method.
+    pub fn sent_on_stream(&self, method: usize, bytes: usize) {
+        self.methods[method].messages_sent.inc();
+        self.sent.inc_by(PREFIX_BYTES + bytes as u64);
+    }
+
     /// Records a finished RPC: its status code, latency and bytes.
     pub fn ended(&self, report: &Report) {
-        if let Some(method) = report.method {
-            let of_method = &self.methods[method.number];
+        let of_method = report.method.map(|method| &self.methods[method.number]);
+        // The messages of streams were counted as they passed.
+        let (has_counted_requests, has_counted_responses) = of_method.map_or((false, false), |method| method.streams);
+        if let Some(of_method) = of_method {
+            if !has_counted_requests && report.received_bytes > 0 {
+                of_method.messages_received.inc();
+            }
+            if !has_counted_responses && report.code == Code::Ok {
+                of_method.messages_sent.inc();
+            }
             of_method.ended[report.code as usize].inc();
             if of_method.is_range {
                 self.ranges[usize::from(report.code == Code::Ok)].observe(report.took.as_secs_f64());
@@ -149,7 +177,11 @@ impl CallMetrics {
             }
             of_method.times.iter().for_each(|times| times.observe(report.took.as_secs_f64()));
         }
-        self.received.inc_by(report.received_bytes);
-        self.sent.inc_by(report.sent_bytes);
+        if !has_counted_requests {
+            self.received.inc_by(report.received_bytes);
+        }
+        if !has_counted_responses {
+            self.sent.inc_by(report.sent_bytes);
+        }
     }
 }

@@ -2,21 +2,29 @@
 //! 3).
 
 mod calls;
+mod disk;
+mod node;
 mod peers;
+mod requests;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use detcd_core::types::NodeId;
 use detcd_core::{NodeStatus, Role};
 use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
-use prometheus::{Encoder, Histogram, HistogramOpts, IntCounter, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+use prometheus::{
+    Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder,
+};
 
 pub use self::calls::{CallMetrics, MethodInfo};
+pub use self::disk::DiskMetrics;
+pub use self::node::{ApplyMetrics, NodeMetrics, TransferMetrics};
 pub use self::peers::{PeerCounters, PeerMetrics};
+pub use self::requests::{READ_ONLY_TXN, RequestMetrics};
 
-use crate::disk::Synced;
+use crate::config::Config;
 use crate::observe::version;
 use crate::runtime::calls::Calls;
 
@@ -24,8 +32,10 @@ use crate::runtime::calls::Calls;
 #[derive(Clone)]
 pub struct Metrics {
     registry: Registry,
-    /// Of the log, and of what stands beside it.
-    syncs: [Histogram; 2],
+    /// The latencies of disk operations.
+    pub disk: DiskMetrics,
+    /// The metrics that the node's thread updates.
+    pub node: NodeMetrics,
     /// The metrics for peer traffic.
     pub peers: PeerMetrics,
     gauges: Arc<StateGauges>,
@@ -33,6 +43,8 @@ pub struct Metrics {
     failed: IntCounter,
     /// How often `/health` has said that something is wrong, and that all is well.
     health: [IntCounter; 2],
+    /// The last result of each check of `/livez` and `/readyz`, and the number of results.
+    probes: (IntGaugeVec, IntCounterVec),
 }
 
 /// Gauges that are set from the node's status and view on each scrape.
@@ -51,10 +63,38 @@ struct StateGauges {
     auth_revision: IntGauge,
     watch_streams: IntGauge,
     watchers: IntGauge,
+    keys: IntGauge,
+    is_disk_full: IntGauge,
+    files_used: IntGauge,
+    files_max: IntGauge,
+    id: IntGaugeVec,
 }
 
 fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
     add(registry, IntGauge::new(name, help).expect("a right name"))
+}
+
+fn gauges(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
+    add(registry, IntGaugeVec::new(Opts::new(name, help), labels).expect("a valid name"))
+}
+
+fn counter(registry: &Registry, name: &str, help: &str) -> IntCounter {
+    add(registry, IntCounter::new(name, help).expect("a valid name"))
+}
+
+fn counters(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+    add(registry, IntCounterVec::new(Opts::new(name, help), labels).expect("a valid name"))
+}
+
+/// Registers a histogram with `count` buckets, of which the first ends at `first` and each other at twice the previous.
+fn histogram(registry: &Registry, name: &str, help: &str, (first, count): (f64, i32)) -> Histogram {
+    let options = HistogramOpts::new(name, help).buckets(powers_of_two(first, count));
+    add(registry, Histogram::with_opts(options).expect("a valid name"))
+}
+
+fn histograms(registry: &Registry, name: &str, help: &str, labels: &[&str], buckets: (f64, i32)) -> HistogramVec {
+    let options = HistogramOpts::new(name, help).buckets(powers_of_two(buckets.0, buckets.1));
+    add(registry, HistogramVec::new(options, labels).expect("a valid name"))
 }
 
 fn add<C: Collector + Clone + 'static>(registry: &Registry, metric: C) -> C {
@@ -73,9 +113,16 @@ fn fact(registry: &Registry, name: &str, help: &str, label: &str, value: &str) {
     fact.with_label_values(&[value]).set(1);
 }
 
+/// Exports the state of the feature gates that have an effect.
+fn feature_gates(registry: &Registry, config: &Config) {
+    let gates = gauges(registry, "etcd_server_feature_enabled", "Whether a feature gate is on.", &["name", "stage"]);
+    gates.with_label_values(&["InitialCorruptCheck", "ALPHA"]).set(config.compares_itself.into());
+    gates.with_label_values(&["CompactHashCheck", "ALPHA"]).set(config.compaction_check_interval.is_some().into());
+}
+
 impl Metrics {
-    /// Creates and registers the metrics for a member with this ID and storage quota.
-    pub fn new(member: NodeId, quota_bytes: i64) -> Metrics {
+    /// Creates and registers the metrics for a member with this configuration.
+    pub fn new(config: &Config) -> Metrics {
         let registry = Registry::new();
         let new = |name, help| gauge(&registry, name, help);
         let gauges = StateGauges {
@@ -93,23 +140,27 @@ impl Metrics {
             auth_revision: new("etcd_debugging_auth_revision", "The revision of the auth store."),
             watch_streams: new("etcd_debugging_mvcc_watch_stream_total", "Number of open watch streams."),
             watchers: new("etcd_debugging_mvcc_watcher_total", "Number of watchers."),
+            keys: new("etcd_debugging_mvcc_keys_total", "Number of keys."),
+            is_disk_full: new("detcd_server_is_disk_full", "Whether the member rejects writes for lack of disk space."),
+            files_used: new("os_fd_used", "Number of open file descriptors."),
+            files_max: new("os_fd_limit", "The limit on open file descriptors."),
+            id: gauges(&registry, "etcd_server_id", "The member's ID.", &["server_id"]),
         };
-        gauges.quota.set(quota_bytes);
-        fact(&registry, "etcd_server_id", "The member's id.", "server_id", &member.to_string());
+        gauges.quota.set(config.quota_bytes);
+        feature_gates(&registry, config);
         fact(&registry, "etcd_server_version", "The server's version.", "server_version", version::SERVER);
         fact(&registry, "etcd_cluster_version", "The cluster's version.", "cluster_version", version::CLUSTER);
-        let times = |name: &str, help: &str| {
-            let times = HistogramOpts::new(name, help).buckets(powers_of_two(0.001, 14));
-            add(&registry, Histogram::with_opts(times).expect("a right name"))
-        };
-        let counter = |name: &str, help: &str| add(&registry, IntCounter::new(name, help).expect("a right name"));
+        let counter = |name: &str, help: &str| counter(&registry, name, help);
+        let probes = (
+            self::gauges(&registry, "etcd_server_healthcheck", "Whether a check last passed.", &["type", "name"]),
+            counters(&registry, "etcd_server_healthchecks_total", "Results of checks.", &["type", "name", "status"]),
+        );
         // Nothing is counted where there is no /proc.
         let _ = registry.register(Box::new(ProcessCollector::for_self()));
         Metrics {
-            syncs: [
-                times("etcd_disk_wal_fsync_duration_seconds", "Latency of WAL fsyncs."),
-                times("etcd_disk_backend_commit_duration_seconds", "Latency of durability watermark fsyncs."),
-            ],
+            disk: DiskMetrics::new(&registry),
+            node: NodeMetrics::new(&registry),
+            probes,
             peers: PeerMetrics::new(&registry),
             leader_changes: counter("etcd_server_leader_changes_seen_total", "Number of leader changes seen."),
             health: [
@@ -122,9 +173,11 @@ impl Metrics {
         }
     }
 
-    /// Records the latency of an fsync.
-    pub fn synced(&self, what: Synced, time: Duration) {
-        self.syncs[what as usize].observe(time.as_secs_f64());
+    /// Records the result of the check `name` of the endpoint `probe`, which is `livez` or `readyz`.
+    pub fn record_probe(&self, probe: &str, name: &str, is_well: bool) {
+        let (last, results) = &self.probes;
+        last.with_label_values(&[probe, name]).set(is_well.into());
+        results.with_label_values(&[probe, name, if is_well { "success" } else { "error" }]).inc();
     }
 
     /// Counts a successful or failed `/health` check.
@@ -159,8 +212,16 @@ impl Metrics {
             (&gauges.auth_revision, view.auth().revision().cast_signed()),
             (&gauges.watch_streams, calls.streams_open().try_into().unwrap_or(i64::MAX)),
             (&gauges.watchers, calls.published().watchers().try_into().unwrap_or(i64::MAX)),
+            (&gauges.keys, number(view.key_count())),
+            (&gauges.is_disk_full, i64::from(status.is_disk_full)),
+            (&gauges.files_used, std::fs::read_dir("/proc/self/fd").map_or(0, |files| number(files.count() as u64))),
+            (&gauges.files_max, number(calls.host().files_max() as u64)),
         ] {
             gauge.set(value);
+        }
+        // The ID in the data directory, which need not be the one that the flags give.
+        if status.member != NodeId(0) {
+            gauges.id.with_label_values(&[status.member.to_string()]).set(1);
         }
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("into memory");

@@ -1,4 +1,4 @@
-//! Tests data directories that a member must reject: it exits with one clear line on stderr and modifies nothing.
+//! Tests data directories that a member must reject: it exits with one fatal log line and modifies nothing.
 //! Invalid input that needs no data directory is tested in `shim/tests`.
 
 use std::fs::{File, OpenOptions};
@@ -37,7 +37,7 @@ fn stopped_member(cleanly: bool) -> Cluster {
     cluster
 }
 
-/// Starts a member with these flags, which has to fail and to leave the data directory as it is; the one line it says.
+/// Starts a member with these flags, which has to fail and to leave the data directory as it is; returns the error.
 fn refusal(cluster: &Cluster, arguments: &[String]) -> String {
     let data_dir = cluster.members()[0].data_dir();
     let before = image(&data_dir).expect("the data directory can be read");
@@ -59,12 +59,14 @@ fn refusal(cluster: &Cluster, arguments: &[String]) -> String {
     };
     let text = std::fs::read_to_string(&said).expect("text");
     assert_eq!(status.code(), Some(1), "{text}");
-    assert_eq!(text.lines().count(), 1, "one line: {text}");
+    let mut problems = text.lines().filter(|line| !line.starts_with(r#"{"level":"info","#));
+    let line: serde_json::Value = serde_json::from_str(problems.next().expect("a line")).expect("JSON");
+    assert!(line["level"] == "fatal" && problems.next().is_none(), "one fatal line: {text}");
     let after = image(&data_dir).expect("the data directory can be read");
     let touched: Vec<&PathBuf> =
         before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path)).collect();
     assert!(touched.is_empty(), "{touched:?} changed, although it said: {text}");
-    text
+    line["error"].as_str().expect("an error").to_string()
 }
 
 /// The flags of the member, with the value of one of them replaced.
@@ -110,7 +112,7 @@ fn a_flipped_bit_in_the_middle_of_the_log_is_named_with_file_and_offset() {
         let flipped = written / 3;
         flip_a_bit(&segment, flipped);
         let line = refusal(&cluster, cluster.members()[0].arguments());
-        assert!(line.starts_with("detcd: data is damaged: "), "{line}");
+        assert!(line.starts_with("data is damaged: "), "{line}");
         assert!(line.contains(segment.file_name().and_then(|name| name.to_str()).expect("a name")), "{line}");
         let (_, after) = line.split_once(" at offset ").expect("an offset");
         let digits: String = after.chars().take_while(char::is_ascii_digit).collect();
@@ -126,7 +128,7 @@ fn an_occupied_port_leaves_existing_data_alone() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", taken.local_addr().expect("an address"));
     let line = refusal(&cluster, &flags_with(&cluster, "--listen-client-urls", &url));
-    assert!(line.starts_with(&format!("detcd: --listen-client-urls: cannot listen on {url}: ")), "{line}");
+    assert!(line.starts_with(&format!("--listen-client-urls: cannot listen on {url}: ")), "{line}");
 }
 
 #[test]

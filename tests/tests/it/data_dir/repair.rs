@@ -78,5 +78,5 @@ async fn repaired() -> Option<String> {
 #[test]
 fn a_member_whose_log_rotted_at_its_end_gets_it_back_from_the_others() {
     let log = (0..ATTEMPTS).find_map(|_| block_on(repaired())).expect("one attempt is faster than the marks");
-    assert!(log.contains("Repairing"), "it says what it does: {log}");
+    assert!(log.contains("repairing the log from the leader"), "it says what it does: {log}");
 }

@@ -42,7 +42,7 @@ fn a_former_member_that_comes_back_keeps_apart_until_it_is_added_anew() {
     let url = urls(&cluster, &[0]);
     block_on(put(&url[0], "alone")).expect("it writes");
     cluster.launch(1).expect("it starts");
-    let says_so = |place: usize| cluster.members()[place].log().contains("this member does not listen to another one");
+    let says_so = |place: usize| cluster.members()[place].log().contains("rejecting Raft messages from remote peer");
     wait_for("both sides to say that there are two histories", || says_so(0) && says_so(1));
     assert_eq!(block_on(own_value(&url[0])).expect("it reads"), Some("alone".into()));
     assert_eq!(block_on(operator::list(&url)).len(), 1);

@@ -27,5 +27,8 @@ fn a_member_that_was_removed_while_it_was_down_ends_well_when_it_is_started() {
     cluster.launch(third).expect("it starts");
     let status = cluster.wait_exit(third, WITHIN).expect("it ends");
     let log = cluster.members()[third].log();
-    assert!(status.success() && log.contains("was removed"), "{status}: {log}");
+    assert!(
+        status.success() && log.contains("the member has been permanently removed from the cluster"),
+        "{status}: {log}"
+    );
 }

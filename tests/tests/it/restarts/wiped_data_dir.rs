@@ -62,7 +62,7 @@ fn a_cluster_that_is_founded_twice_keeps_both_histories_apart_and_says_so() {
     block_on(put(&urls[1], "second")).expect("two write");
     cluster.launch(0).expect("it starts");
     wait_for("the first history to say so", || {
-        cluster.members()[0].log().contains("this member does not listen to another one")
+        cluster.members()[0].log().contains("rejecting Raft messages from remote peer")
     });
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(block_on(own_value(&urls[0])).expect("it reads"), Some("first".into()));

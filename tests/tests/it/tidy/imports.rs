@@ -31,11 +31,12 @@ const WORLDLY: [&str; 10] =
     ["tokio", "tonic", "hyper", "axum", "rustix", "libc", "rand", "getrandom", "tracing", "tempfile"];
 
 /// The modules of core, floor by floor: each uses only what is below it, and nothing on its own floor.
-const FLOORS: [&[&str]; 9] = [
+const FLOORS: [&[&str]; 10] = [
     &["digest", "fields", "proto", "seed", "time", "types"],
     &["config", "in_order", "key_range", "log", "mark", "node_status", "watch_message"],
     &["contract", "peer"],
     &["input", "state_machine"],
+    &["activity"],
     &["effect"],
     &["disk_queue"],
     &["api", "consensus", "lease_clock", "locks", "snapshot", "wal", "watch"],

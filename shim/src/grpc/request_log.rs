@@ -1,0 +1,294 @@
+//! Measures each unary request to the node, and logs those that are slow, large or rejected for a reason that the
+//! operator has to fix. A line names the keys, the user and the sizes, but never values or passwords.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use detcd_core::Instant;
+use detcd_core::api::{Request, Response, Status, validate};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
+use detcd_core::proto::mvccpb::KeyValue;
+use prost::Message;
+
+use super::routes::METHODS;
+use super::{CallMetadata, Services};
+use crate::net::socket::origin;
+use crate::observe::log_rate_limit::limited;
+use crate::observe::metrics::READ_ONLY_TXN;
+use crate::observe::node::{FREE_SPACE, REPLACE_MEMBER};
+use crate::observe::request_text;
+
+/// A request of this size is large.
+const LARGE_REQUEST_BYTES: usize = 1 << 20;
+/// A response with this many bytes of keys and values is large. One value within the default request limit is not.
+pub(super) const LARGE_RESPONSE_BYTES: usize = 2 << 20;
+/// The reason in the log line about a large response.
+pub(super) const LARGE_RESPONSE: &str = "large response; the client should set a limit or read a narrower range";
+/// A response with this many keys is large. Kubernetes' largest pages are not.
+const LARGE_RESPONSE_KEYS: usize = 10_001;
+/// A request that deletes this many keys is large.
+const LARGE_DELETE_KEYS: u64 = 1_000;
+
+/// A request in progress. If it is dropped before [`Observed::finish`], its client has given up.
+pub(super) struct Observed<'a> {
+    services: &'a Services,
+    metadata: &'a CallMetadata,
+    /// The last part of the gRPC path, in any case.
+    method: &'static str,
+    /// The encoded request. It is decoded a second time only for a log line.
+    message: Bytes,
+    began: Instant,
+    /// [`Request::name`], while the node has the request.
+    name: Option<&'static str>,
+    is_read_only_txn: bool,
+}
+
+/// What a response contains.
+#[derive(Default)]
+struct Contents {
+    ranges: u64,
+    keys: usize,
+    bytes: usize,
+    deleted: u64,
+}
+
+impl Services {
+    /// Returns the name of the user behind a call, for a log line.
+    pub(super) fn user_name(&self, metadata: &CallMetadata) -> Option<String> {
+        let caller = self.calls.view().auth().identify(&self.users.caller(&metadata.credentials));
+        request_text::user(&caller).map(str::to_string)
+    }
+
+    /// Starts to measure the request in `message`.
+    pub(super) fn measure<'a>(
+        &'a self,
+        metadata: &'a CallMetadata,
+        method: &'static str,
+        message: Bytes,
+    ) -> Observed<'a> {
+        let began = self.calls.host().now();
+        Observed { services: self, metadata, method, message, began, name: None, is_read_only_txn: false }
+    }
+}
+
+impl Observed<'_> {
+    /// Notes that `request` goes to the node, and returns it.
+    pub(super) fn submit(&mut self, request: Request) -> Request {
+        self.name = Some(request.name());
+        self.is_read_only_txn = matches!(&request, Request::Txn(txn) if validate::is_read_only(txn));
+        request
+    }
+
+    /// Records the result of the request, and returns it.
+    pub(super) fn finish(&mut self, result: Result<Response, Status>) -> Result<Response, Status> {
+        self.record(Some(&result));
+        result
+    }
+
+    fn record(&mut self, result: Option<&Result<Response, Status>>) {
+        let (Some(name), Some(stats)) = (self.name.take(), self.services.stats.get()) else { return };
+        let took = self.services.calls.host().now() - self.began;
+        let response = result.and_then(|result| result.as_ref().ok());
+        stats.requests.record(if self.is_read_only_txn { READ_ONLY_TXN } else { name }, response.is_some(), took);
+        let contents = response.map(Contents::of).unwrap_or_default();
+        let line = Line { observed: self, name, took, result, contents: &contents };
+        if name == "range" || self.is_read_only_txn {
+            stats.requests.apply.ranges.inc_by(contents.ranges);
+            if contents.ranges > 1 {
+                stats.requests.apply.txns.inc();
+            }
+            if took > stats.slow_read_after {
+                stats.requests.apply.slow.inc();
+                line.log_slow_read(stats.slow_read_after);
+            }
+        }
+        if let Some(reason) = contents.why_large(self.message.len()) {
+            stats.requests.large.inc();
+            limited!(1, |more| line.log_stats(reason, more));
+        } else if took > stats.slow_after {
+            limited!(5, |more| line.log_stats("slower than --warning-unary-request-duration", more));
+        }
+        match result {
+            Some(Ok(Response::Defragment(_))) => limited!(1, info, "finished defragment"),
+            Some(Err(why)) => {
+                if name == "member_promote" {
+                    stats.requests.learner_promote_failures.with_label_values(&[why.message()]).inc();
+                }
+                line.log_rejection(*why);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Drop for Observed<'_> {
+    fn drop(&mut self) {
+        self.record(None);
+    }
+}
+
+impl Contents {
+    fn of(response: &Response) -> Contents {
+        let mut contents = Contents::default();
+        match response {
+            Response::Range(range) => contents.add_range(range),
+            Response::DeleteRange(delete) => contents.add_delete(delete),
+            Response::Txn(txn) => contents.add_txn(txn),
+            _ => {}
+        }
+        contents
+    }
+
+    fn add_keys(&mut self, keys: &[KeyValue]) {
+        self.keys += keys.len();
+        self.bytes += keys.iter().map(|one| one.key.len() + one.value.len()).sum::<usize>();
+    }
+
+    fn add_range(&mut self, range: &pb::RangeResponse) {
+        self.ranges += 1;
+        self.add_keys(&range.kvs);
+    }
+
+    fn add_delete(&mut self, delete: &pb::DeleteRangeResponse) {
+        self.deleted += delete.deleted.unsigned_abs();
+        self.add_keys(&delete.prev_kvs);
+    }
+
+    fn add_txn(&mut self, txn: &pb::TxnResponse) {
+        for response in txn.responses.iter().flat_map(|operation| &operation.response) {
+            match response {
+                OpResponse::ResponseRange(range) => self.add_range(range),
+                OpResponse::ResponseDeleteRange(delete) => self.add_delete(delete),
+                OpResponse::ResponseTxn(nested) => self.add_txn(nested),
+                OpResponse::ResponsePut(_) => {}
+            }
+        }
+    }
+
+    fn why_large(&self, request_bytes: usize) -> Option<&'static str> {
+        if self.deleted >= LARGE_DELETE_KEYS {
+            Some("deleted many keys")
+        } else if self.keys >= LARGE_RESPONSE_KEYS || self.bytes >= LARGE_RESPONSE_BYTES {
+            Some(LARGE_RESPONSE)
+        } else {
+            (request_bytes >= LARGE_REQUEST_BYTES).then_some("large request")
+        }
+    }
+}
+
+/// A finished request, as the subject of a log line. Its methods are slow, so they run only behind a rate limit.
+struct Line<'a> {
+    observed: &'a Observed<'a>,
+    name: &'static str,
+    took: Duration,
+    result: Option<&'a Result<Response, Status>>,
+    contents: &'a Contents,
+}
+
+impl Line<'_> {
+    fn log_stats(&self, reason: &str, more: Option<u64>) {
+        let is_method = |path: &&str| {
+            path.rsplit_once('/').is_some_and(|(_, method)| method.eq_ignore_ascii_case(self.observed.method))
+        };
+        tracing::warn!(
+            reason,
+            "time spent" = ?self.took,
+            remote = self.remote(),
+            user = self.user(),
+            "response type" = METHODS.iter().map(|row| row.path).find(is_method),
+            "request size" = self.observed.message.len(),
+            "response count" = self.contents.deleted.max(self.contents.keys as u64),
+            "response size" = self.response_bytes(),
+            "request content" = self.request(),
+            error = self.error(),
+            more,
+            "request stats"
+        );
+    }
+
+    fn log_slow_read(&self, expected: Duration) {
+        limited!(
+            1,
+            warn,
+            took = ?self.took,
+            "expected-duration" = ?expected,
+            prefix = if self.observed.is_read_only_txn { "read-only txn " } else { "read-only range " },
+            request = self.request(),
+            response = format!("range_response_count:{} size:{}", self.contents.keys, self.response_bytes()),
+            remote = self.remote(),
+            user = self.user(),
+            error = self.error(),
+            "apply request took too long"
+        );
+    }
+
+    /// Logs an error that comes from the state of the cluster, and not from a mistake of the client.
+    fn log_rejection(&self, why: Status) {
+        const FAILED: &str = "failed to apply request";
+        const START_MEMBERS: &str = "start or remove the members that are down";
+        let (message, next_step) = match (why, self.name) {
+            (Status::NoSpace, _) => (FAILED, FREE_SPACE),
+            (Status::Corrupt, _) => (FAILED, REPLACE_MEMBER),
+            (Status::DiskFull, _) => (FAILED, "free disk space on the members whose /health reports DISK FULL"),
+            (Status::TooManyRequests, _) => (FAILED, "reduce the load, or look for a slow disk or a missing leader"),
+            (Status::LearnerNotReady, _) => {
+                ("rejecting promote learner: learner is not ready", "retry when the learner has caught up")
+            }
+            (Status::Unhealthy | Status::NotEnoughStarted, "member_add") => {
+                ("rejecting member add request; not enough healthy members", START_MEMBERS)
+            }
+            (Status::Unhealthy | Status::NotEnoughStarted, "member_promote") => {
+                ("rejecting member promote request; not enough healthy members", START_MEMBERS)
+            }
+            (Status::Unhealthy | Status::NotEnoughStarted, "member_remove") => {
+                ("rejecting member remove request; not enough healthy members", START_MEMBERS)
+            }
+            _ => return,
+        };
+        limited!(
+            1,
+            warn,
+            request = format!("{}:<{}>", self.name, self.request()),
+            remote = self.remote(),
+            user = self.user(),
+            error = why.message(),
+            "next-step" = next_step,
+            "{message}"
+        );
+    }
+
+    fn request(&self) -> String {
+        let request = Request::decode(self.name, self.observed.message.clone());
+        request.as_ref().map(request_text::request).unwrap_or_default()
+    }
+
+    fn remote(&self) -> String {
+        origin(self.observed.metadata.credentials.address())
+    }
+
+    fn user(&self) -> Option<String> {
+        self.observed.services.user_name(self.observed.metadata)
+    }
+
+    fn error(&self) -> Option<&'static str> {
+        match self.result {
+            Some(result) => result.as_ref().err().map(|why| why.message()),
+            None => Some("the client timed out or disconnected"),
+        }
+    }
+
+    fn response_bytes(&self) -> usize {
+        match self.result {
+            Some(Ok(Response::Range(response))) => response.encoded_len(),
+            Some(Ok(Response::DeleteRange(response))) => response.encoded_len(),
+            Some(Ok(Response::Txn(response))) => response.encoded_len(),
+            Some(Ok(other)) => {
+                let mut encoded = Vec::new();
+                other.encode(&mut encoded);
+                encoded.len()
+            }
+            Some(Err(_)) | None => 0,
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Counts the messages of streaming calls as they pass, because a watch may last for days. Also logs the streams by
+//! which much data leaves the store: backups and large ranges.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use detcd_core::Instant;
+use detcd_core::api::Request;
+use detcd_wire::grpc::Status;
+use detcd_wire::{Answers, Many, Messages, Part};
+use futures_util::{Stream, TryStreamExt};
+
+use super::request_log::{LARGE_RESPONSE, LARGE_RESPONSE_BYTES};
+use super::routes::{METHODS, Row};
+use super::{CallMetadata, Services};
+use crate::net::socket::origin;
+use crate::observe::log_rate_limit::limited;
+use crate::observe::request_text;
+
+const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+
+/// A streaming call, and what it has sent so far. Dropping it logs the call, if it is worth a line.
+pub(super) struct StreamStats {
+    services: Arc<Services>,
+    metadata: CallMetadata,
+    /// The index in the method table.
+    method: usize,
+    /// The request of a range.
+    range: Option<Bytes>,
+    began: Instant,
+    sent_bytes: usize,
+    /// How the stream ended, unless its client has left.
+    end: Option<Result<(), Status>>,
+}
+
+/// A stream of responses that counts them.
+struct Counted(Many, StreamStats);
+
+impl StreamStats {
+    /// Starts to measure a call of the method `row`, whose only request is `message`, if it has only one.
+    pub(super) fn new(row: &Row, services: &Arc<Services>, metadata: &CallMetadata, message: &Bytes) -> StreamStats {
+        StreamStats {
+            method: METHODS.iter().position(|other| other.path == row.path).expect("a row of the table"),
+            range: (row.path == RANGE_STREAM).then(|| message.clone()),
+            began: services.calls.host().now(),
+            services: Arc::clone(services),
+            metadata: metadata.clone(),
+            sent_bytes: 0,
+            end: None,
+        }
+    }
+
+    /// Counts the requests of the call as they are read.
+    pub(super) fn count_requests(&self, messages: Messages) -> Messages {
+        let (stats, method) = (self.services.stats.get().cloned(), self.method);
+        Messages::new(messages.inspect_ok(move |message| {
+            stats.iter().for_each(|stats| stats.counted.received_on_stream(method, message.len()));
+        }))
+    }
+
+    /// Counts the responses of the call as they are sent.
+    pub(super) fn count_responses(self, answers: Answers) -> Answers {
+        match answers {
+            Answers::Many(beginning) => Answers::Many(Box::pin(async move {
+                let answers = beginning.await?;
+                Ok(Many::new(Counted(answers, self)))
+            })),
+            refusal => refusal,
+        }
+    }
+
+    fn sent(&mut self, bytes: usize) {
+        if let Some(stats) = self.services.stats.get() {
+            stats.counted.sent_on_stream(self.method, bytes);
+        }
+        if self.sent_bytes == 0 && METHODS[self.method].path == SNAPSHOT {
+            let (remote, user) = self.client();
+            limited!(5, info, remote, user, "sending database snapshot to client");
+        }
+        self.sent_bytes += bytes;
+    }
+
+    fn client(&self) -> (String, Option<String>) {
+        (origin(self.metadata.credentials.address()), self.services.user_name(&self.metadata))
+    }
+
+    fn error(&self) -> Option<String> {
+        match &self.end {
+            Some(end) => end.as_ref().err().map(|why| why.message.to_string()),
+            None => Some("the client timed out or disconnected".into()),
+        }
+    }
+}
+
+impl Drop for StreamStats {
+    fn drop(&mut self) {
+        let Some(stats) = self.services.stats.get().filter(|_| self.sent_bytes > 0) else { return };
+        let (path, bytes) = (METHODS[self.method].path, self.sent_bytes);
+        let took = self.services.calls.host().now() - self.began;
+        if path == SNAPSHOT {
+            let ((remote, user), error) = (self.client(), self.error());
+            if error.is_some() {
+                limited!(
+                    5,
+                    warn,
+                    remote,
+                    user,
+                    "sent-bytes" = bytes,
+                    error,
+                    "failed to send database snapshot to client"
+                );
+                return;
+            }
+            stats.requests.backup.observe(took.as_secs_f64());
+            limited!(
+                5,
+                info,
+                remote,
+                user,
+                "total-bytes" = bytes,
+                ?took,
+                "successfully sent database snapshot to client"
+            );
+        } else if let Some(message) = &self.range {
+            stats.requests.apply.ranges.inc();
+            if bytes < LARGE_RESPONSE_BYTES {
+                return;
+            }
+            stats.requests.large.inc();
+            let (remote, user) = self.client();
+            limited!(
+                1,
+                warn,
+                reason = LARGE_RESPONSE,
+                "time spent" = ?took,
+                remote,
+                user,
+                "response type" = path,
+                "response size" = bytes,
+                "request content" = Request::decode("range", message.clone()).as_ref().map(request_text::request),
+                error = self.error(),
+                "request stats"
+            );
+        }
+    }
+}
+
+impl Stream for Counted {
+    type Item = Result<Part, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Counted(answers, stats) = &mut *self;
+        let next = ready!(answers.poll_part(context));
+        match &next {
+            Ok(Part::Message(message)) => stats.sent(message.length()),
+            Ok(Part::Finished) => stats.end = Some(Ok(())),
+            Err(why) => stats.end = Some(Err(why.clone())),
+        }
+        Poll::Ready(Some(next))
+    }
+}
