@@ -28,6 +28,7 @@ section_packages() {
         cp tests/etcd/go.sum $built/
         cp tests/etcd/steady/main.go $built/steady.go
     fi
+    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd build -trimpath -o "$PWD/$built/" ./certificates
     $built/etcd --version
     $built/etcdctl version
     $built/etcdutl version

@@ -12,7 +12,7 @@
 //! The source directories are:
 //!
 //! - `config/`: flags, the configuration file, and their validation.
-//! - `commands/`: the `restore`, `verify` and `gateway` subcommands.
+//! - `commands/`: the `restore`, `verify`, `check-certs` and `gateway` subcommands.
 //! - `bootstrap/`: member and cluster IDs, joining a cluster, `--force-new-cluster`.
 //! - `runtime/`: the node's event loop, its input queue and its I/O backend.
 //! - `net/`: listeners, TLS and CORS.
@@ -35,7 +35,7 @@ mod runtime;
 pub mod users;
 
 pub use bootstrap::ids;
-pub use commands::{restore, tcp_proxy, tcp_proxy as gateway, verify};
+pub use commands::{check_certs, restore, tcp_proxy, tcp_proxy as gateway, verify};
 pub use config::{config_file, etcd_flags, flags, urls};
 pub use net::{cors as access, tls};
 pub use observe::{log_format, log_outputs, systemd, version};

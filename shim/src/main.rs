@@ -51,6 +51,14 @@ fn main() -> ExitCode {
             }
             Err(why) => fail(&why, EXIT_FAILED),
         },
+        Ok(Command::CheckCerts(args)) => match detcd::check_certs::check_certs(&args) {
+            Ok(checked) if checked.failures == 0 => print(&checked.text),
+            Ok(checked) => {
+                print(&checked.text);
+                ExitCode::from(EXIT_FAILED)
+            }
+            Err(why) => fail(&why, EXIT_FAILED),
+        },
         Ok(Command::Gateway(args)) => proxy(args),
         Ok(Command::Version) => {
             print(&format!("etcd Version: {}\ndetcd Version: {}\n", version::SERVER, env!("CARGO_PKG_VERSION")))

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::commands::check_certs::CheckCerts;
 use crate::commands::restore::Restore;
 use crate::commands::tcp_proxy::Gateway;
 use crate::commands::verify::Verify;
@@ -259,6 +260,8 @@ pub enum Command {
     Restore(Restore),
     /// Check a stopped member's data directory.
     Verify(Verify),
+    /// Try a member's certificates without starting it.
+    CheckCerts(CheckCerts),
     /// Run a TCP proxy in front of the members.
     Gateway(Gateway),
     /// Print the version.
@@ -403,12 +406,19 @@ pub fn parse(
         let file = arguments.next_if(|file| !file.starts_with('-'));
         restore = Some(Restore { file: file.map(Into::into).unwrap_or_default(), ..Restore::default() });
     }
+    let mut check =
+        arguments.next_if(|first| restore.is_none() && first == "check-certs").map(|_| CheckCerts::default());
     while let Some(argument) = arguments.next() {
         if argument == "--" && arguments.peek().is_none() {
             break;
         }
         let (name, value) = flag(&argument)?;
         match name {
+            "client" | "peer" if let Some(CheckCerts { clients, peers, .. }) = &mut check => {
+                let (name, files) = if name == "client" { ("client", clients) } else { ("peer", peers) };
+                let missing = FlagsError::MissingValue { name, about: "Path to a PEM certificate chain" };
+                files.push(value.or_else(|| arguments.next()).ok_or(missing)?.into());
+            }
             "version" => command = boolean("version", value)?.then_some(Command::Version).or(command),
             "help" | "h" => command = boolean("help", value)?.then_some(Command::Help).or(command),
             _ if let Some(restore) = &mut restore
@@ -435,6 +445,7 @@ pub fn parse(
     given.extract_ignored();
     Ok(match (command, restore) {
         (Some(command), _) => command,
+        (None, None) if let Some(check) = check => Command::CheckCerts(CheckCerts { given, ..check }),
         (None, None) => Command::Run(given),
         (None, Some(restore)) if restore.file.as_os_str().is_empty() => return Err(FlagsError::NoBackup),
         (None, Some(restore)) => Command::Restore(Restore { given, ..restore }),
@@ -637,6 +648,12 @@ Flags of detcd verify:
   -w, --write-out 'simple'
     Output format: simple or json.
 
+Flags of detcd check-certs (it also takes all flags of a member):
+  --client ''
+    Also verify this PEM certificate chain as a client's. May be repeated.
+  --peer ''
+    Also verify this PEM certificate chain as that of a connecting peer. May be repeated.
+
 Flags of detcd gateway start:
   --endpoints '127.0.0.1:2379'
     Comma-separated list of member endpoints (host:port) to forward connections to.
@@ -663,6 +680,9 @@ const USAGE: &str = "Usage:
 
   detcd verify DIR [flags]
     Check the data directory of a stopped member without modifying it. Exits with status 0 if it is undamaged.
+
+  detcd check-certs [flags]
+    Try the certificates that a member's flags name, without starting it. Exits with status 0 if all are accepted.
 
   detcd gateway start [flags]
     Run a TCP proxy that spreads client connections over the members.

@@ -1,6 +1,6 @@
 //! Issues and verifies JWT auth tokens (RFC 7519) with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! Signatures use ring, which TLS already depends on. The algorithm comes from the configuration, never from the token.
+//! Keys and signatures are those of TLS. The algorithm comes from the configuration, never from the token.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,38 +8,36 @@ use std::time::Duration;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use detcd_core::api::{Caller, Status};
 use ring::hmac;
-use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
-use rustls::SignatureScheme as Scheme;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::sign::Signer;
 use serde::Deserialize;
 use serde_json::json;
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
-use x509_parser::signature_value::EcdsaSigValue;
 
 use super::cache::Cache;
 use crate::config::durations;
-use crate::net::tls;
+use crate::net::tls::PrivateKey;
+use crate::net::tls::pem::Pem;
+use crate::net::tls::x509::Certificate;
+use crate::net::tls::x509::der::{self, Der};
+use crate::net::tls::x509::public_key::{Algorithm, Hash, PublicKey};
 use crate::runtime::host::Host;
 
 /// How a token is signed.
 #[derive(Clone, Copy, Debug)]
 enum Method {
-    Pair(Scheme, &'static dyn VerificationAlgorithm),
+    Pair(Algorithm),
     Secret(&'static hmac::Algorithm),
 }
 
-static METHODS: [(&str, Method); 12] = [
-    ("RS256", Method::Pair(Scheme::RSA_PKCS1_SHA256, &signature::RSA_PKCS1_2048_8192_SHA256)),
-    ("RS384", Method::Pair(Scheme::RSA_PKCS1_SHA384, &signature::RSA_PKCS1_2048_8192_SHA384)),
-    ("RS512", Method::Pair(Scheme::RSA_PKCS1_SHA512, &signature::RSA_PKCS1_2048_8192_SHA512)),
-    ("PS256", Method::Pair(Scheme::RSA_PSS_SHA256, &signature::RSA_PSS_2048_8192_SHA256)),
-    ("PS384", Method::Pair(Scheme::RSA_PSS_SHA384, &signature::RSA_PSS_2048_8192_SHA384)),
-    ("PS512", Method::Pair(Scheme::RSA_PSS_SHA512, &signature::RSA_PSS_2048_8192_SHA512)),
-    ("ES256", Method::Pair(Scheme::ECDSA_NISTP256_SHA256, &signature::ECDSA_P256_SHA256_FIXED)),
-    ("ES384", Method::Pair(Scheme::ECDSA_NISTP384_SHA384, &signature::ECDSA_P384_SHA384_FIXED)),
-    ("EdDSA", Method::Pair(Scheme::ED25519, &signature::ED25519)),
+static METHODS: [(&str, Method); 13] = [
+    ("RS256", Method::Pair(Algorithm::RsaPkcs1(Hash::Sha256))),
+    ("RS384", Method::Pair(Algorithm::RsaPkcs1(Hash::Sha384))),
+    ("RS512", Method::Pair(Algorithm::RsaPkcs1(Hash::Sha512))),
+    ("PS256", Method::Pair(Algorithm::RsaPss(Hash::Sha256))),
+    ("PS384", Method::Pair(Algorithm::RsaPss(Hash::Sha384))),
+    ("PS512", Method::Pair(Algorithm::RsaPss(Hash::Sha512))),
+    ("ES256", Method::Pair(Algorithm::Ecdsa(Hash::Sha256))),
+    ("ES384", Method::Pair(Algorithm::Ecdsa(Hash::Sha384))),
+    ("ES512", Method::Pair(Algorithm::Ecdsa(Hash::Sha512))),
+    ("EdDSA", Method::Pair(Algorithm::Ed25519)),
     ("HS256", Method::Secret(&hmac::HMAC_SHA256)),
     ("HS384", Method::Secret(&hmac::HMAC_SHA384)),
     ("HS512", Method::Secret(&hmac::HMAC_SHA512)),
@@ -86,7 +84,7 @@ pub struct JwtError(String);
 
 enum Keys {
     /// Without the private one, tokens are only checked.
-    Pair(Option<Box<dyn Signer>>, UnparsedPublicKey<Vec<u8>>),
+    Pair(Algorithm, Option<PrivateKey>, PublicKey),
     Secret(hmac::Key),
 }
 
@@ -122,15 +120,20 @@ impl Jwt {
                 let secret = private.filter(|secret| !secret.is_empty()).ok_or(lacks("priv-key"))?;
                 Keys::Secret(hmac::Key::new(*algorithm, &secret))
             }
-            Method::Pair(scheme, algorithm) => {
-                let private = private.map(|pem| private_key(&pem, scheme).ok_or(lacks("priv-key"))).transpose()?;
+            Method::Pair(algorithm) => {
+                let private = private.map(|pem| PrivateKey::from_pem(&pem)).transpose();
+                let private = private.map_err(|why| JwtError(format!("priv-key: {why}")))?;
                 let public = public.map(|pem| public_key(&pem).ok_or(lacks("pub-key"))).transpose()?;
-                let (signer, its_public) = private.unzip();
+                let its_public = private.as_ref().map(|key| key.public.clone());
                 if public.is_some() && its_public.is_some() && public != its_public {
                     return Err(JwtError("pub-key does not match priv-key".into()));
                 }
                 let public = public.or(its_public).ok_or(lacks("priv-key or pub-key"))?;
-                Keys::Pair(signer, UnparsedPublicKey::new(algorithm, public))
+                public.check_supported().map_err(JwtError)?;
+                if !public.goes_with(algorithm) {
+                    return Err(lacks(if private.is_some() { "priv-key" } else { "pub-key" }));
+                }
+                Keys::Pair(algorithm, private, public)
             }
         };
         Ok(Jwt { host, method: name, ttl: config.ttl, keys, checked: Cache::default() })
@@ -148,12 +151,11 @@ impl Jwt {
         let text = [head, claims].map(|part| BASE64.encode(part.to_string())).join(".");
         let signature = match &self.keys {
             Keys::Secret(key) => hmac::sign(key, text.as_bytes()).as_ref().to_vec(),
-            Keys::Pair(None, _) => return Err(Status::VerifyOnly),
-            Keys::Pair(Some(signer), _) => {
-                let signature = signer.sign(text.as_bytes()).expect("there was entropy at the start");
-                match signer.scheme() {
-                    Scheme::ECDSA_NISTP256_SHA256 => side_by_side(&signature, 32),
-                    Scheme::ECDSA_NISTP384_SHA384 => side_by_side(&signature, 48),
+            Keys::Pair(_, None, _) => return Err(Status::VerifyOnly),
+            Keys::Pair(algorithm, Some(key), public) => {
+                let signature = key.sign(*algorithm, text.as_bytes()).expect("there was entropy at the start");
+                match public {
+                    PublicKey::Ecdsa(curve, _) => ecdsa_from_der(&signature, curve.scalar_bytes()),
                     _ => signature,
                 }
             }
@@ -180,7 +182,13 @@ impl Jwt {
         let signature = BASE64.decode(signature).ok()?;
         match &self.keys {
             Keys::Secret(key) => hmac::verify(key, text.as_bytes(), &signature).ok()?,
-            Keys::Pair(_, key) => key.verify(text.as_bytes(), &signature).ok()?,
+            Keys::Pair(algorithm, _, key) => {
+                let signature = match key {
+                    PublicKey::Ecdsa(curve, _) => ecdsa_to_der(&signature, curve.scalar_bytes())?,
+                    _ => signature,
+                };
+                key.verifies(*algorithm, text.as_bytes(), &signature).then_some(())?;
+            }
         }
         let (head, claims) = text.split_once('.')?;
         let head: serde_json::Value = serde_json::from_slice(&BASE64.decode(head).ok()?).ok()?;
@@ -189,30 +197,47 @@ impl Jwt {
     }
 }
 
-/// What signs with the key in a file, and its public half.
-fn private_key(pem: &[u8], scheme: Scheme) -> Option<(Box<dyn Signer>, Vec<u8>)> {
-    let key = tls::provider().key_provider.load_private_key(PrivateKeyDer::from_pem_slice(pem).ok()?).ok()?;
-    Some((key.choose_scheme(&[scheme])?, bare(&key.public_key()?)?))
+/// Returns the public key in a PEM file: by itself, in a certificate, or in PKCS #1.
+fn public_key(pem: &[u8]) -> Option<PublicKey> {
+    let der = Pem::parse(pem).blocks.into_iter().next()?.der;
+    let key = PublicKey::read(&mut Der(&der)).or_else(|_| Certificate::parse(&der).map(|certificate| certificate.key));
+    key.ok().or_else(|| PublicKey::from_pkcs1(&der))
 }
 
-/// The public key in a file, by itself or in a certificate.
-fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(pem).ok()?;
-    match pem.parse_x509() {
-        Ok(certificate) => bare(certificate.public_key().raw),
-        Err(_) if pem.label.starts_with("RSA PUBLIC") => Some(pem.contents.clone()),
-        Err(_) => bare(&pem.contents),
+/// Converts an ECDSA signature from DER to two numbers of `width` bytes each (RFC 7518, section 3.4).
+fn ecdsa_from_der(signature: &[u8], width: usize) -> Vec<u8> {
+    let numbers = Der(signature).read(der::SEQUENCE).and_then(|numbers| numbers.all(Der::unsigned));
+    let pad = |number: &[u8]| [&vec![0; width], number].concat().split_off(number.len());
+    numbers.expect("it was just made").into_iter().flat_map(pad).collect()
+}
+
+/// The inverse of [`ecdsa_from_der`]. Returns `None` if the signature has the wrong length.
+fn ecdsa_to_der(signature: &[u8], width: usize) -> Option<Vec<u8>> {
+    // Even with P-521, every length fits in a byte.
+    let encode = |tag: u8, contents: &[u8]| match contents.len() as u8 {
+        length @ ..0x80 => [&[tag, length], contents].concat(),
+        length => [&[tag, 0x81, length], contents].concat(),
+    };
+    let integer = |number: &[u8]| {
+        let padded = [&[0], number].concat();
+        let zeros = padded.windows(2).take_while(|pair| pair[0] == 0 && pair[1] < 0x80).count();
+        encode(der::INTEGER, &padded[zeros..])
+    };
+    let (r, s) = signature.split_at_checked(width).filter(|(_, s)| s.len() == width)?;
+    Some(encode(der::SEQUENCE, &[integer(r), integer(s)].concat()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ecdsa_signatures_with_leading_zeros_or_a_high_bit_convert_both_ways() {
+        for (width, start) in [32, 66].into_iter().flat_map(|width| [[0, 0], [0, 0x80], [0xff, 1]].map(|s| (width, s)))
+        {
+            let signature = [&start[..], &vec![7; width - 2]].concat().repeat(2);
+            assert_eq!(ecdsa_from_der(&ecdsa_to_der(&signature, width).expect("it fits"), width), signature);
+            assert_eq!(ecdsa_to_der(&signature[1..], width), None);
+        }
     }
-}
-
-/// A public key without the name of its kind.
-fn bare(info: &[u8]) -> Option<Vec<u8>> {
-    SubjectPublicKeyInfo::from_der(info).ok().map(|(_, info)| info.subject_public_key.data.to_vec())
-}
-
-/// The two numbers of an ECDSA signature, each in so many bytes (RFC 7518, section 3.4).
-fn side_by_side(der: &[u8], width: usize) -> Vec<u8> {
-    let (_, EcdsaSigValue { r, s }) = EcdsaSigValue::from_der(der).expect("it was just made");
-    let fit = |number: &[u8]| [&vec![0; width], number].concat().split_off(number.len());
-    [fit(r.as_ref()), fit(s.as_ref())].concat()
 }

@@ -3,11 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use rustls::pki_types::{CertificateDer, ServerName};
-use webpki::EndEntityCert;
-use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer, X509Certificate};
-
+use super::x509::Certificate;
 use crate::runtime::host::Host;
 
 /// Checks that the remote address `from` matches an IP or DNS SAN of the certificate. A certificate without such SANs
@@ -27,35 +23,14 @@ pub async fn check_origin(host: &Host, certificate: &[u8], from: IpAddr) -> io::
 
 /// Returns the certificate's Common Name, if it has one. As in Go, the last of several wins.
 pub fn common_name(certificate: &[u8]) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
-    (!name.is_empty()).then(|| name.to_string())
+    Some(Certificate::parse(certificate).ok()?.subject.common_name).filter(|name| !name.is_empty())
 }
 
-/// Returns whether the certificate is valid for one of these host names or IP addresses.
-pub fn has_one_of(certificate: &[u8], hostnames: &[String]) -> bool {
-    let der = CertificateDer::from(certificate);
-    let Ok(certificate) = EndEntityCert::try_from(&der) else { return false };
-    let names = hostnames.iter().filter_map(|name| ServerName::try_from(name.as_str()).ok());
-    names.into_iter().any(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok())
-}
-
-/// The addresses and the host names for which a certificate is.
+/// Returns the IP addresses and the host names among the certificate's SANs.
 fn named(certificate: &[u8]) -> io::Result<(Vec<IpAddr>, Vec<String>)> {
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(io::Error::other)?;
-    let names = parsed.subject_alternative_name().map_err(io::Error::other)?;
-    let (mut addresses, mut hosts) = (Vec::new(), Vec::new());
-    for name in names.iter().flat_map(|names| &names.value.general_names) {
-        match name {
-            GeneralName::DNSName(host) => hosts.push((*host).to_string()),
-            GeneralName::IPAddress(bytes) => {
-                let four = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                addresses.extend(four.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)));
-            }
-            _ => {}
-        }
-    }
-    Ok((addresses, hosts))
+    let certificate = Certificate::parse(certificate).map_err(io::Error::other)?;
+    let names = certificate.alt_names();
+    Ok((names.addresses.iter().map(IpAddr::to_canonical).collect(), names.dns.clone()))
 }
 
 /// Returns whether `address` belongs to one of these hosts: one resolves to it, or one of its own names matches.

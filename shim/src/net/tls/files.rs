@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
-use x509_parser::num_bigint::BigUint;
 
+use super::pem::{Block, Pem};
 use super::verifier::{TrustedCas, Verifier};
-use super::{FlagFile, Pair, TlsConfig, TlsError};
+use super::x509::{self, Certificate};
+use super::{FlagFile, Pair, PrivateKey, TlsConfig, TlsError};
 
 /// The inode, size and ctime of each TLS file, used to detect changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,8 +47,10 @@ pub fn provider() -> CryptoProvider {
 pub struct Contents {
     identity: Option<Arc<SingleCertAndKey>>,
     client_identity: Option<Arc<SingleCertAndKey>>,
-    trusted_cas: Option<TrustedCas>,
-    revoked: Option<BTreeSet<BigUint>>,
+    trusted_cas: Option<Arc<TrustedCas>>,
+    revoked: Option<BTreeSet<Vec<u8>>>,
+    /// Whether the files have been read before.
+    is_reload: bool,
 }
 
 impl Contents {
@@ -59,14 +61,25 @@ impl Contents {
         fn keep<T>(former: &mut Option<T>, read: Option<Result<T, TlsError>>) -> Option<TlsError> {
             read?.map(|new| *former = Some(new)).err()
         }
-        let trusted_cas = |file: &FlagFile| TrustedCas::new(file.certificates()?).map_err(|why| file.error(&why));
+        let is_reload = std::mem::replace(&mut self.is_reload, true);
         let errors = [
-            keep(&mut self.identity, config.identity.as_ref().map(Pair::read)),
-            keep(&mut self.client_identity, config.client_identity.as_ref().map(Pair::read)),
-            keep(&mut self.trusted_cas, config.trusted_cas.as_ref().map(trusted_cas)),
+            keep(&mut self.identity, config.identity.as_ref().map(|pair| pair.read(is_reload))),
+            keep(&mut self.client_identity, config.client_identity.as_ref().map(|pair| pair.read(is_reload))),
+            keep(&mut self.trusted_cas, config.trusted_cas.as_ref().map(|file| file.trusted_cas(is_reload))),
             keep(&mut self.revoked, config.revoked.as_ref().map(FlagFile::revoked)),
         ];
         errors.into_iter().flatten().collect()
+    }
+
+    /// Returns a verifier with these CAs and this CRL.
+    pub fn verifier(&self, config: &TlsConfig) -> Verifier {
+        Verifier {
+            trusted_cas: self.trusted_cas.clone(),
+            takes_any_server: config.auto_tls.is_some() && config.trusted_cas.is_none(),
+            revoked: self.revoked.clone().unwrap_or_default(),
+            hostnames: config.hostnames.clone(),
+            common_names: config.common_names.clone(),
+        }
     }
 }
 
@@ -84,14 +97,7 @@ impl Loaded {
     pub fn new(config: &TlsConfig, contents: &Contents) -> Result<Loaded, TlsError> {
         let provider = Arc::new(CryptoProvider { cipher_suites: config.suites.all.clone(), ..provider() });
         let (identity, client_identity) = (contents.identity.clone(), contents.client_identity.clone());
-        let verifier = Arc::new(Verifier {
-            trusted_cas: contents.trusted_cas.clone(),
-            takes_any_server: config.auto_tls.is_some() && config.trusted_cas.is_none(),
-            revoked: contents.revoked.clone().unwrap_or_default(),
-            hostnames: config.hostnames.clone(),
-            common_names: config.common_names.clone(),
-            algorithms: provider.signature_verification_algorithms,
-        });
+        let verifier = Arc::new(contents.verifier(config));
         let versions = config.versions.all();
         let unfit = |why: rustls::Error| TlsError { flag: "cipher-suites", what: why.to_string() };
 
@@ -116,26 +122,17 @@ impl Loaded {
 }
 
 impl Pair {
-    fn read(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
-        let certificates = self.certificate.certificates()?;
-        // The error itself may quote the file.
-        let key = PrivateKeyDer::from_pem_slice(&self.key.bytes()?);
-        let key = key.map_err(|_| self.key.error(&"no unencrypted PEM private key found"))?;
-        let key = provider().key_provider.load_private_key(key);
-        let key = key.map_err(|_| self.key.error(&"key must be RSA (2048 to 4096 bits), P-256, P-384 or Ed25519"))?;
-        let (_, first) =
-            x509_parser::parse_x509_certificate(&certificates[0]).map_err(|why| self.certificate.error(&why))?;
-        if key.public_key().is_some_and(|public| &public[..] != first.public_key().raw) {
-            return Err(self
-                .key
-                .error(&format!("private key does not match certificate {}", self.certificate.path.display())));
+    fn read(&self, is_reload: bool) -> Result<Arc<SingleCertAndKey>, TlsError> {
+        let (leaf, chain) = self.certificate.chain(is_reload)?;
+        let key = PrivateKey::from_pem(&self.key.bytes()?).map_err(|why| self.key.error(&why))?;
+        let file = self.certificate.path.display();
+        if key.public != leaf.key {
+            return Err(self.key.error(&format!("private key does not match the first certificate in {file}")));
         }
-        if !first.validity().is_valid() {
-            let (file, from, until) =
-                (self.certificate.path.display(), first.validity().not_before, first.validity().not_after);
-            tracing::warn!(%file, %from, %until, "a certificate of this member does not count at this time");
+        if let Err(error) = leaf.check_validity(UnixTime::now().as_secs().cast_signed()) {
+            tracing::warn!(%file, %error, "this member's certificate has expired or is not yet valid; replace it");
         }
-        Ok(Arc::new(CertifiedKey::new(certificates, key).into()))
+        Ok(Arc::new(CertifiedKey::new(chain, Arc::new(key)).into()))
     }
 }
 
@@ -144,31 +141,56 @@ impl FlagFile {
         TlsError { flag: self.flag, what: format!("{}: {why}", self.path.display()) }
     }
 
-    /// What it holds, without the mark that editors on Windows put first.
     fn bytes(&self) -> Result<Vec<u8>, TlsError> {
-        let bytes = fs::read(&self.path).map_err(|why| self.error(&why))?;
-        Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+        fs::read(&self.path).map_err(|why| self.error(&why))
     }
 
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        match CertificateDer::pem_slice_iter(&self.bytes()?).collect::<Result<Vec<_>, _>>() {
-            Ok(none) if none.is_empty() => Err(self.error(&"no PEM certificate found")),
-            Ok(certificates) => Ok(certificates),
-            Err(_) => Err(self.error(&"PEM data is truncated or malformed")),
+    /// Returns the PEM blocks that `is_wanted` selects, at least one. Damaged blocks are skipped, as in etcd. But a
+    /// reload rejects a file that ends within a block, because the rest is probably still being written.
+    fn certificates(&self, is_reload: bool, is_wanted: fn(&Block) -> bool) -> Result<Vec<Block>, TlsError> {
+        let Pem { mut blocks, damaged, is_truncated } = Pem::parse(&self.bytes()?);
+        blocks.retain(is_wanted);
+        if (is_reload && is_truncated) || (blocks.is_empty() && damaged > 0) {
+            return Err(self.error(&"PEM data is truncated or malformed"));
         }
+        if blocks.is_empty() {
+            return Err(self.error(&"no PEM certificate found"));
+        }
+        if damaged > 0 {
+            tracing::warn!(file = %self.path.display(), damaged, "skipped damaged PEM blocks; repair the file");
+        }
+        Ok(blocks)
     }
 
-    /// The serial numbers in its lists, which are in PEM or binary. As with etcd they count whoever signed a list, and
-    /// however old it is: the operator has put it there.
-    fn revoked(&self) -> Result<BTreeSet<BigUint>, TlsError> {
+    /// Returns the first certificate, parsed, and the whole chain.
+    pub(super) fn chain(&self, is_reload: bool) -> Result<(Certificate, Vec<CertificateDer<'static>>), TlsError> {
+        let blocks = self.certificates(is_reload, |block| block.label == "CERTIFICATE")?;
+        let leaf = Certificate::parse(&blocks[0].der).map_err(|why| self.error(&why))?;
+        Ok((leaf, blocks.into_iter().map(|block| block.der.into()).collect()))
+    }
+
+    /// As in etcd, a CA certificate may have any label.
+    fn trusted_cas(&self, is_reload: bool) -> Result<Arc<TrustedCas>, TlsError> {
+        let is_ca = |block: &Block| block.label == "CERTIFICATE" || Certificate::parse(&block.der).is_ok();
+        let parse = |(number, block): (usize, Block)| {
+            Certificate::parse(&block.der).map_err(|why| self.error(&format!("certificate {number}: {why}")))
+        };
+        let certificates = (1..).zip(self.certificates(is_reload, is_ca)?).map(parse).collect::<Result<_, _>>()?;
+        Ok(Arc::new(TrustedCas::new(certificates)))
+    }
+
+    /// Returns the serial numbers in the file's CRLs, which are in PEM or DER.
+    fn revoked(&self) -> Result<BTreeSet<Vec<u8>>, TlsError> {
         let bytes = self.bytes()?;
-        let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
-        let mut serials = BTreeSet::new();
-        for list in lists.ok().filter(|lists| !lists.is_empty()).unwrap_or_else(|| vec![bytes.into()]) {
-            let (_, list) = x509_parser::parse_x509_crl(&list)
-                .map_err(|_| self.error(&"not a valid certificate revocation list"))?;
-            serials.extend(list.iter_revoked_certificates().map(|one| one.serial().clone()));
+        let Pem { blocks, damaged, .. } = Pem::parse(&bytes);
+        let mut lists: Vec<Vec<u8>> =
+            blocks.into_iter().filter(|block| block.label == "X509 CRL").map(|block| block.der).collect();
+        // Skipping a damaged list would let revoked certificates in, so such a file fails as DER.
+        if lists.is_empty() || damaged > 0 {
+            lists = vec![bytes];
         }
-        Ok(serials)
+        let serials: Option<Vec<_>> = lists.iter().map(|list| x509::revoked_serials(list)).collect();
+        let serials = serials.ok_or_else(|| self.error(&"not a valid certificate revocation list"))?;
+        Ok(serials.into_iter().flatten().collect())
     }
 }

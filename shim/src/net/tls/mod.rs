@@ -6,12 +6,16 @@
 
 mod auto_tls;
 mod certificate;
+mod check;
 mod cipher_suites;
 mod files;
+pub(crate) mod pem;
+mod private_key;
 mod verifier;
+pub(crate) mod x509;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -21,8 +25,12 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 pub(crate) use self::certificate::common_name;
+pub(crate) use self::check::Trial;
 pub use self::cipher_suites::{Suites, SuitesError, Versions};
+#[cfg(test)]
 pub(crate) use self::files::provider;
+pub(crate) use self::private_key::PrivateKey;
+pub(crate) use self::x509::Role;
 
 use self::files::{Contents, FileStamps, Loaded};
 use crate::config::urls::Url;
@@ -134,10 +142,10 @@ impl Tls {
             (current.stamps, current.were_good) = (stamps, errors.is_empty());
             current.loaded = Loaded::new(&self.config, &current.contents).expect("suites and versions fit, as before");
             if errors.is_empty() {
-                tracing::info!("the certificates have changed, and the new ones count");
+                tracing::info!("reloaded the TLS files");
             } else if are_new {
                 for error in errors {
-                    tracing::warn!(%error, "the certificates have changed, and the former ones go on");
+                    tracing::warn!(%error, "failed to reload a TLS file; using its previous contents until fixed");
                 }
             }
         }
@@ -159,7 +167,7 @@ impl Tls {
         if preferred == Http::One {
             Arc::make_mut(&mut server).alpn_protocols.sort_by_key(|name| name == b"h2");
         }
-        let stream = TlsAcceptor::from(server).accept(stream).await.map_err(describe_error)?;
+        let stream = verifier::with_cause(TlsAcceptor::from(server).accept(stream)).await.map_err(describe_error)?;
         let identity = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = identity.map(|first| Bytes::copy_from_slice(first));
         if let (Some(certificate), Some(from), true) = (&certificate, address, self.config.checks_client_san) {
@@ -173,29 +181,35 @@ impl Tls {
     /// # Errors
     /// Fails if the member does not speak TLS or its certificate is rejected.
     pub async fn connect(&self, stream: Stream, url: &Url) -> io::Result<client::TlsStream<Stream>> {
-        let name = ServerName::try_from(url.server_name().to_string()).map_err(io::Error::other)?;
-        TlsConnector::from(self.current().client).connect(name, stream).await
+        let host = url.server_name().to_string();
+        // rustls rejects names such as `etcd.1`. They are dialled without SNI, as addresses are.
+        let name = ServerName::try_from(host.clone()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
+        let handshake = TlsConnector::from(self.current().client).connect(name, stream);
+        verifier::DIALLED_HOST.scope(host, verifier::with_cause(handshake)).await
     }
 }
 
 /// Rewrites a rustls error for operators, so that it says which end rejected the certificate, in etcd's wording.
 pub(crate) fn describe_error(error: io::Error) -> io::Error {
     use rustls::AlertDescription as Alert;
-    use rustls::{CertificateError, Error};
+    use rustls::Error;
     io::Error::other(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(Error::InvalidCertificate(CertificateError::Other(why))) => why.to_string(),
-        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "its certificate is signed by an unknown authority".to_string()
+        Some(Error::NoCertificatesPresented) => {
+            "tls: client didn't provide a certificate; it has none, or none from a trusted CA".to_string()
         }
         Some(Error::InvalidMessage(_)) => "the remote end did not send a TLS handshake".to_string(),
-        Some(Error::AlertReceived(
-            alert @ (Alert::BadCertificate
-            | Alert::CertificateUnknown
-            | Alert::CertificateExpired
-            | Alert::CertificateRevoked
-            | Alert::CertificateRequired
-            | Alert::UnknownCA),
-        )) => format!("remote error: tls: bad certificate ({alert:?}); this member's certificate was rejected"),
+        Some(Error::AlertReceived(alert)) => {
+            let name = match alert {
+                Alert::BadCertificate | Alert::CertificateUnknown => "bad certificate",
+                Alert::UnsupportedCertificate => "unsupported certificate",
+                Alert::CertificateExpired => "expired certificate",
+                Alert::CertificateRevoked => "revoked certificate",
+                Alert::CertificateRequired => "certificate required",
+                Alert::UnknownCA => "unknown certificate authority",
+                _ => return error,
+            };
+            format!("remote error: tls: {name}; the remote end rejected this member's certificate")
+        }
         _ => return error,
     })
 }

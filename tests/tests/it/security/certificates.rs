@@ -31,9 +31,12 @@ fn a_member_is_let_in_only_with_a_certificate_that_counts_and_at_once_when_it_ge
     let wrong = [
         (member(&foreign, "127.0.0.1", |_| {}), ["unknown authority"; 2]),
         (member(&ours, "127.0.0.1", |wanted| wanted.not_after = date_time_ymd(2020, 1, 1)), ["expired"; 2]),
-        (member(&ours, "127.0.0.1", |wanted| wanted.serial_number = Some(7.into())), ["Revoked"; 2]),
-        (ours.sign(&["127.0.0.1"], |_| {}), ["none of the names"; 2]),
-        (member(&ours, "192.0.2.1", |_| {}), ["valid for 192.0.2.1, not 127.0.0.1", "not valid for name"]),
+        (
+            member(&ours, "127.0.0.1", |wanted| wanted.serial_number = Some(7.into())),
+            ["certificate revoked (CN=member, serial 07)"; 2],
+        ),
+        (ours.sign(&["127.0.0.1"], |_| {}), ["none of the allowed"; 2]),
+        (member(&ours, "192.0.2.1", |_| {}), ["valid for 192.0.2.1, not 127.0.0.1"; 2]),
     ];
     let give = |shown: &Identity| ours.flags(own.path(), &["peer-"], shown);
     cluster.set_arguments(2, [cluster.members()[2].arguments(), &give(&wrong[0].0)].concat());
@@ -161,7 +164,7 @@ fn a_member_may_dial_with_another_certificate_whose_names_are_checked_as_flags_s
     };
     let cluster = start(2, &with("listens,127.0.0.9", true));
     assert_eq!(block_on(async { put(&channel(&cluster, 0), "", "key").await }), Code::Ok);
-    for (flags, why) in [(with("listens", true), "none of the names"), (with("", false), "not 127.0.0.1")] {
+    for (flags, why) in [(with("listens", true), "none of the allowed"), (with("", false), "not 127.0.0.1")] {
         let mut cluster = prepare(2, &flags);
         (0..2).for_each(|place| cluster.launch(place).expect("it starts"));
         wait_for(why, || cluster.members()[0].log().contains(why));

@@ -116,6 +116,7 @@ fn signed_tokens_count_with_each_method_here_and_with_etcd_unless_forged_or_stal
         ("RS256", rsa),
         ("PS256", rsa),
         ("ES256", "ecparam -genkey -noout -name prime256v1 -out key"),
+        ("ES512", "ecparam -genkey -noout -name secp521r1 -out key"),
         ("EdDSA", "genpkey -algorithm ed25519 -out key"),
         ("HS256", rsa),
     ] {
