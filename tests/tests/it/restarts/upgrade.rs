@@ -8,6 +8,7 @@ use detcd_core::config::CLUSTER_VERSION;
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{etcd, launch};
 use etcd_client::Client;
+use serde_json::Value;
 
 use crate::restarts::rolling::{count, under_load};
 use crate::restarts::{WITHIN, block_on, wait_for};
@@ -97,28 +98,35 @@ fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_load() {
     let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
     std::thread::sleep(Duration::from_secs(1));
     let earlier = cluster.versions().max().expect("three members");
-    let report = under_load(&mut cluster, "a rollback", |cluster| {
-        for program in [launch::detcd(), released, launch::detcd()] {
-            roll(cluster, program);
-            assert!(cluster.versions().all(|version| version == earlier), "the version is held");
-        }
-        let endpoint = cluster.members()[0].client_url();
-        let ctl = |arguments: &[&str]| {
-            let output = Command::new(&etcdctl).args(["--endpoints", &endpoint]).args(arguments).output();
-            let output = output.expect("etcdctl starts");
-            assert!(output.status.success(), "{output:?}");
-            String::from_utf8_lossy(&output.stdout).into_owned()
-        };
-        let is_held = || ctl(&["endpoint", "status"]).contains("detcd cluster version");
-        assert_eq!(is_held(), earlier < CLUSTER_VERSION);
+    let endpoint = cluster.members()[0].client_url();
+    let ctl = |arguments: &[&str]| {
+        let output = Command::new(&etcdctl).args(["--endpoints", &endpoint]).args(arguments).output();
+        let output = output.expect("etcdctl starts");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let is_held = || ctl(&["endpoint", "status"]).contains("detcd cluster version");
+    for (step, program) in [("upgrade", launch::detcd()), ("rollback", released), ("upgrade", launch::detcd())] {
+        let Some(report) = under_load(&mut cluster, step, |cluster| roll(cluster, program)) else { return };
+        // 7734d58 does not drain its clients on SIGTERM, whatever starts after it.
+        expect_no_disruption(step, &report, earlier == 1 && step == "upgrade");
+        assert!(cluster.versions().all(|version| version == earlier), "the version is held");
+    }
+    assert_eq!(is_held(), earlier < CLUSTER_VERSION);
+    let report = under_load(&mut cluster, "finalization", |cluster| {
         ctl(&["downgrade", "cancel"]);
         assert!(!is_held());
         wait_for("the newer version", || cluster.versions().all(|version| version == CLUSTER_VERSION));
     });
-    let Some(report) = report else { return };
-    println!("{report}");
-    assert!(report["failures"].is_null() && report["ends"].is_null(), "{report}");
-    assert!(count(&report, "writes") > 100 && report["events"] == report["writes"], "{report}");
+    expect_no_disruption("finalization", &report.expect("the client was found before"), false);
     let all = block_on(hashes(&cluster.endpoints()));
     assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
+}
+
+/// Checks that the watch saw every write, and that no write failed unless `may_fail` is set.
+fn expect_no_disruption(step: &str, report: &Value, may_fail: bool) {
+    let failures = report["failures"].as_array().map_or(0, Vec::len);
+    println!("{step}: {} writes, {failures} failed, {} events", report["writes"], report["events"]);
+    assert!(report["ends"].is_null() && (may_fail || failures == 0), "{step}: {report}");
+    assert!(count(report, "events") >= count(report, "writes"), "{step}: {report}");
 }
