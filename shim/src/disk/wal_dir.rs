@@ -96,8 +96,8 @@ fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
         )));
     }
     let is_paired = read_id(&member, ID_FILE)?.is_some();
-    // The symlink of a paired directory may lead to the original of a copied WAL.
-    if holds_wal(&link) && !is_same(&link, wal_dir) && !(is_paired && link.is_symlink()) {
+    // Even with equal IDs: one of the two may be a stale copy, which lacks acknowledged writes.
+    if holds_wal(&link) && !is_same(&link, wal_dir) {
         return Err(DataDirError::WalDir(format!(
             "this member's WAL is in {own}/{WAL_DIR}, not in {other}; nothing was written. Start without the flag, or \
              move all files from there into an empty {other}"

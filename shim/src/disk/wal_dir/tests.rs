@@ -119,6 +119,17 @@ fn a_wal_can_be_moved_out_of_the_data_directory_and_back() {
 }
 
 #[test]
+fn a_copy_of_the_wal_is_refused_while_the_original_exists() {
+    let dirs = Dirs::new();
+    dirs.run("a", Some("wal"));
+    fs::create_dir(dirs.path("copy")).expect("a directory");
+    for name in names_in(&dirs.path("wal")) {
+        fs::copy(dirs.path("wal").join(&name), dirs.path("copy").join(&name)).expect("copied");
+    }
+    dirs.assert_refused("a", Some("copy"), "this member's WAL is in");
+}
+
+#[test]
 fn a_wal_directory_inside_the_data_directory_moves_with_it() {
     let dirs = Dirs::new();
     for (data, moved, wal) in [("a", "moved-a", "a/wal"), ("b", "moved-b", "b/member/wal")] {
