@@ -3,14 +3,17 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
+use detcd_core::snapshot::CHECKPOINT_DIR;
 use futures_util::future::{join_all, try_join_all};
 
 use super::join::JoinError;
 use crate::config::Config;
 use crate::config::peering::SrvDiscovery;
 use crate::config::urls::Url;
+use crate::disk::DataDir;
 use crate::runtime::host::Host;
 
 /// How long a member's own name may fail to resolve, as in etcd. A new pod's record appears after the pod starts.
@@ -22,8 +25,15 @@ const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// Fails if discovery does not find this member, or if the two sets of URLs resolve to different addresses.
 pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinError> {
+    // A WAL alone does not show that the bootstrap was completed, but a checkpoint does.
+    config.peering.discovery.take_if(|_| holds_checkpoint(&config.data_dir));
     if let Some(discovery) = config.peering.discovery.clone() {
-        discover(&mut config, &discovery, host).await.map_err(JoinError::Discovery)?;
+        match discover(&mut config, &discovery, host).await {
+            Err(error) if DataDir::holds_member(&config.data_dir) => {
+                tracing::warn!(error, "SRV discovery failed; starting with the members in the data directory");
+            }
+            discovered => discovered.map_err(JoinError::Discovery)?,
+        }
     }
     let (listed, advertised) = (config.advertised_peer_urls(), &config.peering.advertised_urls);
     let begun = host.now();
@@ -41,6 +51,11 @@ pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinErro
         return Err(JoinError::ListedElsewhere { advertised: list(advertised), listed: list(listed), why });
     }
     Ok(config)
+}
+
+fn holds_checkpoint(data_dir: &Path) -> bool {
+    let mut files = std::fs::read_dir(data_dir.join(CHECKPOINT_DIR)).into_iter().flatten().flatten();
+    files.any(|file| file.path().extension().is_some_and(|extension| extension == "ckpt"))
 }
 
 /// Sets the initial cluster from the SRV records. Each member is named `host:port` until it publishes its own name:
@@ -67,17 +82,13 @@ async fn discover(config: &mut Config, discovery: &SrvDiscovery, host: &Host) ->
         match resolved {
             Ok(found) if is_own(&found) => own.push(url.clone()),
             Ok(_) => members.push((name_of(url), vec![url.clone()])),
-            Err(error) => tracing::warn!(
-                %url,
-                %error,
-                hint = "this record is left out; all members must discover the same ones",
-                "failed to resolve during SRV discovery"
-            ),
+            // etcd leaves it out. Members whose lookups differ could then bootstrap two clusters.
+            Err(error) => {
+                let hint = "it counts as a member that is down";
+                tracing::warn!(%url, %error, hint, "failed to resolve during SRV discovery");
+                members.push((name_of(url), vec![url.clone()]));
+            }
         }
-    }
-    // etcd goes on with any number, so that each member may found a cluster of its own.
-    if 2 * (own.len() + members.len()) <= urls.len() {
-        return Err(format!("half or more of the hosts in the SRV records do not resolve: {}", list(&urls)));
     }
     let Some(first) = own.first() else {
         let (name, advertised) = (&config.name, list(advertised));
@@ -167,7 +178,7 @@ mod tests {
             ("c.test", &["10.0.0.3"]),
         ]);
         let listed = "--name a --initial-advertise-peer-urls http://a.test:1 \
-            --initial-cluster a=http://a.test:1,b=http://b.test:1,c=https://c.test:2";
+            --initial-cluster a=http://a.test:1,b=http://b.test:1,c=https://c.test:2,d=http://gone.test:1";
         let cluster_id = resolved(&host, listed).await.expect("listed").members().0;
         let discover = |name: &str, url: &str| {
             format!("--discovery-srv test --discovery-srv-name x --name {name} --initial-advertise-peer-urls {url}")
@@ -186,8 +197,27 @@ mod tests {
         let error = resolved(&host, "--discovery-srv test").await.expect_err("the records have a suffix");
         assert!(error.starts_with("--discovery-srv: no SRV records"), "{error}");
         zone.set("b.test", &[]);
-        let error = resolved(&host, &discover("a", "http://a.test:1")).await.expect_err("a minority");
-        assert!(error.contains("do not resolve"), "{error}");
+        let config = resolved(&host, &discover("a", "http://a.test:1")).await.expect("its own record resolves");
+        assert_eq!(config.members().0, cluster_id, "failed lookups do not change the cluster");
+    }
+
+    #[tokio::test]
+    async fn discovery_is_repeated_until_there_is_a_checkpoint_and_may_fail_once_there_is_a_wal() {
+        let (host, zone) = Zone::host(&[("_etcd-server._tcp.test", &["0 a.test 1"]), ("a.test", &["10.0.0.1"])]);
+        let folder = tempfile::tempdir().expect("a folder");
+        let create = |name: &str| {
+            let path = folder.path().join(name);
+            std::fs::create_dir_all(path.parent().expect("it has one")).expect("created");
+            std::fs::write(path, "").expect("written");
+        };
+        let line = "--discovery-srv test --initial-advertise-peer-urls http://a.test:1 --data-dir";
+        let start = || resolve(config(&format!("{line} {}", folder.path().display())), &host);
+        create("member/wal/0.wal");
+        assert!(start().await.expect("discovered").node_config(0).may_found);
+        zone.set("_etcd-server._tcp.test", &[]);
+        assert!(!start().await.expect("it has a WAL").node_config(0).may_found);
+        create("member/snap/0.ckpt");
+        assert_eq!(start().await.expect("it has served").peering.discovery, None);
     }
 
     #[tokio::test]

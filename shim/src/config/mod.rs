@@ -168,7 +168,7 @@ impl Config {
         check_unsupported(given, has_data)?;
         let (heartbeat_interval, election_timeout) = timing(given)?;
         let request_bytes_max = number(given, "max-request-bytes", 1, REQUEST_BYTES_MAX)?;
-        let peering = Peering::new(given, has_data)?;
+        let peering = Peering::new(given)?;
         let (founders, has_valid_initial_cluster) = founders(given, &name, &peering.advertised_urls, has_data)?;
         let listen_client_urls =
             [urls(given, "listen-client-urls", Url::parse_list_to_bind)?, more_urls(given, "listen-client-http-urls")?]

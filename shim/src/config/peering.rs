@@ -13,7 +13,7 @@ const ADVERTISE: &str = "initial-advertise-peer-urls";
 pub struct Peering {
     /// `--initial-advertise-peer-urls`. `--initial-cluster` may list the same addresses under other names.
     pub advertised_urls: Vec<Url>,
-    /// Where to discover the initial members, or `None` if they are listed or the member has data.
+    /// Where to discover the initial members, or `None` if they are listed or the member has a checkpoint.
     pub discovery: Option<SrvDiscovery>,
     /// The name under which all members discover this one, which it has until it publishes its own.
     pub discovered_name: Option<String>,
@@ -31,12 +31,12 @@ pub struct SrvDiscovery {
 }
 
 impl Peering {
-    pub(super) fn new(given: &FlagValues, has_data: bool) -> Result<Peering, ConfigError> {
+    pub(super) fn new(given: &FlagValues) -> Result<Peering, ConfigError> {
         let suffix = given.get("discovery-srv-name").map(String::from);
         let discovery = match (given.get("discovery-srv"), given.get("initial-cluster")) {
             (Some(_), Some(_)) => return Err(invalid("discovery-srv", "cannot be combined with --initial-cluster")),
             (None, None) if suffix.is_some() => return Err(invalid("discovery-srv-name", "requires --discovery-srv")),
-            (domain, _) => domain.filter(|_| !has_data).map(|domain| SrvDiscovery { domain: domain.into(), suffix }),
+            (domain, _) => domain.map(|domain| SrvDiscovery { domain: domain.into(), suffix }),
         };
         let advertised_urls = advertised_urls(given, implied::default_host)?;
         let mut addresses = advertised_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
@@ -124,7 +124,7 @@ mod tests {
         let source = |gates: &str| {
             let line =
                 format!("--initial-advertise-peer-urls http://127.0.0.1:1,http://192.0.2.1:1,http://a:1 {gates}");
-            Peering::new(&given(&line), false).expect("valid").source_address
+            Peering::new(&given(&line)).expect("valid").source_address
         };
         assert_eq!([source(""), source("--feature-gates SetMemberLocalAddr=true")], [None, "192.0.2.1".parse().ok()]);
     }
