@@ -32,6 +32,8 @@ pub struct Dialer {
     source: Option<IpAddr>,
     /// The name that peers' certificates must have, if it is not the host in their URL.
     server_name: Option<String>,
+    /// Whether frames may arrive without TLS. They may if the member also listens for peers without it.
+    pub(super) accepts_plain: bool,
 }
 
 impl Dialer {
@@ -46,6 +48,7 @@ impl Dialer {
             timeout: Duration::from_secs(1) + config.election_timeout,
             source: config.peering.source_address,
             server_name: discovery.map(|discovery| discovery.domain.clone()),
+            accepts_plain: config.listen_peer_urls.iter().any(|url| !url.is_tls()),
         }
     }
 
@@ -53,7 +56,14 @@ impl Dialer {
     #[cfg(test)]
     pub fn plain(host: &Host) -> Dialer {
         let tls = Tls::new(host.clone(), Default::default()).expect("no file is read");
-        Dialer { host: host.clone(), tls, timeout: Duration::from_secs(2), source: None, server_name: None }
+        Dialer {
+            host: host.clone(),
+            tls,
+            timeout: Duration::from_secs(2),
+            source: None,
+            server_name: None,
+            accepts_plain: true,
+        }
     }
 
     /// Connects to the first address of `url` that accepts. The name lookup may take as long as it needs.

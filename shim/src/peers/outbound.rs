@@ -271,7 +271,7 @@ pub async fn dial(
         let (error, other_cluster) = match connect(&dialer, &identity, peer, &url).await {
             Ok((stream, Welcome { verdict: HandshakeStatus::Taken | HandshakeStatus::Unknown, .. })) => {
                 let link = Link { host, local: identity.local, url: &url, outbox: &outbox, inbox: &inbox };
-                link.run(stream, &receiver).await;
+                link.run(stream, &receiver.trusting(url.is_tls() || dialer.accepts_plain)).await;
                 logged.clear();
                 pause = PAUSE_MIN;
                 host.sleep(pause).await;

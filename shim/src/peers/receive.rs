@@ -37,11 +37,25 @@ pub(super) struct Receiver {
     counted: PeerCounters,
     /// How many units of frames may still wait for the node, whichever connection they came on.
     units_free: Arc<Semaphore>,
+    /// Whether frames are passed on. If not, the connection only carries heartbeats in this direction.
+    is_trusted: bool,
 }
 
 impl Receiver {
     pub(super) fn new(host: Host, from: NodeId, inbox: Arc<Inbox>, counted: PeerCounters) -> Receiver {
-        Receiver { host, from, inbox, counted, units_free: Arc::new(Semaphore::new(UNITS_WAITING_MAX)) }
+        Receiver {
+            host,
+            from,
+            inbox,
+            counted,
+            units_free: Arc::new(Semaphore::new(UNITS_WAITING_MAX)),
+            is_trusted: true,
+        }
+    }
+
+    /// Returns a receiver for a connection whose frames are dropped unless it `is_trusted`.
+    pub(super) fn trusting(&self, is_trusted: bool) -> Receiver {
+        Receiver { is_trusted, ..self.clone() }
     }
 
     /// Reads frames, no faster than the node takes them, until the connection ends. Returns why it did.
@@ -74,6 +88,7 @@ impl Receiver {
                     expects_heartbeats = true;
                     on_heartbeat();
                 }
+                Ok(Some(_)) if !self.is_trusted => self.counted.receive_failures.inc(),
                 Ok(Some(frame)) => {
                     self.counted.received.inc_by(frame.len() as u64);
                     let units = u32::try_from(frame.len() / UNIT_BYTES + 1).expect("a frame's length is limited");
@@ -87,5 +102,25 @@ impl Receiver {
         };
         self.counted.receive_failures.inc();
         error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::metrics::PeerMetrics;
+    use crate::peers::wire::prefix;
+
+    #[tokio::test]
+    async fn frames_on_an_untrusted_connection_do_not_reach_the_node() {
+        let frame = bytes::Bytes::from_static(b"frame");
+        let sent = [&prefix(&frame)[..], &frame].concat();
+        for is_trusted in [false, true] {
+            let counted = PeerMetrics::default().of(NodeId(2));
+            let receiver = Receiver::new(Host::start(), NodeId(2), Arc::default(), counted).trusting(is_trusted);
+            receiver.run(&sent[..], BytesMut::new(), || {}).await;
+            let waiting = UNITS_WAITING_MAX - receiver.units_free.available_permits();
+            assert_eq!(waiting, usize::from(is_trusted));
+        }
     }
 }

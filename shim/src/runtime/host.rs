@@ -281,8 +281,12 @@ impl Host {
 
 async fn connect_to(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
-        socket.bind((source, 0).into())?;
+    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4())
+        && let Err(error) = socket.bind((source, 0).into())
+    {
+        // Behind NAT the advertised address is not local. Failing would make every peer look dead.
+        static WARNED: std::sync::Once = std::sync::Once::new();
+        WARNED.call_once(|| tracing::warn!(%source, %error, "cannot dial from the advertised address; using any"));
     }
     let stream = socket.connect(address).await?;
     stream.set_nodelay(true)?;
