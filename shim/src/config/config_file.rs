@@ -51,15 +51,14 @@ pub enum FileError {
     /// A section, such as `peer-transport-security`, is not a map.
     #[error("--config-file: {0} must be a map of settings")]
     NotASection(String),
-    /// The member's data is in the default directory of the name as an earlier release read it.
+    /// The member's data is in a directory that an earlier release derived from a misread value.
     #[error(
-        "--config-file: an earlier version read `name: {name}` as {former}, and its data is in {former}.etcd; add \
-         `data-dir: {former}.etcd`"
+        "--config-file: an earlier version misread `{setting}`, and its data is in {former}; set `data-dir: {former}`"
     )]
     Renamed {
-        /// The name in the file.
-        name: String,
-        /// The name as the earlier release read it.
+        /// The field and its value in the file.
+        setting: String,
+        /// The data directory of the earlier release.
         former: String,
     },
 }
@@ -132,11 +131,7 @@ fn converted(name: &str, text: &str) -> Option<String> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     let flag = FLAGS.iter().find(|flag| flag.name == name);
     if flags::is_switch(name) {
-        return match text.to_ascii_lowercase().as_str() {
-            "y" | "yes" | "on" => Some("true".into()),
-            "n" | "no" | "off" => Some("false".into()),
-            _ => None,
-        };
+        return boolean(text);
     }
     let unit = match flag? {
         flag if flag.is_integer() => "",
@@ -149,16 +144,27 @@ fn converted(name: &str, text: &str) -> Option<String> {
     Some(format!("{number}{unit}"))
 }
 
-/// Refuses to start on a new default data directory in `folder` while the one of release 0.1.0 exists. That release
-/// read `name: 01` as `1.0`, and derived the directory from it.
+/// Refuses to start on a new data directory in `folder` while the one of release 0.1.0 exists. That release read `01` as
+/// `1.0` and `no` as `false`, both in `data-dir` and in the `name` from which the default is derived.
 fn check_renamed(given: &FlagValues, folder: &Path) -> Result<(), FileError> {
-    let Some(name) = given.get("name").filter(|_| given.get("data-dir").is_none()) else { return Ok(()) };
-    let holds_member = |name: &str| DataDir::holds_member(&folder.join(format!("{name}.etcd")));
-    let integer = flags::integer(name).map(|number| number.to_string());
-    let float = name.parse::<f64>().ok().map(|number| Value::from(number).to_string());
-    match float.into_iter().chain(integer).find(|former| holds_member(former) && !holds_member(name)) {
-        Some(former) => Err(FileError::Renamed { name: name.into(), former }),
+    let (field, suffix) = if given.get("data-dir").is_some() { ("data-dir", "") } else { ("name", ".etcd") };
+    let Some(text) = given.get(field) else { return Ok(()) };
+    let holds_member = |dir: &String| DataDir::holds_member(&folder.join(dir));
+    let integer = flags::integer(text).map(|number| number.to_string());
+    let float = text.parse::<f64>().ok().map(|number| Value::from(number).to_string());
+    let mut readings = float.into_iter().chain(integer).chain(boolean(text)).map(|former| former + suffix);
+    match readings.find(holds_member).filter(|_| !holds_member(&format!("{text}{suffix}"))) {
+        Some(former) => Err(FileError::Renamed { setting: format!("{field}: {text}"), former }),
         None => Ok(()),
+    }
+}
+
+/// Converts a YAML 1.1 boolean to `true` or `false`.
+fn boolean(text: &str) -> Option<String> {
+    match text.to_ascii_lowercase().as_str() {
+        "y" | "yes" | "on" | "true" => Some("true".into()),
+        "n" | "no" | "off" | "false" => Some("false".into()),
+        _ => None,
     }
 }
 
@@ -275,7 +281,11 @@ snapshot-count: 10000
         assert!(check("name: 01").is_ok());
         let wal = folder.path().join("1.0.etcd/member/wal");
         fs::create_dir_all(&wal).and_then(|()| fs::write(wal.join("0.wal"), "")).expect("a member");
-        assert!(check("name: 01").is_err_and(|why| why.to_string().ends_with("add `data-dir: 1.0.etcd`")));
+        assert!(check("name: 01").is_err_and(|why| why.to_string().ends_with("set `data-dir: 1.0.etcd`")));
         assert!(check("name: 01\ndata-dir: 1.0.etcd").is_ok() && check("name: '1.0'").is_ok());
+        for (from, to, text) in [("1.0.etcd", "1.1", "data-dir: 1.10"), ("1.1", "false.etcd", "name: no")] {
+            fs::rename(folder.path().join(from), folder.path().join(to)).expect("renamed");
+            assert!(check(text).is_err_and(|why| why.to_string().ends_with(&format!("set `data-dir: {to}`"))));
+        }
     }
 }

@@ -472,10 +472,11 @@ pub(super) fn is_switch(name: &str) -> bool {
     known(name).is_some_and(|(_, _, is_switch)| is_switch)
 }
 
-/// Parses an integer as Go's flags and YAML 1.1 do: with a sign, underscores, and a prefix `0x`, `0b`, `0o` or `0`.
+/// Parses an integer as Go's flags and YAML 1.1 do: with a sign, underscores, and a prefix `0x`, `0b` or `0o`. A
+/// leading zero alone does not mean octal, because released versions read such numbers as decimal.
 pub(super) fn integer(text: &str) -> Option<i128> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text).replace('_', "").to_ascii_lowercase();
-    let prefixes = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)];
+    let prefixes = [("0x", 16), ("0b", 2), ("0o", 8), ("", 10)];
     let unsigned = prefixes.into_iter().find_map(|(prefix, radix)| {
         u64::from_str_radix(digits.strip_prefix(prefix).filter(|digits| !digits.starts_with('+'))?, radix).ok()
     })?;
