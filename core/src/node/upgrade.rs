@@ -27,8 +27,12 @@ impl Member {
 
     /// Answers the requests to finalize that have succeeded or timed out, and updates the hold in outgoing frames.
     pub(super) fn advance_upgrade(&mut self, out: &mut Outputs) {
-        let Member { ctx, clients, log, store, finalizing, .. } = self;
+        let Member { ctx, clients, log, store, finalizing, peers, .. } = self;
         let is_current = store.state.as_view().version() >= ctx.config.version;
+        // Followers hear only the leader, so it repeats their holds.
+        let holds = |id| peers.last_identity(NodeId(id)).is_some_and(|peer| peer.hold == Hold::Held);
+        let repeats =
+            !is_current && log.consensus.is_leader() && store.state.as_view().members().any(|it| holds(it.id));
         finalizing.retain(|(call, _)| clients.calls.is_pending(*call));
         for (call, _) in finalizing.extract_if(.., |(_, until)| is_current || *until <= ctx.now) {
             if is_current {
@@ -39,7 +43,7 @@ impl Member {
         }
         let hold = if !finalizing.is_empty() {
             Hold::Finalizing
-        } else if ctx.config.holds_version && !ctx.is_founding && !is_current {
+        } else if repeats || ctx.config.holds_version && !ctx.is_founding && !is_current {
             Hold::Held
         } else {
             Hold::None

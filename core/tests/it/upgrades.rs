@@ -74,6 +74,7 @@ fn one_member_holds_the_version_whichever_member_leads() {
         let mut cluster = started(3, false);
         (0..3).for_each(|at| restart(&mut cluster, at, CLUSTER_VERSION, at == holder));
         assert_eq!(versions(&cluster), [3; 3]);
+        assert!((0..3).all(|at| status(&mut cluster, at).downgrade_info.unwrap().enabled));
         restart(&mut cluster, holder, CLUSTER_VERSION, false);
         assert_eq!(versions(&cluster), [CLUSTER_VERSION; 3]);
     }
@@ -132,6 +133,27 @@ fn an_upgrade_waits_for_a_member_that_is_down_unless_it_has_never_served() {
         (0..2).for_each(|at| restart(&mut cluster, at, CLUSTER_VERSION, false));
         assert_eq!(versions(&cluster), [expected; 2]);
     }
+}
+
+#[test]
+fn a_late_member_that_leads_does_not_lock_out_an_older_one_that_is_down() {
+    let mut cluster = started(1, true);
+    cluster.kill(1);
+    [0, 2].into_iter().for_each(|at| restart(&mut cluster, at, CLUSTER_VERSION, false));
+    let leader = cluster.leader();
+    cluster.ask(leader, Request::MoveLeader(pb::MoveLeaderRequest { target_id: 3 })).unwrap();
+    cluster.run_ms(5_000);
+    assert_eq!((cluster.leader(), versions(&cluster)), (2, vec![1; 2]));
+}
+
+#[test]
+fn a_new_cluster_agrees_without_a_member_that_died_right_after_its_start() {
+    let mut cluster = Cluster::new(3, with_client_urls);
+    let leader = cluster.leader();
+    cluster.run_ms(20);
+    cluster.kill(leader);
+    cluster.run_ms(8_000);
+    assert_eq!(versions(&cluster), [CLUSTER_VERSION; 2]);
 }
 
 #[test]

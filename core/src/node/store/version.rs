@@ -31,7 +31,8 @@ impl Store {
         let silent = || others().filter(|member| peers.version_of(NodeId(member.id), ctx.now, lately).is_none());
         let has_waited = clients.timeout_causes.elected_at().is_some_and(|elected| ctx.now - elected >= lately);
         let hears_all = silent().next().is_none();
-        let agrees = hears_all || before == 1 && has_waited && silent().all(|member| self.founds_without(ctx, member));
+        let agrees =
+            hears_all || before == 1 && has_waited && silent().all(|member| self.founds_without(ctx, peers, member));
         let known = others().filter_map(|member| peers.last_identity(NodeId(member.id))).chain([&ctx.speaker]);
         let version = if agrees { agreed_version(&known.collect::<Vec<_>>()).max(before) } else { before };
         if version == before && !(lacks_id && hears_all) {
@@ -52,11 +53,15 @@ impl Store {
         }
     }
 
-    /// Returns whether a cluster that has no version yet may agree on one without `absent`. That is so if the cluster
-    /// is new, or if `absent` has never served. Otherwise this is an upgrade, and `absent` may run the older release.
-    fn founds_without(&self, ctx: &NodeContext, absent: &etcd::Member) -> bool {
+    /// Returns whether a cluster that has no version yet may agree on one without `absent`. That is so if `absent` has
+    /// never served, or if the cluster is new and its version is known. Otherwise it may run an older release.
+    fn founds_without(&self, ctx: &NodeContext, peers: &Peers, absent: &etcd::Member) -> bool {
         let has_served = |member: &etcd::Member| !member.client_ur_ls.is_empty();
-        ctx.is_founding || !has_served(absent) && self.state.as_view().members().any(has_served)
+        if has_served(absent) {
+            ctx.is_founding && peers.last_identity(NodeId(absent.id)).is_some()
+        } else {
+            ctx.is_founding || self.state.as_view().members().any(has_served)
+        }
     }
 }
 

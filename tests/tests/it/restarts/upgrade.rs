@@ -25,15 +25,29 @@ async fn hashes(urls: &[String]) -> Vec<u32> {
     hashes
 }
 
+/// Waits until all members of a released cluster are listed with their URLs, and returns its cluster version. 7734d58
+/// is ready before it is listed, and logs no version.
+fn settled_version(cluster: &Cluster) -> u64 {
+    let is_listed = async |url: &String| {
+        let list = Client::connect([url], None).await.ok()?.member_list().await.ok()?;
+        Some(list.members().iter().all(|member| !member.client_urls().is_empty()))
+    };
+    wait_for("the member list", || cluster.endpoints().iter().all(|url| block_on(is_listed(url)) == Some(true)));
+    let logs_versions =
+        cluster.members()[0].data_dir().join("member/wal").read_dir().expect("a WAL").any(|file| {
+            file.is_ok_and(|file| file.path().extension().is_some_and(|extension| extension == "directory"))
+        });
+    wait_for("the cluster version", || !logs_versions || cluster.has_met());
+    cluster.versions().max().expect("three members")
+}
+
 #[test]
 fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
     let Some(released) = std::env::var_os("DETCD_RELEASED_BIN").map(PathBuf::from) else {
         return etcd::skipped("an upgrade: DETCD_RELEASED_BIN names no earlier detcd");
     };
     let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
-    // Members of 7734d58 are ready before they are listed with their addresses.
-    std::thread::sleep(Duration::from_secs(1));
-    let (earlier, newest) = (cluster.versions().max().expect("three members"), CLUSTER_VERSION);
+    let (earlier, newest) = (settled_version(&cluster), CLUSTER_VERSION);
     let report = under_load(&mut cluster, "an upgrade", |cluster| {
         cluster.set_program(launch::detcd());
         for at in 0..3 {
@@ -85,6 +99,7 @@ fn roll(cluster: &mut Cluster, program: PathBuf) {
         let url = cluster.members()[at].client_url();
         let reads = async || Client::connect([&url], None).await.ok()?.get("k", None).await.ok();
         wait_for("a linearizable read", || block_on(reads()).is_some());
+        // Time under load with mixed versions, in which a version that is not held would be raised.
         std::thread::sleep(Duration::from_secs(2));
     }
 }
@@ -96,8 +111,7 @@ fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_load() {
     };
     let Some(etcdctl) = etcd::etcdctl("a rollback") else { return };
     let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
-    std::thread::sleep(Duration::from_secs(1));
-    let earlier = cluster.versions().max().expect("three members");
+    let earlier = settled_version(&cluster);
     let endpoint = cluster.members()[0].client_url();
     let ctl = |arguments: &[&str]| {
         let output = Command::new(&etcdctl).args(["--endpoints", &endpoint]).args(arguments).output();
