@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use detcd_core::snapshot::CHECKPOINT_DIR;
 use futures_util::future::{join_all, try_join_all};
 
 use super::join::JoinError;
@@ -14,6 +13,7 @@ use crate::config::Config;
 use crate::config::peering::SrvDiscovery;
 use crate::config::urls::Url;
 use crate::disk::DataDir;
+use crate::disk::wal_dir::CHECKPOINT_DIR;
 use crate::runtime::host::Host;
 
 /// How long a member's own name may fail to resolve, as in etcd. A new pod's record appears after the pod starts.

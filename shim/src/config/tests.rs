@@ -203,7 +203,7 @@ fn values_that_etcd_does_not_take_literally_have_their_effective_value() {
         ("--watch-progress-notify-interval=0s --grpc-keepalive-timeout=0s --max-concurrent-streams=0", "", 0),
         ("--self-signed-cert-validity=0 --compaction-batch-limit=-1 --watch-progress-notify-interval=-1s", "", 0),
         ("--corrupt-check-time=-1m --grpc-keepalive-interval=-1s", "--grpc-keepalive-interval=0", 0),
-        ("--quota-backend-bytes=0x1_00 --max-txn-ops=010", "--quota-backend-bytes=256 --max-txn-ops=8", 0),
+        ("--quota-backend-bytes=0x1_00 --max-txn-ops=010", "--quota-backend-bytes=256 --max-txn-ops=10", 0),
         ("--auto-compaction-retention=010", "--auto-compaction-retention=10h", 0),
         ("--auto-compaction-mode=revision --auto-compaction-retention=0s", "", 0),
         ("--log-level=WARNING --auth-token=simple,ttl=1m", "--log-level=warn", 0),

@@ -19,7 +19,7 @@ use super::data_dir::{DataDirError, ETCDS_STORE, create_durably, lock, refused};
 use crate::runtime::host::Host;
 
 /// The directory of the checkpoints.
-pub(super) const CHECKPOINT_DIR: &str = "member/snap";
+pub(crate) const CHECKPOINT_DIR: &str = "member/snap";
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
 const ID_FILE: &str = "wal.id";
 const NEW_ID_FILE: &str = "wal.id.tmp";
