@@ -385,7 +385,8 @@ impl Cluster {
     /// Returns the highest cluster version that each member has logged since its latest start, or 1 if it logged none.
     pub fn versions(&self) -> impl Iterator<Item = u64> {
         let version = |line: &str| line.split_once("\"version\":")?.1.trim_end_matches('}').parse().ok();
-        let tells = |line: &&str| line.contains("this member is listed in a cluster");
+        // The second message is that of released versions.
+        let tells = |line: &&str| line.contains("updated cluster version") || line.contains("is listed in a cluster");
         self.members.iter().map(move |member| member.log().lines().filter(tells).filter_map(version).max().unwrap_or(1))
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use detcd_core::api::{Caller, Request};
+use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Unheard};
@@ -151,7 +152,10 @@ impl Member {
             tasks.push(host.spawn(after_loading(published.status(), links.clone().accept(port))));
         }
         tasks.push(host.spawn(after_loading(published.status(), links.dial())));
-        tasks.push(host.spawn(after_loading(published.status(), log_changes(Arc::clone(&published), metrics.clone()))));
+        tasks.push(host.spawn(after_loading(
+            published.status(),
+            log_changes(Arc::clone(&published), metrics.clone(), config.holds_version),
+        )));
 
         let calls = Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max);
         let calls = Arc::new(calls);
@@ -338,7 +342,7 @@ async fn after_loading(mut status: watch::Receiver<NodeStatus>, task: impl Futur
 }
 
 /// Counts leader changes, and logs the cluster version and the peers whose messages the member rejects.
-async fn log_changes(published: Arc<Published>, metrics: Metrics) {
+async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version: bool) {
     let (mut status, mut led_by) = (published.status(), NodeId(0));
     let (mut logged_version, mut logged_rejection) = (0, None);
     loop {
@@ -347,7 +351,15 @@ async fn log_changes(published: Arc<Published>, metrics: Metrics) {
             log_rejection(&published, peer, why);
         }
         if version > logged_version {
-            tracing::info!(version, "this member is listed in a cluster of this version");
+            tracing::info!(version, "updated cluster version");
+            if holds_version && version < CLUSTER_VERSION {
+                tracing::warn!(
+                    version,
+                    supported = CLUSTER_VERSION,
+                    "next-step" = "run `etcdctl downgrade cancel` to finalize the upgrade",
+                    "cluster version is below the supported one; --hold-cluster-version keeps it after an upgrade"
+                );
+            }
         }
         (logged_version, logged_rejection) = (version, unheard);
         if phase == Phase::Halted {

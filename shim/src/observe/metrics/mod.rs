@@ -9,6 +9,7 @@ mod requests;
 
 use std::sync::Arc;
 
+use detcd_core::config::{CLUSTER_VERSION, RELEASE};
 use detcd_core::types::NodeId;
 use detcd_core::{NodeStatus, Role};
 use prometheus::core::Collector;
@@ -68,6 +69,10 @@ struct StateGauges {
     files_used: IntGauge,
     files_max: IntGauge,
     id: IntGaugeVec,
+    cluster_version: IntGauge,
+    is_version_held: IntGauge,
+    /// Whether `--hold-cluster-version` is set.
+    holds_version: bool,
 }
 
 fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
@@ -145,7 +150,13 @@ impl Metrics {
             files_used: new("os_fd_used", "Number of open file descriptors."),
             files_max: new("os_fd_limit", "The limit on open file descriptors."),
             id: gauges(&registry, "etcd_server_id", "The member's ID.", &["server_id"]),
+            cluster_version: new("detcd_cluster_version", "detcd's cluster version."),
+            is_version_held: new("detcd_cluster_version_held", "Whether this member holds an older cluster version."),
+            holds_version: config.holds_version,
         };
+        new("detcd_cluster_version_supported", "The newest cluster version supported.")
+            .set(CLUSTER_VERSION.cast_signed());
+        fact(&registry, "detcd_server_version", "detcd's own version.", "server_version", RELEASE);
         gauges.quota.set(config.quota_bytes);
         feature_gates(&registry, config);
         fact(&registry, "etcd_server_version", "The server's version.", "server_version", version::SERVER);
@@ -212,6 +223,8 @@ impl Metrics {
             (&gauges.auth_revision, view.auth().revision().cast_signed()),
             (&gauges.watch_streams, calls.streams_open().try_into().unwrap_or(i64::MAX)),
             (&gauges.watchers, calls.published().watchers().try_into().unwrap_or(i64::MAX)),
+            (&gauges.cluster_version, number(view.version())),
+            (&gauges.is_version_held, i64::from(gauges.holds_version && view.version() < CLUSTER_VERSION)),
             (&gauges.keys, number(view.key_count())),
             (&gauges.is_disk_full, i64::from(status.is_disk_full)),
             (&gauges.files_used, std::fs::read_dir("/proc/self/fd").map_or(0, |files| number(files.count() as u64))),
