@@ -103,10 +103,11 @@ fn run(given: &FlagValues) -> ExitCode {
         Ok(config) => config,
         Err(error) => return reject_flags(&error, EXIT_FAILED),
     };
-    if let Err(why) = detcd::log_outputs::open(&config.log) {
-        return reject_flags(&why, EXIT_FAILED);
-    }
+    let unopened = detcd::log_outputs::open(&config.log);
     let levels = log_format::install(config.log_level, config.console_logs);
+    for error in unopened {
+        tracing::warn!(error, "cannot open a log output; logging to stderr instead");
+    }
     config.log_adjustments();
     for variable in &given.unknown_variables {
         tracing::warn!(variable, "unrecognized environment variable");

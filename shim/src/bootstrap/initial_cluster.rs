@@ -35,9 +35,12 @@ pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinErro
             discovered => discovered.map_err(JoinError::Discovery)?,
         }
     }
+    if config.joins {
+        return Ok(config);
+    }
     let (listed, advertised) = (config.advertised_peer_urls(), &config.peering.advertised_urls);
     let begun = host.now();
-    while !config.joins {
+    loop {
         let why = match same_urls(host, listed, advertised).await {
             Ok(true) => break,
             Ok(false) => "they resolve to different addresses".to_string(),

@@ -42,11 +42,11 @@ pub struct LogConfig {
     pub rotation: Option<Rotation>,
 }
 
-/// Opens the destinations of the global logger. Only the first successful call in a process takes effect.
+/// Opens the destinations of the global logger. Only the first call in a process takes effect.
 ///
-/// # Errors
-/// Returns a one-line message if a file cannot be opened.
-pub fn open(config: &LogConfig) -> Result<(), String> {
+/// Returns a message for each destination that cannot be opened, and uses stderr in its place. Released versions
+/// ignored the flag, so such a member must keep starting.
+pub fn open(config: &LogConfig) -> Vec<String> {
     let open = |output: &LogOutput| match output {
         LogOutput::Stderr => Ok(Sink::Stderr),
         LogOutput::Stdout => Ok(Sink::Stdout),
@@ -57,9 +57,18 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
             .map(|file| Sink::File(Mutex::new(file)))
             .map_err(|error| format!("--log-outputs: cannot open {}: {error}", path.display())),
     };
-    let sinks = config.outputs.iter().map(open).collect::<Result<Vec<Sink>, String>>()?;
+    let (mut sinks, mut errors) = (Vec::new(), Vec::new());
+    for opened in config.outputs.iter().map(open) {
+        match opened {
+            Ok(sink) => sinks.push(sink),
+            Err(error) => errors.push(error),
+        }
+    }
+    if !errors.is_empty() && !sinks.iter().any(|sink| matches!(sink, Sink::Stderr)) {
+        sinks.push(Sink::Stderr);
+    }
     SINKS.get_or_init(|| sinks);
-    Ok(())
+    errors
 }
 
 enum Sink {

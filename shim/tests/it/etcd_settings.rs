@@ -138,7 +138,10 @@ async fn an_etcd_with_a_dedicated_wal_directory_is_imported() {
 fn the_log_goes_to_every_output_and_a_full_file_is_rotated() {
     let temporary = tempfile::tempdir().expect("a folder");
     let folder = temporary.path();
-    assert_exits(folder, "--log-outputs logs/etcd.log", 1, "--log-outputs: cannot open logs/etcd.log");
+    // The member goes on, and logs to stderr that it cannot use the data directory either.
+    let flags = "--log-outputs logs/etcd.log --data-dir /dev/null/data";
+    assert_exits(folder, flags, 1, "--log-outputs: cannot open logs/etcd.log");
+    assert_exits(folder, flags, 1, "failed to start");
     fs::create_dir(folder.join("logs")).expect("a directory");
     File::create(folder.join("logs/etcd.log")).and_then(|file| file.set_len(1 << 20)).expect("a full file");
     let flags =
