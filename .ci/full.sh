@@ -50,6 +50,13 @@ section_differential() {
     DETCD_DIFFERENTIAL=5000 DETCD_DIFFERENTIAL_MEMBERS=3 integration differential::
 }
 
+# More generated backups, crash states and certificates than in `test`, judged by etcd's programs.
+section_formats() {
+    needs_etcd
+    DETCD_ROUND_TRIPS=100 DETCD_CONVERSION_CRASHES=100 integration backups::
+    DETCD_CERTIFICATES=200 integration security::certificate_verdicts::generated
+}
+
 # Rolling upgrades and rollbacks under load, with released mains. They share one build of their dependencies.
 section_upgrade() {
     needs_etcd
