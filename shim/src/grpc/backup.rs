@@ -6,6 +6,7 @@ use detcd_core::StoreView;
 use detcd_core::api::{self, STORAGE_VERSION};
 use detcd_core::backup::BackupWriter;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::Revision;
 use detcd_wire::grpc::Status;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -58,7 +59,7 @@ impl Services {
 
     /// Sends piece after piece as they are taken, and the checksum of all.
     async fn send_backup(&self, view: StoreView, blobs: &Blobs) -> Result<(), Status> {
-        let term = self.calls.status().term;
+        let (term, revision) = (self.calls.status().term, view.revision());
         let mut backup = self.calls.spawn_blocking(move || BackupWriter::new(view, term), ()).await;
         let (mut checksum, mut left) = (Sha256::new(), backup.file_bytes());
         let blob = |blob, remaining_bytes| {
@@ -77,15 +78,15 @@ impl Services {
             while !piece.is_empty() {
                 let part = piece.split_to(piece.len().min(BLOB_BYTES));
                 left -= part.len() as u64;
-                self.send_blob(blobs, blob(part, left)).await?;
+                self.send_blob(blobs, revision, blob(part, left)).await?;
             }
         }
-        self.send_blob(blobs, blob(checksum.finalize().to_vec().into(), 0)).await
+        self.send_blob(blobs, revision, blob(checksum.finalize().to_vec().into(), 0)).await
     }
 
-    async fn send_blob(&self, blobs: &Blobs, blob: pb::SnapshotResponse) -> Result<(), Status> {
-        // As in etcd, a compaction does not affect a backup.
-        self.stalled_backups.reserve(blobs, || false).await?.send(blob);
+    async fn send_blob(&self, blobs: &Blobs, revision: Revision, blob: pb::SnapshotResponse) -> Result<(), Status> {
+        // After a compaction, a stalled backup alone keeps the old store in memory.
+        self.stalled_backups.reserve(blobs, || self.calls.view().compacted() > revision).await?.send(blob);
         Ok(())
     }
 }

@@ -45,6 +45,8 @@ struct Begun<'a, S, IO> {
     io: IO,
     /// The timer and the memory charge while the client reads nothing.
     stalled: Option<(Pin<Box<Sleep>>, Usage)>,
+    /// Whether the last operation was a flush that is still pending.
+    is_flushing: bool,
 }
 
 impl<S, IO: AsyncRead + Unpin> AsyncRead for Begun<'_, S, IO> {
@@ -59,12 +61,11 @@ impl<S, IO: AsyncRead + Unpin> AsyncRead for Begun<'_, S, IO> {
     }
 }
 
-impl<S: Service, IO: AsyncWrite + Unpin> AsyncWrite for Begun<'_, S, IO> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.io).poll_write(cx, buf);
-        if written.is_ready() {
-            self.stalled = None;
-            return written;
+impl<S: Service, IO> Begun<'_, S, IO> {
+    /// Passes on the outcome of a write or flush. While that is pending, charges the connection and may time it out.
+    fn unless_stalled<T>(&mut self, cx: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if outcome.is_ready() {
+            return outcome;
         }
         let server = self.server;
         let (timer, usage) =
@@ -78,9 +79,23 @@ impl<S: Service, IO: AsyncWrite + Unpin> AsyncWrite for Begun<'_, S, IO> {
             timer.set(sleep(STALL_TIMEOUT));
         }
     }
+}
 
+impl<S: Service, IO: AsyncWrite + Unpin> AsyncWrite for Begun<'_, S, IO> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.stalled.take_if(|_| written.is_ready());
+        self.is_flushing = false;
+        self.unless_stalled(cx, written)
+    }
+
+    /// TLS buffers what it is given, so small writes stall here.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+        let flushed = Pin::new(&mut self.io).poll_flush(cx);
+        // A flush that had nothing to wait for says nothing about a pending write.
+        let was_flushing = std::mem::replace(&mut self.is_flushing, flushed.is_pending());
+        self.stalled.take_if(|_| was_flushing && flushed.is_ready());
+        self.unless_stalled(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -121,7 +136,7 @@ where
     builder.title_case_headers(true);
     // Who has taken this version for want of the other is to choose again.
     builder.keep_alive(server.service.takes_calls());
-    let begun = Begun { server, preface, io: &mut io, stalled: None };
+    let begun = Begun { server, preface, io: &mut io, stalled: None, is_flushing: false };
     let mut connection = builder.serve_connection(TokioIo::new(begun), answer);
     tokio::select! {
         served = &mut connection => served.map_err(io::Error::other)?,

@@ -166,6 +166,10 @@ impl Reading {
         let text = self.read.split_to(std::mem::take(&mut self.seen));
         let blank = self.read.len() - self.read.trim_ascii_start().len();
         self.read.advance(blank);
+        if self.read.len() < text.len() {
+            // Otherwise the rest keeps the whole buffer alive, although only the rest is charged to the budget.
+            self.read = BytesMut::from(&self.read[..]);
+        }
         self.reserved = self.reserved.take().filter(|_| !self.read.is_empty()).map(|(mut reserved, _)| {
             drop(reserved.split(reserved.num_permits() - self.read.len()));
             (reserved, self.bodies.calls.host().now())
