@@ -54,7 +54,7 @@ pub fn accept(gateway: Arc<Gateway>, mut head: Parts) -> Response {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
     }
     if let Some(token) = browser_token(&head.headers) {
-        head.headers.insert(header::AUTHORIZATION, token);
+        head.headers.entry(header::AUTHORIZATION).or_insert(token);
     }
     head.method = Method::POST;
     response.extensions_mut().insert(Upgrade(Arc::new(Session { gateway, head })));
@@ -67,10 +67,12 @@ fn refuse(status: StatusCode) -> Response {
 }
 
 /// Returns the token of a client that cannot set `Authorization`: the cookie `token`, or the subprotocols
-/// `Bearer, TOKEN`.
+/// `Bearer, TOKEN`. A browser sends the cookie on behalf of any page, so it counts only from the server's own origin.
 fn browser_token(fields: &HeaderMap) -> Option<HeaderValue> {
     let values = |name| fields.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    let mut cookies = values(header::COOKIE).flat_map(|line| line.split(';'));
+    let is_own = |origin: &str| values(header::HOST).any(|host| origin.ends_with(&format!("://{host}")));
+    let is_same_origin = values(header::ORIGIN).all(is_own);
+    let mut cookies = values(header::COOKIE).filter(|_| is_same_origin).flat_map(|line| line.split(';'));
     let cookie = cookies.find_map(|cookie| cookie.trim().strip_prefix("token=")).map(|token| token.trim_matches('"'));
     let subprotocol = || values(header::SEC_WEBSOCKET_PROTOCOL).find_map(|line| Some(line.split_once("Bearer,")?.1));
     HeaderValue::from_str(cookie.or_else(subprotocol)?.trim()).ok()
@@ -133,6 +135,15 @@ mod tests {
             let fields = [(header::COOKIE, cookie), (header::SEC_WEBSOCKET_PROTOCOL, protocols)];
             let fields = fields.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
             assert_eq!(browser_token(&fields), expected.map(HeaderValue::from_static), "{cookie} {protocols}");
+        }
+    }
+
+    #[test]
+    fn a_page_of_another_origin_cannot_use_the_cookie() {
+        for (origin, is_used) in [("https://m1:2379", true), ("https://m1:8080", false), ("null", false)] {
+            let fields = [(header::COOKIE, "token=c.1"), (header::HOST, "m1:2379"), (header::ORIGIN, origin)];
+            let fields = fields.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
+            assert_eq!(browser_token(&fields).is_some(), is_used, "{origin}");
         }
     }
 }
