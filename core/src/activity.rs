@@ -93,6 +93,9 @@ pub enum Event {
     },
 }
 
+/// The number of events that are kept for a driver that never clears them.
+pub(crate) const UNREAD_EVENTS_MAX: usize = 1_024;
+
 /// The cost of touching one key, in bytes of an entry that take as long to apply.
 const KEY_COST: u64 = 256;
 

@@ -84,6 +84,7 @@ impl Node {
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         self.now = now;
+        out.activity.events.truncate(crate::activity::UNREAD_EVENTS_MAX);
         match &mut self.lifecycle {
             Lifecycle::Opening(_) => self.step_opening(input, out),
             Lifecycle::Serving(member) => match member.step(now, input, out) {

@@ -1,24 +1,81 @@
 //! Writes log lines to the destinations of `--log-outputs`: stderr, stdout, the systemd journal and files.
 //!
-//! Each line is written with one unbuffered write, so none is lost when the process exits. A line that the journal or
-//! a file does not take goes to stderr instead.
+//! Each line is written with one unbuffered write. A line that the journal or a file does not take goes to stderr
+//! instead. The node's thread must not block on a destination, so it queues its lines. Every other thread writes the
+//! queue before its own line, which keeps the order and loses nothing at exit.
 
+use std::cell::OnceCell;
 use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::log_rotation::LogFile;
 pub use super::log_rotation::Rotation;
+use crate::runtime::host::Host;
 
 /// The socket of journald's native protocol.
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// The destinations of the global logger. Until they are opened, it writes to stderr.
 static SINKS: OnceLock<Vec<Sink>> = OnceLock::new();
+
+/// The maximum number of queued lines. Further ones are dropped and counted.
+const QUEUED_LINES_MAX: usize = 4_096;
+static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: Vec::new(), dropped: 0 });
+/// Held by the thread that writes to the destinations.
+static WRITING: Mutex<()> = Mutex::new(());
+
+thread_local! {
+    /// On a thread that queues its lines, wakes the thread that writes them.
+    static WAKE: OnceCell<SyncSender<()>> = const { OnceCell::new() };
+}
+
+struct Queue {
+    lines: Vec<(Level, Vec<u8>)>,
+    dropped: u64,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes the calling thread queue its lines, and starts a thread that writes them until the caller ends.
+pub(crate) fn queue_on_this_thread(host: &Host) -> io::Result<()> {
+    let (wake, woken) = sync_channel(1);
+    host.thread("log", move || {
+        for () in woken {
+            drop(write_queued());
+            let dropped = std::mem::take(&mut lock(&QUEUE).dropped);
+            if dropped > 0 {
+                tracing::warn!(dropped, "dropped log lines because a log output was blocked");
+            }
+        }
+    })?;
+    WAKE.with(|own| drop(own.set(wake)));
+    Ok(())
+}
+
+/// Writes the queued lines, and returns the lock under which the caller can add its own.
+fn write_queued() -> MutexGuard<'static, ()> {
+    let writing = lock(&WRITING);
+    let lines = std::mem::take(&mut lock(&QUEUE).lines);
+    lines.iter().for_each(|(level, line)| drop(write_to_sinks(*level, line)));
+    writing
+}
+
+fn write_to_sinks(level: Level, line: &[u8]) -> io::Result<()> {
+    let sinks = SINKS.get().map_or(&[][..], Vec::as_slice);
+    let failures = sinks.iter().filter(|sink| sink.write(level, line).is_err()).count();
+    if sinks.is_empty() || failures > 0 && !sinks.iter().any(|sink| matches!(sink, Sink::Stderr)) {
+        io::stderr().write_all(line)?;
+    }
+    Ok(())
+}
 
 /// A log destination.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +142,7 @@ impl Sink {
             Sink::Stderr => io::stderr().write_all(line),
             Sink::Stdout => io::stdout().write_all(line),
             Sink::Journal(socket, path) => send_to_journal(socket, path, level, line),
-            Sink::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).append(line),
+            Sink::File(file) => lock(file).append(line),
         }
     }
 }
@@ -128,11 +185,18 @@ impl MakeWriter<'_> for Outputs {
 
 impl Write for Outputs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let sinks = SINKS.get().map_or(&[][..], Vec::as_slice);
-        let failures = sinks.iter().filter(|sink| sink.write(self.0, line).is_err()).count();
-        if sinks.is_empty() || failures > 0 && !sinks.iter().any(|sink| matches!(sink, Sink::Stderr)) {
-            io::stderr().write_all(line)?;
+        let Ok(Some(wake)) = WAKE.try_with(|wake| wake.get().cloned()) else {
+            let _writing = write_queued();
+            return write_to_sinks(self.0, line).map(|()| line.len());
+        };
+        let mut queue = lock(&QUEUE);
+        if queue.lines.len() < QUEUED_LINES_MAX {
+            queue.lines.push((self.0, line.to_vec()));
+        } else {
+            queue.dropped += 1;
         }
+        // If the channel is full, the writer has yet to look at the queue.
+        let _ = wake.try_send(());
         Ok(line.len())
     }
 
@@ -144,6 +208,20 @@ impl Write for Outputs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thread_that_queues_its_lines_does_not_wait_for_a_blocked_output() {
+        let blocked = lock(&WRITING);
+        let node = std::thread::spawn(|| {
+            queue_on_this_thread(&Host::start()).expect("a thread");
+            (0..2 * QUEUED_LINES_MAX).for_each(|_| assert_eq!(Outputs::default().write(b"").ok(), Some(0)));
+        });
+        node.join().expect("it did not block");
+        assert_eq!(lock(&QUEUE).lines.len(), QUEUED_LINES_MAX);
+        drop(blocked);
+        assert_eq!(Outputs::default().write(b"").ok(), Some(0));
+        assert_eq!(lock(&QUEUE).lines.len(), 0, "another thread's line follows the queued ones");
+    }
 
     #[test]
     fn the_journal_gets_each_line_with_its_priority_also_after_a_restart() {

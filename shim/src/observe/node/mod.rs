@@ -44,6 +44,9 @@ pub struct NodeObserver {
     wal_stall: Stall,
     leaderless: Stall,
     is_repairing: bool,
+    /// The commit index that the member recovered, and whether it has applied that far. Those entries are old news.
+    recovered: Option<LogIndex>,
+    has_replayed: bool,
 }
 
 /// Decides when to log a condition that is a problem only if it lasts.
@@ -80,13 +83,21 @@ impl NodeObserver {
             wal_stall: Stall::default(),
             leaderless: Stall::default(),
             is_repairing: false,
+            recovered: None,
+            has_replayed: false,
         }
     }
 
     /// Updates the metrics and logs the events of one step.
     pub fn observe(&mut self, step: &Step<'_>) {
-        self.store.observe(step);
-        self.cluster.observe(step);
+        let NodeStatus { phase, commit, applied, .. } = *step.status;
+        let has_replayed = self.has_replayed || phase.takes_part() && applied >= *self.recovered.get_or_insert(commit);
+        if self.has_replayed {
+            self.store.observe(step);
+        }
+        if has_replayed {
+            self.cluster.observe(step);
+        }
         for event in &step.outputs.activity.events {
             self.on_event(event, step);
         }
@@ -98,6 +109,7 @@ impl NodeObserver {
                 self.metrics.events.inc_by(batch.iter().map(|message| message.events().len() as u64).sum());
             }
         }
+        self.has_replayed = has_replayed;
         self.check_heartbeat(step);
         if step.began >= self.next_sample {
             self.next_sample = step.began + SAMPLE_INTERVAL;
@@ -135,6 +147,8 @@ impl NodeObserver {
     fn on_note(&mut self, note: &Note, step: &Step<'_>) {
         match note {
             Note::Appended { .. } | Note::Applied { .. } | Note::Durable { .. } => {}
+            Note::Judged { .. } | Note::LeaseGranted { .. } | Note::LeaseGone { .. } | Note::Compacted { .. }
+                if !self.has_replayed => {}
             Note::Phase(phase) => self.on_phase(*phase),
             Note::Judged { entry, refusal: None, .. } => auth::log_change(entry),
             Note::Damaged(why) => tracing::error!(

@@ -49,7 +49,8 @@ fn a_simple_token_is_good_on_every_member_and_after_kills_until_the_password_cha
 
 #[test]
 fn an_audit_finds_each_refusal_and_change_and_nobody_finds_a_secret() {
-    let mut cluster = start(1, &["--warning-unary-request-duration=0s".into(), "--metrics=extensive".into()]);
+    let flags = ["--warning-unary-request-duration=1ns", "--warning-apply-duration=1ns", "--metrics=extensive"];
+    let mut cluster = start(1, &flags.map(String::from));
     let token = block_on(async {
         let channel = channel(&cluster, 0);
         set_up(&channel).await;
