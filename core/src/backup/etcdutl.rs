@@ -117,6 +117,11 @@ pub fn convert(
     if !is_pending(listing) {
         return Ok(None);
     }
+    let has_checkpoint = listing.files.iter().any(|(file, _)| parse_checkpoint_name(file).is_some());
+    if !(has(listing, DATABASE) || has_checkpoint && has(listing, SEGMENT)) {
+        // The database was taken away in mid-conversion. Cleaning up would leave a directory that looks new.
+        return Err(ConvertError::Unfinished);
+    }
     let converted = if has(listing, DATABASE) { Some(rewrite(config, listing, perform)?) } else { None };
     // An earlier start may have been killed before this fsync.
     sync_dir(CHECKPOINT_DIR, perform)?;
@@ -224,4 +229,17 @@ fn sync_dir(dir: &str, perform: Perform<'_>) -> Result<(), ConvertError> {
 
 fn run(verb: &str, file: &str, action: DiskAction, perform: Perform<'_>) -> Result<DiskReply, ConvertError> {
     perform(action).map_err(|error| ConvertError::Disk(HaltReason::of_disk(format!("{verb} {file}"), &error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_conversion_whose_database_was_taken_away_is_refused() {
+        let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+        let listing = Listing { files: vec![(MARKER.into(), 1)] };
+        let converted = convert(&config, &listing, &mut |action| panic!("{action:?}"));
+        assert_eq!(converted, Err(ConvertError::Unfinished));
+    }
 }

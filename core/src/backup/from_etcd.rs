@@ -79,8 +79,8 @@ impl fmt::Display for StoppedEtcdError {
             ),
             StoppedEtcdError::Ambiguous(index) => write!(
                 f,
-                "some patch releases of that etcd version apply WAL entry {index}, and others reject it: start that \
-                etcd again, then stop it with SIGTERM"
+                "some patch releases of that etcd version apply WAL entry {index}, and others reject it: start a \
+                quorum of that cluster again, then stop it with SIGTERM"
             ),
         }
     }
