@@ -26,6 +26,8 @@ mod bootstrap;
 mod commands;
 pub mod config;
 pub mod disk;
+#[doc(hidden)]
+pub mod fuzzing;
 mod grpc;
 pub mod member;
 mod net;

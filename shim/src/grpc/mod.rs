@@ -6,7 +6,7 @@ mod auth;
 mod backup;
 mod call_stats;
 mod cluster;
-mod gateway;
+pub(crate) mod gateway;
 mod health;
 mod lease_keepalive;
 mod lock_election;

@@ -5,7 +5,7 @@ mod duplicate_fields;
 mod json;
 mod request_body;
 mod websocket;
-mod websocket_frames;
+pub(crate) mod websocket_frames;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,7 +10,7 @@ mod check;
 mod cipher_suites;
 mod files;
 pub(crate) mod pem;
-mod private_key;
+pub(crate) mod private_key;
 mod verifier;
 pub(crate) mod x509;
 
