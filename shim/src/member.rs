@@ -320,7 +320,7 @@ fn start_driver(
     };
     let (opened, published) = std::sync::mpsc::sync_channel(1);
     host.thread("node", move || {
-        if let Err(error) = log_outputs::queue_on_this_thread(&backend.host) {
+        if let Err(error) = crate::observe::log_outputs::queue_on_this_thread(&backend.host) {
             tracing::warn!(%error, "cannot start the log thread; a blocked log output will block this member");
         }
         let life = || {

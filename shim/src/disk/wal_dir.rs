@@ -96,6 +96,7 @@ fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
         )));
     }
     let is_paired = read_id(&member, ID_FILE)?.is_some();
+    check_id(data_dir, wal_dir)?;
     // Even with equal IDs: one of the two may be a stale copy, which lacks acknowledged writes.
     if holds_wal(&link) && !is_same(&link, wal_dir) {
         return Err(DataDirError::WalDir(format!(
@@ -104,7 +105,7 @@ fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
         )));
     }
     if is_paired {
-        return check_id(data_dir, wal_dir);
+        return Ok(());
     }
     let found = read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?;
     let belongs = match holds_wal(wal_dir) {
