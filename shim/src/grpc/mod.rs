@@ -99,8 +99,8 @@ impl Services {
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
         let unauthenticated_streams_free = Arc::new(Semaphore::new(watch::UNAUTHENTICATED_STREAMS_MAX));
         Arc::new(Services {
-            stalled_ranges: producer::Stalled::new(calls.host()),
-            stalled_backups: producer::Stalled::new(calls.host()),
+            stalled_ranges: producer::Stalled::new(calls.host(), producer::RANGE_EVICTABLE_AFTER),
+            stalled_backups: producer::Stalled::new(calls.host(), producer::STALL_TIMEOUT),
             calls,
             users,
             leadership,

@@ -16,8 +16,11 @@ use tokio_stream::Stream;
 use super::status::to_grpc;
 use crate::runtime::host::{Host, Task};
 
-/// A stream is stalled if its client has not taken a message for this long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// A stream whose client has not taken a message for this long fails if its revision is compacted. A backup can then
+/// also be evicted.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// A range can be evicted sooner, because ordinary clients wait for its slot.
+pub const RANGE_EVICTABLE_AFTER: Duration = Duration::from_secs(5);
 /// How long a new call waits for evicted streams to release their slots.
 const EVICTION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -62,12 +65,13 @@ pub struct Stalled {
     host: Host,
     /// Each stalled stream has a receiver, and fails when it is notified.
     evict: watch::Sender<()>,
+    evictable_after: Duration,
 }
 
 impl Stalled {
-    /// Creates an empty set.
-    pub fn new(host: &Host) -> Stalled {
-        Stalled { host: host.clone(), evict: watch::Sender::new(()) }
+    /// Creates an empty set. A stream joins it when its client has not taken a message for `evictable_after`.
+    pub fn new(host: &Host, evictable_after: Duration) -> Stalled {
+        Stalled { host: host.clone(), evict: watch::Sender::new(()), evictable_after }
     }
 
     /// Runs `open`, which takes a slot. If there is none, evicts the stalled streams, if any, and tries once more.
@@ -91,15 +95,18 @@ impl Stalled {
         is_compacted: impl Fn() -> bool,
     ) -> Result<mpsc::Permit<'a, M>, Status> {
         let given_up = async {
-            self.host.sleep(STALL_TIMEOUT).await;
-            let mut evicted = self.evict.subscribe();
-            while !is_compacted() {
-                if self.host.within(STALL_TIMEOUT, evicted.changed()).await.is_some() {
-                    let message = "the client stopped reading, and another call needed the stream's slot";
-                    return Status::new(Code::ResourceExhausted, message);
+            self.host.sleep(self.evictable_after).await;
+            let (mut evicted, mut wait) = (self.evict.subscribe(), STALL_TIMEOUT - self.evictable_after);
+            while self.host.within(wait, evicted.changed()).await.is_none() {
+                if is_compacted() {
+                    return to_grpc(api::Status::Compacted);
                 }
+                wait = STALL_TIMEOUT;
             }
-            to_grpc(api::Status::Compacted)
+            Status::new(
+                Code::ResourceExhausted,
+                "the client stopped reading, and another call needed the stream's slot",
+            )
         };
         tokio::select! {
             biased;

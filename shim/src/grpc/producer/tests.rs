@@ -95,7 +95,7 @@ async fn stalled_backups_fail_when_another_needs_a_slot_or_the_member_stops() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_stream_does_not_pin_compacted_history() {
     let (host, is_compacted) = (Host::start(), Arc::new(AtomicBool::new(false)));
-    let (stalled, flag) = (Stalled::new(&host), Arc::clone(&is_compacted));
+    let (stalled, flag) = (Stalled::new(&host, RANGE_EVICTABLE_AFTER), Arc::clone(&is_compacted));
     let stream = Produced::spawn(&host, move |sender| async move {
         loop {
             stalled.reserve(&sender, || flag.load(Ordering::Relaxed)).await?.send(());
