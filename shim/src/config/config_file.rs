@@ -144,8 +144,8 @@ fn converted(name: &str, text: &str) -> Option<String> {
     Some(format!("{number}{unit}"))
 }
 
-/// Refuses to start on a new data directory in `folder` while the one of release 0.1.0 exists. That release read `01` as
-/// `1.0` and `no` as `false`, both in `data-dir` and in the `name` from which the default is derived.
+/// Refuses to start on a new data directory in `folder` while the one of release 0.1.0 exists. That release read `01`
+/// as `1.0` and `no` as `false`, both in `data-dir` and in the `name` from which the default is derived.
 fn check_renamed(given: &FlagValues, folder: &Path) -> Result<(), FileError> {
     let (field, suffix) = if given.get("data-dir").is_some() { ("data-dir", "") } else { ("name", ".etcd") };
     let Some(text) = given.get(field) else { return Ok(()) };

@@ -21,15 +21,15 @@ fn warnings(text: &str) -> Vec<String> {
 }
 
 /// Returns the digest of a short run with `fault`, or `None` if the scenario is rejected or gets a warning.
-fn digest_with(fault: &Table) -> Option<Digest> {
+fn digest_with(fault: &Table, seed: u64) -> Option<Digest> {
     let text = format!(
-        "{HEAD}nodes = 4\nphases = {{ warmup_ms = 300, faults_ms = 400 }}\nworkload.ops_per_second = 0\n\
+        "{HEAD}nodes = 4\nphases = {{ warmup_ms = 300, faults_ms = 400 }}\nworkload.ops_per_second = 30\n\
          knobs = {{ heartbeat_interval_ms = 20, election_timeout_ms = 100 }}\n\
          faults = [{{ kind = 'clock-step', name = 'first', at_ms = [30], strength = 1 }}, {}]",
         Value::Table(fault.clone())
     );
     let scenario = Scenario::parse("", &text).ok().filter(|scenario| scenario.warnings().is_empty())?;
-    Some(run_unjudged(&scenario, 1, &RunOptions { until: Some(600_000_000), ..RunOptions::default() }).digest)
+    Some(run_unjudged(&scenario, seed, &RunOptions { until: Some(600_000_000), ..RunOptions::default() }).digest)
 }
 
 #[test]
@@ -55,20 +55,20 @@ fn every_field_of_every_fault_kind_is_rejected_or_warned_about_or_changes_the_ru
         let mut base = table(&format!("kind = '{}'\nat_ms = [20]", kind.name()));
         base.extend((!kind.is_instant()).then(|| ("duration_ms".into(), 100.into())));
         base.extend(kind.strengths().map(|_| ("strength".into(), 100.into())));
-        let usual = digest_with(&base).unwrap_or_else(|| panic!("{base}"));
+        assert!(digest_with(&base, 1).is_some(), "{base}");
         for (field, values) in alternatives {
-            let mut digests = Vec::new();
-            for value in table(&format!("values = {values}"))["values"].as_array().expect("a list") {
+            let with = |value: &Value| {
                 let mut fault = base.clone();
                 fault.insert(field.into(), value.clone());
                 fault.retain(|name, _| name != "at_ms" || field != "per_minute");
-                digests.push(digest_with(&fault));
-            }
-            let is_ignored = match digests[..] {
-                [one] => one == Some(usual),
-                _ => digests[0].is_some() && digests[0] == digests[1],
+                fault
             };
-            ignored.extend(is_ignored.then_some((kind.name(), field)));
+            let values = table(&format!("values = {values}"));
+            let faults: Vec<Table> = values["values"].as_array().expect("a list").iter().map(with).collect();
+            let (one, other) = (&faults[0], faults.get(1).unwrap_or(&base));
+            // A seed may aim the fault at a link or a disk that is idle.
+            let is_same = |seed| digest_with(one, seed).is_some_and(|digest| Some(digest) == digest_with(other, seed));
+            ignored.extend((1..=5).all(is_same).then_some((kind.name(), field)));
         }
     }
     assert_eq!(ignored, []);
