@@ -388,6 +388,9 @@ impl Run {
         if watchers && !early {
             watched.reply().await.map_err(Found::Divergence)?;
             self.counters.succeeded("watch progress request");
+        } else {
+            // A server that read the request only after the next write could answer it after all.
+            watched.await_earlier_requests().await.map_err(Found::Divergence)?;
         }
         Ok(())
     }

@@ -239,6 +239,23 @@ impl Stream {
         Ok(())
     }
 
+    /// Waits until both servers have handled all requests on this stream, by creating and canceling a watcher.
+    ///
+    /// # Errors
+    /// Fails if the replies differ or do not arrive.
+    pub async fn await_earlier_requests(&mut self) -> Result<(), String> {
+        let create = pb::WatchCreateRequest { key: Bytes::from_static(b"\0"), watch_id: PROBE, ..Default::default() };
+        let cancel = pb::WatchCancelRequest { watch_id: PROBE };
+        for request in [RequestUnion::CreateRequest(create), RequestUnion::CancelRequest(cancel)] {
+            self.send(pb::WatchRequest { request_union: Some(request) }).await;
+            let reply = self.reply().await?;
+            if reply.watch_id != PROBE {
+                return Err(format!("both reply without being asked: {}", pretty(&reply)));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until every watcher was told of everything, and compares what it was told.
     ///
     /// # Errors
