@@ -41,7 +41,7 @@ fn what_cannot_be_hunted_is_refused_before_anything_is_built() {
     }
 }
 
-fn hunt(scenario: &str, until_first: bool) -> (tempfile::TempDir, HuntResult) {
+fn hunt(scenario: &str, until_first: bool, seconds: u64) -> (tempfile::TempDir, HuntResult) {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("hunted.toml");
     fs::write(&file, scenario).expect("written");
@@ -49,14 +49,14 @@ fn hunt(scenario: &str, until_first: bool) -> (tempfile::TempDir, HuntResult) {
     let sim = PathBuf::from(env!("CARGO_BIN_EXE_detcd-sim"));
     let binaries = Binaries { sim: sim.clone(), replay: sim };
     let scenario = file.to_string_lossy().into_owned();
-    let hunt = Hunt { scenario, seconds: 1, until_first, seed: 7, jobs: Some(1) };
+    let hunt = Hunt { scenario, seconds, until_first, seed: 7, jobs: Some(1) };
     let catch = hunt.go(&binaries, &folder.path().join("out")).expect("it hunts");
     (folder, catch)
 }
 
 #[test]
 fn a_hunt_ends_with_the_first_run_that_ends_badly_and_tells_of_it() {
-    let (_folder, catch) = hunt(HOPELESS, true);
+    let (_folder, catch) = hunt(HOPELESS, true, 60);
     let caught = catch.caught.expect("nobody ever leads");
     assert_eq!((caught.seed, caught.checker.as_deref()), (7, Some("convergence")));
     assert_eq!((catch.seeds, catch.violations, catch.events), (1, 1, caught.events));
@@ -65,8 +65,12 @@ fn a_hunt_ends_with_the_first_run_that_ends_badly_and_tells_of_it() {
 
 #[test]
 fn a_hunt_for_false_positives_counts_them_all() {
-    let (_folder, catch) = hunt(HOPELESS, false);
-    assert!(catch.violations > 1 && catch.violations == catch.seeds, "{catch:?}");
-    let (_folder, catch) = hunt(BRIEF, false);
-    assert!(catch.violations == 0 && catch.seeds > 1 && catch.caught.is_none() && catch.events > 1_000, "{catch:?}");
+    let several_seeds = |scenario| {
+        let mut longer = [1, 4, 16, 64].into_iter().map(|seconds| hunt(scenario, false, seconds).1);
+        longer.find(|catch| catch.seeds > 1).expect("a hunt runs more than one seed")
+    };
+    let catch = several_seeds(HOPELESS);
+    assert!(catch.violations == catch.seeds, "{catch:?}");
+    let catch = several_seeds(BRIEF);
+    assert!(catch.violations == 0 && catch.caught.is_none() && catch.events > 1_000, "{catch:?}");
 }

@@ -2,19 +2,23 @@
 //! write, and the same state as that etcd after a restart.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_tests::cluster::{Cluster, ClusterOptions, image};
 use detcd_tests::{block_on, etcd, launch};
 use etcd_client::{Client, Txn, TxnOp};
+use tokio::sync::Semaphore;
 
 use super::{fill, restore, sole, told, told_by_all};
 
 /// How many clients write at once.
 const WRITERS: usize = 8;
+/// How many writes are acknowledged before the kill. etcd takes a snapshot among them.
+const WRITES_MIN: u32 = 500;
 
 /// What one client was told before the member died: keys, and the revisions at which they were written.
-async fn write_until_it_dies(url: String, writer: usize) -> Vec<(String, i64)> {
+async fn write_until_it_dies(url: String, writer: usize, acknowledged: Arc<Semaphore>) -> Vec<(String, i64)> {
     let mut client = Client::connect([url], None).await.expect("it serves");
     let mut written = Vec::new();
     for number in 0.. {
@@ -27,6 +31,7 @@ async fn write_until_it_dies(url: String, writer: usize) -> Vec<(String, i64)> {
         };
         let Ok(revision) = revision else { break };
         written.push((key, revision.expect("each answer has one")));
+        acknowledged.add_permits(1);
         if writer == 0 && number % 40 == 39 {
             // It may die here as well.
             let _ = client.compact(written[number - 20].1, None).await;
@@ -55,10 +60,14 @@ fn killed(server: &Path, members: usize) -> (Cluster, Vec<PathBuf>, Vec<(String,
     let urls = cluster.endpoints();
     let written = block_on(async {
         fill(&mut Client::connect([&urls[0]], None).await.expect("it serves")).await;
+        let acknowledged = Arc::new(Semaphore::new(0));
         let writers: Vec<_> = (0..WRITERS)
-            .map(|writer| tokio::spawn(write_until_it_dies(urls[writer % members].clone(), writer)))
+            .map(|writer| {
+                tokio::spawn(write_until_it_dies(urls[writer % members].clone(), writer, Arc::clone(&acknowledged)))
+            })
             .collect();
-        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        let enough = tokio::time::timeout(Duration::from_secs(120), acknowledged.acquire_many(WRITES_MIN)).await;
+        assert!(enough.is_ok(), "only {} writes", acknowledged.available_permits());
         (0..members).for_each(|place| cluster.kill(place));
         let mut written = Vec::new();
         for writer in writers {
@@ -72,7 +81,6 @@ fn killed(server: &Path, members: usize) -> (Cluster, Vec<PathBuf>, Vec<(String,
         left
     });
     let left = left.collect();
-    assert!(written.len() > 100, "only {} writes", written.len());
     (cluster, left, written)
 }
 

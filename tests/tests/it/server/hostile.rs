@@ -135,19 +135,24 @@ async fn ranges_in_chunks_that_nobody_reads_hold_up_nobody() {
     }
     let all = pb::RangeRequest { range_end: "l".into(), ..get("k") };
     let deaf = plan.channel(0).await;
-    let mut streams = Vec::new();
-    let refused = loop {
-        match KvClient::new(deaf.clone()).range_stream(all.clone()).await {
-            Ok(stream) => streams.push(stream),
-            Err(error) => break error,
-        }
-        assert!(streams.len() < 1_000, "there is an end to it");
-    };
+    // All at once: after five seconds, the first ones would be evicted for later ones.
+    let opening = (0..600).map(|_| {
+        let (mut client, all) = (KvClient::new(deaf.clone()), all.clone());
+        async move { client.range_stream(all).await }
+    });
+    let streams = tokio::task::JoinSet::from_iter(opening).join_all().await;
+    let refused = streams.iter().find_map(|opened| opened.as_ref().err()).expect("the number of streams is limited");
     assert_eq!((refused.code(), refused.message()), (Code::Unknown, "etcdserver: too many requests"));
     still_serves(&channel, "beside them").await;
-    // Five seconds and a little later they are given up.
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    let mut stream = kv.range_stream(all).await.expect("there is a place again").into_inner();
+    let admitted = async {
+        loop {
+            match kv.range_stream(all.clone()).await {
+                Ok(stream) => break stream.into_inner(),
+                Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,
+            }
+        }
+    };
+    let mut stream = tokio::time::timeout(TIMEOUT, admitted).await.expect("stalled streams are evicted");
     let mut keys = 0;
     while let Some(chunk) = stream.message().await.expect("no error") {
         keys += chunk.range_response.expect("a part").kvs.len();
@@ -317,10 +322,12 @@ async fn a_hundred_good_clients_do_not_notice_clumsy_and_hostile_ones() {
     }
     let mut good = tokio::task::JoinSet::new();
     for client in 0..100 {
-        let channel = plan.channel(0).await;
+        let mut kv = KvClient::new(plan.channel(0).await);
         good.spawn(async move {
             for n in 0..10 {
-                still_serves(&channel, &format!("client {client}, {n}")).await;
+                // The others never stop, so a starved put would wait for ever. A slow one shows only a busy machine.
+                let put = tokio::time::timeout(TIMEOUT, kv.put(put(&format!("client {client}, {n}"), "v"))).await;
+                put.expect("it is not starved").expect("the put succeeds");
             }
         });
     }
