@@ -114,15 +114,21 @@ impl HashRound {
         HashRound { revision, wanted_by: None, replies: BTreeMap::new(), until: now + timeout, ask_at: now }
     }
 
-    /// Requests the hashes of the `members` that have not replied, with retries. Returns whether to keep waiting for
-    /// them.
-    fn poll_members(&mut self, ctx: &NodeContext, members: impl Iterator<Item = NodeId>, out: &mut Outputs) -> bool {
+    /// Requests the hashes of the `members` that have not replied, again after each `retry`. Returns whether to keep
+    /// waiting for them.
+    fn poll_members(
+        &mut self,
+        ctx: &NodeContext,
+        members: impl Iterator<Item = NodeId>,
+        retry: Duration,
+        out: &mut Outputs,
+    ) -> bool {
         let silent: Vec<NodeId> = members.filter(|member| !self.replies.contains_key(member)).collect();
         if silent.is_empty() || ctx.now >= self.until {
             return false;
         }
         if ctx.now >= self.ask_at {
-            self.ask_at = ctx.now + ctx.config.request_timeout();
+            self.ask_at = ctx.now + retry;
             let request = HashRequest { revision: self.revision };
             let others = silent.into_iter().filter(|member| *member != ctx.config.node_id);
             others.for_each(|member| ctx.send_peer(member, Body::HashRequest(request), out));
@@ -183,7 +189,8 @@ impl Store {
         let lately = ctx.config.election_timeout;
         let is_there =
             |member: &NodeId| *member == ctx.config.node_id || peers.version_of(*member, ctx.now, lately).is_some();
-        let mut waits = |round: &mut HashRound| round.poll_members(ctx, members(view).filter(is_there), out);
+        let retry = ctx.config.request_timeout();
+        let mut waits = |round: &mut HashRound| round.poll_members(ctx, members(view).filter(is_there), retry, out);
         if let Some(round) = self.comparison.round.take_if(|round| !waits(round)) {
             self.conclude(ctx, clients, &round, out);
         }
@@ -236,7 +243,8 @@ impl Store {
             self.hashes.request(HashRequester::Member(ctx.config.node_id), view.revision());
             HashRound::new(view.revision(), ctx.now, ctx.config.request_timeout())
         });
-        if round.poll_members(ctx, members(view), out) {
+        // The first request or its reply is often lost, because the connections are not up yet.
+        if round.poll_members(ctx, members(view), ctx.config.election_timeout, out) {
             return None;
         }
         let revision = round.revision;

@@ -187,6 +187,23 @@ fn a_member_that_starts_with_other_data_halts_before_it_serves_anybody() {
 }
 
 #[test]
+fn the_initial_check_repeats_a_request_that_was_lost() {
+    let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
+    let leader = cluster.leader();
+    let [starts, other] = [1, 2].map(|next| (leader + next) % 3);
+    cluster.ask(leader, put("k")).expect("put");
+    [other, leader].into_iter().for_each(|at| spoil(&mut cluster, at, "k"));
+    cluster.kill(starts);
+    cluster.filter(|kind| usize::from(kind != "hash-request"));
+    cluster.open(starts);
+    cluster.run_ms(1_500);
+    assert_eq!(cluster.halted[starts], None);
+    cluster.filter(|_| 1);
+    cluster.run_ms(10_000);
+    assert!(matches!(cluster.halted[starts], Some(HaltReason::Inconsistent { .. })), "{:?}", cluster.halted[starts]);
+}
+
+#[test]
 fn a_member_that_starts_while_another_one_is_silent_waits_for_it_only_so_long() {
     let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
     let leader = cluster.leader();
