@@ -63,9 +63,8 @@ impl NodeContext {
 
     /// Returns this member's configured name and client URLs.
     pub(super) fn attributes(&self) -> etcd::MemberAttributes {
-        let this_member = self.config.members.iter().find(|member| member.id == self.config.node_id);
         etcd::MemberAttributes {
-            name: this_member.map(|member| member.name.clone()).unwrap_or_default(),
+            name: self.config.name.clone().unwrap_or_default(),
             client_urls: self.config.client_urls.clone(),
         }
     }

@@ -217,11 +217,8 @@ impl Opening {
     }
 
     fn member_start(mut self) -> MemberStart {
-        // The data says who belongs to the cluster, but a member is called what it is told to be called.
-        let Reading { config, own_name, .. } = &mut self.reading;
-        for own in config.members.iter_mut().filter(|member| member.id == config.node_id) {
-            own.name = std::mem::take(own_name);
-        }
+        // The member list now comes from the data, and may lack this member. The name is always the configured one.
+        self.reading.config.name = Some(self.reading.own_name);
         let Stage::Writer(opening) = self.stage else { unreachable!("the last stage") };
         MemberStart {
             config: self.reading.config,
@@ -396,7 +393,9 @@ impl Reading {
             return Err(HaltReason::Damaged { file: file.to_string(), offset: 0, what });
         }
         let what = if !may_found && !joins {
-            "it holds no member, and this member is not configured to bootstrap a new cluster".to_string()
+            "it holds no member, and this member is not configured to bootstrap a new cluster; if it is an initial \
+             member, start it with --initial-cluster-state new"
+                .to_string()
         } else if !members.iter().any(|member| member.id == *node_id) {
             format!("it was created for member {node_id}, which is not among the configured members")
         } else {

@@ -80,17 +80,17 @@ impl Peers {
     ///
     /// An added member that has no data may be new, or may have been wiped after it acknowledged entries that the
     /// candidate lacks. Neither of the two can tell which. Its vote is safe if every quorum that committed such an
-    /// entry shares another member with the electing quorum. That holds if the number of voters is even, and also if
-    /// a second voter has no data, since that one acknowledged nothing. Otherwise a quorum of the other voters is
-    /// needed, which is no more than before the member was added.
+    /// entry shares another member with the electing quorum. That holds if the number of voters is even. Otherwise it
+    /// holds if one voter without data stays out of the electing quorum: either that is the wiped one, or it has
+    /// acknowledged nothing. A quorum of the others is no more than was needed before that member was added.
     pub(crate) fn must_ignore_vote(&self, view: &StoreView, voter: NodeId, now: Instant, lately: Duration) -> bool {
         let voters = || view.members().filter(|member| !member.is_learner);
         // An added member has no name until it has published one, and no incarnation ID until it has a snapshot.
         let is_empty = |id: &NodeId| self.is_active(*id, now, lately) && self.known[id].speaker.founding == 0;
         let empty = voters().filter(|member| member.name.is_empty()).map(|member| NodeId(member.id)).filter(is_empty);
         // While the cluster has no incarnation ID, a second voter that seems to have no data may have some.
-        let empty = empty.filter(|id| view.founding() != 0 || *id == voter);
-        voters().count() % 2 == 1 && empty.eq([voter])
+        let mut empty = empty.filter(|id| view.founding() != 0 || *id == voter);
+        voters().count() % 2 == 1 && empty.next() == Some(voter)
     }
 
     /// Returns a rejected peer that has sent a frame recently, with the reason, for the member's status.

@@ -85,7 +85,7 @@ impl Member {
             return self.clients.reply(call, Err(Status::MemberNotFound), out);
         }
         let grows = matches!(action, MemberAction::AddVoter(_) | MemberAction::AddLearner(_));
-        if grows && self.ctx.config.strict_reconfiguration && self.is_cut_off() {
+        if grows && self.is_too_isolated_to_add() {
             // Who leads would say so, and would be waited for in vain.
             return self.clients.reply(call, Err(Status::Unhealthy), out);
         }
@@ -97,13 +97,15 @@ impl Member {
         self.insert_change(call, node_id, action, out);
     }
 
-    /// Returns whether there is no leader and this member is connected to fewer than a quorum of voters.
-    fn is_cut_off(&self) -> bool {
+    /// Returns whether the strict check fails at once: there is no leader, and no connection to a quorum of voters.
+    pub(super) fn is_too_isolated_to_add(&self) -> bool {
         let leader = self.log.consensus.soft_state().leader;
         let voters = &self.log.consensus.applied().conf_state.voters;
         let own_id = self.ctx.config.node_id;
         let is_reached = |id: &&NodeId| **id == own_id || self.clients.timeout_causes.is_connected(**id);
-        leader == NodeId(0) && voters.iter().filter(is_reached).count() < quorum(voters.len())
+        self.ctx.config.strict_reconfiguration
+            && leader == NodeId(0)
+            && voters.iter().filter(is_reached).count() < quorum(voters.len())
     }
 
     fn insert_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
@@ -310,7 +312,15 @@ impl ChangeCheck<'_> {
 
     /// Returns whether `member` was heard recently and can take part: a rejected peer neither votes nor acknowledges.
     fn is_active(&self, member: NodeId) -> bool {
-        self.peers.is_active(member, self.ctx.now, self.ctx.config.election_timeout)
+        self.peers.is_active(member, self.ctx.now, self.ctx.config.election_timeout) && self.has_caught_up(member)
+    }
+
+    /// Returns whether `member` has acknowledged an entry of this term that is still in the leader's log. Otherwise
+    /// it may be repairing its log: it answers heartbeats, but would not vote.
+    fn has_caught_up(&self, member: NodeId) -> bool {
+        let consensus = &self.log.consensus;
+        let (matched, _) = consensus.matched(member).unwrap_or_default();
+        matched.0 > 0 && consensus.term_of(matched) == Some(consensus.soft_state().term)
     }
 
     /// Returns how many of `members` are this leader or an active peer.

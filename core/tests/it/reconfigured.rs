@@ -248,3 +248,68 @@ fn a_leadership_transfer_to_a_dead_member_blocks_writes_for_one_election_timeout
     // Each put takes one round of 100 ms.
     assert!(cluster.now_ms - began_ms <= 2_000 + 1_100, "{} ms", cluster.now_ms - began_ms);
 }
+
+#[test]
+fn a_second_empty_member_does_not_make_the_vote_of_a_wiped_one_count() {
+    let (mut cluster, leader) = healthy(3);
+    let [behind, other] = [1, 2].map(|further| (leader + further) % 3);
+    let [wiped, late] = [(); 2].map(|()| {
+        announce(&mut cluster, leader, false);
+        cluster.join(leader, |_| {})
+    });
+    cluster.run_ms(500);
+    cluster.kill(behind);
+    cluster.open(wiped);
+    cluster.run_ms(7_000);
+    put(&mut cluster, leader, "acknowledged");
+    [leader, other, wiped].into_iter().for_each(|at| cluster.kill(at));
+    cluster.disks[wiped].clear();
+    cluster.config_mut(wiped).seed ^= 1;
+    [behind, wiped, late].into_iter().for_each(|at| cluster.open(at));
+    // Long enough for two campaigns that are only one election timeout apart.
+    cluster.run_ms(200_000);
+    [leader, other].into_iter().for_each(|at| cluster.open(at));
+    cluster.run_ms(10_000);
+    assert_eq!(has(&mut cluster, behind, "acknowledged"), Ok(true));
+}
+
+#[test]
+fn a_removal_does_not_count_on_the_vote_of_a_repairing_member() {
+    let (mut cluster, first) = healthy(3);
+    let rotten = (first + 1) % 3;
+    put(&mut cluster, first, "before the repair");
+    // The snapshot takes long, as that of a large store does.
+    cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+    restart_corrupted(&mut cluster, rotten, "before the repair");
+    assert_eq!(cluster.node(rotten).status().phase, Phase::Repairing);
+    let leader = cluster.leader();
+    let other = 3 - leader - rotten;
+    let removed = cluster.ask(leader, removal(other)).map(drop);
+    cluster.run_ms(500);
+    cluster.kill(leader);
+    cluster.filter(|_| 1);
+    cluster.open(leader);
+    cluster.run_ms(60_000);
+    assert_eq!(has(&mut cluster, leader, "before the repair"), Ok(true), "after the removal gave {removed:?}");
+    assert_eq!(removed, Err(Status::Unhealthy));
+}
+
+#[test]
+fn a_member_whose_checkpoint_was_corrupt_keeps_its_name() {
+    let (mut cluster, leader) = healthy(2);
+    let new = grow(&mut cluster, leader, false);
+    let name = |cluster: &Cluster| {
+        let view = cluster.node(leader).view();
+        view.members().find(|member| member.id == id(new)).map(|member| member.name.clone())
+    };
+    assert_eq!(name(&cluster).as_deref(), Some("m2"));
+    cluster.kill(new);
+    for (_, bytes) in cluster.disks[new].iter_mut().filter(|(file, _)| file.ends_with(".ckpt")) {
+        let end = bytes.iter().rposition(|byte| *byte != 0).expect("a checkpoint has data");
+        bytes[end / 2] ^= 0x10;
+    }
+    cluster.open(new);
+    cluster.run_ms(20_000);
+    assert!(cluster.marked(new, Mark::BegunAnew) && cluster.marked(new, Mark::RepairOver));
+    assert_eq!(name(&cluster).as_deref(), Some("m2"));
+}
