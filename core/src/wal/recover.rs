@@ -41,6 +41,8 @@ pub struct Recovery {
     released: Vec<SegmentName>,
     segments: Vec<(SegmentName, u64)>,
     watermarks: Option<WatermarksRead>,
+    /// A gap among the segments. It is reported after the first header is read, because a rebuild needs its IDs.
+    gap: Option<HaltReason>,
     log: LogBuilder,
     stage: RecoveryStage,
     /// The read that was asked for and not yet answered.
@@ -157,6 +159,7 @@ impl Recovery {
             released: Vec::new(),
             segments,
             watermarks: None,
+            gap: None,
             log: LogBuilder::default(),
             stage: RecoveryStage::Watermarks,
             asked: None,
@@ -199,7 +202,8 @@ impl Recovery {
             RecoveryStage::Watermarks => self.take_watermarks(&bytes),
             RecoveryStage::Segment(at, reader) => {
                 let at = *at;
-                match reader.feed(&bytes, is_end, &mut self.log)? {
+                let outcome = reader.feed(&bytes, is_end, &mut self.log);
+                match self.gap.take().map_or(outcome, Err)? {
                     SegmentOutcome::More => Ok(()),
                     SegmentOutcome::End(tail, rot) if at + 1 == self.segments.len() => self.take_tail(tail, rot),
                     SegmentOutcome::End(..) => {
@@ -228,7 +232,10 @@ impl Recovery {
         };
         self.watermarks = Some(watermarks);
         self.drop_released(watermarks.newest.first_segment);
-        self.check_names(&watermarks.newest)?;
+        match self.check_names(&watermarks.newest) {
+            Err(gap) if self.segments.is_empty() => return Err(gap),
+            checked => self.gap = checked.err(),
+        }
         self.start_segment(0);
         Ok(())
     }

@@ -5,7 +5,7 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::seed::draw_below;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
-use detcd_core::types::CallId;
+use detcd_core::types::{CallId, ClusterId, NodeId};
 use detcd_core::{HaltReason, Mark, Note, Phase, Role};
 
 fn put(key: &str) -> Request {
@@ -524,4 +524,53 @@ fn a_member_that_two_cannot_spare_names_its_damage_and_writes_nothing() {
     cluster.run_ms(100);
     assert!(matches!(&cluster.halted[leader], Some(HaltReason::Damaged { file, .. }) if *file == checkpoint));
     assert!(cluster.disks[leader] == before);
+}
+
+#[test]
+fn a_damaged_member_on_a_full_disk_is_rebuilt_in_its_reserve() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    let rotten = (leader + 1) % 3;
+    for n in 0..120 {
+        let put = PutRequest { key: format!("k{n}").into(), value: "v".repeat(1_000).into(), ..PutRequest::default() };
+        cluster.ask(leader, Request::Put(put)).expect("a write");
+    }
+    cluster.run_ms(2_000);
+    cluster.kill(rotten);
+    cluster.room_bytes = cluster.used_bytes(rotten);
+    let checkpoint = files(&cluster, rotten).into_iter().find(|file| file.ends_with(".ckpt")).expect("there is one");
+    cluster.disks[rotten].get_mut(&checkpoint).expect("it is there")[40] ^= 1;
+    cluster.open(rotten);
+    cluster.run_ms(30_000);
+    assert!(cluster.marked(rotten, Mark::BegunAnew));
+    assert_eq!(phase(&cluster, rotten), Phase::Serving, "{:?}", cluster.disks[rotten].keys());
+    assert_eq!(count(&mut cluster, rotten, "k119"), 1);
+}
+
+#[test]
+fn a_member_that_lost_a_segment_keeps_its_ids_whatever_its_flags_say() {
+    let mut cluster = Cluster::new(3, |config| config.wal_segment_bytes = 1_024);
+    let leader = cluster.leader();
+    let at = (leader + 1) % 3;
+    for n in 0..100 {
+        cluster.ask(leader, put(&format!("k{n}"))).expect("a write");
+    }
+    cluster.kill(at);
+    // As without `--initial-cluster`.
+    let config = cluster.config_mut(at);
+    let own = config.node_id;
+    config.members.retain(|member| member.id == own);
+    (config.members[0].id, config.node_id, config.cluster_id) = (NodeId(99), NodeId(99), ClusterId(8));
+    config.may_found = false;
+    cluster.open(at);
+    cluster.run_ms(3_000);
+    assert_eq!(count(&mut cluster, at, "k99"), 1, "the data directory decides");
+
+    cluster.kill(at);
+    let segments: Vec<String> = files(&cluster, at).into_iter().filter(|file| file.ends_with(".wal")).collect();
+    assert!(segments.len() > 2, "{segments:?}");
+    cluster.disks[at].remove(&segments[1]);
+    cluster.open(at);
+    cluster.run_ms(15_000);
+    assert_eq!((cluster.node(at).status().member, phase(&cluster, at)), (own, Phase::Serving));
 }

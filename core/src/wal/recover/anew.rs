@@ -5,6 +5,7 @@
 //! here the whole WAL is lost. The corrupt files are kept until the rebuild completes, because they may hold the only
 //! copy if the peers are damaged too.
 
+use crate::effect::FileName;
 use crate::log::{ConfState, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
@@ -22,6 +23,8 @@ pub(crate) struct Anew {
     /// The newest term that stands in what was read.
     seen: Term,
     last_segment: u64,
+    /// The old WAL's temporary files. The new one needs their space.
+    leftovers: Vec<FileName>,
     /// The newest Raft configuration that could be read.
     pub(crate) conf: Option<ConfState>,
 }
@@ -44,6 +47,7 @@ impl Recovery {
             next_boot,
             seen: self.log.hard_state.term.max(self.log.last_term()),
             last_segment: last.seq,
+            leftovers: self.leftovers.clone(),
             conf: newest_conf(&self.log.snapshots),
         })
     }
@@ -58,6 +62,7 @@ impl Recovered {
             next_boot: self.boot,
             seen: self.hard_state.term,
             last_segment: self.start.segments.last()?.seq,
+            leftovers: self.start.leftovers.clone(),
             conf: newest_conf(&self.marks),
         })
     }
@@ -86,13 +91,13 @@ impl Anew {
 
     /// Returns the empty WAL that replaces the corrupt one.
     pub(crate) fn into_recovered(self) -> Recovered {
-        let Anew { owner: (node_id, cluster_id), watermark, next_boot, seen, last_segment, conf: _ } = self;
+        let Anew { owner: (node_id, cluster_id), watermark, next_boot, seen, last_segment, leftovers, conf: _ } = self;
         let lost = watermark.lost_until.max(watermark.term_max).max(seen);
         let hard_state = HardState { term: lost.next(), ..HardState::default() };
         let first_segment = SegmentName { seq: last_segment + 1, index: LogIndex(0) };
         let start = WriterStart {
             boot: next_boot,
-            leftovers: Vec::new(),
+            leftovers,
             released: Vec::new(),
             segments: Vec::new(),
             first_segment,
