@@ -52,9 +52,12 @@ impl Log {
         }
     }
 
-    /// Returns whether writes, or at least large ones, are being rejected for lack of disk space.
+    /// Returns whether writes, or at least large ones, or a snapshot are being rejected for lack of disk space.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.lacks_reserve || !self.writer.has_room() || self.has_refused_for_space && self.writer.lacks_room()
+        self.lacks_reserve
+            || !self.writer.has_room()
+            || self.has_refused_for_space && self.writer.lacks_room()
+            || self.snapshot_refused_at.is_some_and(|last| last == self.consensus.last())
     }
 
     /// Returns whether a leader should transfer leadership because its disk has no space for some proposals. Returns

@@ -61,6 +61,8 @@ pub(crate) struct Log {
     pub(crate) has_refused_for_space: bool,
     /// Whether the disk has less space left than the next checkpoint needs.
     pub(crate) lacks_reserve: bool,
+    /// The last index at the time when a snapshot did not fit on the disk. The disk counts as full until it changes.
+    pub(crate) snapshot_refused_at: Option<LogIndex>,
     /// Whether a proposal was rejected for lack of disk space since the last tick.
     lacked_space: bool,
     /// When this member last started a leadership transfer because its disk was stalled or full.
@@ -83,6 +85,7 @@ impl Log {
             ticks: 0,
             has_refused_for_space: false,
             lacks_reserve: false,
+            snapshot_refused_at: None,
             lacked_space: false,
             transferred_at: None,
             in_flight: InFlight::default(),

@@ -374,6 +374,7 @@ impl Snapshots {
             FileProgress::Complete => self.received_file_complete(ctx, log, out),
             FileProgress::NoSpace if self.reserve.release(0, &mut log.disk) => out.mark(Mark::ReserveSpent),
             FileProgress::NoSpace => {
+                log.snapshot_refused_at = Some(log.consensus.last());
                 self.receiving_abandon(log, out);
                 self.receiving_begin_announced(ctx, log, out);
             }

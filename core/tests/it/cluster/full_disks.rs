@@ -5,7 +5,7 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 
 use crate::cluster::{delete, put};
-use detcd_core::testing::cluster::Cluster;
+use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 
 /// A single member that has written for a while, in segments of 64 KiB, when others take the rest of its disk.
 fn on_a_full_disk(keys: usize) -> Cluster {
@@ -155,4 +155,23 @@ fn the_successor_of_a_leader_with_a_full_disk_accepts_writes_at_once() {
         successor
     });
     assert_eq!(cluster.ask(successor.expect("leadership is transferred"), put("k", &value)).map(drop), Ok(()));
+}
+
+/// Otherwise the leader counts on it, and accepts puts that block all later deletions.
+#[test]
+fn a_member_that_cannot_store_a_snapshot_reports_a_full_disk() {
+    let mut cluster = Cluster::new(3, snapshots_soon);
+    let leader = cluster.leader();
+    let behind = (leader + 1) % 3;
+    cluster.kill(behind);
+    (0..60).for_each(|n| assert!(cluster.ask(leader, put(&format!("k{n}"), "v")).is_ok()));
+    cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+    cluster.open(behind);
+    cluster.run_ms(500);
+    cluster.filter(|_| 1);
+    for is_full in [true, false] {
+        cluster.full[behind] = is_full;
+        cluster.run_ms(20_000);
+        assert_eq!(cluster.node(behind).status().is_disk_full, is_full);
+    }
 }
