@@ -8,7 +8,7 @@
 use super::clients::reads::Waiter;
 use super::member::Member;
 use super::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
-use crate::contract::{Request, Status, validate};
+use crate::contract::{Caller, Request, Status, validate};
 use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::time::Instant;
@@ -26,6 +26,9 @@ impl Member {
     /// ReadIndex round.
     pub(super) fn authorize_and_dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         match self.check_permission(call, &request) {
+            Ok(()) if self.must_confirm_token(call, &request) => {
+                self.clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
+            }
             Ok(()) => self.dispatch(call, request, out),
             Err(refusal) if self.needs_recheck(&request, refusal) => {
                 self.clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
@@ -39,7 +42,9 @@ impl Member {
         for (call, request) in std::mem::take(&mut self.clients.to_reauthorize) {
             match self.check_permission(call, &request) {
                 Ok(()) if self.clients.calls.is_pending(call) => {
-                    out.mark(Mark::RefusalWithdrawn);
+                    if !self.must_confirm_token(call, &request) {
+                        out.mark(Mark::RefusalWithdrawn);
+                    }
                     self.dispatch(call, request, out);
                 }
                 Ok(()) => {}
@@ -56,6 +61,20 @@ impl Member {
         let caller = self.clients.calls.caller(call);
         self.store.token_clock.record_use(view, &caller);
         view.permits(&caller, request)
+    }
+
+    /// Returns whether the caller's token must be looked up again after a ReadIndex round. An entry names only the
+    /// user, so apply cannot tell that the token is no longer valid. Key and lease writes are spared the round trip.
+    fn must_confirm_token(&self, call: CallId, request: &Request) -> bool {
+        let is_administrative = match request {
+            Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) => false,
+            Request::LeaseGrant(_) | Request::LeaseRevoke(_) => false,
+            Request::MemberAdd(_) => !self.is_too_isolated_to_add(),
+            // It may finalize an upgrade.
+            Request::Downgrade(_) => true,
+            _ => request.is_write(),
+        };
+        is_administrative && matches!(self.clients.calls.caller(call), Caller::Token(_))
     }
 
     /// Returns whether a denial must be checked again after a ReadIndex round. A request that is served locally is also

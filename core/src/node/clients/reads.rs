@@ -29,7 +29,7 @@ pub(crate) enum Waiter {
         /// The operation to execute.
         op: LeaseOp,
     },
-    /// A request that the local auth state denies, and that is checked again after the round.
+    /// A request that is authorized again after the round: the local state denies it, or its token needs confirming.
     Reauthorize {
         /// Its call.
         call: CallId,

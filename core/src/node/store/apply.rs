@@ -139,7 +139,7 @@ impl Store {
             out.notes.push(Note::Scanned { keys: applied.scanned_keys });
         }
         self.quota.applied(command);
-        self.token_clock.applied(command);
+        self.token_clock.applied(command, proposal);
         let deleted_keys = keys_before.saturating_sub(self.state.as_view().key_count());
         out.activity.count_applied(entry, command, &applied.result, applied.scanned_keys + deleted_keys);
         let state = self.state.digest();

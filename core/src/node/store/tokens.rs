@@ -3,7 +3,7 @@
 //! Each member periodically proposes the list of tokens that clients have used on it. Each also samples its applied
 //! index over time, so that a leader change does not extend any token. The leader proposes the expiry of idle tokens.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -30,8 +30,8 @@ const TOKENS_PER_ENTRY_MAX: usize = 8_192;
 /// This member's record of token use and age.
 #[derive(Default)]
 pub(crate) struct TokenClock {
-    /// The tokens that were used on this member since an applied entry last reported them.
-    used: BTreeSet<Bytes>,
+    /// The tokens whose last use on this member is not applied yet, each with the proposal that reports it, if any.
+    used: BTreeMap<Bytes, Option<u64>>,
     /// The applied index at each recent check, oldest first.
     samples: VecDeque<(Instant, LogIndex)>,
     next_look: Instant,
@@ -42,19 +42,17 @@ impl TokenClock {
     /// Records that `caller`'s token was used, if it is a valid simple token.
     pub(crate) fn record_use(&mut self, view: &StoreView, caller: &Caller) {
         if let Caller::Token(hash) = caller
-            && !self.used.contains(hash)
+            && self.used.get(hash) != Some(&None)
             && let Some(token) = view.auth().tokens.get(hash)
         {
-            self.used.insert(token.hash.clone());
+            self.used.insert(token.hash.clone(), None);
         }
     }
 
-    /// Forgets the used tokens that an applied entry reports.
-    pub(crate) fn applied(&mut self, command: &Command<'_>) {
-        if let Some(AuthChange::Tokens(upkeep)) = command.auth_change() {
-            for hash in &upkeep.used {
-                self.used.remove(hash);
-            }
+    /// Forgets the uses that this member's proposal `sequence` reports. Any other entry may be older than the use.
+    pub(crate) fn applied(&mut self, command: &Command<'_>, sequence: Option<u64>) {
+        if sequence.is_some() && matches!(command.auth_change(), Some(AuthChange::Tokens(_))) {
+            self.used.retain(|_, reported_by| *reported_by != sequence);
         }
     }
 }
@@ -83,11 +81,13 @@ impl Store {
         if idle_since.is_some() {
             out.mark(Mark::TokensIdle);
         }
-        let mut used: Vec<Bytes> = clock.used.iter().cloned().collect();
+        let mut used: Vec<Bytes> = clock.used.keys().cloned().collect();
         used.sort_by_cached_key(|hash| view.auth().tokens.get(hash).map(|token| token.used));
         used.truncate(TOKENS_PER_ENTRY_MAX);
-        let auth = Some(AuthChange::Tokens(TokenUpkeep { used, idle_since: idle_since.unwrap_or_default().0 }));
-        let entry = InternalRaftRequest { auth, ..Default::default() };
+        let upkeep = TokenUpkeep { used: used.clone(), idle_since: idle_since.unwrap_or_default().0 };
+        let entry = InternalRaftRequest { auth: Some(AuthChange::Tokens(upkeep)), ..Default::default() };
         clock.proposal = clients.queue_internal(ctx, clock.proposal, entry, out);
+        let sequence = clock.proposal.sequence();
+        clock.used.extend(used.into_iter().map(|hash| (hash, sequence)));
     }
 }

@@ -146,3 +146,49 @@ fn a_clear_password_is_neither_taken_nor_shown() {
     cluster.leader();
     assert_eq!(cluster.ask(0, Request::UserAdd(add)), Err(Status::InvalidAuthManagement));
 }
+
+#[test]
+fn a_use_of_a_token_outlasts_the_older_reports_that_its_member_applies_later() {
+    // A member that looks at its tokens just between the use and the old report proposes the use anyway.
+    for lag_ms in [25_000, 25_700] {
+        let mut cluster = Cluster::new(3, |config| config.token_ttl = Duration::from_secs(30));
+        let leader = cluster.leader();
+        let behind = (leader + 1) % 3;
+        switch_on(&mut cluster, leader);
+        cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+        cluster.run_ms(500);
+        cluster.caller = Caller::Token("hash".into());
+        cluster.held[behind] = true;
+        cluster.ask(leader, get("key")).unwrap();
+        cluster.run_ms(lag_ms);
+        let call = cluster.call(behind, get("key"));
+        cluster.run_ms(1);
+        cluster.held[behind] = false;
+        cluster.release(behind, cluster.withheld[behind].len());
+        cluster.run_ms(20_000);
+        assert!(cluster.answers[&call].is_ok(), "{:?}", cluster.answers[&call]);
+        assert_eq!(cluster.ask(leader, get("key")).err(), None, "it was used 20 s ago, after a lag of {lag_ms} ms");
+    }
+}
+
+#[test]
+fn a_token_that_has_ended_changes_no_roles_through_a_member_that_lags() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    let behind = (leader + 1) % 3;
+    switch_on(&mut cluster, leader);
+    cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+    cluster.run_ms(500);
+    cluster.held[behind] = true;
+    cluster.ask(leader, Request::AuthDisable(pb::AuthDisableRequest {})).unwrap();
+    cluster.ask(leader, Request::AuthEnable(pb::AuthEnableRequest {})).unwrap();
+    cluster.caller = Caller::Token("hash".into());
+    let add = || Request::RoleAdd(pb::AuthRoleAddRequest { name: "late".into() });
+    assert_eq!(cluster.ask(leader, add()), Err(Status::InvalidAuthToken));
+    let call = cluster.call(behind, add());
+    cluster.run_ms(200);
+    cluster.held[behind] = false;
+    cluster.release(behind, cluster.withheld[behind].len());
+    cluster.run_ms(2_000);
+    assert_eq!(cluster.answers[&call], Err(Status::InvalidAuthToken));
+}
