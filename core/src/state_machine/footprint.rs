@@ -1,6 +1,7 @@
 //! Estimates what an entry will cost when it is applied, where that depends on the state and not on the entry's size.
 
 use super::mvcc::ReadAt;
+use super::txn::{SCAN_BYTES_PER_KEY, scan_cost};
 use super::{Command, StoreView};
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
@@ -9,7 +10,7 @@ use crate::proto::etcdserverpb::request_op::Request as Op;
 /// The parts of a write whose cost depends on the state. Both branches of a transaction are included.
 #[derive(Debug, Default)]
 pub(crate) struct Footprint<'a> {
-    /// The number of puts.
+    /// The number of puts. A long key counts as several, as it does in a scan.
     pub(crate) puts: u64,
     /// The keys of the puts with `ignore_value`, each of which stores another copy of the key's current value.
     pub(crate) kept: Vec<&'a [u8]>,
@@ -38,7 +39,7 @@ impl<'a> Footprint<'a> {
     }
 
     fn with_put(mut self, key: &'a [u8], keeps_value: bool) -> Footprint<'a> {
-        self.puts += 1;
+        self.puts += 1 + key.len() as u64 / SCAN_BYTES_PER_KEY;
         if keeps_value {
             self.kept.push(key);
         }
@@ -69,11 +70,18 @@ impl<'a> Footprint<'a> {
         let scans = self.scans.len() as u64;
         let keys = view.store.mvcc.live_keys() + new_keys;
         let keys_max = keys_max.max(keys);
-        if scans * keys <= keys_max {
+        let for_bytes = view.logical_bytes().1.unsigned_abs() / SCAN_BYTES_PER_KEY;
+        if scans <= 1 || scans * (keys + for_bytes) <= keys_max {
             return Some(0);
         }
-        let ranges = self.scans.iter().map(|compare| KeyRange::new(&compare.key, &compare.range_end));
-        count_keys(view, ranges, keys_max.checked_sub(scans * new_keys)?)
+        let keys_max = keys_max.checked_sub(scans * new_keys)?;
+        self.scans.iter().try_fold(0, |mut keys: u64, compare| {
+            view.store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |record| {
+                keys += scan_cost(compare, record);
+                keys <= keys_max
+            });
+            (keys <= keys_max).then_some(keys)
+        })
     }
 }
 

@@ -22,6 +22,15 @@ use crate::types::LeaseId;
 /// Which branch each transaction takes, this one first, nested ones in the order of the branches taken.
 type Path = Vec<bool>;
 
+/// Comparing this many bytes takes about as long as visiting a key.
+pub(super) const SCAN_BYTES_PER_KEY: u64 = 1024;
+
+/// Returns how many keys it counts as when a compare visits `record`. The index compares keys as it scans them.
+pub(super) fn scan_cost(compare: &pb::Compare, record: &Record) -> u64 {
+    let operand_bytes = if let Some(TargetUnion::Value(value)) = &compare.target_union { value.len() } else { 0 };
+    1 + (record.key().len() + record.value().len().min(operand_bytes)) as u64 / SCAN_BYTES_PER_KEY
+}
+
 /// Executes a transaction that may write, and adds the number of keys that it scans to `scanned_keys`.
 pub(crate) fn txn(
     store: &mut Store,
@@ -72,7 +81,9 @@ fn holds(store: &Store, compare: &pb::Compare, scanned_keys: &mut u64) -> bool {
     let mut all = true;
     store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |record| {
         found = true;
-        *scanned_keys += u64::from(!compare.range_end.is_empty());
+        if !compare.range_end.is_empty() {
+            *scanned_keys += scan_cost(compare, record);
+        }
         all = matches(compare, Some(record));
         all
     });

@@ -9,6 +9,7 @@
 //! A write is rejected only after the alarm is applied, so a client that gets the error also finds the alarm in the
 //! list.
 
+use crate::contract::quota::GRANT_BYTES;
 use crate::contract::{Request, Status};
 use crate::effect::Outputs;
 use crate::mark::Mark;
@@ -46,7 +47,13 @@ impl Store {
     pub(crate) fn reaches_quota(&self, ctx: &NodeContext, cost_bytes: i64) -> bool {
         let quota_bytes = ctx.config.quota_bytes;
         let (logical_bytes, _) = self.state.as_view().logical_bytes();
-        quota_bytes >= 0 && logical_bytes.saturating_add(cost_bytes) >= quota_bytes
+        quota_bytes >= 0 && logical_bytes.saturating_add(self.with_leases(cost_bytes)) >= quota_bytes
+    }
+
+    /// Adds the cost of the existing leases, which the replicated size of the store does not include.
+    fn with_leases(&self, cost_bytes: i64) -> i64 {
+        let leases = i64::try_from(self.state.as_view().lease_count()).unwrap_or(i64::MAX);
+        cost_bytes.saturating_add(leases.saturating_mul(GRANT_BYTES))
     }
 
     /// Rejects a write that would reach the quota. If the alarm is not active yet, proposes it and holds the write
@@ -94,6 +101,7 @@ impl Store {
         if is_on || ctx.is_stopping || !self.may_propose_alarm(ctx, clients) {
             return;
         }
+        let cost_bytes = self.with_leases(cost_bytes);
         let reached =
             etcd::QuotaReached { member_id: ctx.config.node_id.0, quota_bytes: ctx.config.quota_bytes, cost_bytes };
         let entry = etcd::InternalRaftRequest { quota_reached: Some(reached), ..Default::default() };

@@ -79,3 +79,17 @@ fn a_value_that_several_branches_keep_counts_once() {
     let either = pb::TxnRequest { compare: Vec::new(), success: keep.clone(), failure: keep };
     assert_eq!(cluster.ask(leader, Request::Txn(either)).map(drop), Ok(()));
 }
+
+#[test]
+fn long_keys_count_against_the_scan_limit_by_their_length() {
+    let (mut cluster, leader) = with_keys(0, 0, |config| config.scan_keys_max = 1_000);
+    for n in 0..2 {
+        cluster.ask(leader, put(&format!("{}{n}", "k".repeat(100_000)), "v")).expect("the put commits");
+    }
+    let result = pb::compare::CompareResult::Greater.into();
+    let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+    for (compares, expected) in [(2, Ok(())), (100, Err(Status::TooManyOps))] {
+        let request = txn(vec![all.clone(); compares], [put_op("other", false)]);
+        assert_eq!(cluster.ask(leader, request).map(drop), expected, "{compares} compares");
+    }
+}

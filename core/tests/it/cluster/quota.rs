@@ -118,3 +118,14 @@ fn nobody_is_refused_for_an_alarm_that_does_not_come() {
     assert_eq!(cluster.answers.remove(&call), Some(Err(Status::NoSpace)));
     assert_eq!(alarms(&mut cluster, leader), [follower as u64 + 1]);
 }
+
+#[test]
+fn leases_add_up_against_the_quota() {
+    let mut cluster = Cluster::new(1, |config| config.quota_bytes = 1_000);
+    cluster.leader();
+    let grant = |id| Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 3_600 });
+    let granted = (1..=100).take_while(|id| cluster.ask(0, grant(*id)).is_ok()).count();
+    assert_eq!(granted, 15, "each counts as 64 bytes");
+    assert_eq!(cluster.ask(0, grant(101)), Err(Status::NoSpace));
+    assert_eq!(alarms(&mut cluster, 0), [1]);
+}
