@@ -101,6 +101,12 @@ pub fn restore_stopped_etcd(
         restore_with_warnings(etcd.store, config, Revisions::default()).map_err(StoppedEtcdError::Store)?;
     let known = EtcdMeta::read(etcd.store).map_err(StoppedEtcdError::Store)?;
     let log = read_etcds_log(etcd.listing, known.applied, etcd.read).map_err(StoppedEtcdError::Log)?;
+    // Before 3.6, etcd's members were in the v2 store, and the database's copy may lack some.
+    let lists_members = known.minor_version >= Some(6) && !known.members.is_empty();
+    if let Some(owner) = log.owner.filter(|owner| lists_members && !known.members.contains(owner)) {
+        let what = format!("the WAL belongs to member {owner}, which the database does not know");
+        return Err(StoppedEtcdError::Log(HaltReason::Foreign { what }));
+    }
     let mut store = Store::clone(&state.view().store);
     drop(state);
     // What an etcd refused for an alarm has to be refused again.
@@ -131,6 +137,8 @@ pub(super) struct EtcdMeta {
     pub(super) applied: (LogIndex, Term),
     alarms: Vec<(i32, NodeId)>,
     auth_revision: u64,
+    /// The current and the removed members.
+    members: Vec<NodeId>,
     /// The 5 of cluster version 3.5.0. The patch number is always 0.
     minor_version: Option<u32>,
 }
@@ -158,6 +166,13 @@ impl EtcdMeta {
             }
             Ok(())
         })?;
+        for bucket in ["members", "members_removed"] {
+            each(&file, bucket, &mut |key, _| {
+                let id = str::from_utf8(key).ok().and_then(|id| u64::from_str_radix(id, 16).ok());
+                known.members.extend(id.map(NodeId));
+                Ok(())
+            })?;
+        }
         each(&file, "alarm", &mut |key, _| {
             let alarm = pb::AlarmMember::decode(key).map_err(|_| RestoreError::Damaged("cannot decode an alarm"))?;
             known.alarms.push((alarm.alarm, NodeId(alarm.member_id)));

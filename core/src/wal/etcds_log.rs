@@ -25,6 +25,8 @@ pub(crate) struct EtcdsLog {
     pub(crate) entries: Vec<Entry>,
     /// The term of the last entry, or of the last applied one if `entries` is empty; 0 if unknown.
     pub(crate) last_term: Term,
+    /// The member that wrote the WAL.
+    pub(crate) owner: Option<NodeId>,
 }
 
 /// The log as far as it is read.
@@ -184,7 +186,7 @@ impl Reader {
     }
 
     fn finish(self) -> Result<EtcdsLog, HaltReason> {
-        let Reader { after: (after, term), entries, commit, last, snapshot, term_here, .. } = self;
+        let Reader { after: (after, term), entries, commit, last, snapshot, term_here, owner, .. } = self;
         let what = if snapshot > after && snapshot <= commit {
             format!("the WAL continues from a snapshot at entry {snapshot}, but the database ends at entry {after}")
         } else if last < after {
@@ -195,7 +197,7 @@ impl Reader {
             format!("entry {commit} is committed, but the WAL ends at entry {last}")
         } else {
             let last_term = entries.last().map_or(term_here.unwrap_or(term), |entry| entry.term);
-            return Ok(EtcdsLog { entries, last_term });
+            return Ok(EtcdsLog { entries, last_term, owner: owner.map(|(id, _)| id) });
         };
         Err(HaltReason::Foreign { what })
     }

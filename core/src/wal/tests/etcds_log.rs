@@ -93,7 +93,7 @@ fn what_the_log_has_behind_the_database_is_read_across_segments_and_without_what
     assert_eq!((indexes(&log), log.last_term), (vec![(6, 1), (7, 1), (8, 2), (9, 2)], Term(2)));
     assert_eq!(log.entries[0].data, Bytes::new(), "an entry without data has none");
     assert_eq!(indexes(&etcd.read(0, 0).expect("a database that was never written")).len(), 9);
-    assert_eq!(etcd.read(9, 0), Ok(EtcdsLog { entries: Vec::new(), last_term: Term(2) }));
+    assert_eq!(etcd.read(9, 0), Ok(EtcdsLog { entries: Vec::new(), last_term: Term(2), owner: Some(NodeId(1)) }));
     let mut without_the_first = etcd;
     without_the_first.files.remove(0);
     assert_eq!(indexes(&without_the_first.read(6, 1).expect("all of that is applied")).len(), 3);
@@ -198,4 +198,21 @@ proptest! {
             prop_assert!(log.entries.iter().zip(&written).all(same), "{:?}", indexes(&log));
         }
     }
+}
+
+#[test]
+fn the_wal_of_a_member_that_the_database_does_not_know_is_refused() {
+    let members = vec![Member { id: NodeId(9), name: "m".into(), peer_urls: vec!["http://m:1".into()] }];
+    let state = StateMachine::genesis(ClusterId(3), &members);
+    let mut writer = BackupWriter::new(state.view(), Term(1));
+    let store: Vec<u8> = std::iter::from_fn(|| writer.next_piece(1)).flatten().collect();
+    let read_store = |offset: u64, len: usize| store.get(offset as usize..offset as usize + len).map(<[u8]>::to_vec);
+    let mut etcd = Etcd::default();
+    etcd.cut(0);
+    (1..=3).for_each(|index| etcd.entry_with(1, index, None));
+    let listing = etcd.listing();
+    let stopped = StoppedEtcd { store: &read_store, listing: &listing, read: &|file, _, _| Ok(etcd.file(file)) };
+    let config = NodeConfig::with_etcd_defaults(ClusterId(7), NodeId(9), members, 1);
+    let refused = restore_stopped_etcd(&stopped, &config, Revisions::default());
+    assert!(refused.is_err_and(|why| why.to_string().contains("which the database does not know")));
 }
