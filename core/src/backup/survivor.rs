@@ -59,6 +59,11 @@ impl Survivor {
         self.log.cluster_id
     }
 
+    /// Returns whether [`Survivor::go_on_alone`] would have to raise a cluster version that `config` holds.
+    pub fn breaks_hold(&self, config: &NodeConfig) -> bool {
+        config.holds_version && self.state.as_view().version() < 2
+    }
+
     /// Returns the other members of the old cluster. If there are none, forcing a new cluster is unnecessary.
     pub fn others(&self) -> impl Iterator<Item = &pb::Member> {
         self.state.as_view().members().filter(|member| member.id != self.this_member.id)

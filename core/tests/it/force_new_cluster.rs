@@ -293,3 +293,16 @@ fn who_has_no_data_or_lacks_some_or_was_removed_does_not_go_on_alone() {
     cluster.disks[leader].clear();
     assert!(matches!(survivor(&mut cluster, leader), Err(HaltReason::Foreign { .. })));
 }
+
+#[test]
+fn forcing_cannot_keep_a_hold_of_version_1() {
+    let mut cluster = Cluster::new(3, |config| config.version = 1);
+    let leader = cluster.leader();
+    put(&mut cluster, leader, "a");
+    cluster.run_ms(3_000);
+    cluster.kill(0);
+    let (found, _) = survivor(&mut cluster, 0).expect("it has data");
+    let config = cluster.config_mut(0).clone();
+    assert!(!found.breaks_hold(&config));
+    assert!(found.breaks_hold(&NodeConfig { version: 4, holds_version: true, ..config }));
+}

@@ -41,6 +41,12 @@ pub enum ForceError {
         /// Its peer URL, which accepted a connection.
         url: Url,
     },
+    /// The held cluster version is too old for a forced cluster.
+    #[error(
+        "--force-new-cluster: this raises the held cluster version, so the upgrade could no longer be rolled back; \
+        nothing was written. Start without --hold-cluster-version to accept that"
+    )]
+    BreaksHold,
     /// The member's data cannot be recovered or rewritten.
     #[error("--force-new-cluster: {0}")]
     Halted(HaltReason),
@@ -102,6 +108,9 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
     let others: Vec<pb::Member> = survivor.others().cloned().collect();
     if others.is_empty() {
         return Ok(Vec::new());
+    }
+    if survivor.breaks_hold(node) {
+        return Err(ForceError::BreaksHold);
     }
     let checks: Vec<_> = others.iter().map(|other| check_unreachable(survivor.cluster_id(), other, dialer)).collect();
     futures_util::future::try_join_all(checks).await?;
