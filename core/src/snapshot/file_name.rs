@@ -3,7 +3,7 @@
 use crate::types::{LogIndex, Term};
 
 /// Where checkpoints live, relative to the data directory.
-pub(crate) const CHECKPOINT_DIR: &str = "member/snap";
+pub const CHECKPOINT_DIR: &str = "member/snap";
 
 /// The file that reserves disk space for the next checkpoint. All versions remove `.tmp` files at startup.
 pub(crate) const RESERVE_FILE: &str = "member/snap/reserve.tmp";

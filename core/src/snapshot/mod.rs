@@ -21,8 +21,8 @@ use std::fmt;
 
 use crate::effect::HaltReason;
 
-pub(crate) use file_name::{CHECKPOINT_DIR, RESERVE_FILE};
-pub use file_name::{checkpoint_name, parse_checkpoint_name};
+pub(crate) use file_name::RESERVE_FILE;
+pub use file_name::{CHECKPOINT_DIR, checkpoint_name, parse_checkpoint_name};
 pub(crate) use load::Assembly;
 pub use load::{SnapshotHeader, SnapshotLoader, read_header};
 pub use write::SnapshotWriter;

@@ -3,7 +3,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -13,7 +12,7 @@ use crate::config::Config;
 use crate::config::peering::SrvDiscovery;
 use crate::config::urls::Url;
 use crate::disk::DataDir;
-use crate::disk::wal_dir::CHECKPOINT_DIR;
+use crate::disk::wal_dir::holds_checkpoint;
 use crate::runtime::host::Host;
 
 /// How long a member's own name may fail to resolve, as in etcd. A new pod's record appears after the pod starts.
@@ -54,11 +53,6 @@ pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinErro
         return Err(JoinError::ListedElsewhere { advertised: list(advertised), listed: list(listed), why });
     }
     Ok(config)
-}
-
-fn holds_checkpoint(data_dir: &Path) -> bool {
-    let mut files = std::fs::read_dir(data_dir.join(CHECKPOINT_DIR)).into_iter().flatten().flatten();
-    files.any(|file| file.path().extension().is_some_and(|extension| extension == "ckpt"))
 }
 
 /// Sets the initial cluster from the SRV records. Each member is named `host:port` until it publishes its own name:

@@ -190,8 +190,8 @@ pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String,
             let entry = entry.map_err(refused("list", &folder))?;
             // What has no UTF-8 name is not a file of ours.
             let Ok(file) = entry.file_name().into_string() else { continue };
-            if name == "member" && file == "wal" && wal_dir != entry.path() {
-                // The symlink may lead nowhere, and is not used.
+            if name == "member" && file == "wal" {
+                // The symlink may lead nowhere. `DataDir::open` refuses that, but `verify` reads the checkpoints.
                 continue;
             }
             let metadata = fs::metadata(entry.path()).map_err(refused("stat", &entry.path()))?;

@@ -11,7 +11,7 @@ use detcd_core::{DiskError, Listing};
 use rustix::fs::FlockOperation;
 
 use super::data_dir::{ETCDS_STORE, files_with_wal};
-use super::wal_dir::check_id;
+use super::wal_dir::{check_id, holds_checkpoint, holds_wal};
 
 /// A detcd or etcd data directory under a shared lock. No member can run on it, but other readers can open it.
 #[derive(Debug)]
@@ -45,7 +45,10 @@ impl ReadOnlyDir {
         let has_wal_dir = wal_dir.is_some() || path.join(WAL_DIR).exists();
         let wal_dir = wal_dir.map_or_else(|| path.join(WAL_DIR), Path::to_path_buf);
         let locked = (locked, has_wal_dir.then(|| opened_and_locked(&wal_dir)).transpose()?);
-        check_id(path, &wal_dir).map_err(|error| error.to_string())?;
+        // If the WAL is lost, a checkpoint can still be saved.
+        if holds_wal(&wal_dir) || !holds_checkpoint(path) {
+            check_id(path, &wal_dir).map_err(|error| error.to_string())?;
+        }
         let store = path.join(ETCDS_STORE);
         let etcds_store = if store.exists() { Some(opened_and_locked(&store)?) } else { None };
         // What is wrong there names a flag that may not have been given.

@@ -13,13 +13,12 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::WAL_DIR;
 
 use super::data_dir::{DataDirError, ETCDS_STORE, create_durably, lock, refused};
 use crate::runtime::host::Host;
 
-/// The directory of the checkpoints.
-pub(crate) const CHECKPOINT_DIR: &str = "member/snap";
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
 const ID_FILE: &str = "wal.id";
 const NEW_ID_FILE: &str = "wal.id.tmp";
@@ -27,6 +26,11 @@ const NEW_ID_FILE: &str = "wal.id.tmp";
 /// Returns whether a directory contains a WAL segment.
 pub fn holds_wal(wal_dir: &Path) -> bool {
     names_in(wal_dir).any(|name| name.ends_with(".wal"))
+}
+
+/// Returns whether a data directory contains a checkpoint.
+pub fn holds_checkpoint(data_dir: &Path) -> bool {
+    names_in(&data_dir.join(CHECKPOINT_DIR)).any(|name| name.ends_with(".ckpt"))
 }
 
 /// Returns whether a directory is missing, empty, or a mount point that contains only `lost+found`.
@@ -135,7 +139,8 @@ fn mismatch(data_dir: &Path, wal_dir: &Path) -> DataDirError {
         ),
         false => format!(
             "the WAL of --data-dir {own} is missing from {other}; nothing was written. Check the path, and that its \
-             disk is mounted. If the WAL is lost, replace the member and empty both directories"
+             disk is mounted. If the WAL is lost, save what is left with `detcd verify --save`, then replace the \
+             member"
         ),
     })
 }

@@ -7,10 +7,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 
+use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::{MARKS_FILE, WAL_DIR};
 
 use super::DataDir;
-use super::wal_dir::CHECKPOINT_DIR;
 use super::worker::grow;
 
 /// The node ignores this name.

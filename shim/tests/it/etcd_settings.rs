@@ -97,15 +97,18 @@ async fn a_dedicated_wal_directory_works_with_every_command() {
     }
     let mut member = Process::spawn(folder, "", "--wal-dir wal");
     member.client().await.put(PutRequest { key: "k".into(), ..Default::default() }).await.expect("a put");
+    member.wait_until(|_| detcd::disk::wal_dir::holds_checkpoint(&folder.join("data")));
     drop(member);
     assert!(detcd::disk::wal_dir::holds_wal(&folder.join("wal")));
     assert_exits(folder, "verify data", 0, "");
 
     fs::rename(folder.join("wal"), folder.join("moved")).expect("renamed");
     fs::create_dir(folder.join("wal")).expect("an empty mount point");
-    for arguments in ["--wal-dir wal", "--wal-dir wal --force-new-cluster", "", "verify data"] {
+    for arguments in ["--wal-dir wal", "--wal-dir wal --force-new-cluster", ""] {
         assert_exits(folder, arguments, 1, "is missing from");
     }
+    assert_exits(folder, "verify data --save rescued.db", 1, "the WAL that continues from this checkpoint is missing");
+    assert!(folder.join("rescued.db").exists());
     assert_exits(folder, "--data-dir wiped --wal-dir moved", 1, "does not belong to");
     assert_exits(folder, "verify data --wal-dir moved --save backup.db", 0, "");
     assert_serves_the_key(folder, "--wal-dir moved --force-new-cluster").await;
@@ -138,7 +141,7 @@ async fn an_etcd_with_a_dedicated_wal_directory_is_imported() {
 fn the_log_goes_to_every_output_and_a_full_file_is_rotated() {
     let temporary = tempfile::tempdir().expect("a folder");
     let folder = temporary.path();
-    // The member goes on, and logs to stderr that it cannot use the data directory either.
+    // The member falls back to stderr, where it then logs that the data directory is unusable.
     let flags = "--log-outputs logs/etcd.log --data-dir /dev/null/data";
     assert_exits(folder, flags, 1, "--log-outputs: cannot open logs/etcd.log");
     assert_exits(folder, flags, 1, "failed to start");

@@ -142,7 +142,7 @@ impl Snapshots {
         // An older program refuses a checkpoint that it does not know; an entry it would pass over.
         let raised = store.state.as_view().version() > self.checkpoints.version;
         let is_free = !self.checkpoints.is_busy() && self.receiving.is_idle();
-        let may = is_free && !ctx.is_stopping && !self.reserve.awaits_first_allocation(log);
+        let may = is_free && !ctx.is_stopping && !self.reserve.needs_first_allocation(log);
         let long = since >= ctx.config.checkpoint_entries.max(1) || applied_bytes >= ctx.config.log_bytes_max;
         let grown = applied_bytes >= state_bytes / 100 * ctx.config.checkpoint_growth_percent;
         // Whoever starts again reads all that was written since, however large the state is.

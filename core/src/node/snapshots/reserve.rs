@@ -131,7 +131,7 @@ impl Reserve {
     /// Returns whether the reserve has yet to be allocated, after startup or after a release. A checkpoint must wait
     /// for that: otherwise the WAL would yield its space to the checkpoint, and reject writes although the disk is not
     /// full.
-    pub(crate) fn awaits_first_allocation(&self, log: &Log) -> bool {
+    pub(crate) fn needs_first_allocation(&self, log: &Log) -> bool {
         self.bytes == 0 && !self.is_denied && !log.writer.lacks_room()
     }
 

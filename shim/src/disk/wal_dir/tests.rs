@@ -80,6 +80,8 @@ fn an_unmounted_wal_directory_is_not_a_new_member() {
         dirs.assert_refused("a", wal, "is missing from");
     }
     assert!(DataDir::open(&dirs.path("a")).is_err() && ReadOnlyDir::open(&dirs.path("a")).is_err());
+    fs::write(dirs.path("a/member/snap/1-1.ckpt"), "").expect("a checkpoint");
+    assert!(ReadOnlyDir::open(&dirs.path("a")).expect("its checkpoint can be saved").holds_member());
     let read_only = ReadOnlyDir::open_with_wal(&dirs.path("a"), Some(&dirs.path("unmounted"))).expect("its WAL");
     assert!(read_only.holds_member() && read_only.would_hold(&dirs.path("unmounted/backup.db")));
     assert_eq!(read_only.read("member/wal/0.wal", 0, 9).expect("a segment"), "a");
