@@ -35,6 +35,11 @@ impl CallStats {
         self.counted.count_client_version(call);
     }
 
+    /// Counts a gateway request. As in etcd, its API version is unknown.
+    pub fn count_gateway_request(&self, asks: detcd_wire::Asks) {
+        self.counted.count_version(b"unknown", asks);
+    }
+
     /// Records a finished RPC. Logs a slow login, which is not a single request to the node.
     pub fn ended(&self, report: Report) {
         self.counted.ended(&report);

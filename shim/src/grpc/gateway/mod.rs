@@ -203,6 +203,7 @@ impl Gateway {
         let row = &METHODS[number];
         let method = Method { number, asks: row.asks() };
         self.stats.begun(number);
+        self.stats.count_gateway_request(row.asks());
         // A browser shows its certificate for whichever page asks.
         let address = head.extensions.get::<Arc<Peer>>().and_then(|peer| peer.address);
         let peer = Arc::new(Peer { address, certificate: None });

@@ -130,7 +130,13 @@ impl Pair {
             return Err(self.key.error(&format!("private key does not match the first certificate in {file}")));
         }
         if let Err(error) = leaf.check_validity(UnixTime::now().as_secs().cast_signed()) {
-            tracing::warn!(%file, %error, "this member's certificate has expired or is not yet valid; replace it");
+            crate::observe::log_rate_limit::limited!(
+                2,
+                warn,
+                %file,
+                %error,
+                "this member's certificate has expired or is not yet valid; replace it"
+            );
         }
         Ok(Arc::new(CertifiedKey::new(chain, Arc::new(key)).into()))
     }

@@ -128,7 +128,12 @@ impl CallMetrics {
     /// Counts a request under the API version in its `client-api-version` metadata.
     pub fn count_client_version(&self, call: &Call) {
         let version = call.request.field("client-api-version").unwrap_or(b"unknown");
-        let kind = usize::from(call.method.asks == Asks::Often);
+        self.count_version(version, call.method.asks);
+    }
+
+    /// Counts a request under this API version.
+    pub fn count_version(&self, version: &[u8], asks: Asks) {
+        let kind = usize::from(asks == Asks::Often);
         let versions = self.versions.read().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, counters)) = versions.iter().find(|(known, _)| known == version) {
             return counters[kind].inc();

@@ -213,7 +213,9 @@ impl NodeObserver {
                 "WAL writes are not reaching the disk"
             );
         }
-        let has_lost_leader = leader == NodeId(0) && self.cluster.has_seen_leader() && phase.takes_part();
+        // Term 1 has no leader. A later one shows that there was an election before this start.
+        let has_had_leader = self.cluster.has_seen_leader() || term.0 > 1;
+        let has_lost_leader = leader == NodeId(0) && has_had_leader && phase.takes_part();
         if let Some(took) = self.leaderless.check(has_lost_leader, step.began) {
             tracing::warn!(
                 ?took,
