@@ -113,7 +113,7 @@ impl Member {
     /// directory is opened only after the ports are bound and any join has succeeded.
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
         startup::log_start(&config);
-        let config = initial_cluster::resolve(config, &host).await?;
+        let mut config = initial_cluster::resolve(config, &host).await?;
         config.warn_of_tls();
         let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
         let tls = Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?;
@@ -126,7 +126,14 @@ impl Member {
         crate::disk::wal_dir::attach_existing(&config.data_dir, config.wal_dir.as_deref())?;
         force_new_cluster::check(&config)?;
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
-        let joining = Joining::begin(&config, &dialer).await?;
+        let joining = match Joining::begin(&config, &dialer).await {
+            // As with `--initial-cluster-state new`, which also guards against a wiped directory.
+            Err(JoinError::LateFounder(_)) => {
+                config.joins = false;
+                Joining::begin(&config, &dialer).await?
+            }
+            joining => joining?,
+        };
         crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
         let mut node = config.node_config(host.seed()?);

@@ -47,6 +47,9 @@ pub enum JoinError {
         and add it again"
     )]
     Bootstrapped(NodeId),
+    /// The member is an initial member that has never started. It bootstraps instead of joining.
+    #[error("member {0} is an initial member that has not started yet")]
+    LateFounder(NodeId),
     /// The SRV records do not list this member, or cannot be read.
     #[error("--discovery-srv: {0}")]
     Discovery(String),
@@ -106,7 +109,7 @@ impl Joining {
         loop {
             match fetch_member_list(config, dialer, &others).await {
                 Ok(joining) => return Ok(Some(joining)),
-                Err(error @ JoinError::Bootstrapped(_)) => return Err(error),
+                Err(error @ (JoinError::Bootstrapped(_) | JoinError::LateFounder(_))) => return Err(error),
                 Err(error) if dialer.host.now() - begun > JOIN_TIMEOUT => return Err(error),
                 Err(error) => {
                     let error = error.to_string();
@@ -185,7 +188,8 @@ async fn listed_at<'a>(host: &Host, members: &'a [pb::Member], own_urls: &[Url])
 /// heard of it yet, or may list an earlier member with its URLs; their answers count only if there is no better one.
 async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<Joining, JoinError> {
     let own_urls = config.advertised_peer_urls();
-    let (mut unknown, mut bootstrapped, mut silent) = (None, None, Vec::new());
+    let (cluster, founders) = config.members();
+    let (mut unknown, mut bootstrapped, mut late, mut silent) = (None, None, None, Vec::new());
     let mut answers = FuturesUnordered::new();
     for url in others {
         answers.push(async move { introduction(dialer, url).await.map_err(|error| format!("{url}: {error}")) });
@@ -199,6 +203,12 @@ async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) ->
             }
         };
         let own = listed_at(&dialer.host, &answer.members, own_urls).await;
+        let is_ours = answer.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0);
+        let is_founder = |id| founders.iter().any(|founder| founder.id.0 == id && founder.name == config.name);
+        if let Some(own) = own.filter(|own| is_ours && is_founder(own.id) && own.client_ur_ls.is_empty()) {
+            late = Some(JoinError::LateFounder(NodeId(own.id)));
+            continue;
+        }
         match own.map(|own| (NodeId(own.id), own.name.is_empty())) {
             Some((own, true)) => return Ok(Joining::of(answer, own, &config.name)),
             Some((own, false)) => bootstrapped = Some(JoinError::Bootstrapped(own)),
@@ -206,7 +216,7 @@ async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) ->
         }
     }
     silent.sort();
-    Err(unknown.or(bootstrapped).unwrap_or(JoinError::NoAnswer(silent.join("; "))))
+    Err(unknown.or(bootstrapped).or(late).unwrap_or(JoinError::NoAnswer(silent.join("; "))))
 }
 
 /// Asks the other founders whether this one, which has no data, was there before. It may have lost its data; or it runs

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use detcd_tests::calls::wait_for;
+use detcd_tests::cluster::{Cluster, ClusterOptions};
 use etcd_client::{Client, MemberAddOptions};
 
 use crate::members::{WITHIN, add_flags, added, block_on, empty, flag, members, operator, urls, write_everywhere};
@@ -112,4 +114,24 @@ fn a_member_that_is_started_once_more_elsewhere_without_its_data_ends() {
     let status = cluster.wait_exit(twin, WITHIN).expect("it ends");
     let log = cluster.members()[twin].log();
     assert!(!status.success() && log.contains("has already been bootstrapped"), "{status}: {log}");
+}
+
+#[test]
+fn an_initial_member_that_comes_late_may_say_that_the_cluster_exists() {
+    let mut cluster = Cluster::prepare(&ClusterOptions::three(detcd_tests::launch::detcd())).expect("three members");
+    (0..2).for_each(|at| cluster.launch(at).expect("it starts"));
+    (0..2).for_each(|at| cluster.wait_ready(at).expect("two are a quorum"));
+    add_flags(&mut cluster, 2, &["--initial-cluster-state", "existing"]);
+    cluster.restart(2).expect("it has never run");
+    write_everywhere(&cluster, &[0, 1, 2], "three have it");
+}
+
+#[test]
+fn a_member_that_restarts_without_a_quorum_says_that_it_has_no_leader() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "three are there");
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster.launch(0).expect("it starts");
+    let says_so = || cluster.members()[0].log().contains("no leader; writes and linearizable reads fail");
+    wait_for("the warning", says_so);
 }
