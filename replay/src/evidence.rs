@@ -13,7 +13,7 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 6;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 27] = [
+const INVARIANTS: [(&str, &str); 28] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
     ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),
@@ -35,6 +35,7 @@ const INVARIANTS: [(&str, &str); 27] = [
     ("permissions", "A request is authorized if and only if the caller's roles allow it at that moment."),
     ("progress", "Writes are committed as long as a majority of the members is connected."),
     ("read-quorum", "A linearizable read is answered only after a quorum has confirmed a leader since it arrived."),
+    ("recovery", "A backup restores the same data, and --force-new-cluster keeps every committed entry on the disk."),
     ("replicas-agree", "All members have the same state after applying the same entry."),
     ("revisions", "A member's revision never decreases, and each revision has the same events on all members."),
     ("serializability", "Each operation takes effect once, atomically, between its request and its response."),

@@ -9,7 +9,7 @@ use detcd_core::types::{CallId, LogIndex, NodeId, Revision};
 use detcd_core::{NodeConfig, NodeStatus, Note, StoreView};
 
 pub use self::frame::{PeerFrame, RaftHeader};
-use crate::disk::WalRecord;
+use crate::disk::{Disk, WalRecord};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
 use crate::machine::MachineId;
 use crate::workload::locks::{LooksOn, Mutex};
@@ -79,6 +79,15 @@ pub enum IoEvent<'a> {
     Recovered(&'a NodeConfig),
     /// These WAL records would now survive a power loss. They follow the ones reported before.
     Fsynced(&'a [WalRecord]),
+    /// The member has crashed or stopped. [`Observation::Crashed`] follows.
+    Down {
+        /// The disk as it is now.
+        disk: &'a Disk,
+        /// The member's last status.
+        status: &'a NodeStatus,
+        /// The member's last store.
+        view: &'a StoreView,
+    },
     /// A frame is delivered to the member.
     Received {
         /// The sender.

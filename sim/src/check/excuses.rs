@@ -28,6 +28,8 @@ detcd_core::marks! {
         LeaderBusy = "errors: busy leader",
         /// A member accepted a token, and a fault may have delayed its report of that use.
         TokenUseDuringFault = "permissions: token use during a fault",
+        /// No new cluster was forced from a member that is damaged, alone, or not in its own committed member list.
+        NotForced = "recovery: not forced",
     }
 }
 

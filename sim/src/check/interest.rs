@@ -32,7 +32,7 @@ pub enum Kind {
     Caller,
     /// A lock worker does something that is not visible in its requests.
     Lock,
-    /// A member finishes recovery, or WAL records become durable.
+    /// A member finishes recovery or leaves its disk behind, or WAL records become durable.
     Wal,
     /// A member sends or receives a frame.
     Frame,
@@ -81,7 +81,9 @@ impl Kind {
             Observation::History(_) => Kind::OtherHistory,
             Observation::Asks { .. } => Kind::Caller,
             Observation::Lock(_) => Kind::Lock,
-            Observation::Io { event: IoEvent::Recovered(_) | IoEvent::Fsynced(_), .. } => Kind::Wal,
+            Observation::Io { event: IoEvent::Recovered(_) | IoEvent::Fsynced(_) | IoEvent::Down { .. }, .. } => {
+                Kind::Wal
+            }
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
             Observation::Io { .. } => Kind::Call,
             Observation::Opened { .. }

@@ -33,6 +33,7 @@ pub(crate) mod observations;
 pub mod permissions;
 pub mod read_quorum;
 mod recent;
+pub mod recovery;
 pub mod replicas_agree;
 pub mod revisions;
 pub mod serializability;
@@ -170,6 +171,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(acknowledgements::Acknowledgements::new(config)),
         Box::new(read_quorum::ReadQuorum::new(config)),
         Box::new(errors::Errors::new(config)),
+        Box::new(recovery::Recovery::new(config)),
     ];
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     all

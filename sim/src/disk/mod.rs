@@ -93,7 +93,7 @@ enum Change {
     Write(u64, Bytes),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Inode {
     /// What the running system reads.
     live: Rope,
@@ -120,7 +120,7 @@ impl Inode {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Entry {
     Link(FileName, u64),
     Unlink(FileName),
@@ -128,7 +128,7 @@ enum Entry {
 }
 
 /// The simulated disk of one member.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Disk {
     issued: u64,
     /// The number of completed fsyncs of files and of directories.

@@ -4,6 +4,7 @@
 //!   need its vote.
 //! * A strict membership change must leave a quorum of voters from which the leader had received a frame within an
 //!   election timeout when it accepted the change (contract, section 1.4). Growing from one voter to two is exempt.
+//!   Frames of a repairing member do not count, because it does not vote.
 //! * A member with a corrupt disk must repair itself if its peers can elect a leader without it, and must otherwise
 //!   refuse to start (contract, section 7). What counts is the last configuration that it applied.
 

@@ -2,8 +2,7 @@
 //!
 //! A use extends a token only once the member that saw it has reported it through the log. A fault can delay or lose
 //! that report, so a use *binds* only once its member has been undisturbed for as long as a report takes. It never
-//! binds if the member crashes first, or if it lagged when the request arrived and may take an older report for this
-//! one. A member is disturbed:
+//! binds if the member crashes first. A member is disturbed:
 //! * while it is down, paused, catching up or out of disk space, or has no leader;
 //! * while it has not applied an entry soon after any member appended it, and when it or its leader is too busy;
 //! * after a proposal that it forwarded was lost or late, until the retry;
@@ -71,7 +70,7 @@ struct Use {
     arrived: Nanos,
     /// The start of the period in which the member has to be undisturbed.
     since: Nanos,
-    /// Whether the member was up to date, knew the token, and served the request or denied a permission.
+    /// Whether the member knew the token, and served the request or denied a permission.
     is_accepted: bool,
 }
 
@@ -164,9 +163,7 @@ impl TokenUses {
         let member = &mut self.members[machine];
         let mut begin = |token: &Bytes| {
             self.tokens.entry(token.clone()).or_default().unreported += 1;
-            let is_accepted = member
-                .last_step
-                .is_some_and(|(status, _)| status.applied >= self.applied_due && is_valid(token, status.applied));
+            let is_accepted = member.last_step.is_some_and(|(status, _)| is_valid(token, status.applied));
             Use { token: token.clone(), machine, arrived: now, since: now, is_accepted }
         };
         let due = now + self.limits.report;

@@ -10,7 +10,7 @@ use crate::clock::Clock;
 use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::Observation;
+use crate::observe::{IoEvent, Observation};
 use crate::weather::{Domain, below, nth};
 use crate::world::World;
 
@@ -76,10 +76,13 @@ impl World<'_> {
         self.run.record.say(|| format!("{machine} dies ({death:?})"));
         self.break_connections(machine, death == Death::Process);
         let host = &mut self.cluster[machine];
+        let (status, view) = (host.process.status, host.process.node.as_ref().map(Node::view).unwrap_or_default());
         host.die(self.run.now());
         if death == Death::Power {
             host.drive.disk.crash(odds, draw);
         }
+        let event = IoEvent::Down { disk: &host.drive.disk, status: &status, view: &view };
+        self.run.observe(Observation::Io { machine, event });
         self.run.observe(Observation::Crashed { machine });
         self.cluster.hint_peers(&mut self.run, machine, false);
         self.core_changes();

@@ -212,7 +212,9 @@ impl World<'_> {
             if self.cluster.membership.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
                 return self.dismiss(from.machine, to);
             }
-            self.configurations.delivered(from.machine, to, self.run.now());
+            if self.cluster[from.machine].process.status.phase != Phase::Repairing {
+                self.configurations.delivered(from.machine, to, self.run.now());
+            }
             self.step(to, Input::Peer { from: self.cluster.members.on(from.machine), frame });
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use detcd_core::types::{LogIndex, Term};
+use detcd_core::wal::WAL_DIR;
 use detcd_core::{Node, NodeStatus, Phase, Role};
 
 use crate::check::ViolationKind;
@@ -204,6 +205,20 @@ impl World<'_> {
         }
     }
 
+    /// Describes what a fault has left wrong with a member that has caught up, if anything.
+    fn lasting_damage(&self, machine: MachineId) -> Option<&'static str> {
+        let (host, config) = (&self.cluster[machine], &self.run.plan.nodes[machine]);
+        let view = host.process.node.as_ref()?.view();
+        let listed = view.members().find(|member| member.id == config.node_id.0)?;
+        let own = config.members.iter().find(|member| member.id == config.node_id)?;
+        if listed.name != own.name || listed.client_ur_ls != config.client_urls {
+            return Some("is not listed with its name and client URLs");
+        }
+        let is_preallocated = |(file, _): &&(String, u64)| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
+        let preallocated = host.drive.disk.listing().files.iter().filter(is_preallocated).count();
+        (preallocated > 1).then_some("keeps a WAL segment that it will never use")
+    }
+
     /// The first thing that is not yet as it has to be.
     fn unsettled(&self) -> Option<String> {
         let waits_for = |machine: &MachineId| self.run.plan.core[*machine] && !self.cluster[*machine].refuses();
@@ -229,6 +244,9 @@ impl World<'_> {
                 let told = |status: &NodeStatus| describe::with_names(status, &self.cluster.members);
                 let (its, theirs) = (told(&status), told(&head));
                 return Some(format!("{machine} differs from the leader {leader}: {its} {theirs}"));
+            }
+            if let Some(flaw) = self.lasting_damage(machine) {
+                return Some(format!("{machine} {flaw}"));
             }
         }
         if let Some(prober) = self.clients.to_probe.first() {

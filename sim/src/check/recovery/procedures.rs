@@ -1,0 +1,122 @@
+//! Restores a backup or forces a new cluster on a simulated disk, as the server does, and starts the member on it.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+
+use detcd_core::backup::{BackupWriter, Revisions, Survivor, restore, write_member};
+use detcd_core::types::Term;
+use detcd_core::{
+    DiskAction, DiskError, DiskReply, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, Outputs, StoreView,
+};
+
+use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
+use crate::weather::{below, nth};
+
+const POWER_LOSS: CrashOdds = CrashOdds { keeps_permille: 500, tears_permille: 500, grain_bytes: SECTOR_BYTES };
+/// The first attempt to force a new cluster is interrupted within this many disk actions. Most need fewer.
+const INTERRUPTED_WITHIN: u64 = 40;
+/// A member that needs more steps than this to start will never start.
+const STEPS_MAX: u32 = 100_000;
+
+/// Backs up `view`, restores a cluster of one member from the backup, and returns the store that it starts with.
+pub(super) fn back_up_and_restore(
+    view: &StoreView,
+    term: Term,
+    config: &NodeConfig,
+    draw: u64,
+) -> Result<StoreView, String> {
+    let mut writer = BackupWriter::new(view.clone(), term);
+    let piece_bytes = 1 << (10 + below(draw, 10));
+    let file = Vec::from_iter(std::iter::from_fn(|| writer.next_piece(piece_bytes))).concat();
+    if file.len() as u64 != writer.file_bytes() {
+        return Err(format!("the file has {} bytes instead of {}", file.len(), writer.file_bytes()));
+    }
+    let name = config.name.clone().unwrap_or_else(|| "restored".into());
+    let members = vec![Member { id: config.node_id, name, peer_urls: vec!["http://restored:2380".into()] }];
+    let config = NodeConfig { members, joins: false, ..config.clone() };
+    let read = |offset, len| Some(file.get(usize::try_from(offset).ok()?..)?.get(..len)?.to_vec());
+    let state = restore(&read, &config, Revisions::default()).map_err(|error| error.to_string())?;
+    let mut disk = Disk::default();
+    write_member(&config, &state.view(), &mut |action| perform(&mut disk, action)).map_err(|why| why.to_string())?;
+    disk.crash(POWER_LOSS, nth(draw, 0));
+    start_alone(config, &mut disk)
+}
+
+/// Forces a new cluster, with a power loss during the first attempt and after the second, and returns the store that
+/// the member starts with. Returns `None` if the disk has no other members, or does not list its own member.
+pub(super) fn force_new_cluster(mut disk: Disk, config: &NodeConfig, draw: u64) -> Result<Option<StoreView>, String> {
+    disk.fail_next(None);
+    for (attempt, mut actions_left) in [(1, below(draw, INTERRUPTED_WITHIN)), (2, u64::MAX)] {
+        let survivor = match find(&mut disk, config) {
+            Ok(survivor) => survivor,
+            Err(HaltReason::Removed | HaltReason::Foreign { .. }) => return Ok(None),
+            Err(why) => return Err(format!("it refuses its disk: {why}")),
+        };
+        if survivor.others().next().is_none() {
+            if attempt == 1 {
+                return Ok(None);
+            }
+            break;
+        }
+        let forced = survivor.go_on_alone(config, &mut |action| {
+            actions_left = actions_left.checked_sub(1).ok_or_else(|| DiskError::Io("power loss".into()))?;
+            perform(&mut disk, action)
+        });
+        disk.crash(POWER_LOSS, nth(draw, attempt));
+        match forced {
+            Ok(_) => break,
+            Err(_) if actions_left == 0 => {}
+            Err(why) => return Err(format!("it fails: {why}")),
+        }
+    }
+    start_alone(config.clone(), &mut disk).map(Some)
+}
+
+fn find(disk: &mut Disk, config: &NodeConfig) -> Result<Survivor, HaltReason> {
+    let listing = disk.listing();
+    let disk = RefCell::new(disk);
+    Survivor::find(config, &listing, &|file, offset, len| match perform(
+        &mut disk.borrow_mut(),
+        DiskAction::Read { file: file.into(), offset, len },
+    )? {
+        DiskReply::Data(bytes) => Ok(bytes),
+        DiskReply::Done => unreachable!("a read returns data"),
+    })
+}
+
+/// Performs an action to its completion.
+fn perform(disk: &mut Disk, action: DiskAction) -> Result<DiskReply, DiskError> {
+    let done = disk.issue(action, true);
+    done.durable.iter().for_each(|durable| disk.complete(durable));
+    done.reply
+}
+
+/// Runs a member without peers until it has applied a new entry. Returns the store that it recovered.
+fn start_alone(config: NodeConfig, disk: &mut Disk) -> Result<StoreView, String> {
+    let (mut now, mut out, mut effects) = (Instant::default(), Outputs::default(), VecDeque::new());
+    let mut node = Node::open(config, disk.listing(), now, &mut out);
+    let mut recovered = None;
+    for _ in 0..STEPS_MAX {
+        effects.extend(out.effects.drain(..));
+        out.clear();
+        if node.status().phase.takes_part() {
+            let recovered: &StoreView = recovered.get_or_insert_with(|| node.view());
+            if recovered.members().count() != 1 {
+                return Err("it starts with other members".into());
+            } else if node.status().applied > recovered.applied() {
+                return Ok(recovered.clone());
+            }
+        }
+        let input = match effects.pop_front() {
+            Some(Effect::Disk { op, action }) => Input::DiskDone { op, result: perform(disk, action) },
+            Some(Effect::Halt(why)) => return Err(format!("it halts: {why}")),
+            Some(_) => continue,
+            None => {
+                now = now.max(node.next_wakeup().at);
+                Input::Wakeup
+            }
+        };
+        node.step(now, input, &mut out);
+    }
+    Err("it never commits an entry".into())
+}
