@@ -57,7 +57,7 @@ section_formats() {
     DETCD_CERTIFICATES=200 integration security::certificate_verdicts::generated
 }
 
-# Rolling upgrades and rollbacks under load, with released mains. They share one build of their dependencies.
+# Rolling upgrades and rollbacks under load, with released mains. Their builds share a target directory.
 section_upgrade() {
     needs_etcd
     local commit tree
@@ -67,8 +67,9 @@ section_upgrade() {
             git cat-file -e $commit || { echo "commit $commit is missing; try git fetch --unshallow"; return 1; }
             mkdir -p $tree
             git archive $commit | tar --extract --touch --directory $tree
-            grep -q '^\[profile.unoptimised' $tree/Cargo.toml ||
-                git show $released:Cargo.toml | sed -n '/^\[profile.unoptimised/,/^$/p' >>$tree/Cargo.toml
+            # Both get the profiles of $released, which end the file. Those of $older optimise every dependency.
+            sed -i '/^\[profile/,$d' $tree/Cargo.toml
+            git show $released:Cargo.toml | sed -n '/^\[profile/,$p' >>$tree/Cargo.toml
             (cd $tree && cargo build --locked --profile unoptimised --package detcd --target-dir ../target)
             cp target/released/target/unoptimised/detcd $tree/detcd
         fi
