@@ -94,7 +94,7 @@ impl Directory {
     pub fn block(&mut self, records: &[u8]) -> io::Result<()> {
         if !self.has_capacity(records) {
             fs::remove_file(self.path.join(file::name(self.number)))?;
-            return Err(io::Error::other("the member's data leaves no room for steps; raise --record-max-bytes"));
+            return Err(io::Error::other("the checkpoint leaves no space for steps; raise --record-max-bytes"));
         }
         let room = self.bytes_max - self.bytes_with(records);
         while self.older.values().sum::<u64>() > room {

@@ -94,7 +94,7 @@ impl Recorder {
                 Work::Checkpoint(view, term) => folder.checkpoint(view, term),
                 Work::Flush(_who_waits) => Ok(()),
             });
-            done.unwrap_or_else(|error| warn(&format!("the recording ends here, and the member goes on: {error}")));
+            done.unwrap_or_else(|error| warn(&format!("recording stopped; the member keeps running: {error}")));
         })?;
         Ok(Recorder {
             beginning: None,
@@ -174,7 +174,7 @@ impl Recorder {
         }
         if self.lags() {
             self.is_behind = true;
-            (self.warn)("the recording's disk is too slow: steps are left out, and it goes on at a checkpoint");
+            (self.warn)("the recording's disk is too slow; dropping steps until the next checkpoint");
         }
     }
 

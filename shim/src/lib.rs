@@ -4,7 +4,8 @@
 //! effects it returns ([`driver`]). This crate supplies the sockets, TLS, files, threads and clock around it. Raft,
 //! MVCC, leases and the formats of the WAL and checkpoints belong to `detcd-core`. This crate creates and locks the
 //! data directory, and keeps a few files of its own there: `member/introduction` (the member list saved when joining),
-//! `member/forced` (`--force-new-cluster` has been applied) and the auto-TLS certificates in `fixtures/`.
+//! `member/forced` (`--force-new-cluster` has been applied), `wal.id` and `segment.reserve` (for `--wal-dir`), and the
+//! auto-TLS certificates in `fixtures/`.
 //!
 //! To embed a member, parse flags with [`flags::parse`], validate them with [`config::Config::new`], and call
 //! [`member::Member::start`].

@@ -10,6 +10,7 @@ use super::*;
 const UNMET: &[(&str, &str)] = &[
     ("Transaction nesting depth", "drawn ones have three levels; tests/it/server/hostile sends more"),
     ("Reads during an election", "nobody is elected while both are asked; core's tests of members have elections"),
+    ("Hash after a revision bump", "no backup is restored here; tests/it/backups compares hashes without a bump"),
     ("Sorted RangeStream", "etcd loses keys, so that nothing is left to compare; core's `read_stream` has tests"),
     ("RangeStream and compaction", "nobody compacts while a range is told; core's `read_stream` has tests"),
     ("Large event backlogs", "drawn ones are short; core's tests of watches cut long ones"),
