@@ -122,7 +122,6 @@ fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_load() {
     let is_held = || ctl(&["endpoint", "status"]).contains("detcd cluster version");
     for (step, program) in [("upgrade", launch::detcd()), ("rollback", released), ("upgrade", launch::detcd())] {
         let Some(report) = under_load(&mut cluster, step, |cluster| roll(cluster, program)) else { return };
-        // 7734d58 does not drain its clients on SIGTERM, whatever starts after it.
         expect_no_disruption(step, &report, earlier == 1 && step == "upgrade");
         assert!(cluster.versions().all(|version| version == earlier), "the version is held");
     }
@@ -137,10 +136,15 @@ fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_load() {
     assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
 }
 
-/// Checks that the watch saw every write, and that no write failed unless `may_fail` is set.
-fn expect_no_disruption(step: &str, report: &Value, may_fail: bool) {
+/// Checks that no write failed, and that the watch saw every write. Two defects of 7734d58 are tolerated if
+/// `stops_7734d58`: it does not drain its clients on SIGTERM, and it rejects a watch that reconnects during a
+/// leadership transfer, which etcd's client then cancels.
+fn expect_no_disruption(step: &str, report: &Value, stops_7734d58: bool) {
     let failures = report["failures"].as_array().map_or(0, Vec::len);
     println!("{step}: {} writes, {failures} failed, {} events", report["writes"], report["events"]);
-    assert!(report["ends"].is_null() && (may_fail || failures == 0), "{step}: {report}");
+    if stops_7734d58 && report["ends"][0] == "etcdserver: no leader" {
+        return println!("{step}: the watch was rejected with \"no leader\"");
+    }
+    assert!(report["ends"].is_null() && (stops_7734d58 || failures == 0), "{step}: {report}");
     assert!(count(report, "events") >= count(report, "writes"), "{step}: {report}");
 }
