@@ -112,7 +112,8 @@ impl<'a> RaftHeader<'a> {
         let (mut header, mut last_entry) = (RaftHeader::new(MessageType::MsgHup, Term(0)), None);
         for field in fields(message) {
             match field {
-                (1, Value::Number(kind)) => header.kind = MessageType::try_from(i32::try_from(kind).ok()?).ok()?,
+                #[expect(deprecated, reason = "the published raft-proto, which library users get, has no `TryFrom`")]
+                (1, Value::Number(kind)) => header.kind = MessageType::from_i32(i32::try_from(kind).ok()?)?,
                 (4, Value::Number(term)) => header.term = Term(term),
                 (5, Value::Number(term)) => header.log_term = Term(term),
                 (6, Value::Number(index)) => header.index = LogIndex(index),
