@@ -89,8 +89,11 @@ impl CheckpointFile {
         self.stage = Stage::Syncing(disk.issue(DiskAction::Sync { file: self.tmp.clone() }));
     }
 
-    /// Removes the temporary file.
+    /// Removes an incomplete file, which may have its final name already.
     pub(crate) fn abandon(self, disk: &mut DiskQueue) {
+        if matches!(self.stage, Stage::Renaming(_) | Stage::SyncingDir(_)) {
+            disk.issue(DiskAction::Remove { file: self.name });
+        }
         disk.issue(DiskAction::Remove { file: self.tmp });
     }
 
@@ -152,5 +155,23 @@ impl CheckpointFile {
         };
         self.stage = stage;
         progress
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::effect::{Effect, Outputs};
+
+    #[test]
+    fn a_file_that_is_abandoned_during_its_rename_is_removed_under_its_final_name() {
+        let (mut disk, mut out) = (DiskQueue::default(), Outputs::default());
+        let mut file = CheckpointFile::new(&SnapshotMeta::default());
+        let remove = DiskAction::Remove { file: file.name.clone() };
+        file.finish(&mut disk);
+        assert_eq!(file.disk_done(DiskOp(1), &Ok(DiskReply::Done), &mut disk), Ok(FileProgress::Busy));
+        file.abandon(&mut disk);
+        disk.drain(&mut out);
+        assert!(out.effects.iter().any(|effect| matches!(effect, Effect::Disk { action, .. } if *action == remove)));
     }
 }
