@@ -365,8 +365,6 @@ impl Reading {
 
     /// Opens the new WAL of a member that is being rebuilt. The old files are kept until the rebuild is complete.
     fn open_for_rebuild(&mut self, recovered: Recovered) -> Stage {
-        let is_former = |file: &FileName| !recovered.has_segment(file);
-        self.damaged_files = std::mem::take(&mut self.segment_files).into_iter().filter(is_former).collect();
         let checkpoints = self.checkpoint_files.extract_if(.., |(file, _)| parse_checkpoint_name(file).is_some());
         self.damaged_files.extend(checkpoints.map(|(file, _)| file));
         // Ids follow from flags, which may say something else by now: the log knows better.
@@ -446,6 +444,10 @@ impl Reading {
 
     /// Opens the WAL for writing, after everything has been read and verified. This issues the first writes.
     fn open_writer(&mut self, recovered: Recovered, checkpoint: Option<SnapshotMeta>, state: StateMachine) -> Stage {
+        if recovered.lost_until.is_some() {
+            // The WAL does not remove former segments during a repair, which may have begun in an earlier boot.
+            self.damaged_files.extend(self.segment_files.drain(..).filter(|file| !recovered.has_segment(file)));
+        }
         let superseded = self.remove_leftovers(&recovered.marks, checkpoint.as_ref());
         let begins_with_nothing = checkpoint.is_none() && self.begins_with_nothing(&recovered);
         let applied = match &checkpoint {
@@ -467,6 +469,8 @@ impl Reading {
             start.hard_state = HardState { term, vote: NodeId(0), commit: applied.index };
         } else {
             start.entries = recovered.entries_after(applied.index).to_vec();
+            let last = start.entries.last().map_or(applied.index, |entry| entry.index);
+            assert_eq!(last, recovered.last_index(), "the log in memory ends where the WAL ends");
         }
         let read_barrier = self.read_barrier_of(&start);
         let is_founding = founds || !begins_with_nothing && self.has_never_served(&start.entries, &state);

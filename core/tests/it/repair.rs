@@ -412,6 +412,30 @@ fn files(cluster: &Cluster, at: usize) -> Vec<String> {
 }
 
 #[test]
+fn the_corrupt_first_segment_is_removed_although_the_member_restarts_during_its_rebuild() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    let at = (leader + 1) % 3;
+    put_quickly(&mut cluster, leader, "k");
+    cluster.run_ms(2_000);
+    cluster.kill(at);
+    let middle = end(&mut cluster, at) / 2;
+    let (first, content) = cluster.disks[at].iter_mut().find(|(name, _)| name.ends_with(".wal")).expect("a segment");
+    content[middle] ^= 4;
+    let first = first.clone();
+    cluster.filter(|_| 0);
+    cluster.open(at);
+    cluster.run_ms(50);
+    assert_eq!(phase(&cluster, at), Phase::Repairing);
+    cluster.kill(at);
+    cluster.open(at);
+    cluster.filter(|_| 1);
+    cluster.run_ms(20_000);
+    assert_eq!(phase(&cluster, at), Phase::Serving);
+    assert!(!files(&cluster, at).contains(&first));
+}
+
+#[test]
 fn a_member_whose_log_or_checkpoint_is_damaged_anywhere_gets_everything_back() {
     for (part, percent) in [(0, 0), (0, 50), (1, 30), (2, 50)] {
         let mut cluster = Cluster::new(3, |config| {

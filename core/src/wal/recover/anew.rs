@@ -79,7 +79,8 @@ impl Recovered {
 
     /// Returns whether `file` is a segment of this WAL.
     pub(crate) fn has_segment(&self, file: &str) -> bool {
-        self.start.segments.iter().chain([&self.start.first_segment]).any(|segment| *segment.file() == *file)
+        let created = self.start.segments.is_empty().then_some(&self.start.first_segment);
+        self.start.segments.iter().chain(created).any(|segment| *segment.file() == *file)
     }
 }
 
