@@ -58,6 +58,38 @@ pub(crate) fn held_full_disks(draw: u64) -> Vec<FaultSpec> {
     ]
 }
 
+/// Draws the fault templates of a run in which snapshots replace logs, and members crash soon after an installation.
+///
+/// A leader is isolated together with the clients, so that its uncommitted log outgrows that of its successor. Twice, a
+/// member restarts with a corrupt disk that is also full.
+pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<FaultSpec> {
+    use FaultKind::{ClientCut, Crash, Isolate, NoSpace, Rot, RotTail};
+    let timeouts = |min, max| Some(Span::new(min * election_timeout_ms, max * election_timeout_ms));
+    let along = |fault: &str, kind, place, duration_ms| FaultSpec {
+        after: Some(After { fault: fault.into(), cue: Cue::Starts }),
+        duration_ms,
+        ..FaultSpec::new(kind, place)
+    };
+    let deposed = FaultSpec {
+        name: Some("deposed".into()),
+        per_minute: Some(Span::new(10, 16)),
+        duration_ms: timeouts(2, 3),
+        ..FaultSpec::new(Isolate, FaultTarget::one_of(Group::Leader))
+    };
+    let others = FaultTarget { count: Count::All, but: vec![Group::Named("deposed".into())], ..FaultTarget::default() };
+    let crash = FaultSpec {
+        when: Some(When::Snapshot),
+        per_minute: Some(Span::new(40, 60)),
+        duration_ms: Some(Span::new(10, 200)),
+        ..FaultSpec::new(Crash, FaultTarget::one_of(Group::Follower))
+    };
+    let at_ms = [15_000 + below(nth(draw, 0), 5_000), 25_000];
+    let corrupt = timed(one_of(draw, &[Rot, RotTail]), FaultTarget::default(), &at_ms, Span::new(10, 200));
+    let full = along("corrupt", NoSpace, FaultTarget::one_of(Group::Named("corrupt".into())), timeouts(1, 2));
+    let corrupt = FaultSpec { name: Some("corrupt".into()), ..corrupt };
+    vec![deposed, along("deposed", ClientCut, others, timeouts(3, 4)), crash, corrupt, full]
+}
+
 /// Tests that quorums intersect. A follower falls behind while the others commit. When it returns, the leader is lost
 /// and another follower restarts, possibly with a damaged disk, so the next election depends on that one's vote.
 fn quorum_flip(draw: u64, when: Option<When>) -> [FaultSpec; 3] {

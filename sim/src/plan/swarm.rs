@@ -41,6 +41,8 @@ enum Focus {
     QuorumFlips,
     /// Several disks stay full for long enough that the WAL runs out of space.
     FullDisks,
+    /// Members keep hardly any log in memory, so that snapshots are frequent. Faults aim at them.
+    Snapshots,
 }
 
 impl Focus {
@@ -48,6 +50,7 @@ impl Focus {
         match below(weather.choose(Choice::SwarmFocus, []), 10) {
             0..=2 if nodes <= 4 => Focus::Reconfiguration,
             3..=5 if nodes <= 4 => Focus::QuorumFlips,
+            8 if nodes >= 3 => Focus::Snapshots,
             9 if nodes >= 2 => Focus::FullDisks,
             _ => Focus::Nothing,
         }
@@ -56,6 +59,12 @@ impl Focus {
     fn knobs(self, drawn: KnobSpec) -> KnobSpec {
         match self {
             Focus::FullDisks => KnobSpec { wal_segment_bytes: Some(Span::new(16 << 10, 64 << 10)), ..drawn },
+            Focus::Snapshots => KnobSpec {
+                catchup_entries: Some(Span::new(0, 1)),
+                checkpoint_entries: Some(Span::new(1, 3)),
+                checkpoint_growth_percent: Some(Span::new(30, 100)),
+                ..drawn
+            },
             Focus::Nothing | Focus::Reconfiguration | Focus::QuorumFlips => drawn,
         }
     }
@@ -63,6 +72,7 @@ impl Focus {
     fn workload(self, mut drawn: WorkloadSpec) -> WorkloadSpec {
         match self {
             Focus::Nothing => {}
+            Focus::Snapshots => drawn.ops_per_second = Span::new(40, 60),
             Focus::Reconfiguration | Focus::QuorumFlips => drawn.ops_per_second = Span::new(35, 50),
             Focus::FullDisks => (drawn.timeout_ms, drawn.mix.delete) = (Span::new(500, 1_000), drawn.mix.delete.max(4)),
         }
@@ -76,6 +86,10 @@ impl Focus {
             Focus::Reconfiguration => swarm_faults::around_changes(draw),
             Focus::QuorumFlips => swarm_faults::flips_at_changes(draw),
             Focus::FullDisks => swarm_faults::held_full_disks(draw),
+            Focus::Snapshots => {
+                let timeout_ms = KnobSpec::of_swarm(weather).election_timeout_ms.map_or(1_000, |span| span.max);
+                swarm_faults::around_snapshots(draw, timeout_ms)
+            }
         }
     }
 
@@ -96,7 +110,7 @@ impl Focus {
                 Some(busy(size, one_of(nth(draw, 1), &[0, 400, 800])))
             }
             Focus::QuorumFlips => Some(busy((2, 3), one_of(nth(draw, 1), &[0, 300]))),
-            Focus::FullDisks => None,
+            Focus::FullDisks | Focus::Snapshots => None,
         }
     }
 }

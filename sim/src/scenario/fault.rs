@@ -148,6 +148,8 @@ pub enum When {
     Join,
     /// A member begins to repair its log.
     Repair,
+    /// A member has installed a snapshot.
+    Snapshot,
     /// A member reaches a coverage mark for the first time in the run, for example by overwriting its log or by
     /// installing a snapshot.
     RareBranch,

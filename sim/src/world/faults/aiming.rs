@@ -25,6 +25,7 @@ impl World<'_> {
             _ if self.nemesis.aiming.waiting.is_empty() => {}
             Note::Role { role: Role::Leader, .. } => self.aim_at(When::Election, machine),
             Note::Phase(Phase::Repairing) => self.aim_at(When::Repair, machine),
+            Note::Installed { .. } => self.aim_at(When::Snapshot, machine),
             Note::Mark(text) if self.nemesis.aiming.marks_seen.insert(text) => self.aim_at(When::RareBranch, machine),
             _ => {}
         }
