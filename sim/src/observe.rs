@@ -3,10 +3,11 @@
 mod frame;
 
 use bytes::Bytes;
+use detcd_core::activity::Event;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::v3electionpb::LeaderResponse;
-use detcd_core::types::{CallId, LogIndex, NodeId, Revision};
-use detcd_core::{NodeConfig, NodeStatus, Note, StoreView};
+use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision};
+use detcd_core::{DiskAction, Instant, NodeConfig, NodeStatus, Note, StoreView};
 
 pub use self::frame::{PeerFrame, RaftHeader};
 use crate::disk::{Disk, WalRecord};
@@ -69,6 +70,27 @@ pub enum Observation<'a> {
     },
 }
 
+/// A member and its disk after the outputs of a step have been performed.
+#[derive(Clone, Copy, Debug)]
+pub struct StepEnd<'a> {
+    /// The time of the step, by the member's clock.
+    pub now: Instant,
+    /// The notes of the step.
+    pub notes: &'a [Note],
+    /// The events that the step reported for the server's log.
+    pub events: &'a [Event],
+    /// The member's status.
+    pub status: &'a NodeStatus,
+    /// The member's store.
+    pub view: &'a StoreView,
+    /// The index before the first entry of the in-memory log.
+    pub log_base: LogIndex,
+    /// The size of the data of the entries in the in-memory log.
+    pub log_bytes: u64,
+    /// The member's disk.
+    pub disk: &'a Disk,
+}
+
 /// An input or output of a member, as the simulated disk, network or client connection sees it.
 ///
 /// The order for one step is: its input, what is newly durable, [`Observation::Stepped`], and then its outputs.
@@ -88,6 +110,24 @@ pub enum IoEvent<'a> {
         /// The member's last store.
         view: &'a StoreView,
     },
+    /// The member starts a disk operation.
+    DiskIssued {
+        /// The ID of the operation.
+        op: DiskOp,
+        /// The operation.
+        action: &'a DiskAction,
+        /// The disk before the operation.
+        disk: &'a Disk,
+    },
+    /// The member learns that a disk operation has completed.
+    DiskDone {
+        /// The ID of the operation.
+        op: DiskOp,
+        /// Whether it failed because the disk is full.
+        is_refused: bool,
+    },
+    /// All outputs of a step have been performed, and the member is still running.
+    StepEnded(&'a StepEnd<'a>),
     /// A frame is delivered to the member.
     Received {
         /// The sender.

@@ -38,6 +38,7 @@ use crate::input::{Input, Listing, StreamOp};
 use crate::node_status::{NodeStatus, Phase, Wakeup};
 use crate::state_machine::StoreView;
 use crate::time::Instant;
+use crate::types::LogIndex;
 
 pub use self::dry_run::Trial;
 use self::member::Member;
@@ -125,6 +126,15 @@ impl Node {
             Lifecycle::Opening(opening) => NodeStatus::of_phase(opening.phase()),
             Lifecycle::Serving(member) => member.status(),
             Lifecycle::Terminated => NodeStatus::of_phase(Phase::Halted),
+        }
+    }
+
+    /// Returns the index before the first entry of the in-memory log, and the size of its entries' data in bytes. A
+    /// follower that needs earlier entries gets a snapshot. Both are 0 unless the node is running.
+    pub fn log_in_memory(&self) -> (LogIndex, u64) {
+        match &self.lifecycle {
+            Lifecycle::Serving(member) => (member.log.consensus.log_base(), member.log.consensus.log_bytes()),
+            Lifecycle::Opening(_) | Lifecycle::Terminated => (LogIndex(0), 0),
         }
     }
 

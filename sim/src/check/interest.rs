@@ -34,6 +34,8 @@ pub enum Kind {
     Lock,
     /// A member finishes recovery or leaves its disk behind, or WAL records become durable.
     Wal,
+    /// A member starts a disk operation, learns of its completion, or ends a step.
+    Disk,
     /// A member sends or receives a frame.
     Frame,
     /// A request arrives at a member, or is answered or canceled there.
@@ -56,6 +58,7 @@ impl Kind {
         Kind::Caller,
         Kind::Lock,
         Kind::Wal,
+        Kind::Disk,
         Kind::Frame,
         Kind::Call,
     ];
@@ -84,6 +87,8 @@ impl Kind {
             Observation::Io { event: IoEvent::Recovered(_) | IoEvent::Fsynced(_) | IoEvent::Down { .. }, .. } => {
                 Kind::Wal
             }
+            Observation::Io { event: IoEvent::DiskIssued { .. } | IoEvent::DiskDone { .. }, .. }
+            | Observation::Io { event: IoEvent::StepEnded(_), .. } => Kind::Disk,
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
             Observation::Io { .. } => Kind::Call,
             Observation::Opened { .. }
@@ -129,6 +134,8 @@ impl Interest {
     pub const CALLERS: Interest = Interest::in_kinds(&[Kind::Caller]);
     /// The WAL records that are durable on each simulated disk.
     pub const WALS: Interest = Interest::in_kinds(&[Kind::Wal]);
+    /// The disk operations of members, and their files after each step.
+    pub const DISKS: Interest = Interest::in_kinds(&[Kind::Disk]);
     /// The frames that members send and receive.
     pub const FRAMES: Interest = Interest::in_kinds(&[Kind::Frame]);
     /// The requests that arrive at members, and their responses.
@@ -136,7 +143,8 @@ impl Interest {
     /// [`Interest::WALS`], [`Interest::FRAMES`] and [`Interest::CALLS`].
     pub const IO: Interest = Interest::WALS.and(Interest::FRAMES).and(Interest::CALLS);
     /// All observations.
-    pub const ALL: Interest = Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS).and(Interest::IO);
+    pub const ALL: Interest =
+        Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS).and(Interest::IO).and(Interest::DISKS);
 
     const fn in_kinds(kinds: &[Kind]) -> Interest {
         let (mut bits, mut place) = (0, 0);

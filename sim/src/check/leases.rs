@@ -455,7 +455,7 @@ impl Checker for Leases {
     }
 
     fn interest(&self) -> Interest {
-        Interest::ALL
+        Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS).and(Interest::IO)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

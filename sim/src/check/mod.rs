@@ -37,6 +37,7 @@ pub mod recovery;
 pub mod replicas_agree;
 pub mod revisions;
 pub mod serializability;
+pub mod storage;
 pub mod watches;
 mod window;
 
@@ -167,6 +168,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(compactions::Compactions::new(config)),
         Box::new(lives::Lives::new(config)),
         Box::new(members::MembersAgree::new(config)),
+        Box::new(storage::Storage::new(config)),
         Box::new(commit_rule::CommitRule::new(config)),
         Box::new(acknowledgements::Acknowledgements::new(config)),
         Box::new(read_quorum::ReadQuorum::new(config)),

@@ -20,8 +20,8 @@ pub(crate) use damage::MARKS_FILE;
 pub use damage::{Damage, Damaged};
 pub use outcome::{Image, images};
 use rope::Rope;
-pub(crate) use wal::WalReader;
 pub use wal::WalRecord;
+pub(crate) use wal::{WalReader, first_record_bytes, written_records};
 
 /// The sector size: the smallest unit that a crash keeps or loses atomically.
 pub const SECTOR_BYTES: u64 = 512;
@@ -279,6 +279,16 @@ impl Disk {
     pub fn listing(&self) -> Listing {
         let size = |inode: &u64| self.inodes[inode].live.len();
         Listing { files: self.names.iter().map(|(name, inode)| (name.to_string(), size(inode))).collect() }
+    }
+
+    /// Returns the names of all files, in ascending order.
+    pub(crate) fn files(&self) -> impl Iterator<Item = &str> {
+        self.names.keys().map(|name| &**name)
+    }
+
+    /// Returns the size of a file in bytes, if it exists.
+    pub(crate) fn size_of(&self, file: &str) -> Option<u64> {
+        self.names.get(file).map(|inode| self.inodes[inode].live.len())
     }
 
     fn inode(&self, file: &FileName) -> Result<(u64, &Inode), DiskError> {

@@ -76,11 +76,21 @@ impl WalReader {
                 rest
             };
             let Some(bytes) = frame_bytes(head) else { return };
-            self.records.extend(decode(&head[8..bytes.min(head.len())]));
+            self.records.extend(decode(&head[8..bytes.min(head.len())]).map(|(record, _)| record));
             self.offset += bytes as u64;
             rest = rest.get(bytes..).unwrap_or_default();
         }
     }
+}
+
+/// Returns the records in one write to a segment, each with the size of its entry's data.
+pub(crate) fn written_records(mut rest: &[u8]) -> impl Iterator<Item = (WalRecord, u64)> {
+    std::iter::from_fn(move || rest.split_off(..frame_bytes(rest)?)).filter_map(|frame| decode(&frame[8..]))
+}
+
+/// Returns the size of the first record in one write to a segment.
+pub(crate) fn first_record_bytes(bytes: &[u8]) -> usize {
+    frame_bytes(bytes).unwrap_or(0)
 }
 
 /// Returns the size of the record at the start of `bytes` with its length field and padding, or `None` at the end.
@@ -89,15 +99,15 @@ fn frame_bytes(bytes: &[u8]) -> Option<usize> {
     usize::try_from(8 + length.next_multiple_of(8)).ok().filter(|_| length > 0)
 }
 
-/// Decodes the start of a record. The WAL writes every field, in the order of the tags.
-fn decode(mut record: &[u8]) -> Option<WalRecord> {
+/// Decodes the start of a record, with the size of an entry's data. The WAL writes all fields, in tag order.
+fn decode(mut record: &[u8]) -> Option<(WalRecord, u64)> {
     let mut field = |key: u8| (*record.split_off_first()? == key).then(|| decode_varint(&mut record).ok())?;
     let (kind, _checksum, _data_bytes) = (field(0x08)?, field(0x10)?, field(0x1a)?);
     let (first, second) = (field(0x08)?, field(0x10)?);
     match kind {
-        2 => Some(WalRecord::Entry(LogIndex(field(0x18)?), Term(second))),
-        3 => Some(WalRecord::HardState(Term(first), NodeId(second))),
-        5 if first > 0 => Some(WalRecord::Snapshot(LogIndex(first), Term(second))),
+        2 => Some((WalRecord::Entry(LogIndex(field(0x18)?), Term(second)), field(0x22).unwrap_or(0))),
+        3 => Some((WalRecord::HardState(Term(first), NodeId(second)), 0)),
+        5 if first > 0 => Some((WalRecord::Snapshot(LogIndex(first), Term(second)), 0)),
         _ => None,
     }
 }

@@ -131,7 +131,7 @@ impl Auth {
     }
 
     /// Returns an upper bound on the size of the auth state in a checkpoint.
-    pub(crate) fn stored_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         2 * (self.sum.bytes + self.tokens.sum.bytes)
     }
 

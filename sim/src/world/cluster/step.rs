@@ -5,13 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use detcd_core::api::Caller;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::DiskOp;
-use detcd_core::{DiskAction, DiskReply, Effect, Input, NodeStatus, Outputs, Phase, StoreView, StreamOp};
+use detcd_core::{DiskAction, DiskError, DiskReply, Effect, Input, NodeStatus, Outputs, Phase, StoreView, StreamOp};
 
 use crate::check::ViolationKind;
 use crate::describe;
 use crate::disk::{Durable, WalReader};
 use crate::machine::MachineId;
-use crate::observe::{IoEvent, Notes, Observation, PeerFrame};
+use crate::observe::{IoEvent, Notes, Observation, PeerFrame, StepEnd};
 use crate::report::MessageKey;
 use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
@@ -100,7 +100,18 @@ impl World<'_> {
         }
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
         self.perform_all(machine, out);
+        self.report_step_end(machine, out, &status, &view);
         self.cluster.plan_wakeup(&mut self.run, machine);
+    }
+
+    /// Shows the checkers a member whose effects have been performed, unless one of them has ended it.
+    fn report_step_end(&mut self, machine: MachineId, out: &Outputs, status: &NodeStatus, view: &StoreView) {
+        let host = &self.cluster.hosts[machine];
+        let Some(node) = &host.process.node else { return };
+        let (now, (log_base, log_bytes)) = (host.clock.local(self.run.now()), node.log_in_memory());
+        let (notes, events, disk) = (&out.notes[..], &out.activity.events[..], &host.drive.disk);
+        let step = StepEnd { now, notes, events, status, view, log_base, log_bytes, disk };
+        self.run.observe_io(machine, IoEvent::StepEnded(&step));
     }
 
     /// Shows the checkers the WAL records that have become durable. In each incarnation this starts over once recovery
@@ -236,6 +247,7 @@ impl World<'_> {
             self.fire_crash_trigger(machine, &action);
         }
         let host = &mut self.cluster[machine];
+        self.run.observe_io(machine, IoEvent::DiskIssued { op, action: &action, disk: &host.drive.disk });
         let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.weather);
         let boot = host.process.boot;
         let event = Event::DiskDone { machine, boot, op, reply: done.reply, durable: done.durable };
@@ -279,6 +291,7 @@ impl World<'_> {
             Ok(DiskReply::Data(bytes)) => self.run.record.bytes(bytes),
             Err(error) => self.run.record.bytes(format!("{error:?}").as_bytes()),
         }
+        self.run.observe_io(machine, IoEvent::DiskDone { op, is_refused: matches!(result, Err(DiskError::NoSpace)) });
         self.step(machine, Input::DiskDone { op, result });
         if is_failed && self.cluster[machine].process.is_running_as(boot) {
             // What failed once is never known to be durable, whatever a second try says.

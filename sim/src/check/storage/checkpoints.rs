@@ -1,0 +1,130 @@
+//! A member writes a checkpoint when one is due, and only then.
+//!
+//! One is due when the cluster version has risen, or when the log since the last one is long enough and has grown by
+//! the configured share of the state. A full disk justifies earlier ones.
+
+use std::collections::BTreeMap;
+
+use detcd_core::types::LogIndex;
+use detcd_core::{NodeConfig, StoreView};
+
+use super::files::is_checkpoint;
+use super::state_bytes;
+use crate::observe::StepEnd;
+
+/// The size that an entry counts for in addition to its data.
+const ENTRY_FLAT_BYTES: u64 = 64;
+
+/// A log of this many times `log_bytes_max` gets a checkpoint, however large the state is.
+const LOG_FACTOR_MAX: u64 = 32;
+
+/// The number of checkpointed states that are remembered.
+const STATES_MAX: usize = 256;
+
+/// The state in a checkpoint.
+#[derive(Clone, Copy, Debug)]
+struct State {
+    index: LogIndex,
+    bytes: u64,
+    version: u64,
+}
+
+impl State {
+    fn of(view: &StoreView) -> State {
+        State { index: view.applied(), bytes: state_bytes(view), version: view.version() }
+    }
+}
+
+/// The newest states that any member has checkpointed or sent, and from which a member may therefore restart.
+#[derive(Debug, Default)]
+pub(super) struct States(BTreeMap<LogIndex, State>);
+
+impl States {
+    pub(super) fn remember(&mut self, view: &StoreView) {
+        self.0.insert(view.applied(), State::of(view));
+        if self.0.len() > STATES_MAX {
+            self.0.pop_first();
+        }
+    }
+}
+
+/// The checkpoints of one incarnation of a member. Each comes with the value of `log_bytes` when it began.
+#[derive(Debug, Default)]
+pub(super) struct Checkpoints {
+    /// The total size of the entries that the member has applied.
+    log_bytes: u64,
+    /// The newest durable checkpoint, if it is known.
+    newest: Option<(State, u64)>,
+    /// A later one that has begun. It may have been abandoned.
+    writing: Option<(State, u64)>,
+    /// Whether the member started without a checkpoint, so that its initial version may be lower than in `newest`.
+    is_first: bool,
+}
+
+impl Checkpoints {
+    /// Starts with the first step of a member that has recovered the state at `index`.
+    pub(super) fn new(index: LogIndex, step: &StepEnd<'_>, states: &States) -> Checkpoints {
+        let is_first = !step.disk.files().any(is_checkpoint);
+        let empty = State { index, bytes: 0, version: step.view.version() };
+        let newest = if is_first { Some(empty) } else { states.0.get(&index).copied() };
+        Checkpoints { log_bytes: 0, newest: newest.map(|state| (state, 0)), writing: None, is_first }
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.writing.is_some()
+    }
+
+    pub(super) fn applied(&mut self, data_bytes: u64) {
+        self.log_bytes += data_bytes + ENTRY_FLAT_BYTES;
+    }
+
+    /// Checks a checkpoint of `view` that has begun, unless it `is_excused` or repeats an abandoned one.
+    pub(super) fn begun(&mut self, config: &NodeConfig, view: &StoreView, is_excused: bool) -> Result<(), String> {
+        let is_repeated = self.writing.replace((State::of(view), self.log_bytes)).is_some();
+        match self.progress(config, view) {
+            Some((false, since)) if !is_excused && !is_repeated && !self.is_first => {
+                Err(format!("begins a checkpoint that is not due, {since}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn durable(&mut self) {
+        (self.newest, self.is_first) = (self.writing.take(), false);
+    }
+
+    pub(super) fn installed(&mut self, view: &StoreView) {
+        (self.newest, self.writing, self.is_first) = (Some((State::of(view), self.log_bytes)), None, false);
+    }
+
+    /// Checks that a member at rest owes no checkpoint.
+    pub(super) fn check_none_is_due(&self, config: &NodeConfig, view: &StoreView) -> Result<(), String> {
+        match self.progress(config, view) {
+            Some((true, since)) => Err(format!("leaves its disk idle although a checkpoint is due, {since}")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether a checkpoint of `view` is due, and the growth since the last one, if that is known.
+    fn progress(&self, config: &NodeConfig, view: &StoreView) -> Option<(bool, Growth)> {
+        let (state, log_bytes) = self.newest?;
+        let (entries, bytes) = (view.applied().0.saturating_sub(state.index.0), self.log_bytes - log_bytes);
+        let is_long = entries >= config.checkpoint_entries.max(1) || bytes >= config.log_bytes_max;
+        let share_bytes = state.bytes / 100 * config.checkpoint_growth_percent;
+        let has_grown = bytes >= share_bytes.min(config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX));
+        Some((view.version() > state.version || is_long && has_grown, Growth { entries, bytes, state }))
+    }
+}
+
+/// The log since a checkpoint, for messages.
+struct Growth {
+    entries: u64,
+    bytes: u64,
+    state: State,
+}
+
+impl std::fmt::Display for Growth {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} entries and {} bytes after one of {} bytes", self.entries, self.bytes, self.state.bytes)
+    }
+}

@@ -1,0 +1,205 @@
+//! The rules for a member's files.
+//!
+//! * Every write goes to allocated space, so that only an allocation can find the disk full.
+//! * WAL writes keep to the configured size and number in flight, and segment numbers only increase.
+//! * One checkpoint is written at a time. Older checkpoints, the segments before them and temporary files are removed.
+//! * The reserve covers the state and one segment. It is given up only on a full disk, or if it is twice too large.
+
+use std::collections::VecDeque;
+
+use detcd_core::effect::FileName;
+use detcd_core::types::LogIndex;
+use detcd_core::{DiskAction, NodeConfig, StoreView};
+
+use super::state_bytes;
+use crate::disk::{Disk, first_record_bytes};
+use crate::observe::StepEnd;
+
+const RESERVE_FILE: &str = "member/snap/reserve.tmp";
+
+/// The space that a member may reserve for a checkpoint's header, and for each lease.
+const HEADER_BYTES: u64 = 16 << 10;
+const LEASE_BYTES: u64 = 64;
+
+/// The writer measures a record by an upper bound, which may leave room for a small second record.
+const RECORD_SLACK_BYTES: usize = 1 << 10;
+
+pub(super) fn is_segment(file: &str) -> bool {
+    file.ends_with(".wal")
+}
+
+pub(super) fn is_checkpoint(file: &str) -> bool {
+    file.ends_with(".ckpt")
+}
+
+fn is_partial_checkpoint(file: &str) -> bool {
+    file.ends_with(".ckpt.tmp")
+}
+
+/// Returns the index in the name of a segment, before which all entries are in earlier segments.
+fn first_index(segment: &str) -> Option<LogIndex> {
+    u64::from_str_radix(segment.strip_suffix(".wal")?.rsplit_once('-')?.1, 16).ok().map(LogIndex)
+}
+
+/// Returns the part of a segment's name that ends with its sequence number, which has a fixed width.
+fn sequence(segment: &str) -> Option<&str> {
+    segment.rsplit_once('-').map(|(sequence, _)| sequence)
+}
+
+/// Returns the size that the reserve must have.
+fn needed_bytes_min(config: &NodeConfig, view: &StoreView) -> u64 {
+    state_bytes(view) + config.wal_segment_bytes
+}
+
+/// Returns whether a reserve is more than twice as large as a checkpoint of `view` and a segment can be.
+fn is_oversized(reserve_bytes: u64, config: &NodeConfig, view: &StoreView) -> bool {
+    let bytes = needed_bytes_min(config, view) + HEADER_BYTES + view.auth().stored_bytes();
+    reserve_bytes / 2 > bytes && reserve_bytes / 2 > bytes + view.leases_after(None).count() as u64 * LEASE_BYTES
+}
+
+/// Checks the rules that also apply during recovery. `disk` does not have the action's effect yet.
+pub(super) fn check_action(action: &DiskAction, disk: &Disk) -> Result<(), String> {
+    match action {
+        DiskAction::Append { file, offset, bytes } => {
+            if disk.size_of(file).is_some_and(|size_bytes| offset + bytes.len() as u64 > size_bytes) {
+                return Err(format!("writes beyond the allocated size of {file}"));
+            }
+        }
+        DiskAction::Rename { to, .. } if is_segment(to) => {
+            if let Some(newer) = disk.files().find(|file| is_segment(file) && sequence(file) >= sequence(to)) {
+                return Err(format!("creates the segment {to}, although it has {newer}"));
+            }
+        }
+        DiskAction::Allocate { file, .. } if is_partial_checkpoint(file) && disk.size_of(file).is_none() => {
+            if let Some(other) = disk.files().find(|other| is_partial_checkpoint(other)) {
+                return Err(format!("creates {file}, but has neither finished nor removed {other}"));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// What a member has done to its files since its recovery.
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    /// The WAL fsyncs that were issued after the newest completed one.
+    fsyncs: VecDeque<u64>,
+    /// The segment and the index of the newest snapshot record.
+    snapshot_record: Option<(FileName, LogIndex)>,
+    /// The size of the reserve that the current step allocates, and the size of the previous attempt.
+    reserve_asked: Option<u64>,
+    reserve_asked_before: u64,
+    /// The size of the reserve that the current step removes.
+    reserve_removed: Option<u64>,
+}
+
+impl Files {
+    pub(super) fn snapshot_recorded(&mut self, segment: &FileName, index: LogIndex) {
+        self.snapshot_record = Some((segment.clone(), index));
+    }
+
+    pub(super) fn issued(
+        &mut self,
+        config: &NodeConfig,
+        op: u64,
+        action: &DiskAction,
+        disk: &Disk,
+    ) -> Result<(), String> {
+        match action {
+            DiskAction::Sync { file } if is_segment(file) => {
+                self.fsyncs.push_back(op);
+                let limit = config.wal_writes_in_flight_max.max(1);
+                if self.fsyncs.len() > limit {
+                    return Err(format!("has {} WAL writes in flight, and the limit is {limit}", self.fsyncs.len()));
+                }
+            }
+            DiskAction::Append { file, bytes, .. } if is_segment(file) => {
+                let limit = config.wal_write_bytes_max;
+                if bytes.len() > limit.max(first_record_bytes(bytes) + RECORD_SLACK_BYTES) {
+                    return Err(format!(
+                        "writes {} bytes of WAL records at once, and the limit is {limit}",
+                        bytes.len()
+                    ));
+                }
+            }
+            DiskAction::Allocate { file, size_bytes } if **file == *RESERVE_FILE => {
+                self.reserve_asked = Some(*size_bytes);
+            }
+            DiskAction::Remove { file } if **file == *RESERVE_FILE => self.reserve_removed = disk.size_of(file),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Handles a completed operation. An fsync covers the earlier ones, whose completions may come later.
+    pub(super) fn done(&mut self, op: u64) {
+        if let Some(position) = self.fsyncs.iter().position(|fsync| *fsync == op) {
+            self.fsyncs.drain(..=position);
+        }
+    }
+
+    /// Checks what a step has done to the reserve, given the store after it.
+    pub(super) fn check_reserve_changes(
+        &mut self,
+        config: &NodeConfig,
+        view: &StoreView,
+        is_full: bool,
+    ) -> Result<(), String> {
+        if let Some(bytes) = self.reserve_asked.take() {
+            // A retry asks for less than the failed attempt, even if the state has shrunk since.
+            let is_retry = bytes <= std::mem::replace(&mut self.reserve_asked_before, bytes);
+            if !is_retry && is_oversized(bytes, config, view) {
+                return Err(format!("reserves {bytes} bytes for a state of {}", state_bytes(view)));
+            }
+        }
+        match self.reserve_removed.take() {
+            Some(bytes) if !is_full && bytes / 2 <= needed_bytes_min(config, view) => {
+                Err(format!("gives up its reserve of {bytes} bytes, although its disk has space"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the size of the reserve of a member at rest.
+    pub(super) fn check_reserve(&self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+        let (bytes, needed) = (step.disk.size_of(RESERVE_FILE).unwrap_or(0), needed_bytes_min(config, step.view));
+        if bytes < needed || is_oversized(bytes, config, step.view) {
+            return Err(format!("keeps a reserve of {bytes} bytes, but its state and a segment take {needed}"));
+        }
+        Ok(())
+    }
+
+    /// Checks that a member at rest has no file that it will never need.
+    pub(super) fn check_none_is_obsolete(&self, disk: &Disk) -> Result<(), String> {
+        // Segments are released oldest first, and an overwritten log can make a later one start at a lower index.
+        let mut segments = disk.files().filter(|file| is_segment(file));
+        if let (Some(oldest), Some(next)) = (segments.next(), segments.next())
+            && self.is_released(oldest, next)
+        {
+            return Err(format!("keeps the obsolete segment {oldest}"));
+        }
+        let (mut checkpoint, mut next_segment) = (None, None);
+        for file in disk.files() {
+            let obsolete = if is_checkpoint(file) {
+                checkpoint.replace(file)
+            } else if is_partial_checkpoint(file) {
+                Some(file)
+            } else if file.ends_with(".tmp") && file != RESERVE_FILE {
+                next_segment.replace(file)
+            } else {
+                None
+            };
+            if let Some(obsolete) = obsolete {
+                return Err(format!("keeps the obsolete file {obsolete}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the newest checkpoint makes `segment` obsolete, which `next` follows.
+    fn is_released(&self, segment: &str, next: &str) -> bool {
+        let Some((recorded_in, index)) = &self.snapshot_record else { return false };
+        *segment < **recorded_in && first_index(next).is_some_and(|first| first <= *index)
+    }
+}

@@ -1,0 +1,166 @@
+//! The rules for the in-memory log, which decides whether a follower needs a snapshot.
+//!
+//! * Applied entries are dropped once the log has reached `log_bytes_max`, or `catchup_entries` and
+//!   `checkpoint_entries` together. A member that sends snapshots may go up to eight times these limits.
+//! * Half of `log_bytes_max` stays in the first case, and `catchup_entries` in the second.
+//! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up.
+//! * A leader does not give up a transfer before its timeout.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use detcd_core::activity::Event;
+use detcd_core::types::{LogIndex, NodeId};
+use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role};
+
+use super::is_mark;
+use crate::observe::StepEnd;
+
+/// The factor by which the limits grow for snapshot transfers.
+const SENDING_FACTOR: u64 = 8;
+
+/// A leader waits this many election timeouts for the recipient of a snapshot.
+const PATIENCE_ELECTION_TIMEOUTS: u32 = 3;
+
+/// A follower that is receiving a snapshot, or is catching up after it.
+#[derive(Debug)]
+struct Transfer {
+    /// The follower needs the entries after this index.
+    needs_after: LogIndex,
+    /// The earliest time, by the leader's clock, at which the current stage can time out.
+    until: Instant,
+    is_acknowledged: bool,
+}
+
+/// The in-memory log of one incarnation of a member.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    /// The index before its first entry.
+    base: LogIndex,
+    /// The data sizes of its applied entries, and their sum.
+    applied: VecDeque<u64>,
+    applied_bytes: u64,
+    /// The commit index before the current step.
+    commit: LogIndex,
+    transfers: BTreeMap<NodeId, Transfer>,
+    has_sent_snapshot: bool,
+}
+
+/// Returns whether a log has reached `factor` times one of its limits.
+fn is_full(config: &NodeConfig, factor: u64, entries: u64, bytes: u64) -> bool {
+    let entries_max = config.catchup_entries.saturating_add(config.checkpoint_entries.max(1));
+    entries >= entries_max.saturating_mul(factor) || bytes >= config.log_bytes_max.saturating_mul(factor)
+}
+
+impl Memory {
+    pub(super) fn new(base: LogIndex) -> Memory {
+        Memory { base, ..Memory::default() }
+    }
+
+    /// Starts over after the snapshot at `index`.
+    pub(super) fn replace(&mut self, index: LogIndex) {
+        *self = Memory { has_sent_snapshot: self.has_sent_snapshot, ..Memory::new(index) };
+    }
+
+    pub(super) fn applied(&mut self, data_bytes: u64) {
+        self.applied.push_back(data_bytes);
+        self.applied_bytes += data_bytes;
+    }
+
+    pub(super) fn acknowledged(&mut self, follower: NodeId, index: LogIndex) {
+        if let Some(transfer) = self.transfers.get_mut(&follower) {
+            transfer.needs_after = transfer.needs_after.max(index);
+        }
+    }
+
+    /// Checks a step whose applied entries have been added. `lacks_sizes` suspends the rules for the log.
+    pub(super) fn step_ended(
+        &mut self,
+        config: &NodeConfig,
+        step: &StepEnd<'_>,
+        lacks_sizes: bool,
+    ) -> Result<(), String> {
+        if !self.transfers.is_empty() || !step.events.is_empty() {
+            self.follow_transfers(config, step)?;
+        }
+        self.commit = step.status.commit;
+        let checked = if step.log_base == self.base { self.check_kept(config, step) } else { self.trim(config, step) };
+        if lacks_sizes { Ok(()) } else { checked }
+    }
+
+    fn follow_transfers(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+        let until = step.now + config.election_timeout * PATIENCE_ELECTION_TIMEOUTS;
+        let is_change = |note: &Note| matches!(note, Note::Role { .. } | Note::Configured { .. });
+        let is_steady = step.status.role == Role::Leader && !step.notes.iter().any(is_change);
+        for event in step.events {
+            match *event {
+                Event::SnapshotSendStarted { to, index } => {
+                    self.has_sent_snapshot = true;
+                    self.transfers.insert(to, Transfer { needs_after: index, until, is_acknowledged: false });
+                }
+                Event::SnapshotSendEnded { to, is_acknowledged: true } => {
+                    if let Some(transfer) = self.transfers.get_mut(&to) {
+                        (transfer.until, transfer.is_acknowledged) = (until, true);
+                    }
+                }
+                Event::SnapshotSendEnded { to, .. } => {
+                    let restarts =
+                        |event: &Event| matches!(event, Event::SnapshotSendStarted { to: it, .. } if *it == to);
+                    let is_restarted = step.events.iter().any(restarts)
+                        || step.notes.iter().any(|note| is_mark(note, Mark::SnapshotAttemptOutdated));
+                    let is_early = self.transfers.remove(&to).is_some_and(|transfer| step.now < transfer.until);
+                    if is_early && is_steady && !is_restarted {
+                        return Err("gives up a snapshot transfer before its timeout".into());
+                    }
+                }
+                _ => {}
+            }
+        }
+        let lags = |transfer: &Transfer| step.now < transfer.until && transfer.needs_after < self.commit;
+        self.transfers.retain(|_, transfer| is_steady && (!transfer.is_acknowledged || lags(transfer)));
+        Ok(())
+    }
+
+    /// Checks a step that has dropped no entry.
+    fn check_kept(&self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+        let (entries, bytes, status) = (self.applied.len() as u64, step.log_bytes, step.status);
+        if bytes < self.applied_bytes || status.last == status.applied && bytes > self.applied_bytes {
+            return Err(format!("counts {bytes} bytes in its log, whose applied entries have {}", self.applied_bytes));
+        }
+        let factor = if self.has_sent_snapshot { SENDING_FACTOR } else { 1 };
+        if entries > 0 && status.phase != Phase::Stopping && is_full(config, factor, entries, bytes) {
+            return Err(format!("keeps {entries} applied entries in a log of {bytes} bytes, which exceeds its limits"));
+        }
+        Ok(())
+    }
+
+    /// Checks a step that has dropped entries.
+    fn trim(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+        let entries_before = self.applied.len() as u64;
+        let (mut bytes_before, mut last_bytes) = (step.log_bytes, 0);
+        while self.base < step.log_base {
+            last_bytes = self.applied.pop_front().ok_or("drops an entry from memory before it is applied")?;
+            self.applied_bytes -= last_bytes;
+            bytes_before += last_bytes;
+            self.base = self.base.next();
+        }
+        let entries = self.applied.len() as u64;
+        let keeps_enough = match bytes_before >= config.log_bytes_max {
+            true => step.log_bytes + last_bytes > config.log_bytes_max / 2,
+            false => entries >= config.catchup_entries && is_full(config, 1, entries_before, bytes_before),
+        };
+        if !keeps_enough {
+            return Err(format!(
+                "trims a log of {entries_before} entries and {bytes_before} bytes to {entries} entries"
+            ));
+        }
+        if is_full(config, SENDING_FACTOR, entries_before, bytes_before) {
+            self.transfers.clear();
+        }
+        match self.transfers.values().find(|transfer| transfer.needs_after < self.base) {
+            Some(transfer) => {
+                Err(format!("drops entry {}, which the recipient of its snapshot needs", transfer.needs_after.next()))
+            }
+            None => Ok(()),
+        }
+    }
+}

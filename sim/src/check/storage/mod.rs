@@ -1,0 +1,292 @@
+//! The `storage` checker: a member keeps on its disk and in its memory what it needs, and no more (STOR).
+//!
+//! The rules are those of ARCHITECTURE.md, "Storage", and of the fields of [`NodeConfig`]. `files` has those for WAL
+//! writes, obsolete files and the disk reserve, `checkpoints` says when a checkpoint is due, and `memory` bounds the
+//! in-memory log from both sides.
+//!
+//! No rule has a deadline in simulated time, so pauses, clock faults and slow disks need no excuse. What must happen is
+//! checked when the member is *at rest*: it has no disk operation in flight, is not receiving a snapshot, and has had
+//! time to recover from a full disk. Whatever it has left undone by then, it has forgotten.
+
+mod checkpoints;
+mod files;
+mod memory;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use detcd_core::activity::Event;
+use detcd_core::types::{LogIndex, Term};
+use detcd_core::{DiskAction, Instant, Mark, NodeConfig, Note, Phase, StoreView};
+use raft::eraftpb::MessageType;
+
+use self::checkpoints::{Checkpoints, States};
+use self::files::Files;
+use self::memory::Memory;
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::disk::{Disk, WalRecord, written_records};
+use crate::machine::{MachineId, PerMachine};
+use crate::observe::{IoEvent, Observation, Observed, PeerFrame, StepEnd};
+
+/// The checker's name.
+pub const NAME: &str = "storage";
+
+/// A member retries a failed allocation within ten ticks. After this many without a failure, its disk has space.
+const RECOVERY_TICKS: u64 = 25;
+
+/// The number of entries whose sizes are remembered.
+const ENTRIES_MAX: usize = 50_000;
+
+/// The size of the data of each entry that any member has written to its WAL.
+type EntrySizes = BTreeMap<(LogIndex, Term), u64>;
+
+/// Returns the logical size of a store with its history.
+fn state_bytes(view: &StoreView) -> u64 {
+    view.logical_bytes().0.unsigned_abs()
+}
+
+fn is_mark(note: &Note, mark: Mark) -> bool {
+    matches!(note, Note::Mark(text) if *text == mark.text())
+}
+
+/// One incarnation of a member.
+#[derive(Debug, Default)]
+struct Incarnation {
+    /// The number of disk operations in flight.
+    in_flight: u64,
+    /// Whether an allocation has failed for lack of space.
+    was_refused: bool,
+    /// Whether recovery has discarded corrupt data.
+    has_lost_data: bool,
+    running: Option<Running>,
+}
+
+/// A member that has finished recovery.
+#[derive(Debug)]
+struct Running {
+    config: NodeConfig,
+    files: Files,
+    checkpoints: Checkpoints,
+    memory: Memory,
+    /// The number of heartbeat intervals in which the member took a step, and the start of the next one.
+    ticks: u64,
+    next_tick: Option<Instant>,
+    /// The tick until which a full disk explains missing files and early checkpoints.
+    full_until: Option<u64>,
+    /// The number of snapshots that are being fetched or installed.
+    receiving: u64,
+    /// Whether the size of an applied entry is unknown, which suspends the rules that count bytes.
+    lacks_sizes: bool,
+    /// Whether nothing has changed since the member was last checked at rest.
+    is_checked: bool,
+}
+
+impl Running {
+    /// `is_full` says that an allocation has failed during recovery.
+    fn new(config: &NodeConfig, is_full: bool) -> Running {
+        Running {
+            config: config.clone(),
+            files: Files::default(),
+            checkpoints: Checkpoints::default(),
+            memory: Memory::default(),
+            ticks: 0,
+            next_tick: None,
+            full_until: is_full.then_some(RECOVERY_TICKS),
+            receiving: 0,
+            lacks_sizes: false,
+            is_checked: false,
+        }
+    }
+
+    fn note_full_disk(&mut self) {
+        self.full_until = Some(self.ticks + RECOVERY_TICKS);
+    }
+
+    fn step_ended(&mut self, step: &StepEnd<'_>, sizes: &EntrySizes, states: &mut States) -> Result<(), String> {
+        if self.next_tick.is_none() {
+            let start = step.notes.iter().find_map(|note| match note {
+                Note::Configured { index, .. } => Some(*index),
+                _ => None,
+            });
+            let start = start.unwrap_or(step.log_base);
+            (self.checkpoints, self.memory) = (Checkpoints::new(start, step, states), Memory::new(start));
+        }
+        if self.next_tick.is_none_or(|at| step.now >= at) {
+            (self.ticks, self.next_tick) = (self.ticks + 1, Some(step.now + self.config.heartbeat_interval));
+        }
+        for event in step.events {
+            match event {
+                Event::SnapshotFetchStarted { .. } => self.receiving += 1,
+                Event::SnapshotFetchAbandoned => self.receiving = self.receiving.saturating_sub(1),
+                Event::SnapshotSendStarted { .. } => states.remember(step.view),
+                _ => {}
+            }
+        }
+        // The reserve is not allocated again while a checkpoint or snapshot is written.
+        let is_busy = self.receiving > 0 || self.checkpoints.is_writing();
+        if step.status.is_disk_full || is_busy && self.full_until.is_some() {
+            self.note_full_disk();
+        }
+        for note in step.notes {
+            self.is_checked = false;
+            self.take_note(note, step, sizes, states)?;
+        }
+        self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
+        self.memory.step_ended(&self.config, step, self.lacks_sizes)
+    }
+
+    fn take_note(
+        &mut self,
+        note: &Note,
+        step: &StepEnd<'_>,
+        sizes: &EntrySizes,
+        states: &mut States,
+    ) -> Result<(), String> {
+        match *note {
+            Note::Applied { index, term, .. } => {
+                let bytes = sizes.get(&(index, term)).copied();
+                self.lacks_sizes |= bytes.is_none();
+                self.checkpoints.applied(bytes.unwrap_or(0));
+                self.memory.applied(bytes.unwrap_or(0));
+            }
+            Note::Installing { index, .. } => self.memory.replace(index),
+            Note::Installed { .. } => {
+                self.receiving = self.receiving.saturating_sub(1);
+                self.checkpoints.installed(step.view);
+            }
+            _ if is_mark(note, Mark::CheckpointBegun) => {
+                states.remember(step.view);
+                self.checkpoints.begun(&self.config, step.view, self.lacks_sizes || self.full_until.is_some())?;
+            }
+            _ if is_mark(note, Mark::CheckpointDurable) => self.checkpoints.durable(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks a member that has no disk operation in flight, if it is at rest.
+    fn check_at_rest(&mut self, step: &StepEnd<'_>) -> Result<(), String> {
+        let status = step.status;
+        let is_full = self.full_until.is_some_and(|until| self.ticks < until);
+        if self.is_checked || is_full || self.receiving > 0 || status.phase == Phase::Stopping {
+            return Ok(());
+        }
+        (self.is_checked, self.full_until) = (true, None);
+        if status.durable < status.last {
+            return Err(format!(
+                "leaves its disk idle, but only {} of {} entries are durable",
+                status.durable, status.last
+            ));
+        }
+        self.files.check_reserve(&self.config, step)?;
+        if !self.lacks_sizes {
+            self.checkpoints.check_none_is_due(&self.config, step.view)?;
+        }
+        // A member in repair keeps its corrupt files.
+        if status.phase == Phase::Serving { self.files.check_none_is_obsolete(step.disk) } else { Ok(()) }
+    }
+}
+
+/// Checks each member's files and in-memory log against its configuration.
+#[derive(Debug)]
+pub struct Storage {
+    members: PerMachine<Incarnation>,
+    sizes: EntrySizes,
+    states: States,
+}
+
+impl Storage {
+    /// Creates the checker for a cluster that starts empty.
+    pub fn new(config: &CheckConfig) -> Storage {
+        let members = PerMachine::new(config.members.count(), |_| Incarnation::default());
+        Storage { members, sizes: EntrySizes::new(), states: States::default() }
+    }
+
+    fn issued(&mut self, machine: MachineId, op: u64, action: &DiskAction, disk: &Disk) -> Result<(), String> {
+        let member = &mut self.members[machine];
+        member.in_flight += 1;
+        files::check_action(action, disk)?;
+        let Some(running) = &mut member.running else { return Ok(()) };
+        running.is_checked = false;
+        if let DiskAction::Append { file, bytes, .. } = action
+            && files::is_segment(file)
+        {
+            for (record, data_bytes) in written_records(bytes) {
+                match record {
+                    WalRecord::Entry(index, term) => drop(self.sizes.insert((index, term), data_bytes)),
+                    WalRecord::Snapshot(index, _) => running.files.snapshot_recorded(file, index),
+                    WalRecord::HardState(..) => {}
+                }
+            }
+            while self.sizes.len() > ENTRIES_MAX {
+                self.sizes.pop_first();
+            }
+        }
+        running.files.issued(&running.config, op, action, disk)
+    }
+
+    fn step_ended(&mut self, machine: MachineId, step: &StepEnd<'_>) -> Result<(), String> {
+        let member = &mut self.members[machine];
+        let Some(running) = &mut member.running else {
+            let is_loss = |note| is_mark(note, Mark::RottenTailCut) || is_mark(note, Mark::BegunAnew);
+            member.has_lost_data |= step.notes.iter().any(is_loss);
+            return Ok(());
+        };
+        if std::mem::take(&mut member.has_lost_data) && step.status.phase == Phase::Serving {
+            return Err("discarded corrupt data, and serves without a repair".into());
+        }
+        if step.status.is_disk_full && !member.was_refused {
+            return Err("reports a full disk, but no allocation has failed".into());
+        }
+        running.step_ended(step, &self.sizes, &mut self.states)?;
+        if member.in_flight == 0 { running.check_at_rest(step) } else { Ok(()) }
+    }
+
+    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+        let member = &mut self.members[machine];
+        match (event, &mut member.running) {
+            (IoEvent::Recovered(config), running) => *running = Some(Running::new(config, member.was_refused)),
+            (IoEvent::DiskIssued { op, action, disk }, _) => return self.issued(machine, op.0, action, disk),
+            (IoEvent::DiskDone { op, is_refused }, running) => {
+                member.in_flight = member.in_flight.saturating_sub(1);
+                member.was_refused |= is_refused;
+                if let Some(running) = running {
+                    running.files.done(op.0);
+                    if is_refused {
+                        running.note_full_disk();
+                    }
+                }
+            }
+            (IoEvent::StepEnded(step), _) => return self.step_ended(machine, step),
+            (IoEvent::Received { from, frame: PeerFrame::Raft(message) }, Some(running))
+                if message.kind == MessageType::MsgAppendResponse && !message.reject =>
+            {
+                running.memory.acknowledged(from, message.index);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Checker for Storage {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::FATES.and(Interest::WALS).and(Interest::FRAMES).and(Interest::DISKS)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        match seen.what {
+            Observation::Opened { machine } => self.members[machine] = Incarnation::default(),
+            Observation::Io { machine, event } => {
+                self.io(machine, event).map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))?
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

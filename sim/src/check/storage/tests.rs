@@ -1,0 +1,52 @@
+use detcd_core::types::DiskOp;
+
+use super::*;
+use crate::check::observations::judge;
+use crate::machine::M1;
+
+const SEGMENT: &str = "member/wal/0000000000000002-0000000000000009.wal";
+
+/// Returns whether a member with one segment of 512 bytes may issue these actions.
+fn passes(actions: Vec<DiskAction>) -> bool {
+    let mut disk = Disk::default();
+    disk.issue(DiskAction::Allocate { file: SEGMENT.into(), size_bytes: 512 }, true);
+    let verdict = judge(Storage::new(&CheckConfig::new(1)), |run| {
+        run.recover(M1, &[1]);
+        for (op, action) in (1..).zip(actions) {
+            run.io(M1, IoEvent::DiskIssued { op: DiskOp(op), action: &action, disk: &disk });
+            disk.issue(action, true);
+        }
+    });
+    verdict.is_ok()
+}
+
+#[test]
+fn a_write_stays_within_the_allocated_size() {
+    let write = |offset| vec![DiskAction::Append { file: SEGMENT.into(), offset, bytes: vec![0; 8].into() }];
+    assert!(passes(write(504)));
+    assert!(!passes(write(505)));
+}
+
+#[test]
+fn wal_writes_in_flight_are_limited() {
+    let fsyncs = |count| vec![DiskAction::Sync { file: SEGMENT.into() }; count];
+    assert!(passes(fsyncs(1)));
+    assert!(!passes(fsyncs(2)));
+}
+
+#[test]
+fn a_new_segment_has_the_highest_number() {
+    let create = |number: u64| {
+        let to = format!("member/wal/{number:016x}-0000000000000000.wal").into();
+        vec![DiskAction::Rename { from: "member/wal/next.tmp".into(), to }]
+    };
+    assert_eq!([1, 2, 3].map(|number| passes(create(number))), [false, false, true]);
+}
+
+#[test]
+fn a_partial_checkpoint_is_removed_before_the_next_one_begins() {
+    let create = |file: &str| DiskAction::Allocate { file: file.into(), size_bytes: 1 };
+    let remove = DiskAction::Remove { file: "1.ckpt.tmp".into() };
+    assert!(passes(vec![create("1.ckpt.tmp"), create("1.ckpt.tmp"), remove, create("2.ckpt.tmp")]));
+    assert!(!passes(vec![create("1.ckpt.tmp"), create("2.ckpt.tmp")]));
+}
