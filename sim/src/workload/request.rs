@@ -32,7 +32,8 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
         OpKind::History => Request::Range(filtered(history(op.draw, load, seen), nth(op.draw, 12), seen)),
         OpKind::Serializable => {
             let range = if permille(nth(op.draw, 1), 700) { get(key(), op.draw) } else { range(op.draw, load) };
-            Request::Range(pb::RangeRequest { serializable: true, ..range })
+            let revision = if permille(nth(op.draw, 2), 150) { past(nth(op.draw, 9), seen) } else { 0 };
+            Request::Range(pb::RangeRequest { serializable: true, revision, ..range })
         }
         OpKind::Delete => Request::DeleteRange(delete(key(), op.draw)),
         OpKind::DeleteRange => {
@@ -145,7 +146,18 @@ fn write_key(draw: u64, load: &Workload, out: &mut Vec<u8>) {
     if permille(nth(draw, 0), 900) {
         write_hot_key(below(nth(draw, 1), load.keys), out);
     } else {
-        out.extend_from_slice(format!("wide/{:03}", below(nth(draw, 1), WIDE_KEYS)).as_bytes());
+        out.extend_from_slice(wide_key(nth(draw, 1)).as_bytes());
+    }
+}
+
+/// Draws one of the keys that few operations touch. Half of them extend another one, to the longest key that the index
+/// stores inline or to one byte more.
+fn wide_key(draw: u64) -> String {
+    let number = below(draw, WIDE_KEYS);
+    match number % 4 {
+        0 => format!("wide/{:03}/of-23-bytes-in", number + 2),
+        1 => format!("wide/{:03}/of-23-bytes-in+", number + 1),
+        _ => format!("wide/{number:03}"),
     }
 }
 
@@ -256,16 +268,19 @@ fn delete(key: Bytes, draw: u64) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key, range_end: Bytes::new(), prev_kv: permille(nth(draw, 2), 300) }
 }
 
+/// Draws a range request. Its keys and each of its options are independent, so that every combination occurs.
 fn range(draw: u64, load: &Workload) -> pb::RangeRequest {
-    let (key, range_end) = span(nth(draw, 4), load);
-    let limit = if permille(nth(draw, 5), 300) { 1 + below_i64(nth(draw, 6), 4) } else { 0 };
-    let asked = pb::RangeRequest { key, range_end, limit, ..Default::default() };
-    match below(nth(draw, 7), 20) {
-        0 | 1 => pb::RangeRequest { count_only: true, ..asked },
-        2 => pb::RangeRequest { keys_only: true, ..asked },
-        3 | 4 => sorted(asked, nth(draw, 11)),
-        _ => asked,
-    }
+    let zero = || Bytes::from_static(b"\0");
+    let (key, range_end) = match below(nth(draw, 13), 10) {
+        0 => (zero(), zero()),
+        1 => (zero(), key(nth(draw, 4), load)),
+        2 => (key(nth(draw, 4), load), Bytes::new()),
+        _ => span(nth(draw, 4), load),
+    };
+    let limit = if permille(nth(draw, 5), 350) { below_i64(nth(draw, 6), 6) - 1 } else { 0 };
+    let (count_only, keys_only) = (permille(nth(draw, 7), 200), permille(nth(draw, 14), 150));
+    let asked = pb::RangeRequest { key, range_end, limit, count_only, keys_only, ..Default::default() };
+    if permille(nth(draw, 15), 200) { sorted(asked, nth(draw, 11)) } else { asked }
 }
 
 /// A range in another order than that of its keys.
@@ -296,7 +311,8 @@ fn read_txn(draw: u64, load: &Workload, seen: &Seen) -> pb::TxnRequest {
     let serializable = permille(nth(draw, 1), 250);
     let read = |n: u64| {
         let revision = if permille(nth(draw, 20 + n), 200) { past(nth(draw, 30 + n), seen) } else { 0 };
-        op_of(Op::RequestRange(pb::RangeRequest { revision, serializable, ..range(nth(draw, 40 + n), load) }))
+        let range = filtered(range(nth(draw, 40 + n), load), nth(draw, 80 + n), seen);
+        op_of(Op::RequestRange(pb::RangeRequest { revision, serializable, ..range }))
     };
     pb::TxnRequest {
         compare: (0..below(nth(draw, 2), 3)).map(|n| compare(nth(draw, 60 + n), load, seen)).collect(),
@@ -426,7 +442,7 @@ fn odd_op(written: Bytes, value: Bytes, draw: u64, load: &Workload, seen: &Seen)
 /// A transaction whose one branch has another in it.
 fn nested_txn(op: &PlannedOp, load: &Workload, seen: &Seen) -> pb::TxnRequest {
     let inner = multi_txn(op, load, seen, 1);
-    let outer_key = Bytes::from(format!("wide/{:03}", below(nth(op.draw, 0), WIDE_KEYS)));
+    let outer_key = Bytes::from(wide_key(nth(op.draw, 0)));
     let put = pb::PutRequest { key: outer_key, value: value(op.id, 0, load), ..Default::default() };
     let key = key(nth(op.draw, 1), load);
     let last = seen.modified(&key);
