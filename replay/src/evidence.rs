@@ -13,13 +13,15 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 6;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 29] = [
+const INVARIANTS: [(&str, &str); 31] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
     ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),
     ("compactions", "History is compacted only as far as a client or the leader's auto-compaction requested."),
+    ("contents", "A member's hashes, sizes and state digest are those of the history that it has applied."),
     ("convergence", "After all faults have healed, the members serve again and converge to the same state."),
     ("determinism", "The same seed always produces the same run."),
+    ("drills", "Without faults, corruption checks, compactions, the quota and the scan limit behave exactly."),
     ("durability", "Committed entries are durable on a quorum, and a restarted member keeps all that it fsynced."),
     ("elections", "A term has at most one leader, elected by a quorum; each member casts one durable vote per term."),
     ("errors", "An error has a cause: it fits the request, and the role and phase of the member that returns it."),

@@ -12,6 +12,8 @@ mod by_term;
 pub mod commit_rule;
 pub mod compactions;
 mod configurations;
+pub mod contents;
+pub mod drills;
 pub mod durability;
 pub mod elections;
 pub mod errors;
@@ -165,6 +167,8 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(locks::Locks::new(config)),
         Box::new(alarms::Alarms::new(config)),
         Box::new(hashes::Hashes::new(config)),
+        Box::new(contents::Contents::default()),
+        Box::new(drills::Drills::default()),
         Box::new(compactions::Compactions::new(config)),
         Box::new(lives::Lives::new(config)),
         Box::new(members::MembersAgree::new(config)),

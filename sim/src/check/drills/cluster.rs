@@ -1,0 +1,217 @@
+//! A cluster for drills. Its network and disks take no time, and its members share an exact clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use detcd_core::api::{Request, Response, Status, read};
+use detcd_core::peer::{self, Body};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::{CallId, ClusterId, NodeId};
+use detcd_core::{Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, Note, Outputs, Role, StoreView};
+
+use crate::disk::Disk;
+use crate::weather::{below, nth};
+
+pub(super) const CLUSTER: ClusterId = ClusterId(1);
+/// The heartbeat interval, and the election timeout in such intervals.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+pub(super) const ELECTION_TICKS: u32 = 5;
+/// A value that reaches each member with that member's [`Cluster::damage`] added to its first byte.
+pub(super) const FRAGILE: &str = "a fragile value";
+/// Members that need more steps than this will never become idle.
+const STEPS_MAX: u32 = 200_000;
+
+/// The members are addressed by their places, from 0.
+#[derive(Default)]
+pub(super) struct Cluster {
+    pub configs: Vec<NodeConfig>,
+    /// `None` for a member that is down.
+    pub nodes: Vec<Option<Node>>,
+    /// The member that was elected first.
+    pub leader: usize,
+    pub damage: Vec<u8>,
+    /// Whether the network loses the state digests that the leader sends.
+    pub loses_digests: bool,
+    /// The member that may exit because it fails the initial corruption check.
+    pub may_exit: Option<usize>,
+    /// The number of hash requests that members have sent.
+    pub hash_requests: usize,
+    /// The most keys that one step has scanned.
+    pub scanned_keys_max: u64,
+    disks: Vec<Disk>,
+    now: Instant,
+    inputs: VecDeque<(usize, Input)>,
+    calls: u64,
+    answer: Option<Result<Response, Status>>,
+    steps: u32,
+}
+
+/// Draws a number from `min` to `max`.
+pub(super) fn between<T: TryFrom<u64, Error: std::fmt::Debug>>(draw: u64, min: u64, max: u64) -> T {
+    T::try_from(min + below(draw, max - min + 1)).expect("a small bound")
+}
+
+pub(super) fn id(place: usize) -> NodeId {
+    NodeId(place as u64 + 1)
+}
+
+pub(super) fn members(count: usize) -> Vec<Member> {
+    let member = |NodeId(n)| Member { id: NodeId(n), name: format!("m{n}"), peer_urls: vec![format!("http://m{n}")] };
+    (0..count).map(id).map(member).collect()
+}
+
+pub(super) fn put(key: &str, value: &str) -> pb::PutRequest {
+    pb::PutRequest { key: key.to_string().into(), value: value.to_string().into(), ..Default::default() }
+}
+
+/// Returns a transaction that always executes `operations`.
+pub(super) fn txn(operations: impl IntoIterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
+    let success = operations.into_iter().map(|operation| pb::RequestOp { request: Some(operation) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+impl Cluster {
+    /// Starts a new cluster, and waits until it has a leader and all members have published their attributes.
+    pub fn start(size: usize, draw: u64, adjust: impl Fn(&mut NodeConfig)) -> Result<Cluster, String> {
+        let mut cluster = Cluster::default();
+        for place in 0..size {
+            let mut config = NodeConfig::with_etcd_defaults(CLUSTER, id(place), members(size), nth(draw, id(place).0));
+            (config.heartbeat_interval, config.election_timeout) = (TICK, TICK * ELECTION_TICKS);
+            config.wal_segment_bytes = 32 << 10;
+            adjust(&mut config);
+            cluster.configs.push(config);
+            cluster.nodes.push(None);
+            cluster.disks.push(Disk::default());
+            cluster.damage.push(0);
+            cluster.restart(place)?;
+        }
+        let version = cluster.configs[0].version;
+        let is_up = |cluster: &Cluster| cluster.nodes.iter().flatten().all(|node| node.status().version == version);
+        cluster.run_until(TICK * 600, is_up)?;
+        let leads = |node: &Node| node.status().role == Role::Leader;
+        let leader = cluster.nodes.iter().flatten().position(leads).filter(|_| is_up(&cluster));
+        cluster.leader = leader.ok_or("a new cluster does not start")?;
+        Ok(cluster)
+    }
+
+    /// Kills a member if it is running, and starts it from its disk.
+    pub fn restart(&mut self, place: usize) -> Result<(), String> {
+        let mut out = Outputs::default();
+        self.nodes[place] =
+            Some(Node::open(self.configs[place].clone(), self.disks[place].listing(), self.now, &mut out));
+        self.perform(place, &mut out)
+    }
+
+    /// Returns the store of a running member.
+    pub fn view(&self, place: usize) -> StoreView {
+        self.nodes[place].as_ref().expect("it is running").view()
+    }
+
+    /// Returns the IDs for which an alarm of this type is active, according to the leader.
+    pub fn alarms(&self, kind: pb::AlarmType) -> Vec<u64> {
+        let alarms = self.view(self.leader).alarms();
+        alarms.iter().filter(|alarm| alarm.alarm == i32::from(kind)).map(|alarm| alarm.member_id).collect()
+    }
+
+    /// Sends a request to a member, and runs the cluster until the response arrives.
+    pub fn ask(&mut self, place: usize, request: Request) -> Result<Result<Response, Status>, String> {
+        self.calls += 1;
+        let (call, name, timeout) = (CallId(self.calls), request.name(), self.configs[place].request_timeout());
+        self.inputs.push_back((place, Input::Call { call, deadline: self.now + timeout, request }));
+        self.run_until(timeout, |cluster| cluster.answer.is_some())?;
+        self.answer.take().ok_or_else(|| format!("a {name} request gets no response"))
+    }
+
+    /// Sends a request that must succeed.
+    pub fn succeed(&mut self, place: usize, request: Request) -> Result<Response, String> {
+        let name = request.name();
+        self.ask(place, request)?.map_err(|error| format!("a {name} request fails with \"{error}\""))
+    }
+
+    /// Sends a request that must fail with `expected`.
+    pub fn fail(&mut self, place: usize, request: Request, expected: Status) -> Result<(), String> {
+        let name = request.name();
+        match self.ask(place, request)? {
+            Err(error) if error == expected => Ok(()),
+            Err(error) => Err(format!("a {name} request fails with \"{error}\" instead of \"{expected}\"")),
+            Ok(_) => Err(format!("a {name} request succeeds instead of failing with \"{expected}\"")),
+        }
+    }
+
+    /// Runs the cluster for so many heartbeat intervals.
+    pub fn wait(&mut self, ticks: u32) -> Result<(), String> {
+        self.run_until(TICK * ticks, |_| false)
+    }
+
+    /// Runs the cluster until `is_done` holds with no input pending, or for `timeout`.
+    pub fn run_until(&mut self, timeout: Duration, is_done: impl Fn(&Cluster) -> bool) -> Result<(), String> {
+        let (end, mut out) = (self.now + timeout, Outputs::default());
+        loop {
+            while let Some((place, input)) = self.inputs.pop_front() {
+                self.steps += 1;
+                if self.steps > STEPS_MAX {
+                    return Err("the members never become idle".into());
+                }
+                let Some(node) = &mut self.nodes[place] else { continue };
+                out.clear();
+                node.step(self.now, input, &mut out);
+                self.perform(place, &mut out)?;
+            }
+            if is_done(self) {
+                return Ok(());
+            }
+            let wakeups =
+                self.nodes.iter().zip(0..).flat_map(|(node, place)| Some((node.as_ref()?.next_wakeup().at, place)));
+            let Some((at, place)) = wakeups.min().filter(|(at, _)| *at <= end) else {
+                self.now = end;
+                return Ok(());
+            };
+            self.now = self.now.max(at);
+            self.inputs.push_back((place, Input::Wakeup));
+        }
+    }
+
+    fn perform(&mut self, place: usize, out: &mut Outputs) -> Result<(), String> {
+        let scanned = out.notes.iter().map(|note| if let Note::Scanned { keys } = note { *keys } else { 0 });
+        self.scanned_keys_max = self.scanned_keys_max.max(scanned.sum());
+        for effect in out.effects.drain(..) {
+            match effect {
+                Effect::Send { to, frame, .. } => self.send(id(place), to, frame),
+                Effect::Disk { op, action } => {
+                    let done = self.disks[place].issue(action, true);
+                    done.durable.iter().for_each(|durable| self.disks[place].complete(durable));
+                    self.inputs.push_back((place, Input::DiskDone { op, result: done.reply }));
+                }
+                Effect::Reply { result, .. } => self.answer = Some(result),
+                Effect::Read { request, view, header, .. } => {
+                    self.answer = Some(read::execute(&view, &request, header))
+                }
+                Effect::Hash(work) => self.inputs.push_back((place, work.execute())),
+                Effect::Halt(HaltReason::Inconsistent { .. }) if self.may_exit == Some(place) => {
+                    self.nodes[place] = None
+                }
+                Effect::Halt(why) => return Err(format!("a member halts: {why}")),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, from: NodeId, to: NodeId, mut frame: Bytes) {
+        let place = usize::try_from(to.0 - 1).expect("few members");
+        match peer::decode(CLUSTER, from, to, frame.clone()) {
+            Ok((_, Body::HashRequest(_))) => self.hash_requests += 1,
+            Ok((_, Body::Hello(hello))) if hello.applied > 0 && self.loses_digests => return,
+            _ => {}
+        }
+        if self.damage[place] > 0
+            && let Some(offset) = frame.windows(FRAGILE.len()).position(|bytes| bytes == FRAGILE.as_bytes())
+        {
+            let mut damaged = frame.to_vec();
+            damaged[offset] += self.damage[place];
+            frame = damaged.into();
+        }
+        self.inputs.push_back((place, Input::Peer { from, frame }));
+    }
+}

@@ -1,0 +1,114 @@
+//! The corruption checks run when they are due and not more often, and name exactly the members whose data differs
+//! from a quorum's (contract, section 1.5 CORRUPT).
+
+use detcd_core::Readiness;
+use detcd_core::api::{Request, Status};
+use detcd_core::proto::etcdserverpb as pb;
+
+use super::cluster::{Cluster, ELECTION_TICKS, FRAGILE, TICK, between, id, put};
+use crate::weather::{nth, permille};
+
+/// The interval at which a leader sends its state digest.
+const DIGEST_TICKS: u32 = 10;
+
+/// The only means by which a drill's cluster can find the difference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    StateDigest,
+    Periodic,
+    CompactHash,
+    Initial,
+}
+
+/// Counts the checks of a healthy cluster, and then lets some followers apply a different value.
+pub(super) fn drill(draw: u64) -> Result<(), String> {
+    let checks = [Check::StateDigest, Check::Periodic, Check::CompactHash, Check::Initial];
+    let check = checks[between::<usize>(nth(draw, 0), 0, 3)];
+    let (size, interval_ticks): (usize, u32) = (between(nth(draw, 1), 2, 5), between(nth(draw, 2), 3, 4));
+    let mut cluster = Cluster::start(size, nth(draw, 3), |config| {
+        config.history_check_interval = (check == Check::Periodic).then_some(TICK * interval_ticks);
+        config.compaction_check_interval = (check == Check::CompactHash).then_some(TICK * interval_ticks);
+        config.compares_itself = check == Check::Initial;
+    })?;
+    cluster.loses_digests = check != Check::StateDigest;
+    count_checks(&mut cluster, check, interval_ticks)?;
+    let leader = cluster.leader;
+    for place in (0..size).filter(|place| *place != leader) {
+        cluster.damage[place] = between(nth(draw, 10 + place as u64), 0, 2);
+    }
+    if size > 2 && permille(nth(draw, 4), 300) {
+        cluster.nodes[(leader + 1) % size] = None;
+    }
+    write(&mut cluster, FRAGILE, check)?;
+    let expected = corrupt_members(&cluster);
+    if check == Check::Initial {
+        return restart(&mut cluster, &expected, nth(draw, 5));
+    }
+    // The leader waits for a member's hash until it has not heard from that member for an election timeout.
+    let due_ticks = if check == Check::StateDigest { DIGEST_TICKS } else { interval_ticks };
+    cluster.wait(due_ticks + ELECTION_TICKS + 4)?;
+    let alarms = cluster.alarms(pb::AlarmType::Corrupt);
+    if alarms != expected {
+        return Err(format!("the {check:?} check raises CORRUPT for {alarms:?} instead of {expected:?}"));
+    }
+    if alarms.is_empty() { Ok(()) } else { cluster.fail(leader, Request::Put(put("k", "")), Status::Corrupt) }
+}
+
+fn write(cluster: &mut Cluster, value: &str, check: Check) -> Result<(), String> {
+    cluster.succeed(cluster.leader, Request::Put(put("k", value)))?;
+    if check == Check::CompactHash {
+        let revision = cluster.view(cluster.leader).revision();
+        cluster.succeed(cluster.leader, Request::Compact(pb::CompactionRequest { revision, physical: false }))?;
+    }
+    Ok(())
+}
+
+/// Counts the checks in three intervals with writes, and in three without. A compaction on which all members have
+/// agreed is not checked again.
+fn count_checks(cluster: &mut Cluster, check: Check, interval_ticks: u32) -> Result<(), String> {
+    for has_writes in [true, false] {
+        cluster.wait(interval_ticks + 2)?;
+        cluster.hash_requests = 0;
+        for _ in 0..3 * interval_ticks {
+            if has_writes {
+                write(cluster, "intact", check)?;
+            }
+            cluster.wait(1)?;
+        }
+        let is_due = check == Check::Periodic || check == Check::CompactHash && has_writes;
+        let (sent, expected) = (cluster.hash_requests, if is_due { 3 * (cluster.nodes.len() - 1) } else { 0 });
+        if sent != expected {
+            return Err(format!("the {check:?} check asks for {sent} hashes in three intervals instead of {expected}"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the running members that differ from a quorum, or member 0 if they differ and no quorum agrees.
+fn corrupt_members(cluster: &Cluster) -> Vec<u64> {
+    let size = cluster.nodes.len();
+    let running = || (0..size).filter(|place| cluster.nodes[*place].is_some());
+    let sharing = |place: usize| running().filter(|other| cluster.damage[*other] == cluster.damage[place]).count();
+    if running().all(|place| 2 * sharing(place) <= size) {
+        return vec![0];
+    }
+    running().filter(|place| 2 * sharing(*place) <= size).map(|place| id(place).0).collect()
+}
+
+/// Restarts a member, which must exit if it is corrupt or no quorum agrees, and must serve otherwise.
+fn restart(cluster: &mut Cluster, corrupt: &[u64], draw: u64) -> Result<(), String> {
+    let drawn: usize = between(draw, 0, cluster.nodes.len() as u64 - 1);
+    let place = if cluster.nodes[drawn].is_some() { drawn } else { cluster.leader };
+    let must_exit = corrupt == [0] || corrupt.contains(&id(place).0);
+    cluster.may_exit = must_exit.then_some(place);
+    cluster.wait(2)?;
+    cluster.restart(place)?;
+    let serves =
+        |cluster: &Cluster| cluster.nodes[place].as_ref().map(|node| node.status().readiness != Readiness::CatchingUp);
+    cluster.run_until(TICK * 600, |cluster| serves(cluster) != Some(false))?;
+    match serves(cluster) {
+        Some(false) => Err("the initial check never ends".into()),
+        Some(true) if must_exit => Err("a member passes the initial check although no quorum has its data".into()),
+        _ => Ok(()),
+    }
+}

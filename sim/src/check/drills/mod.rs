@@ -1,0 +1,125 @@
+//! The `drills` checker: limits and schedules of the store hold exactly.
+//!
+//! Faults blur when a check is due and which write reaches a limit, and members never diverge in a run. So at the end
+//! of a run, the checker exercises the features that its knobs have enabled on small clusters of its own, which have no
+//! delays and no other load. A drill's sizes follow from the members' seed. The simulated cluster is not affected.
+
+mod cluster;
+mod compaction;
+mod corruption;
+mod digests;
+mod limits;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use detcd_core::NodeConfig;
+use detcd_core::config::AutoCompaction;
+
+use super::{Checker, Interest, Violation};
+use crate::describe;
+use crate::history::Nanos;
+use crate::observe::{IoEvent, Observation, Observed};
+use crate::weather::{nth, permille};
+
+/// The checker's name.
+pub const NAME: &str = "drills";
+
+struct Drill {
+    name: &'static str,
+    /// Whether a member's configuration enables the feature, or changes its default.
+    applies: fn(config: &NodeConfig, defaults: &NodeConfig) -> bool,
+    /// In how many of 1,000 such runs the drill takes place.
+    runs_permille: u64,
+    run: fn(draw: u64) -> Result<(), String>,
+}
+
+const DRILLS: [Drill; 6] = [
+    Drill {
+        name: "corruption check",
+        applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
+        runs_permille: 1_000,
+        run: corruption::drill,
+    },
+    Drill {
+        name: "state digest",
+        applies: |config, _| config.history_check_interval.is_some(),
+        runs_permille: 250,
+        run: digests::drill,
+    },
+    Drill {
+        name: "quota",
+        applies: |config, defaults| config.quota_bytes != defaults.quota_bytes,
+        runs_permille: 1_000,
+        run: limits::quota,
+    },
+    Drill {
+        name: "scan limit",
+        applies: |config, defaults| config.scan_keys_max != defaults.scan_keys_max,
+        runs_permille: 250,
+        run: limits::scans,
+    },
+    Drill {
+        name: "auto-compaction",
+        applies: |config, _| config.auto_compaction != AutoCompaction::Off,
+        runs_permille: 1_000,
+        run: compaction::automatic,
+    },
+    Drill {
+        name: "compaction",
+        applies: |config, _| config.compaction_check_interval.is_some(),
+        runs_permille: 250,
+        run: compaction::physical,
+    },
+];
+
+/// Runs the drills at the end of a simulated run. It does nothing without [`IoEvent`]s.
+#[derive(Debug, Default)]
+pub struct Drills {
+    /// The configuration of the member that started first.
+    config: Option<NodeConfig>,
+}
+
+impl Checker for Drills {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::WALS
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        if let Observation::Io { event: IoEvent::Recovered(config), .. } = seen.what {
+            self.config.get_or_insert_with(|| config.clone());
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, at: Nanos) -> Result<(), Violation> {
+        let Some(config) = &self.config else { return Ok(()) };
+        let defaults = NodeConfig::with_etcd_defaults(config.cluster_id, config.node_id, Vec::new(), 0);
+        for (number, drill) in (0..).zip(&DRILLS) {
+            let draw = nth(config.seed, number);
+            if (drill.applies)(config, &defaults) && permille(draw, drill.runs_permille) {
+                catch_unwind(AssertUnwindSafe(|| (drill.run)(nth(draw, 0))))
+                    .unwrap_or_else(|why| Err(format!("panic: {}", describe::panic(&*why))))
+                    .map_err(|why| Violation::safety(NAME, at, format!("{} drill: {why}", drill.name)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_core_passes_every_drill() {
+        for drill in &DRILLS {
+            for seed in 0..20 {
+                assert_eq!((drill.run)(nth(seed, 0)), Ok(()), "{}, seed {seed}", drill.name);
+            }
+        }
+    }
+}
