@@ -168,6 +168,8 @@ impl Member {
             // Nothing may follow, and nothing that is still withheld may leave.
             return Some(exit);
         }
+        // Before the tick, whose quorum check would forget a response that has just arrived.
+        self.retry_shutdown_transfer();
         self.run_timers(out);
         self.settle(out);
         self.exit.take()

@@ -45,6 +45,15 @@ impl Member {
         self.ctx.is_stopping = true;
     }
 
+    /// During a shutdown, starts a leadership transfer unless one is in progress. The first attempt may find no
+    /// successor: raft-rs marks all peers as inactive at each quorum check, until their next response.
+    pub(super) fn retry_shutdown_transfer(&mut self) {
+        let has_time = self.stopping.as_ref().is_some_and(|stopping| self.ctx.now < stopping.successor_until);
+        if has_time && !self.log.consensus.is_transferring_leadership() {
+            self.transfer_to_successor();
+        }
+    }
+
     /// Advances a shutdown, if one has begun. Stops the WAL when the leadership transfer and the pending calls have
     /// finished or timed out, and terminates the member when the WAL has stopped.
     pub(super) fn finish_stop(&mut self, out: &mut Outputs) {
