@@ -131,7 +131,9 @@ impl Log {
             Refusal::NotLeader => ProposeError::NotLeader,
             Refusal::Busy => ProposeError::Busy,
         })?;
-        self.in_flight.push(self.consensus.last_proposed(), admitted);
+        let index = self.consensus.last_proposed();
+        assert!(index > self.consensus.commit(), "a new proposal is not committed yet");
+        self.in_flight.push(index, admitted);
         Ok(())
     }
 
