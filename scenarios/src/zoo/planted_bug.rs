@@ -93,7 +93,7 @@ mod tests {
     use crate::zoo::tree::Tree;
 
     /// Those that are no part of the oracle: a simulated member that panics or halts, a cluster that does not recover.
-    const OF_THE_WORLD: [&str; 5] = ["no-panic", "no-halt", "progress", "convergence", "work"];
+    const OF_THE_WORLD: [&str; 7] = ["no-panic", "no-halt", "progress", "convergence", "requests", "timers", "work"];
 
     fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {
         let directory = tempfile::tempdir().expect("a folder");

@@ -1,8 +1,9 @@
 //! The checkers, which verify the invariants of a run. Each has its own module. A checker processes every observation
 //! as it happens, at a cost proportional to what changed, and discards state that it no longer needs.
 //!
-//! Four checkers need the kernel's own state, so they are in `world/` and do not implement [`Checker`]:
+//! Some checkers need the kernel's own state, so they are in `world/` and do not implement [`Checker`]:
 //! * `progress` and `convergence`, the liveness checkers, are in `world/liveness/`.
+//! * `requests` and `timers` are in `world/monitor/`, because they need each member's clock and wakeups.
 //! * `no-panic` is in `world/cluster/`, around every call into a node.
 //! * `no-halt` is in `world/cluster/` (`start_stop.rs`, `step.rs`) and `world/faults/disk_damage.rs`.
 

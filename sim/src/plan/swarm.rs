@@ -174,6 +174,8 @@ fn swarm_workload(weather: Weather) -> WorkloadSpec {
         keys: Span::new(3, 10),
         value_bytes: Span::new(8, 200),
         timeout_ms: Span::new(500, 4_000),
+        short_deadlines_permille: one_of(nth(draw, 70), &[0, 10, 40]),
+        startup_probes_permille: 800,
         ..WorkloadSpec::default()
     };
     let mix = &mut spec.mix;

@@ -211,6 +211,10 @@ section! {
         long_values_permille: u32 = 40, 0..=1_000;
         /// How long a client waits for a response.
         timeout_ms: Span = Span::fixed(3_000), 1..=HOUR_MS;
+        /// Out of 1,000 KV calls, how many reach their member with only a fraction of that time left.
+        short_deadlines_permille: u32 = 0, 0..=1_000;
+        /// Out of 1,000 stages of a member's startup, in how many it gets a local read before it is ready.
+        startup_probes_permille: u32 = 0, 0..=1_000;
         /// The TTL of the leases that `lease` operations grant. The default is 1 to 10, and mostly 5 or less.
         lease_ttl_s: Option<Span> = None, 1..=86_400;
         /// How many keys each `multi_txn` writes, with reads in between. The default is two or three.

@@ -125,6 +125,10 @@ pub struct Workload {
     pub long_values_permille: u64,
     /// How long a client waits for a response.
     pub timeout_ns: u64,
+    /// Out of 1,000 KV calls, how many reach their member with only a fraction of that time left.
+    pub short_deadlines_permille: u64,
+    /// Out of 1,000 stages of a member's startup, in how many it gets a local read before it is ready.
+    pub startup_probes_permille: u64,
     /// The TTL of leases, if the scenario sets it.
     pub lease_ttl_s: Option<Span>,
     /// The number of keys that a multi-key transaction writes, if the scenario sets it.
@@ -153,6 +157,8 @@ impl Workload {
             value_bytes: pick(3, spec.value_bytes),
             long_values_permille: spec.long_values_permille.into(),
             timeout_ns: (pick(4, spec.timeout_ms) * MS).min(request_timeout_ns),
+            short_deadlines_permille: spec.short_deadlines_permille.into(),
+            startup_probes_permille: spec.startup_probes_permille.into(),
             lease_ttl_s: spec.lease_ttl_s,
             txn_writes: spec.txn_writes,
             watch_read_ms: spec.watch_read_ms,

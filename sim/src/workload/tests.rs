@@ -22,6 +22,8 @@ fn workload(mix: Mix) -> Workload {
         watch_read_ms: None,
         long_values_permille,
         timeout_ns: MS,
+        short_deadlines_permille: 0,
+        startup_probes_permille: 0,
         mix,
         nodes: 3,
         locks: Default::default(),

@@ -143,6 +143,7 @@ pub(super) enum Event {
     ReadDue { machine: MachineId, boot: u32, call: CallId, read: Box<PendingRead> },
     HashDue { machine: MachineId, boot: u32, work: Box<HashWork> },
     Arrive { client: u32, attempt: u64, machine: MachineId, asked: Box<(OpId, Caller, Request)> },
+    Probe { machine: MachineId, boot: u32, draw: u64 },
     Hangup { machine: MachineId, client: u32, attempt: u64 },
     Answer { client: u32, attempt: u64, from: Departure, answer: Answer },
     GiveUp { client: u32 },

@@ -5,6 +5,7 @@
 //! * `locks/`: the lock workers, and the server side of the Lock and Election services.
 //! * `faults/`: the nemesis, which injects faults.
 //! * `liveness/`: the checkers `progress` and `convergence`.
+//! * `monitor/`: the checkers `requests` and `timers`.
 //!
 //! A function takes only the parts that it may modify. Client logic is in `impl ClientSide`, which can read the
 //! machines but not change them. `impl World` has access to everything, because a node that steps or crashes affects
@@ -19,6 +20,7 @@ mod event;
 mod faults;
 mod liveness;
 mod locks;
+mod monitor;
 mod notes;
 mod observers;
 mod quota_bound;
@@ -198,6 +200,7 @@ impl<'a> World<'a> {
             Event::ReadDue { machine, boot, call, read } => self.read_due(machine, boot, call, &read),
             Event::HashDue { machine, boot, work } => self.hash_due(machine, boot, *work),
             Event::Arrive { client, attempt, machine, asked } => self.call_arrives(client, attempt, machine, *asked),
+            Event::Probe { machine, boot, draw } => self.probe_arrives(machine, boot, draw),
             Event::Hangup { machine, client, attempt } => self.hangup_arrives(machine, client, attempt),
             Event::Answer { client, attempt, from, answer } => {
                 self.client_side().answer_arrives(client, attempt, from, answer)

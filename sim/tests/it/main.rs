@@ -7,3 +7,4 @@ mod locks;
 mod progress;
 mod runs;
 mod script;
+mod shutdown;

@@ -10,7 +10,8 @@ use crate::coverage_marks;
 const CONTRACT: &str = include_str!("../../../../docs/contract.md");
 
 /// The checkers that are part of the simulator's kernel.
-const OF_THE_KERNEL: [&str; 6] = ["no-panic", "no-halt", "progress", "convergence", "work", "witness"];
+const OF_THE_KERNEL: [&str; 8] =
+    ["no-panic", "no-halt", "progress", "convergence", "requests", "timers", "work", "witness"];
 
 fn checkers() -> Vec<Box<dyn check::Checker>> {
     check::all(&CheckConfig { token_ttl: Some(1), ..CheckConfig::new(3) })

@@ -53,9 +53,20 @@ impl World<'_> {
             return;
         }
         let host = &self.cluster[machine];
-        let wait = std::time::Duration::from_nanos(self.run.plan.workload.timeout_ns);
+        let wait = std::time::Duration::from_nanos(self.call_timeout_ns(machine, call, &request));
         let deadline = host.clock.local(self.run.now()) + wait;
         self.step(machine, Input::CallBy { caller, call, deadline, request });
+    }
+
+    /// Returns the timeout that a call carries. Some KV calls have so little time left that they expire at any stage of
+    /// their processing.
+    fn call_timeout_ns(&self, machine: MachineId, call: CallId, request: &Request) -> u64 {
+        let workload = &self.run.plan.workload;
+        let is_kv = matches!(request, Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
+        let draw = self.run.weather.draw(Domain::Client, &[machine.word(), self.run.now(), call.0, u64::MAX]);
+        let is_short =
+            is_kv && self.run.now() < self.run.plan.heal_at && permille(draw, workload.short_deadlines_permille);
+        workload.timeout_ns >> if is_short { 1 + below(nth(draw, 0), 12) } else { 0 }
     }
 
     /// Half of the reads that ask for no confirmation are answered from the published view beside the node, as a

@@ -3,6 +3,7 @@
 mod client_requests;
 pub(super) mod host;
 mod membership;
+mod probes;
 mod reads;
 mod reconfiguration;
 pub(super) mod start_stop;

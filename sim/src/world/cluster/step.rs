@@ -23,11 +23,11 @@ impl Run<'_> {
         self.observe(Observation::Io { machine, event });
     }
 
-    /// Shows the checkers an input that comes from a peer or a client.
-    fn observe_input(&mut self, machine: MachineId, input: &Input) {
+    /// Shows the checkers an input that comes from a peer or a client. `frame` is its decoded frame.
+    fn observe_input(&mut self, machine: MachineId, input: &Input, frame: Option<&PeerFrame<'_>>) {
         match input {
-            Input::Peer { from, frame } => {
-                if let Some(frame) = &PeerFrame::decode(frame) {
+            Input::Peer { from, .. } => {
+                if let Some(frame) = frame {
                     self.observe_io(machine, IoEvent::Received { from: *from, frame });
                 }
             }
@@ -73,7 +73,9 @@ impl World<'_> {
         let mut out = std::mem::take(&mut self.outputs);
         out.clear();
         self.run.record.say(|| describe::input(&input, &self.cluster.members));
-        self.run.observe_input(machine, &input);
+        let frame = if let Input::Peer { frame, .. } = &input { PeerFrame::decode(frame) } else { None };
+        self.run.observe_input(machine, &input, frame.as_ref());
+        host.process.monitor.record_input((node, &self.run.plan.nodes[machine]), local, &input, frame);
         match catch_unwind(AssertUnwindSafe(|| node.step(local, input, &mut out))) {
             Ok(()) => self.stepped(machine, &mut out),
             Err(payload) => {
@@ -99,6 +101,7 @@ impl World<'_> {
             self.changed(machine, notes, &status, &view);
         }
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
+        self.monitor_step(machine, &status, out);
         self.perform_all(machine, out);
         self.report_step_end(machine, out, &status, &view);
         self.cluster.plan_wakeup(&mut self.run, machine);
@@ -133,6 +136,7 @@ impl World<'_> {
 
     /// Learns from a step of a member that left it otherwise than it was.
     fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
+        self.plan_probe(machine, status);
         let host = &mut self.cluster[machine];
         let was_serving = host.process.status.phase == Phase::Serving;
         let may_know_others = self.cluster.membership.may_learn(&self.cluster.hosts[machine].process.status, status);

@@ -72,6 +72,7 @@ impl Cluster {
             | Event::HashDue { machine, .. }
             | Event::LinkHint { machine, .. }
             | Event::Arrive { machine, .. }
+            | Event::Probe { machine, .. }
             | Event::Hangup { machine, .. }
             | Event::StreamIn { machine, .. }
             | Event::Conversation { machine, .. } => *machine,

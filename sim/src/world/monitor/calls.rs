@@ -1,0 +1,263 @@
+//! The rules of `requests` for deadlines, timeout errors and readiness (contract, sections 1, 2 and 4).
+//!
+//! * A call is answered once, by its deadline, and does not time out before it.
+//! * A timeout names a leader change or a lost connection if, and only if, the member has seen one.
+//! * A restarted member serves no read or watch before it has caught up, and is ready as soon as it has.
+//! * A ready member answers a local request in the step in which it arrives.
+//! * A stopping member rejects new calls, and gives the pending ones two election timeouts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use detcd_core::api::{Caller, Request, Status, quota, validate};
+use detcd_core::types::{CallId, LogIndex, NodeId, Term};
+use detcd_core::{Effect, Instant, NodeConfig, NodeStatus, Note, Phase, Readiness};
+
+use super::{Cause, Step};
+
+/// The documented limit on the duration of a request is this plus two election timeouts.
+const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
+
+/// How a request must be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Path {
+    /// From the member's own state, as soon as the member is ready.
+    Local,
+    /// By the next ReadIndex round.
+    ReadIndex,
+    /// By a proposal that is queued when the request arrives.
+    Proposal,
+    /// It may have to wait for something else first, such as a second permission check or an alarm.
+    Unknown,
+}
+
+/// A pending call.
+#[derive(Debug)]
+pub(super) struct Call {
+    pub path: Path,
+    name: &'static str,
+    is_write: bool,
+    arrival: Instant,
+    deadline: Instant,
+    /// Whether it may outlast its deadline, because it waits for a compaction or its hash.
+    is_unlimited: bool,
+    /// The readiness from which it may be served.
+    needs: Readiness,
+}
+
+impl Call {
+    /// Classifies a request that arrives at a member. `verdict` is its authorization by the member's current state.
+    pub fn new(
+        config: &NodeConfig,
+        status: &NodeStatus,
+        (now, deadline): (Instant, Instant),
+        (caller, request): (&Caller, &Request),
+        verdict: Result<(), Status>,
+    ) -> Call {
+        let has_quota = (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes);
+        let read = |is_local| (if is_local { Path::Local } else { Path::ReadIndex }, Readiness::CaughtUp);
+        let (path, needs) = match request {
+            Request::Status(_) | Request::Defragment(_) => (Path::Local, Readiness::CatchingUp),
+            Request::MemberList(list) => (read(!list.linearizable).0, Readiness::Ready),
+            Request::Range(range) => read(range.serializable),
+            Request::Txn(txn) if validate::is_read_only(txn) => read(validate::is_serializable(txn)),
+            Request::LeaseLeases(_) | Request::Hash(_) => read(true),
+            Request::DeleteRange(_) | Request::LeaseRevoke(_) => (Path::Proposal, Readiness::CatchingUp),
+            Request::Put(_) | Request::Txn(_) | Request::LeaseGrant(_) if !has_quota => {
+                (Path::Proposal, Readiness::CatchingUp)
+            }
+            _ if request.is_write() => (Path::Unknown, Readiness::CatchingUp),
+            _ => (Path::Unknown, Readiness::CaughtUp),
+        };
+        let is_known = match path {
+            // It is authorized later, when its token may be unknown.
+            Path::Local if status.readiness < needs => *caller == Caller::Nobody,
+            Path::Local => verdict != Err(Status::InvalidAuthToken) || status.leader == NodeId(0),
+            _ => verdict.is_ok() && status.readiness >= needs,
+        };
+        Call {
+            path: if is_known { path } else { Path::Unknown },
+            name: request.name(),
+            is_write: request.is_write(),
+            arrival: now,
+            deadline: deadline.min(now + REQUEST_TIMEOUT_BASE + 2 * config.election_timeout),
+            is_unlimited: match request {
+                Request::Compact(compaction) => compaction.physical,
+                other => matches!(other, Request::HashKv(_)),
+            },
+            needs,
+        }
+    }
+
+    fn describe(&self) -> String {
+        format!("a {} request", self.name.replace('_', " "))
+    }
+}
+
+/// Returns whether `error` says that a call's deadline has passed.
+pub(super) fn is_timeout(error: Status) -> bool {
+    use Status::{DeadlineExceeded, NoLeader, Timeout, TimeoutConnectionLost, TimeoutLeaderFail};
+    matches!(error, Timeout | TimeoutLeaderFail | TimeoutConnectionLost | DeadlineExceeded | NoLeader)
+}
+
+/// The pending calls of a member, and the events that can explain their timeouts.
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    pending: BTreeMap<CallId, Call>,
+    deadlines: BTreeSet<(Instant, CallId)>,
+    /// The pending calls of [`Path::Local`].
+    local: BTreeSet<CallId>,
+    /// The last known leader, and when it took over from another one.
+    leader: Option<(NodeId, Instant)>,
+    /// The last time at which the member knew of a leader.
+    had_leader_at: Option<Instant>,
+    /// Since when each link has been up, if the driver has reported it. `Instant::NEVER` while it is down.
+    links: BTreeMap<NodeId, Instant>,
+    /// The term after recovery, and the last index if the log is known to be complete.
+    recovered: (Term, Option<LogIndex>),
+}
+
+impl Calls {
+    /// Records the status with which the member finished recovery, in a run with this many machines.
+    pub fn record_recovery(&mut self, status: &NodeStatus, machines: usize) {
+        // A log with only the bootstrap entries, one for each member, may be that of a wiped disk.
+        let is_complete = status.phase == Phase::Serving && status.last.0 > machines as u64;
+        self.recovered = (status.term, is_complete.then_some(status.last));
+    }
+
+    pub fn record_link(&mut self, peer: NodeId, up: bool, now: Instant) {
+        self.links.insert(peer, if up { now } else { Instant::NEVER });
+    }
+
+    pub fn begin(&mut self, id: CallId, call: Call) {
+        if call.path == Path::Local {
+            self.local.insert(id);
+        }
+        if !call.is_unlimited {
+            self.deadlines.insert((call.deadline, id));
+        }
+        self.pending.insert(id, call);
+    }
+
+    fn finish(&mut self, id: CallId) -> Option<Call> {
+        let call = self.pending.remove(&id)?;
+        self.deadlines.remove(&(call.deadline, id));
+        self.local.remove(&id);
+        Some(call)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub fn check(&mut self, step: &Step<'_>) -> Result<(), String> {
+        self.record_leaders(step);
+        if let Cause::Cancel(id) = step.cause {
+            self.finish(id);
+        }
+        for (id, error) in step.answers() {
+            let call = self.finish(id).ok_or("answers a call that is not pending")?;
+            self.check_answer(step, id, &call, error)?;
+        }
+        if let Some((deadline, id)) = self.deadlines.first() {
+            if *deadline <= step.now {
+                return Err(format!("leaves {} pending after its deadline", self.pending[id].describe()));
+            }
+            if *deadline < step.wakeup {
+                return Err(format!("sets no timer for the deadline of {}", self.pending[id].describe()));
+            }
+        }
+        if let Cause::Call(id, _) = step.cause
+            && let Some(call) = self.pending.get(&id).filter(|_| step.facts.stop.is_some())
+        {
+            return Err(format!("accepts {} during its shutdown", call.describe()));
+        }
+        self.check_readiness(step)
+    }
+
+    fn record_leaders(&mut self, step: &Step<'_>) {
+        if step.before.leader != NodeId(0) {
+            self.had_leader_at = Some(step.now);
+        }
+        for note in step.out.notes.iter().filter(|_| step.is_transition) {
+            if let Note::Role { leader: leader @ NodeId(1..), .. } = *note {
+                self.had_leader_at = Some(step.now);
+                self.leader = self.leader.filter(|(known, _)| *known == leader).or(Some((leader, step.now)));
+            }
+        }
+    }
+
+    fn check_answer(&self, step: &Step<'_>, id: CallId, call: &Call, error: Option<Status>) -> Result<(), String> {
+        let Some(error) = error else {
+            let is_ready = step.status.readiness >= call.needs;
+            return if is_ready { Ok(()) } else { Err(format!("serves {} before it is ready", call.describe())) };
+        };
+        let fails = |when: &str| Err(format!("fails {} with \"{error}\" {when}", call.describe()));
+        let is_new = matches!(step.cause, Cause::Call(new, _) if new == id);
+        let is_draining = |(stop_at, _)| step.now >= stop_at + 2 * step.config.election_timeout;
+        if error == Status::Stopped && !is_new && !step.facts.stop.is_some_and(is_draining) {
+            return fails("instead of letting it finish");
+        }
+        if is_timeout(error) && step.now < call.deadline {
+            return fails("before its deadline");
+        }
+        // In a transition it is not known whether the timeout came before or after the change.
+        if is_timeout(error) && !step.is_transition {
+            let expected = self.expected_timeout(step, call);
+            // Any proposal may have been waiting for a leader that accepts it.
+            let may_be_unsent = error == Status::DeadlineExceeded && (call.is_write || call.name == "downgrade");
+            if error != expected && !may_be_unsent {
+                return fails(&format!("instead of \"{expected}\""));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the error that names the likely cause of a call's timeout.
+    fn expected_timeout(&self, step: &Step<'_>, call: &Call) -> Status {
+        let leader = step.status.leader;
+        if !call.is_write {
+            return if call.name == "lease_keep_alive" && leader == NodeId(0) {
+                Status::NoLeader
+            } else {
+                Status::Timeout
+            };
+        }
+        if call.path == Path::Proposal && self.had_leader_at.is_none_or(|at| at < call.arrival) {
+            return Status::DeadlineExceeded;
+        }
+        let is_soon = |(_, at)| call.arrival < at && at < call.arrival + 2 * step.config.election_timeout;
+        if self.leader.is_some_and(is_soon) {
+            return Status::TimeoutLeaderFail;
+        }
+        let was_lost = |peer: &NodeId| self.links.get(peer).is_some_and(|since| *since >= call.arrival);
+        let voters = &step.facts.voters;
+        let is_cut_off = if step.is_leader() {
+            2 * voters.iter().filter(|voter| was_lost(voter)).count() >= voters.len()
+        } else {
+            was_lost(&leader)
+        };
+        if is_cut_off { Status::TimeoutConnectionLost } else { Status::Timeout }
+    }
+
+    fn check_readiness(&self, step: &Step<'_>) -> Result<(), String> {
+        let NodeStatus { readiness, applied, version, .. } = *step.status;
+        let is_servable = |call: &&Call| readiness >= call.needs && step.wakeup > step.now;
+        if let Some(call) = self.local.iter().map(|id| &self.pending[id]).find(is_servable) {
+            return Err(format!("delays {} that it can answer from its own state", call.describe()));
+        }
+        let is_late = match readiness {
+            Readiness::CatchingUp => {
+                if step.out.effects.iter().any(|effect| matches!(effect, Effect::Push { .. })) {
+                    return Err("serves a watch before it is ready".into());
+                }
+                let (term, last) = self.recovered;
+                let has_all = step.facts.applied_term > term || last.is_some_and(|last| applied >= last);
+                has_all && !step.config.compares_itself
+            }
+            Readiness::CaughtUp => version > 0,
+            Readiness::Ready => false,
+        };
+        if is_late && !step.facts.is_installing { Err("has caught up, but is not ready".into()) } else { Ok(()) }
+    }
+}

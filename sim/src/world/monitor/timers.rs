@@ -1,0 +1,114 @@
+//! The `timers` checker.
+//!
+//! * A stopping leader transfers its leadership as soon as a successor can take over (contract, section 4).
+//! * A shutdown waits only for that, for the log to be applied and for pending calls, and at most two election
+//!   timeouts. It ends when the last disk action has completed.
+//! * Election timeouts are randomized anew for each campaign (Raft thesis, section 3.4).
+//! * A member that has nothing to do does not ask to be woken at once.
+
+use std::collections::BTreeMap;
+
+use detcd_core::config::HEARTBEATS_PER_ELECTION_MIN;
+use detcd_core::time::nanos;
+use detcd_core::types::{LogIndex, NodeId};
+use detcd_core::{Effect, Instant, Node, Note, Outputs};
+
+use super::{Cause, Step};
+
+/// With five or more possible timeouts, this many equal ones in a row have a probability below 1 in 10^10.
+const EQUAL_TIMEOUTS_MAX: u32 = 16;
+
+/// This many steps in a row without a result, each of which asks for the next at once, are a busy loop.
+const IDLE_STEPS_MAX: u32 = 1_000;
+
+/// The state of the `timers` checker for one incarnation of a member.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    /// The highest index that each peer has acknowledged to this leader.
+    acknowledged: BTreeMap<NodeId, LogIndex>,
+    /// Whether this leader has told a successor to campaign.
+    has_transferred: bool,
+    disk_actions: u64,
+    has_disk_error: bool,
+    /// When the member last sent pre-votes, if its role and term have not changed since.
+    campaigned_at: Option<Instant>,
+    /// The last election timeout in heartbeat intervals, and how often in a row it has occurred.
+    timeouts: (u64, u32),
+    idle_steps: u32,
+}
+
+impl Timers {
+    pub fn issue_disk_actions(&mut self, out: &Outputs) {
+        self.disk_actions += out.effects.iter().filter(|effect| matches!(effect, Effect::Disk { .. })).count() as u64;
+    }
+
+    pub fn complete_disk_action(&mut self, is_ok: bool) {
+        self.disk_actions -= 1;
+        self.has_disk_error |= !is_ok;
+    }
+
+    pub fn check(&mut self, step: &Step<'_>, node: &Node, has_no_calls: bool) -> Result<(), &'static str> {
+        if step.is_transition && step.out.notes.iter().any(|note| matches!(note, Note::Role { .. })) {
+            self.acknowledged.clear();
+            (self.has_transferred, self.campaigned_at) = (false, None);
+        } else if let Cause::Response { from, acknowledged: index @ LogIndex(1..), .. } = step.cause {
+            let known = self.acknowledged.entry(from).or_default();
+            *known = index.max(*known);
+        }
+        self.has_transferred |= step.sent().any(|(_, kind, _)| kind == "timeout-now");
+        if !step.is_leader() && step.sent().any(|(_, kind, _)| kind == "pre-vote") {
+            self.check_campaign(step)?;
+        }
+        // A watcher can take many steps to pass over events that it does not want.
+        let is_idle = step.wakeup <= step.now && step.out.notes.is_empty() && node.watcher_count() == 0;
+        self.idle_steps = if is_idle { self.idle_steps + u32::from(step.out.effects.is_empty()) } else { 0 };
+        if self.idle_steps >= IDLE_STEPS_MAX {
+            return Err("is in a busy loop");
+        }
+        step.facts.stop.map_or(Ok(()), |stop| self.check_shutdown(step, stop, has_no_calls))
+    }
+
+    fn check_campaign(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
+        let Some(before) = self.campaigned_at.replace(step.now) else { return Ok(()) };
+        let tick_ns = nanos(step.config.heartbeat_interval);
+        let ticks = (nanos(step.now - before) + tick_ns / 2) / tick_ns;
+        self.timeouts = (ticks, if ticks == self.timeouts.0 { self.timeouts.1 + 1 } else { 1 });
+        let has_choice = nanos(step.config.election_timeout) >= HEARTBEATS_PER_ELECTION_MIN * tick_ns;
+        if has_choice && self.timeouts.1 >= EQUAL_TIMEOUTS_MAX {
+            return Err("uses the same election timeout in every campaign");
+        }
+        Ok(())
+    }
+
+    fn check_shutdown(
+        &self,
+        step: &Step<'_>,
+        (stop_at, last): (Instant, LogIndex),
+        has_no_calls: bool,
+    ) -> Result<(), &'static str> {
+        let (waited, timeout) = (step.now - stop_at, step.config.election_timeout);
+        if step.is_log_stopped() {
+            return match (has_no_calls, self.disk_actions) {
+                (false, _) => Err("stops without answering its pending calls"),
+                (true, 0) if !self.has_disk_error => Err("does not finish its shutdown"),
+                _ => Ok(()),
+            };
+        }
+        let is_done = has_no_calls && (waited >= timeout || !step.is_leader() && step.status.applied >= last);
+        if (is_done || waited >= 2 * timeout) && !step.facts.is_installing {
+            return Err("delays its shutdown");
+        }
+        // Whichever voter the leader has chosen, it can campaign at once if all of them have the whole log.
+        let voters = &step.facts.voters;
+        let has_log =
+            |voter: &NodeId| *voter == step.config.node_id || self.acknowledged.get(voter) == Some(&step.status.last);
+        let has_successor = matches!(step.cause, Cause::Response { from, .. } if voters.contains(&from))
+            && voters.iter().all(has_log)
+            && step.before.last == step.status.last;
+        let is_stable = !step.is_transition && !step.facts.may_drop_frames;
+        if has_successor && is_stable && waited < timeout && !self.has_transferred {
+            return Err("stops without transferring its leadership");
+        }
+        Ok(())
+    }
+}
