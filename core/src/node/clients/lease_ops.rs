@@ -13,6 +13,7 @@ use crate::node::context::{NodeContext, PeerCall};
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::detcdpeer as pb;
+use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, NodeId, Term};
 
@@ -173,6 +174,40 @@ impl Clients {
                 let waiter = Waiter::Read { call, request, since: forwarded.term };
                 self.reads.confirmed_elsewhere(LogIndex(state.read_index), waiter);
             }
+        }
+    }
+}
+
+/// Makes a time-to-live request report an unknown lease if its ID was granted again after `read_index`.
+///
+/// A follower reads the granted TTL and the keys from `view`, which may be newer than the leader's remaining TTL. The
+/// ID had no lease between the revocation and the new grant, and the call was pending then.
+pub(crate) fn forget_ttl_of_former_lease(read: &mut ReadRequest, view: &StoreView, read_index: LogIndex) {
+    if let ReadRequest::LeaseTimeToLive { request, remaining_ttl_s } = read
+        && view.lease(LeaseId(request.id)).is_some_and(|lease| lease.granted > read_index)
+    {
+        *remaining_ttl_s = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::etcdserverpb as etcd;
+    use crate::state_machine::{Command, StateMachine};
+
+    #[test]
+    fn the_remaining_ttl_of_a_lease_is_not_reported_for_the_next_lease_with_its_id() {
+        let mut state = StateMachine::default();
+        let lease_grant = Some(etcd::LeaseGrantRequest { id: 7, ttl: 5 });
+        let grant = etcd::InternalRaftRequest { lease_grant, ..Default::default() };
+        state.apply(LogIndex(1), &Command::from(grant)).result.expect("granted");
+        for (read_index, expected) in [(1, Some(60)), (0, None)] {
+            let request = etcd::LeaseTimeToLiveRequest { id: 7, keys: false };
+            let mut read = ReadRequest::LeaseTimeToLive { request, remaining_ttl_s: Some(60) };
+            forget_ttl_of_former_lease(&mut read, &state.view(), LogIndex(read_index));
+            let ReadRequest::LeaseTimeToLive { remaining_ttl_s, .. } = read else { panic!("{read:?}") };
+            assert_eq!(remaining_ttl_s, expected);
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::effect::{Note, Outputs};
 use crate::node::clients::Clients;
+use crate::node::clients::lease_ops::forget_ttl_of_former_lease;
 use crate::node::clients::reads::Waiter;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
@@ -47,7 +48,10 @@ impl Clients {
         out: &mut Outputs,
     ) {
         match waiter {
-            Waiter::Read { call, request, .. } => self.read_now(ctx, log, store, call, request, out),
+            Waiter::Read { call, mut request, .. } => {
+                forget_ttl_of_former_lease(&mut request, store.state.as_view(), index);
+                self.read_now(ctx, log, store, call, request, out);
+            }
             Waiter::Lease { call, op } => self.lease_op(ctx, log, store, call, op, out),
             Waiter::Reauthorize { call, request } => self.to_reauthorize.push((call, *request)),
             Waiter::Watchers => store.unverified_watchers.start_next_round(&mut self.reads),
