@@ -468,6 +468,9 @@ impl LeaseClock {
             self.orders.remove(id, &old);
         }
         self.orders.insert(id, &lease);
+        let (count, orders) = (self.leases.len(), &self.orders);
+        assert!(orders.due.len() == count && orders.deadlines.len() == count, "each lease is in both indexes once");
+        assert!(orders.checkpoints.len() <= count, "a lease has at most one scheduled checkpoint");
     }
 }
 

@@ -109,7 +109,7 @@ fn rotate_left<T>(mut node: Box<Node<T>>) -> Box<Node<T>> {
 /// Updates a node one of whose subtrees changed its height by at most one, and restores the balance.
 fn balanced<T>(mut node: Box<Node<T>>) -> Box<Node<T>> {
     let (left, right) = (height(&node.left), height(&node.right));
-    if left > right + 1 {
+    let top = if left > right + 1 {
         let child = node.left.take().expect("it is the higher one");
         let leans_right = height(&child.right) > height(&child.left);
         node.left = Some(if leans_right { rotate_left(child) } else { child });
@@ -122,7 +122,10 @@ fn balanced<T>(mut node: Box<Node<T>>) -> Box<Node<T>> {
     } else {
         node.update();
         node
-    }
+    };
+    assert!(height(&top.left).abs_diff(height(&top.right)) <= 1, "the tree is balanced");
+    assert!(top.height > left.min(right) && top.reach >= top.span.end, "a node covers its subtrees and its span");
+    top
 }
 
 fn insert<T>(link: Link<T>, span: Span, value: T) -> Box<Node<T>> {

@@ -133,6 +133,14 @@ impl Window {
             self.events.push(cached);
         }
         assert!(self.covers(first) && current <= self.last, "a window holds whole revisions, and at least one");
+        assert!(self.last == view.revision() || self.is_full(), "a window ends early only when it is full");
+    }
+
+    /// Returns whether the window has reached one of its size limits. Takes time linear in its events.
+    fn is_full(&self) -> bool {
+        let revisions = self.events.chunk_by(|a, b| revision_of(a.event()) == revision_of(b.event())).count();
+        let bytes: usize = self.events.iter().map(|cached| cached.bare.field_len()).sum();
+        revisions == WINDOW_REVISIONS_MAX || bytes >= WINDOW_BYTES
     }
 }
 
