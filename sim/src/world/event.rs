@@ -79,7 +79,7 @@ pub(super) enum LockTimer {
 }
 
 /// A request to a member's Lock or Election service.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum LockServiceRequest {
     Lock(LockRequest),
     Unlock(UnlockRequest),

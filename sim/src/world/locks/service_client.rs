@@ -3,6 +3,8 @@
 //! A worker that gets no reply knows neither whether it owns the lock nor whether the member is still working on the
 //! call. It either ends its session, or repeats the call with the same lease on a random member. Only the services
 //! protect a key from the cleanup of an abandoned call, so such a session ends when it has released that lock.
+//!
+//! Other threads of the worker sometimes request the same lock with the same lease meanwhile, and give up again.
 
 use bytes::Bytes;
 use detcd_core::api::Status;
@@ -13,10 +15,11 @@ use detcd_core::types::Revision;
 use super::server_state::client_of;
 use super::worker_state::{HoldPlan, LockAttempt, PendingServiceCall, Stage};
 use crate::history::OpId;
+use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
 use crate::terse::terse;
-use crate::weather::{nth, permille};
+use crate::weather::{below, nth, permille};
 use crate::workload::locks::Mutex;
 use crate::world::clients::ClientSide;
 use crate::world::event::{ConversationEvent, Departure, Event, LockServiceReply, LockServiceRequest};
@@ -42,8 +45,48 @@ impl ClientSide<'_, '_> {
         };
         self.pause_lock_worker(worker, turn.round, false);
         let timeout_ns = turn.round.timeout_ns(self.run.now());
+        if lease != 0 {
+            self.contend_concurrently(worker, &turn.mutex, &asked);
+        }
         self.lock_session(worker).stage = Stage::Asking(turn);
         self.ask_lock_service(worker, number, asked, timeout_ns);
+    }
+
+    /// Sometimes plans that another thread of the worker makes the same call, abandons it, and at once repeats it.
+    /// Nobody waits for the results of these two calls.
+    fn contend_concurrently(&mut self, worker: u32, mutex: &Mutex, asked: &LockServiceRequest) {
+        let now = self.run.now();
+        let session = self.lock_session(worker);
+        let (draw, until) = (nth(nth(session.draw, 10), now), session.until);
+        let machine = self.cluster.drawn(nth(draw, 0));
+        if !permille(draw, 200) || !self.cluster[machine].service.is_reachable() {
+            return;
+        }
+        let mut at = now + below(nth(draw, 1), 100 * MS);
+        for (n, patience_ns) in [(2, 200 * MS), (3, 4_000 * MS)] {
+            let session = self.lock_session(worker);
+            let Some(OpId(number)) = session.next_op().filter(|_| at < until) else { return };
+            session.has_repeated = true;
+            self.run.observe(Observation::Lock(LockEvent::Wants { mutex, worker: client_of(number) }));
+            self.record_lock_request(worker, number, machine, asked);
+            let word = ConversationEvent::Begins { worker, asked: Box::new(asked.clone()) };
+            self.run.at(at, Event::Conversation { machine, number, word });
+            at = (at + 1 + below(nth(draw, n), patience_ns)).min(until);
+            self.run.at(at, Event::Conversation { machine, number, word: ConversationEvent::Hangup });
+            at += 1;
+        }
+    }
+
+    fn record_lock_request(&mut self, worker: u32, number: u64, machine: MachineId, asked: &LockServiceRequest) {
+        let (client, _) = self.clients_of(worker);
+        self.run.begin(26, None);
+        self.run.record.number(number);
+        self.run.record.number(machine.word());
+        let alias = client_of(number).0;
+        self.run
+            .record
+            .say(|| format!("c{client} asks {machine} in conversation {number}, as client {alias}: {}", terse(asked)));
+        self.run.record.fact(|facts| facts.conversation = Some(number));
     }
 
     /// Repeats a `Lock` or `Campaign` call that got no result, in most cases. Returns whether it did.
@@ -107,14 +150,7 @@ impl ClientSide<'_, '_> {
         let arrives_at = now + self.run.watch_delay_ns(client, machine, 5);
         self.lock_session(worker).asked =
             Some(PendingServiceCall { number, machine, arrives_at, replied_at: 0, is_broken: false });
-        self.run.begin(26, None);
-        self.run.record.number(number);
-        self.run.record.number(machine.word());
-        let alias = client_of(number).0;
-        self.run
-            .record
-            .say(|| format!("c{client} asks {machine} in conversation {number}, as client {alias}: {}", terse(&asked)));
-        self.run.record.fact(|facts| facts.conversation = Some(number));
+        self.record_lock_request(worker, number, machine, &asked);
         if self.cluster[machine].service.is_reachable() {
             let word = ConversationEvent::Begins { worker, asked: Box::new(asked) };
             self.run.at(arrives_at, Event::Conversation { machine, number, word });
