@@ -37,6 +37,8 @@ pub(in crate::world) struct Session {
     pub watches: Vec<Watch>,
     /// Counts its watchers.
     watchers: u64,
+    /// The IDs of the watchers that it has canceled on this stream, until the member confirms that.
+    canceling: Vec<i64>,
     /// Nothing arrives any more, and the client has not noticed yet.
     pub is_broken: bool,
     pub is_over: bool,
@@ -137,6 +139,7 @@ impl Session {
             stream: None,
             watches,
             watchers: 0,
+            canceling: Vec::new(),
             is_broken: false,
             is_over: false,
             last_sent: 0,
@@ -183,7 +186,29 @@ impl Session {
         watch.watcher = Some(watcher);
         (watch.asked_at, watch.has_arrived) = (now, false);
         (watch.was_created, watch.watch_id) = (false, NO_WATCH_ID);
-        Some((watcher, WatchCreateRequest { start_revision: watch.next, ..watch.request.clone() }))
+        // The member has assigned only smaller IDs, so this one is free.
+        let watch_id =
+            if permille(nth(self.draw, 5_000 + self.watchers), 200) { self.watchers.cast_signed() } else { 0 };
+        Some((watcher, WatchCreateRequest { start_revision: watch.next, watch_id, ..watch.request.clone() }))
+    }
+
+    /// Gives up a confirmed watcher, if there is one, to resume it later. Returns it and its ID on the stream.
+    pub fn cancel(&mut self, compacted: Revision) -> Option<(WatcherId, i64)> {
+        let watch = self.watches.iter_mut().find(|watch| watch.watcher.is_some() && watch.was_created)?;
+        self.canceling.push(watch.watch_id);
+        Some((watch.lose(compacted)?, watch.watch_id))
+    }
+
+    /// Returns whether a response may be about a watcher that the client has canceled, and so must be ignored.
+    pub fn discards(&mut self, response: &WatchResponse) -> bool {
+        let id = response.watch_id;
+        if response.created || self.canceling.is_empty() || id != NO_WATCH_ID && !self.canceling.contains(&id) {
+            return false;
+        }
+        if response.canceled && response.compact_revision == 0 {
+            self.canceling.retain(|other| *other != id);
+        }
+        true
     }
 
     /// The places of those that a response is for: who was asked for first, of those that are not confirmed; everybody
@@ -206,6 +231,7 @@ impl Session {
     /// gives the watchers that it had.
     pub fn end_stream(&mut self, compacted: Revision) -> Vec<WatcherId> {
         self.is_open = false;
+        self.canceling.clear();
         self.watches.iter_mut().filter_map(|watch| watch.lose(compacted)).collect()
     }
 

@@ -2,7 +2,7 @@
 //! on another member from the next revision.
 
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
-use detcd_core::proto::etcdserverpb::{WatchProgressRequest, WatchRequest, WatchResponse};
+use detcd_core::proto::etcdserverpb::{WatchCancelRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use detcd_core::watch::WatchMessage;
 use prost::Message;
 
@@ -12,7 +12,7 @@ use crate::history::{ClientId, HistoryEvent, WatcherId};
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, Observation};
-use crate::weather::{below, nth};
+use crate::weather::{below, nth, permille};
 use crate::workload;
 use crate::world::event::{Departure, Event, StreamIn, WatchTimer};
 
@@ -148,6 +148,9 @@ impl ClientSide<'_, '_> {
     }
 
     fn receive(&mut self, session: usize, response: WatchResponse) {
+        if self.clients.sessions[session].discards(&response) {
+            return;
+        }
         for place in self.clients.sessions[session].meant(&response) {
             let watch = &mut self.clients.sessions[session].watches[place];
             let watcher = watch.watcher.expect("somebody receives");
@@ -174,6 +177,18 @@ impl ClientSide<'_, '_> {
         let watcher =
             self.clients.sessions[session].watches[place].lose(self.run.reference.compacted).expect("it was canceled");
         self.report_watch_end(watcher);
+        self.plan_timer(session, WatchTimer::Another, self.run.now() + 50 * MS);
+    }
+
+    /// The client cancels a watcher, and soon resumes it on the same stream.
+    fn cancel_watcher(&mut self, session: usize) {
+        let Some((watcher, watch_id)) = self.clients.sessions[session].cancel(self.run.reference.compacted) else {
+            return;
+        };
+        self.report_watch_end(watcher);
+        let request =
+            WatchRequest { request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) };
+        self.say_to_member(session, StreamIn::Request(Box::new(request)));
         self.plan_timer(session, WatchTimer::Another, self.run.now() + 50 * MS);
     }
 
@@ -265,6 +280,9 @@ impl ClientSide<'_, '_> {
             }
             WatchTimer::Broken => self.end_stream_here(session, 10 * MS + below(draw, 200 * MS)),
             WatchTimer::AskProgress if state.is_open => {
+                if self.run.now() < self.run.plan.heal_at && permille(nth(nth(draw, 1), self.run.now()), 100) {
+                    self.cancel_watcher(session);
+                }
                 let request =
                     WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
                 self.say_to_member(session, StreamIn::Request(Box::new(request)));
