@@ -391,6 +391,29 @@ pub enum Note {
         /// The term of the proposal.
         term: Term,
     },
+    /// The leader reset a lease's deadline for a keepalive. The response may still wait for a checkpoint to be cleared.
+    LeaseRenewed {
+        /// The lease.
+        lease: LeaseId,
+    },
+    /// The leader proposed a lease checkpoint.
+    LeaseCheckpointProposed {
+        /// The lease.
+        lease: LeaseId,
+        /// The remaining TTL in seconds, or 0 to clear an earlier checkpoint.
+        remaining_s: i64,
+    },
+    /// The leader could not propose an expiry or a lease checkpoint now.
+    LeaseProposalPostponed,
+    /// A lease checkpoint was applied.
+    LeaseCheckpointed {
+        /// The lease.
+        lease: LeaseId,
+        /// The TTL that a new leader now starts from, in seconds; 0 means the full TTL.
+        remaining_s: i64,
+        /// The index of the entry.
+        index: LogIndex,
+    },
     /// A transaction scanned key ranges while its entry was applied.
     Scanned {
         /// The number of keys.

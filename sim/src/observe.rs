@@ -6,8 +6,9 @@ use bytes::Bytes;
 use detcd_core::activity::Event;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::v3electionpb::LeaderResponse;
-use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision};
-use detcd_core::{DiskAction, Instant, NodeConfig, NodeStatus, Note, StoreView};
+use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision, StreamId};
+use detcd_core::watch::WatchMessage;
+use detcd_core::{DiskAction, Instant, NodeConfig, NodeStatus, Note, StoreView, StreamOp};
 
 pub use self::frame::{PeerFrame, RaftHeader};
 use crate::disk::{Disk, WalRecord};
@@ -75,6 +76,8 @@ pub enum Observation<'a> {
 pub struct StepEnd<'a> {
     /// The time of the step, by the member's clock.
     pub now: Instant,
+    /// When the member wants to be woken, by its clock. It is idle if that is after `now`.
+    pub wakeup: Instant,
     /// The notes of the step.
     pub notes: &'a [Note],
     /// The events that the step reported for the server's log.
@@ -151,6 +154,24 @@ pub enum IoEvent<'a> {
         /// The request.
         request: &'a Request,
     },
+    /// Something arrives on a watch stream.
+    StreamInput {
+        /// The stream, which is unique in the member's incarnation.
+        stream: StreamId,
+        /// What arrives.
+        op: &'a StreamOp,
+    },
+    /// The member sends responses on a watch stream.
+    Pushed {
+        /// The stream.
+        stream: StreamId,
+        /// The responses.
+        batch: &'a [WatchMessage],
+        /// The time on the member's clock.
+        now: Instant,
+    },
+    /// The member closes a watch stream.
+    StreamEnded(StreamId),
     /// A client's request to create a watcher arrives.
     WatcherRequested {
         /// The client's credentials.

@@ -492,7 +492,7 @@ impl Member {
             out.activity.events.push(event);
         }
         self.store.expire_leases(&self.ctx, &mut self.clients, &mut self.log, out);
-        self.store.checkpoint_leases(&self.ctx, &mut self.clients, &mut self.log);
+        self.store.checkpoint_leases(&self.ctx, &mut self.clients, &mut self.log, out);
         self.store.compact_automatically(&self.ctx, &mut self.clients, &self.log, out);
         let header = self.store.header(&self.ctx, &self.log);
         self.store.watches.wake(self.ctx.now, self.store.state.as_view(), &header, out);

@@ -34,8 +34,12 @@ pub enum Kind {
     Lock,
     /// A member finishes recovery or leaves its disk behind, or WAL records become durable.
     Wal,
-    /// A member starts a disk operation, learns of its completion, or ends a step.
+    /// A member starts a disk operation, or learns of its completion.
     Disk,
+    /// Something arrives or leaves on a member's watch stream.
+    Stream,
+    /// A member has finished a step, including its outputs.
+    StepEnd,
     /// A member sends or receives a frame.
     Frame,
     /// A request arrives at a member, or is answered or canceled there.
@@ -59,6 +63,8 @@ impl Kind {
         Kind::Lock,
         Kind::Wal,
         Kind::Disk,
+        Kind::Stream,
+        Kind::StepEnd,
         Kind::Frame,
         Kind::Call,
     ];
@@ -84,11 +90,15 @@ impl Kind {
             Observation::History(_) => Kind::OtherHistory,
             Observation::Asks { .. } => Kind::Caller,
             Observation::Lock(_) => Kind::Lock,
+            Observation::Io { event: IoEvent::StepEnded(_), .. } => Kind::StepEnd,
+            Observation::Io {
+                event: IoEvent::StreamInput { .. } | IoEvent::Pushed { .. } | IoEvent::StreamEnded(_),
+                ..
+            } => Kind::Stream,
             Observation::Io { event: IoEvent::Recovered(_) | IoEvent::Fsynced(_) | IoEvent::Down { .. }, .. } => {
                 Kind::Wal
             }
-            Observation::Io { event: IoEvent::DiskIssued { .. } | IoEvent::DiskDone { .. }, .. }
-            | Observation::Io { event: IoEvent::StepEnded(_), .. } => Kind::Disk,
+            Observation::Io { event: IoEvent::DiskIssued { .. } | IoEvent::DiskDone { .. }, .. } => Kind::Disk,
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
             Observation::Io { .. } => Kind::Call,
             Observation::Opened { .. }
@@ -135,16 +145,19 @@ impl Interest {
     /// The WAL records that are durable on each simulated disk.
     pub const WALS: Interest = Interest::in_kinds(&[Kind::Wal]);
     /// The disk operations of members, and their files after each step.
-    pub const DISKS: Interest = Interest::in_kinds(&[Kind::Disk]);
+    pub const DISKS: Interest = Interest::in_kinds(&[Kind::Disk, Kind::StepEnd]);
     /// The frames that members send and receive.
     pub const FRAMES: Interest = Interest::in_kinds(&[Kind::Frame]);
     /// The requests that arrive at members, and their responses.
     pub const CALLS: Interest = Interest::in_kinds(&[Kind::Call]);
     /// [`Interest::WALS`], [`Interest::FRAMES`] and [`Interest::CALLS`].
     pub const IO: Interest = Interest::WALS.and(Interest::FRAMES).and(Interest::CALLS);
+    /// What arrives and leaves on the members' watch streams.
+    pub const STREAMS: Interest = Interest::in_kinds(&[Kind::Stream]);
+    /// The end of each step, with the member's clock and its next wakeup.
+    pub const STEP_ENDS: Interest = Interest::in_kinds(&[Kind::StepEnd]);
     /// All observations.
-    pub const ALL: Interest =
-        Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS).and(Interest::IO).and(Interest::DISKS);
+    pub const ALL: Interest = Interest::in_kinds(&Kind::ALL);
 
     const fn in_kinds(kinds: &[Kind]) -> Interest {
         let (mut bits, mut place) = (0, 0);

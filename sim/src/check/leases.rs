@@ -9,7 +9,7 @@
 //! * A revocation allows the lease to end from its invocation on: indefinitely if its outcome is indeterminate, and not
 //!   at all if it failed. A leader change may restart the full TTL (etcd 9395, 13294).
 //! * A client knows that a lease is gone if it is not found, if its ID is granted again, or if a keepalive returns
-//!   TTL 0. `LeaseTimeToLive` is not used as evidence, because a deposed leader is allowed to answer it.
+//!   TTL 0. `LeaseTimeToLive` is evidence only in a simulation, because in etcd a deposed leader may answer it.
 //! * A lease that is gone cannot be renewed. Keepalives return TTL 0, except for those that were invoked before it was
 //!   gone (etcd 21638).
 //! * The keys of a lease are deleted with it (contract, section 1.3 Revoke). [`super::serializability`] checks that
@@ -21,19 +21,26 @@
 //!   leader's lease clock starts when it applies the first entry of its term. That may be long after its election if
 //!   the quorum needs a member that is far behind; the kernel checks that it happens. A lease with a checkpoint gets no
 //!   more than the remaining TTL in the leader's own state at that time.
+//! * An applied checkpoint, and a time-to-live response, leave a lease at least the time that its owner was promised.
+//!   The first is checked at once, without waiting for a leader change to expose it.
+//!
+//! In a simulation, `deadlines.rs` also checks each leader's proposals by its own clock.
 
+mod deadlines;
 mod reuse;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response, Status};
+use detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse;
 use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::{LeaseId, LogIndex, NodeId, Term};
 use detcd_core::{Note, Role, StoreView};
 
+use self::deadlines::Deadlines;
 use self::reuse::Reuse;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::members::Members;
@@ -56,6 +63,8 @@ const ENDED_MAX: usize = 10_000;
 struct Open {
     at: Nanos,
     request: Request,
+    /// For a time-to-live request: until when the lease was promised to live at the invocation.
+    promised: Nanos,
 }
 
 /// One life of a lease id, from the first grant that may have succeeded until it is gone.
@@ -72,6 +81,8 @@ struct LeaseIncarnation {
     ttl_s: i64,
     /// What a checkpoint left it when the last leadership began; 0 for its full time.
     remaining_s: i64,
+    /// When its current checkpoint was applied, and the remaining seconds in it.
+    checkpoint: Option<(Nanos, i64)>,
     /// A revocation of this life was acknowledged.
     revoked: bool,
     /// Revocations that may still happen: open ones, and those of unknown outcome.
@@ -121,6 +132,10 @@ pub struct Leases {
     leader: (Term, NodeId),
     /// When its clock began; what it had of checkpoints then is known.
     clock_began: Option<Nanos>,
+    /// The newest entry with a lease checkpoint.
+    checkpoint_index: LogIndex,
+    witness: RevisionSource,
+    deadlines: Deadlines,
 }
 
 impl Leases {
@@ -143,6 +158,9 @@ impl Leases {
             members: config.members.clone(),
             leader: (Term(0), NodeId(0)),
             clock_began: Some(0),
+            checkpoint_index: LogIndex(0),
+            witness: config.witness,
+            deadlines: Deadlines::new(config.members.count()),
         }
     }
 
@@ -157,7 +175,12 @@ impl Leases {
 
     fn invoked(&mut self, op: OpId, at: Nanos, request: &Request) {
         self.reuse.invoked(op, request);
+        let mut promised = 0;
         match request {
+            // In etcd, a deposed leader may answer it.
+            Request::LeaseTimeToLive(asked) if self.witness == RevisionSource::Live => {
+                promised = self.lives.get(&asked.id).map_or(0, |life| life.earliest);
+            }
             Request::LeaseGrant(grant) if grant.id != 0 => {
                 let is_same = |open: &Open| matches!(&open.request, Request::LeaseGrant(other) if other.id == grant.id);
                 let life = self.lives.entry(grant.id).or_default();
@@ -176,7 +199,7 @@ impl Leases {
             Request::LeaseGrant(_) | Request::LeaseKeepAlive(_) | Request::Put(_) | Request::Txn(_) => {}
             _ => return,
         }
-        self.open.insert(op, Open { at, request: request.clone() });
+        self.open.insert(op, Open { at, request: request.clone(), promised });
     }
 
     fn returned(&mut self, op: OpId, at: Nanos, outcome: &Outcome) -> Result<(), String> {
@@ -197,6 +220,9 @@ impl Leases {
                     life.touched = at;
                 }
                 Ok(())
+            }
+            (Request::LeaseTimeToLive(asked), Outcome::Ok(Response::LeaseTimeToLive(told))) => {
+                self.time_to_live(op, &open, at, asked.id, told)
             }
             (Request::LeaseRevoke(revoke), Outcome::Ok(_)) => {
                 let life = self.lives.entry(revoke.id).or_default();
@@ -252,8 +278,43 @@ impl Leases {
         life.renewed = Some(at);
         match life.gone {
             Some(gone) => self.check_gone(lease, gone),
-            None => Ok(()),
+            None => self.check_checkpoint(lease),
         }
+    }
+
+    /// Checks that a new leader, which starts from the lease's checkpoint, would not expire it early.
+    fn check_checkpoint(&self, lease: i64) -> Result<(), String> {
+        let life = self.lives.get(&lease).filter(|_| !self.reuse.is_reused(lease));
+        let Some((life, (at, remaining_s))) = life.and_then(|life| Some((life, life.checkpoint?))) else {
+            return Ok(());
+        };
+        let early = life.earliest.saturating_sub(at.saturating_add(self.longest(remaining_s))) / 1_000_000;
+        if early == 0 {
+            return Ok(());
+        }
+        Err(format!("lease {lease:x} has a checkpoint of {remaining_s} s, which ends it {early} ms too early"))
+    }
+
+    fn time_to_live(
+        &mut self,
+        op: OpId,
+        open: &Open,
+        at: Nanos,
+        lease: i64,
+        told: &LeaseTimeToLiveResponse,
+    ) -> Result<(), String> {
+        let life = self.lives.get(&lease).filter(|_| open.promised > 0 && !self.reuse.is_reused(lease));
+        let Some(life) = life else { return Ok(()) };
+        if (told.ttl, told.granted_ttl) == (-1, 0) {
+            return self.told_gone(op, lease, open.at, at, "was answered with TTL -1");
+        }
+        // The remaining seconds are truncated.
+        let ends_by = at.saturating_add(self.longest(told.ttl.saturating_add(1)));
+        if told.granted_ttl == life.ttl_s && ends_by >= open.promised {
+            return Ok(());
+        }
+        let (ttl_s, granted_s) = (told.ttl, told.granted_ttl);
+        Err(format!("operation {} was told that lease {lease:x} has only {ttl_s} of {granted_s} s left", op.0))
     }
 
     fn renewed(&mut self, op: OpId, from: Nanos, at: Nanos, lease: i64, ttl_s: i64) -> Result<(), String> {
@@ -292,6 +353,12 @@ impl Leases {
             Note::LeaseGranted { lease, index } => {
                 self.reuse.granted(lease.0, *index, at);
                 Ok(())
+            }
+            Note::LeaseCheckpointed { lease, remaining_s, index } if *index >= self.checkpoint_index => {
+                self.checkpoint_index = *index;
+                let checkpoint = (*remaining_s > 0).then_some((at, *remaining_s));
+                self.lives.entry(lease.0).and_modify(|life| life.checkpoint = checkpoint);
+                self.check_checkpoint(lease.0)
             }
             Note::Role { role: Role::Leader, term, leader } if *term > self.leader.0 => {
                 self.leader = (*term, *leader);
@@ -406,6 +473,7 @@ impl Leases {
                 self.revision(seen.at, events);
                 Ok(())
             }
+            Observation::Io { machine, event } => self.deadlines.observe(machine, event),
             Observation::Healed => {
                 self.healed = Some(seen.at);
                 Ok(())
@@ -455,7 +523,7 @@ impl Checker for Leases {
     }
 
     fn interest(&self) -> Interest {
-        Interest::MEMBERS.and(Interest::CLIENTS).and(Interest::CALLERS).and(Interest::IO)
+        Interest::CHANGES.and(Interest::CLIENTS).and(Interest::WALS).and(Interest::STEP_ENDS)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -621,6 +689,23 @@ mod tests {
         };
         assert!(told(3_100).expect_err("dead").detail.contains("kept lease"));
         assert_eq!(told(2_900), Ok(()));
+    }
+
+    #[test]
+    fn a_checkpoint_from_before_an_acknowledged_keepalive_must_be_cleared() {
+        let checkpoint = |remaining_s, index| Note::LeaseCheckpointed { lease: LeaseId(L), remaining_s, index };
+        let told = |is_cleared: bool| {
+            let mut run = script(0);
+            alive(&mut run);
+            run.at_ms(4_000).history(&keep(2)).notes(M1, &[checkpoint(7, LogIndex(5))]);
+            if is_cleared {
+                run.notes(M1, &[checkpoint(0, LogIndex(6))]);
+            }
+            run.at_ms(4_100).history(&kept(2, 10));
+            run.verdict()
+        };
+        assert!(told(false).expect_err("it ends after 11 s").detail.contains("3000 ms too early"));
+        assert_eq!(told(true), Ok(()));
     }
 
     #[test]

@@ -95,8 +95,7 @@ knobs! {
     scan_keys_max: 1_300..=u64::MAX, Cluster(31), Sometimes(36, 700, [1_300, 2_000]);
     /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.
     // Leases of the workload are short: what is usual would be never.
-    lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Member(24),
-        Sometimes(32, 500, [1_000, 3_000]);
+    lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Member(24), By(32, lease_checkpoints);
     /// How many MVCC records a leader proposes to delete in one batch after a compaction.
     sweep_records: 1..=u32::MAX as u64, Member(14), Small(12, [1, 4], [1, 64]);
     /// The storage quota. When the store exceeds it, writes are rejected and the NOSPACE alarm is raised.
@@ -223,6 +222,13 @@ fn heartbeat(_: Weather, draw: u64) -> Option<Span> {
 fn election_timeout(weather: Weather, draw: u64) -> Option<Span> {
     let heartbeat = heartbeat(weather, swarm_draw(weather, HEARTBEAT))?;
     Some(Span::fixed(heartbeat.min * (5 + below(draw, 6))))
+}
+
+/// Half of the runs have lease checkpoints. Clients renew after a third of the TTL, which is often one or two seconds,
+/// so with an interval of exactly one second their keepalives race with checkpoints.
+fn lease_checkpoints(_: Weather, draw: u64) -> Option<Span> {
+    let max = if permille(nth(draw, 0), 400) { 1_000 } else { 3_000 };
+    permille(draw, 500).then(|| Span::new(1_000, max))
 }
 
 /// Without a quota more is certain of what alarms forbid.

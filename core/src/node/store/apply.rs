@@ -182,7 +182,8 @@ impl Store {
                     out.notes.push(Note::LeaseGranted { lease: id, index });
                 }
                 LeaseChange::Checkpointed { id, remaining_s } => {
-                    self.lease_checkpointed(ctx, clients, log, id, remaining_s)
+                    self.lease_checkpointed(ctx, clients, log, id, remaining_s);
+                    out.notes.push(Note::LeaseCheckpointed { lease: id, remaining_s, index });
                 }
                 LeaseChange::Gone { id } => {
                     self.leases.gone(id);

@@ -26,13 +26,19 @@ impl Store {
     }
 
     /// On the leader, proposes the lease checkpoints that are due.
-    pub(crate) fn checkpoint_leases(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log) {
+    pub(crate) fn checkpoint_leases(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &mut Log,
+        out: &mut Outputs,
+    ) {
         if !log.consensus.leads_with_commit() {
             return;
         }
         let mut due = Vec::new();
         self.leases.poll_checkpoints(ctx.now, &mut due);
-        if !due.is_empty() && !self.propose_lease_checkpoint(ctx, clients, log, &due, &Caller::Nobody) {
+        if !due.is_empty() && !self.propose_lease_checkpoint(ctx, clients, log, &due, &Caller::Nobody, out) {
             for (lease, _) in due {
                 self.leases.not_checkpointed(lease, ctx.now + ctx.config.heartbeat_interval);
             }
@@ -51,9 +57,12 @@ impl Store {
     ) -> Renewal {
         let renewal = self.leases.renew(lease, ctx.now);
         out.activity.leases_renewed += u64::from(matches!(renewal, Renewal::Renewed { .. }));
+        if matches!(renewal, Renewal::Renewed { .. } | Renewal::Checkpointed { .. }) {
+            out.notes.push(Note::LeaseRenewed { lease });
+        }
         if renewal == (Renewal::Checkpointed { clear: true }) {
             out.mark(Mark::LeaseCheckpointCleared);
-            if !self.propose_lease_checkpoint(ctx, clients, log, &[(lease, 0)], caller) {
+            if !self.propose_lease_checkpoint(ctx, clients, log, &[(lease, 0)], caller, out) {
                 self.leases.not_cleared(lease);
             }
         }
@@ -86,6 +95,7 @@ impl Store {
         log: &mut Log,
         remaining: &[(LeaseId, i64)],
         caller: &Caller,
+        out: &mut Outputs,
     ) -> bool {
         let checkpoint = |(LeaseId(id), remaining_ttl): &(LeaseId, i64)| etcd::LeaseCheckpoint {
             id: *id,
@@ -98,7 +108,14 @@ impl Store {
             lease_checkpoint: Some(etcd::LeaseCheckpointRequest { checkpoints, seen_index: self.applied().0 }),
             ..Default::default()
         });
-        log.try_propose(ctx, self.state.as_view(), data).is_ok()
+        if log.try_propose(ctx, self.state.as_view(), data).is_err() {
+            out.notes.push(Note::LeaseProposalPostponed);
+            return false;
+        }
+        for &(lease, remaining_s) in remaining {
+            out.notes.push(Note::LeaseCheckpointProposed { lease, remaining_s });
+        }
+        true
     }
 
     /// Ensures that the lease clock tracks the lease `id`, if it exists, even while a new leader is still loading
@@ -125,6 +142,7 @@ impl Store {
             if in_flight.contains(&lease) {
                 // A grant may follow that revocation in the log, and an expiry after both would end the new lease.
                 out.mark(Mark::ExpiryDuringRevocation);
+                out.notes.push(Note::LeaseProposalPostponed);
                 self.leases.not_proposed(lease, ctx.now + ctx.config.heartbeat_interval);
                 continue;
             }
@@ -143,7 +161,10 @@ impl Store {
                         out.mark(Mark::LeaseResumed);
                     }
                 }
-                Err(_) => self.leases.not_proposed(lease, ctx.now + ctx.config.heartbeat_interval),
+                Err(_) => {
+                    out.notes.push(Note::LeaseProposalPostponed);
+                    self.leases.not_proposed(lease, ctx.now + ctx.config.heartbeat_interval);
+                }
             }
         }
     }

@@ -19,7 +19,10 @@
 //! * After the faults have ended, an open watcher must have received all events that are older than
 //!   [`CheckConfig::settle`]. For this the kernel ends every watcher whose stream broke (`WatchEnd`), and gives
 //!   flow-control credit to those that stay open.
+//!
+//! In a simulation, `streams.rs` also checks each stream at its member: promptness, flow control and sizes.
 
+mod streams;
 #[cfg(test)]
 mod tests;
 mod watcher;
@@ -33,6 +36,7 @@ use detcd_core::proto::etcdserverpb::WatchResponse;
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
 
+use self::streams::Streams;
 use self::watcher::Watcher;
 use super::model::Store;
 use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
@@ -146,6 +150,7 @@ pub struct Watches {
     compactions_open: BTreeMap<OpId, Revision>,
     compacted_certain: Revision,
     unjudged: u64,
+    streams: Streams,
 }
 
 impl Watches {
@@ -163,6 +168,7 @@ impl Watches {
             compactions_open: BTreeMap::new(),
             compacted_certain: 0,
             unjudged: 0,
+            streams: Streams::new(config.members.count()),
         }
     }
 
@@ -337,13 +343,20 @@ impl Checker for Watches {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CLIENTS_BUT_KV.and(Interest::FATES)
+        Interest::CLIENTS_BUT_KV
+            .and(Interest::FATES)
+            .and(Interest::WALS)
+            .and(Interest::STREAMS)
+            .and(Interest::STEP_ENDS)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         match seen.what {
             Observation::History(event) => {
                 self.take(seen.at, event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+            }
+            Observation::Io { machine, event } => {
+                self.streams.observe(machine, event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
             Observation::Healed => {
                 self.healed = Some(seen.at);

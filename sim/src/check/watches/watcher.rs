@@ -13,7 +13,7 @@ use crate::check::model::{KeyRange, show_kv};
 use crate::history::Nanos;
 
 /// The id of responses that are about the whole stream, or about a watcher that was not created.
-const NO_WATCH_ID: i64 = -1;
+pub(super) const NO_WATCH_ID: i64 = -1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -51,10 +51,8 @@ pub(super) struct Watcher {
 impl Watcher {
     pub(super) fn new(request: &WatchCreateRequest, opened_at: Nanos) -> Watcher {
         let filters = |filter: FilterType| request.filters.contains(&i32::from(filter));
-        // An empty key stands for the smallest one.
-        let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
         Watcher {
-            range: KeyRange::new(&key, &request.range_end),
+            range: watched_range(request),
             start: request.start_revision,
             no_put: filters(FilterType::Noput),
             no_delete: filters(FilterType::Nodelete),
@@ -304,6 +302,12 @@ impl Watcher {
     }
 }
 
-fn mod_revision(event: &Event) -> Revision {
+/// Returns the range of a create request. An empty key stands for the smallest one.
+pub(super) fn watched_range(request: &WatchCreateRequest) -> KeyRange {
+    let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
+    KeyRange::new(&key, &request.range_end)
+}
+
+pub(super) fn mod_revision(event: &Event) -> Revision {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }

@@ -5,7 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use detcd_core::api::Caller;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::DiskOp;
-use detcd_core::{DiskAction, DiskError, DiskReply, Effect, Input, NodeStatus, Outputs, Phase, StoreView, StreamOp};
+use detcd_core::{
+    DiskAction, DiskError, DiskReply, Effect, Input, Instant, NodeStatus, Outputs, Phase, StoreView, StreamOp,
+};
 
 use crate::check::ViolationKind;
 use crate::describe;
@@ -19,12 +21,15 @@ use crate::world::event::{Answer, Departure, DiskAnswer, Event, PendingRead};
 use crate::world::run::Run;
 
 impl Run<'_> {
-    fn observe_io(&mut self, machine: MachineId, event: IoEvent<'_>) {
+    pub(super) fn observe_io(&mut self, machine: MachineId, event: IoEvent<'_>) {
         self.observe(Observation::Io { machine, event });
     }
 
     /// Shows the checkers an input that comes from a peer or a client. `frame` is its decoded frame.
     fn observe_input(&mut self, machine: MachineId, input: &Input, frame: Option<&PeerFrame<'_>>) {
+        if let Input::Stream { stream, op } = input {
+            self.observe_io(machine, IoEvent::StreamInput { stream: *stream, op });
+        }
         match input {
             Input::Peer { from, .. } => {
                 if let Some(frame) = frame {
@@ -103,17 +108,25 @@ impl World<'_> {
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
         self.monitor_step(machine, &status, out);
         self.perform_all(machine, out);
-        self.report_step_end(machine, out, &status, &view);
-        self.cluster.plan_wakeup(&mut self.run, machine);
+        if let Some(wakeup) = self.cluster.plan_wakeup(&mut self.run, machine) {
+            self.report_step_end(machine, out, &status, &view, wakeup);
+        }
     }
 
     /// Shows the checkers a member whose effects have been performed, unless one of them has ended it.
-    fn report_step_end(&mut self, machine: MachineId, out: &Outputs, status: &NodeStatus, view: &StoreView) {
+    fn report_step_end(
+        &mut self,
+        machine: MachineId,
+        out: &Outputs,
+        status: &NodeStatus,
+        view: &StoreView,
+        wakeup: Instant,
+    ) {
         let host = &self.cluster.hosts[machine];
         let Some(node) = &host.process.node else { return };
         let (now, (log_base, log_bytes)) = (host.clock.local(self.run.now()), node.log_in_memory());
         let (notes, events, disk) = (&out.notes[..], &out.activity.events[..], &host.drive.disk);
-        let step = StepEnd { now, notes, events, status, view, log_base, log_bytes, disk };
+        let step = StepEnd { now, wakeup, notes, events, status, view, log_base, log_bytes, disk };
         self.run.observe_io(machine, IoEvent::StepEnded(&step));
     }
 

@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 
+use detcd_core::Instant;
+
 use super::Cluster;
 use crate::machine::MachineId;
 use crate::weather::{Domain, below};
@@ -14,17 +16,18 @@ const MS: u64 = 1_000_000;
 const WAKE_STEP_NS: u64 = 1_000;
 
 impl Cluster {
-    /// Plans the wake-up that the node asks for, if it is earlier than the one that is planned.
-    pub fn plan_wakeup(&mut self, run: &mut Run<'_>, machine: MachineId) {
+    /// Plans the wake-up that the node asks for, if it is earlier than the one that is planned. Returns the time
+    /// that it asks for, or `None` if the member is down.
+    pub fn plan_wakeup(&mut self, run: &mut Run<'_>, machine: MachineId) -> Option<Instant> {
         let host = &mut self[machine];
-        let Some(node) = host.process.node.as_ref() else { return };
-        let at = host.clock.when(node.next_wakeup().at);
-        if at == u64::MAX {
-            return;
-        }
-        if let Some((at, token)) = host.wakeups.plan(at.max(run.now() + WAKE_STEP_NS)) {
+        let wakeup = host.process.node.as_ref()?.next_wakeup().at;
+        let at = host.clock.when(wakeup);
+        if at < u64::MAX
+            && let Some((at, token)) = host.wakeups.plan(at.max(run.now() + WAKE_STEP_NS))
+        {
             run.at(at, Event::Wake { machine, token });
         }
+        Some(wakeup)
     }
 
     /// The machine's clock runs at another rate from now on.

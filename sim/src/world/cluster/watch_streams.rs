@@ -8,6 +8,7 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StreamOp};
 
 use crate::machine::MachineId;
+use crate::observe::IoEvent;
 use crate::world::World;
 use crate::world::event::{ConversationEvent, Event, StreamIn, WatchTimer};
 
@@ -84,6 +85,8 @@ impl World<'_> {
 
     /// A member writes to a stream.
     pub(in crate::world) fn push(&mut self, machine: MachineId, stream: StreamId, batch: Vec<WatchMessage>) {
+        let now = self.cluster[machine].clock.local(self.run.now());
+        self.run.observe_io(machine, IoEvent::Pushed { stream, batch: &batch, now });
         let Some((session, generation)) = self.cluster[machine].service.streams.get(&stream).copied() else {
             return self.conversation_receives(machine, stream, |stream| ConversationEvent::Watched { stream, batch });
         };
@@ -97,6 +100,7 @@ impl World<'_> {
 
     /// A member ends a stream.
     pub(in crate::world) fn end_stream(&mut self, machine: MachineId, stream: StreamId, why: Status) {
+        self.run.observe_io(machine, IoEvent::StreamEnded(stream));
         let Some((session, generation)) = self.cluster[machine].service.streams.remove(&stream) else {
             return self
                 .conversation_receives(machine, stream, |stream| ConversationEvent::Interrupted { stream, why });
