@@ -72,6 +72,11 @@ impl Users {
         if permille(nth(draw, 0), 40) { ROOT.into() } else { format!("u{}", below(nth(draw, 1), self.users)) }
     }
 
+    /// Draws a user with a client certificate, and a key that it may want to read.
+    pub fn reader(&self, draw: u64, load: &Workload) -> (Caller, Bytes) {
+        (Caller::certified(&self.user(nth(draw, 0))), key(nth(draw, 1), load))
+    }
+
     /// Draws the credentials for `op`. `revision` is the current auth revision, and `tokens` are the simple tokens that
     /// have been issued, oldest first.
     pub fn caller(&self, op: &PlannedOp, revision: u64, tokens: &[Bytes]) -> Caller {

@@ -1,11 +1,16 @@
 //! The credentials that clients send, and the tokens that they obtain by logging in.
 
+use bytes::Bytes;
+use detcd_core::StoreView;
 use detcd_core::api::{Caller, Request, Status};
+use detcd_core::proto::etcdserverpb::RangeRequest;
 
 use super::ClientSide;
 use super::call_state::Open;
 use crate::history::Outcome;
+use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::weather::{nth, permille};
 use crate::workload::{PlannedOp, users};
 use crate::world::run::Run;
 
@@ -21,6 +26,25 @@ impl ClientSide<'_, '_> {
     pub(in crate::world) fn caller_of(&self, op: &PlannedOp) -> Caller {
         let Some(users) = &self.run.plan.users else { return Caller::Nobody };
         users.caller(op, self.run.reference.auth.revision(), &self.clients.tokens)
+    }
+
+    /// Models a user who has lost a permission and tries other members. Sometimes returns a lagging member, and a user
+    /// and a key for which that member still has a read permission that the newest state lacks.
+    pub(in crate::world) fn stale_permission(&self, draw: u64) -> Option<(MachineId, Caller, Bytes)> {
+        let users = self.run.plan.users.as_ref().filter(|_| permille(draw, 700))?;
+        let view_on = |machine| Some((machine, self.cluster[machine].process.node.as_ref()?.view()));
+        let views: Vec<_> = self.cluster.machines().filter_map(view_on).collect();
+        let (_, newest) = views.iter().max_by_key(|(_, view)| view.applied())?;
+        let standing = |view: &StoreView| (view.auth().is_enabled(), view.auth().revision());
+        let mut lagging = views.iter().filter(|(_, view)| standing(view) != standing(newest));
+        lagging.find_map(|(machine, view)| {
+            (0..30).find_map(|n| {
+                let (caller, key) = users.reader(nth(draw, n), &self.run.plan.workload);
+                let read = Request::Range(RangeRequest { key: key.clone(), ..Default::default() });
+                let is_stale = view.permits(&caller, &read).is_ok() && newest.permits(&caller, &read).is_err();
+                is_stale.then_some((*machine, caller, key))
+            })
+        })
     }
 
     /// An operation has ended. A token is known to all clients from now on, if it may be one.

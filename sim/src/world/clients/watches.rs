@@ -2,7 +2,9 @@
 //! on another member from the next revision.
 
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
-use detcd_core::proto::etcdserverpb::{WatchCancelRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use detcd_core::proto::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 use detcd_core::watch::WatchMessage;
 use prost::Message;
 
@@ -35,6 +37,10 @@ impl ClientSide<'_, '_> {
         let machine = self.cluster.drawn(nth(op.draw, 7));
         let mut session = Session::new(FIRST_WATCHING_CLIENT + number, op.id, op.draw, until, machine, watches);
         session.caller = self.caller_of(op);
+        if let Some((machine, caller, key)) = self.stale_permission(nth(op.draw, 50)) {
+            session.watches = vec![Watch::new(WatchCreateRequest { key, ..Default::default() })];
+            (session.machine, session.caller) = (machine, caller);
+        }
         self.clients.sessions.push(session);
         self.open_stream(self.clients.sessions.len() - 1);
     }
