@@ -13,7 +13,7 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 6;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 33] = [
+const INVARIANTS: [(&str, &str); 35] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
     ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),
@@ -37,6 +37,7 @@ const INVARIANTS: [(&str, &str); 33] = [
     ("permissions", "A request is authorized if and only if the caller's roles allow it at that moment."),
     ("progress", "Writes are committed as long as a majority of the members is connected."),
     ("read-quorum", "A linearizable read is answered only after a quorum has confirmed a leader since it arrived."),
+    ("reconfiguration", "A membership change succeeds only if it is safe, and each refusal of one has a true cause."),
     ("recovery", "A backup restores the same data, and --force-new-cluster keeps every committed entry on the disk."),
     ("replicas-agree", "All members have the same state after applying the same entry."),
     ("requests", "A member serves each request as soon as it can, or fails it at its deadline with the true cause."),
@@ -44,6 +45,7 @@ const INVARIANTS: [(&str, &str); 33] = [
     ("serializability", "Each operation takes effect once, atomically, between its request and its response."),
     ("storage", "A member keeps the files, the disk reserve and the in-memory log that it needs, and no more."),
     ("timers", "A stopping leader transfers its leadership, election timeouts are random, and no member busy-loops."),
+    ("versions", "The cluster version rises only when all members support the new one and none holds it."),
     ("watches", "A watcher receives every event for its keys, once and in order, or is canceled as compacted."),
     ("witness", "No revision is compacted before it exists."),
     ("work", "A step scans a bounded number of keys, and small requests cannot take the store far beyond its quota."),

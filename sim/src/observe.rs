@@ -138,6 +138,18 @@ pub enum IoEvent<'a> {
         /// The frame.
         frame: &'a PeerFrame<'a>,
     },
+    /// A frame that is no [`PeerFrame`], such as a hello or a snapshot chunk, is delivered to the member.
+    ReceivedOther {
+        /// The sender.
+        from: NodeId,
+    },
+    /// The member is notified that its link to a peer went up or down.
+    LinkChanged {
+        /// The peer.
+        peer: NodeId,
+        /// Whether the link is up.
+        is_up: bool,
+    },
     /// The member sends a frame, which the network may lose.
     Sent {
         /// The recipient.

@@ -1,6 +1,7 @@
 //! The plan of a run: the cluster size, configurations, faults and operations that the seed decides before the run
 //! starts.
 
+mod rollout;
 mod swarm;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use crate::scenario::{ClockSpec, Count, DiskSpec, FaultSpec, KnobSpec, MemberSpe
 use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 use crate::workload::users::Users;
 use crate::workload::{self, OpKind, PlannedOp, Workload, locks};
+pub use rollout::Rollout;
 
 const MS: u64 = 1_000_000;
 
@@ -48,6 +50,8 @@ pub struct Plan {
     pub founders: usize,
     /// The parameters of membership changes, if the run has any.
     pub members: Option<MemberSpec>,
+    /// The late start and the upgrades of the initial members.
+    pub rollout: Rollout,
     /// The users and roles, if the run uses authentication.
     pub users: Option<Users>,
     /// The rate of each node's clock, in parts per million. An exact clock has 1,000,000.
@@ -132,10 +136,17 @@ impl Plan {
         }
         ops.retain(|op| !options.removed_ops.contains(&op.id));
         let heal_at = scenario.only.as_ref().map_or(heal_at, |only| narrow(only, &mut ops, &mut faults, heal_at));
+        let founders = usize::try_from(nodes).expect("few nodes");
+        let rollout = members.as_ref().map(|spec| Rollout::draw(weather, spec, (founders, heal_at), &mut configs));
+        let rollout = rollout.unwrap_or_default();
         Plan {
             clock_ppm,
-            core: core(weather, nodes, joins, scenario.phases.minority_left_behind_permille),
-            founders: usize::try_from(nodes).expect("few nodes"),
+            core: match rollout.late_start {
+                Some((late, at)) if at == heal_at => PerMachine::new(configs.count(), |machine| machine != late),
+                _ => core(weather, nodes, joins, scenario.phases.minority_left_behind_permille),
+            },
+            founders,
+            rollout,
             members,
             users,
             client_links: LinkOdds { loss_permille: 0, duplicate_permille: 0, ..links },

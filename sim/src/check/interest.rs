@@ -100,6 +100,7 @@ impl Kind {
             }
             Observation::Io { event: IoEvent::DiskIssued { .. } | IoEvent::DiskDone { .. }, .. } => Kind::Disk,
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
+            Observation::Io { event: IoEvent::ReceivedOther { .. } | IoEvent::LinkChanged { .. }, .. } => Kind::Frame,
             Observation::Io { .. } => Kind::Call,
             Observation::Opened { .. }
             | Observation::Crashed { .. }

@@ -16,6 +16,7 @@ mod configurations;
 pub mod contents;
 pub mod drills;
 pub mod durability;
+mod elapsed;
 pub mod elections;
 pub mod errors;
 mod excuses;
@@ -36,11 +37,13 @@ pub(crate) mod observations;
 pub mod permissions;
 pub mod read_quorum;
 mod recent;
+pub mod reconfiguration;
 pub mod recovery;
 pub mod replicas_agree;
 pub mod revisions;
 pub mod serializability;
 pub mod storage;
+pub mod versions;
 pub mod watches;
 mod window;
 
@@ -174,6 +177,8 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(lives::Lives::new(config)),
         Box::new(members::MembersAgree::new(config)),
         Box::new(storage::Storage::new(config)),
+        Box::new(reconfiguration::Reconfiguration::new(config)),
+        Box::new(versions::Versions::new(config)),
         Box::new(commit_rule::CommitRule::new(config)),
         Box::new(acknowledgements::Acknowledgements::new(config)),
         Box::new(read_quorum::ReadQuorum::new(config)),

@@ -90,6 +90,12 @@ pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<Fault
     vec![deposed, along("deposed", ClientCut, others, timeouts(3, 4)), crash, corrupt, full]
 }
 
+/// Draws the template of a restart of all members, one after the other.
+pub(crate) fn rolling_restart(draw: u64) -> FaultSpec {
+    let each = FaultTarget { count: Count::Each, ..FaultTarget::one_of(Group::Any) };
+    timed(FaultKind::Restart, each, &[6_000 + below(nth(draw, 6), 6_000)], Span::new(100, 800))
+}
+
 /// Tests that quorums intersect. A follower falls behind while the others commit. When it returns, the leader is lost
 /// and another follower restarts, possibly with a damaged disk, so the next election depends on that one's vote.
 fn quorum_flip(draw: u64, when: Option<When>) -> [FaultSpec; 3] {

@@ -43,6 +43,12 @@ enum Focus {
     FullDisks,
     /// Members keep hardly any log in memory, so that snapshots are frequent. Faults aim at them.
     Snapshots,
+    /// The initial members run an older release, and are upgraded by a rolling restart.
+    Upgrade,
+    /// One initial member starts late, and may run an older release.
+    LateStart,
+    /// One initial member is absent until the faults have ended.
+    AbsentMember,
 }
 
 impl Focus {
@@ -52,7 +58,13 @@ impl Focus {
             3..=5 if nodes <= 4 => Focus::QuorumFlips,
             8 if nodes >= 3 => Focus::Snapshots,
             9 if nodes >= 2 => Focus::FullDisks,
-            _ => Focus::Nothing,
+            _ if swarm_members(weather).is_some() || swarm_users(weather).is_some() => Focus::Nothing,
+            _ => match below(weather.choose(Choice::SwarmFocus, [2]), 8) {
+                0..=2 => Focus::Upgrade,
+                3 if nodes >= 3 => Focus::LateStart,
+                4 if nodes >= 4 => Focus::AbsentMember,
+                _ => Focus::Nothing,
+            },
         }
     }
 
@@ -65,14 +77,14 @@ impl Focus {
                 checkpoint_growth_percent: Some(Span::new(30, 100)),
                 ..drawn
             },
-            Focus::Nothing | Focus::Reconfiguration | Focus::QuorumFlips => drawn,
+            _ => drawn,
         }
     }
 
     fn workload(self, mut drawn: WorkloadSpec) -> WorkloadSpec {
         match self {
-            Focus::Nothing => {}
             Focus::Snapshots => drawn.ops_per_second = Span::new(40, 60),
+            Focus::Nothing | Focus::Upgrade | Focus::LateStart | Focus::AbsentMember => {}
             Focus::Reconfiguration | Focus::QuorumFlips => drawn.ops_per_second = Span::new(35, 50),
             Focus::FullDisks => (drawn.timeout_ms, drawn.mix.delete) = (Span::new(500, 1_000), drawn.mix.delete.max(4)),
         }
@@ -82,7 +94,8 @@ impl Focus {
     fn faults(self, weather: Weather, nodes: u64) -> Vec<FaultSpec> {
         let draw = weather.choose(Choice::SwarmFaults, []);
         match self {
-            Focus::Nothing => swarm_faults::mixed(draw, nodes),
+            Focus::Nothing | Focus::LateStart | Focus::AbsentMember => swarm_faults::mixed(draw, nodes),
+            Focus::Upgrade => [swarm_faults::mixed(draw, nodes), vec![swarm_faults::rolling_restart(draw)]].concat(),
             Focus::Reconfiguration => swarm_faults::around_changes(draw),
             Focus::QuorumFlips => swarm_faults::flips_at_changes(draw),
             Focus::FullDisks => swarm_faults::held_full_disks(draw),
@@ -103,8 +116,27 @@ impl Focus {
             healthy_after_ms: Span::new(0, 1_000),
             ..MemberSpec::default()
         };
+        let few = MemberSpec { joins: Span::fixed(2), size: Span::new(3, 7), ..MemberSpec::default() };
         match self {
             Focus::Nothing => swarm_members(weather),
+            Focus::Upgrade => Some(MemberSpec {
+                old_members: Span::fixed(NODES_MAX),
+                upgrade_after_ms: Span::new(2_000, 8_000),
+                hold_permille: 600,
+                ..few
+            }),
+            Focus::LateStart => Some(MemberSpec {
+                late_start_ms: Span::new(500, 8_000),
+                old_members: Span::fixed(u64::from(permille(nth(draw, 0), 750))),
+                upgrade_after_ms: Span::fixed(20_000),
+                ..few
+            }),
+            Focus::AbsentMember => Some(MemberSpec {
+                late_start_ms: Span::fixed(3_600_000),
+                changes_per_minute: Span::fixed(0),
+                joins: Span::fixed(0),
+                ..few
+            }),
             Focus::Reconfiguration => {
                 let size = one_of(nth(draw, 0), &[(1, 2), (1, 3), (2, 3), (2, 4)]);
                 Some(busy(size, one_of(nth(draw, 1), &[0, 400, 800])))

@@ -123,6 +123,18 @@ section! {
         /// How long a member must have been connected for the leader to consider it healthy when it checks a membership
         /// change.
         healthy_after_ms: Span = Span::new(0, 5_000), 0..=HOUR_MS;
+        /// How long after the others the last initial member starts. If the faults have ended by then, it is the member
+        /// that is left behind.
+        late_start_ms: Span = Span::fixed(0), 0..=DAY_MS;
+        /// How many of the initial members, counted from the last, emulate an older release until they are upgraded.
+        old_members: Span = Span::fixed(0), 0..=NODES_MAX;
+        /// The newest cluster version that the older release supports.
+        old_version: Span = Span::new(2, 3), 2..=3;
+        /// The time from which a member of the older release is upgraded when it restarts. One that halts because it is
+        /// too old is upgraded at once.
+        upgrade_after_ms: Span = Span::fixed(0), 0..=DAY_MS;
+        /// Out of 1,000 runs, in how many the upgraded members hold the cluster version until a client finalizes it.
+        hold_permille: u32 = 0, 0..=1_000;
     }
 }
 

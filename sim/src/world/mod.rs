@@ -144,7 +144,7 @@ impl<'a> World<'a> {
 
     fn prepare(&mut self) {
         for machine in self.cluster.machines() {
-            self.run.at(0, Event::Start { machine, boot: 0 });
+            self.run.at(self.cluster.first_start_at(machine), Event::Start { machine, boot: 0 });
         }
         self.run.plan_op(0);
         for index in 0..self.run.plan.faults.len() {

@@ -102,6 +102,9 @@ fn every_field_of_every_section_changes_the_plan() {
                 if field.name == "auto_compaction_revisions" {
                     text += "knobs.auto_compaction_ms = 1000\n";
                 }
+                if ["old_version", "hold_permille"].contains(&field.name) {
+                    text += "members.old_members = 1\n";
+                }
                 if field.name != "faults_ms" {
                     text += "phases.faults_ms = 2000\n";
                 }

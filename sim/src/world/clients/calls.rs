@@ -226,6 +226,10 @@ impl ClientSide<'_, '_> {
         let HistoryEvent::Return { outcome, .. } = &returned else { unreachable!("made above") };
         match role {
             Role::Usual => self.begin_next(client),
+            Role::Prober if matches!(outcome, Outcome::Failed(Status::MemberNotFound)) => {
+                self.clients.have_probed_members.push(client);
+            }
+            Role::Prober if matches!(open.request, Request::Downgrade(_)) => {}
             Role::Prober if is_ok => self.clients.to_probe.retain(|other| *other != client),
             Role::Prober => {}
             Role::Locker(_) | Role::Keeper(_) => self.answer_to_lock_worker(role, outcome),

@@ -26,6 +26,8 @@ pub(super) struct Clients {
     pub workers: Vec<LockWorker>,
     /// Which probers have not yet written and read since faults have ended.
     pub to_probe: Vec<u32>,
+    /// The probers whose membership change has been answered.
+    pub have_probed_members: Vec<u32>,
     /// The simple tokens that were given out, oldest first.
     pub tokens: Vec<bytes::Bytes>,
 }
@@ -37,6 +39,7 @@ impl Clients {
             sessions: Vec::new(),
             workers: (0..plan.workload.locks.workers).map(|_| LockWorker::default()).collect(),
             to_probe: Vec::new(),
+            have_probed_members: Vec::new(),
             tokens: Vec::new(),
         }
     }

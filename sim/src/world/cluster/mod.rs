@@ -9,6 +9,7 @@ mod reconfiguration;
 pub(super) mod start_stop;
 mod step;
 mod timers;
+mod upgrades;
 mod watch_streams;
 
 use std::ops::{Index, IndexMut};
@@ -31,6 +32,8 @@ pub(super) struct Cluster {
     pub members: Members,
     pub membership: Membership,
     pub network: Network,
+    /// The initial member that starts late, and the time at which it does.
+    pub late_start: Option<(MachineId, u64)>,
 }
 
 impl Index<MachineId> for Cluster {
@@ -56,7 +59,13 @@ impl Cluster {
             members: Members::simulated(machines),
             membership: Membership::of_founders(plan.founders, machines),
             network: Network::new(weather, plan.links, machines),
+            late_start: plan.rollout.late_start,
         }
+    }
+
+    /// Returns the time before which the member on `machine` is not started.
+    pub fn first_start_at(&self, machine: MachineId) -> u64 {
+        self.late_start.filter(|(late, _)| *late == machine).map_or(0, |(_, at)| at)
     }
 
     /// The names of all machines on which members live.
@@ -112,9 +121,11 @@ impl Cluster {
     }
 
     /// Returns whether the voters that count can elect a leader. Among an odd number of voters, the vote of a single
-    /// member that has joined and has no data yet is not counted (ARCHITECTURE.md, "Member identity").
+    /// member that has joined and has no data yet is not counted (ARCHITECTURE.md, "Member identity"). An initial
+    /// member that starts late may abstain until it has caught up.
     pub fn can_elect(&self, counts: impl Fn(MachineId) -> bool) -> bool {
-        let voters = || self.membership.voters.iter().copied().filter(|machine| counts(*machine));
+        let votes = |machine: MachineId| self.first_start_at(machine) == 0 || self[machine].process.status.version > 0;
+        let voters = || self.membership.voters.iter().copied().filter(|machine| counts(*machine) && votes(*machine));
         let empty = voters()
             .filter(|machine| self.is_healthy(*machine) && self[*machine].process.status.applied.0 == 0)
             .count();

@@ -6,6 +6,8 @@ use detcd_core::{Input, Member};
 
 use super::membership::MachineState;
 use super::start_stop::Death;
+use super::upgrades::{UNKNOWN_ID, finalize};
+use crate::faults::swarm::one_of;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::scenario::When;
@@ -22,6 +24,11 @@ impl ClientSide<'_, '_> {
     /// What a client wants of the members that there are: the cluster is to have another size, or other members.
     pub(in crate::world) fn change_of_members(&self, draw: u64) -> Option<Request> {
         let (membership, spec) = (&self.cluster.membership, self.run.plan.members.as_ref()?);
+        if self.run.plan.rollout.holds_version && permille(nth(draw, 7), 200) {
+            return Some(finalize());
+        } else if permille(nth(draw, 8), 80) {
+            return Some(self.mistaken_change(nth(draw, 9)));
+        }
         let (size, wanted) = (membership.listed().count() as u64, spec.size.pick(nth(draw, 0)));
         let number = |machine: &MachineId| machine.number();
         let pick =
@@ -42,9 +49,38 @@ impl ClientSide<'_, '_> {
         Some(Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner, id }))
     }
 
+    /// Draws a membership request that names the wrong member, or URLs that are missing or in use.
+    fn mistaken_change(&self, draw: u64) -> Request {
+        let membership = &self.cluster.membership;
+        let [id, other] = [0, 1].map(|n| self.cluster.drawn(nth(draw, n)).number());
+        let removed = MachineId::first(self.cluster.hosts.count()).find(|machine| membership.has_removed(*machine));
+        let removed = removed.map(|machine| machine.number());
+        let unknown = one_of(nth(draw, 2), &[0, UNKNOWN_ID, removed.unwrap_or(UNKNOWN_ID)]);
+        let urls_of = |id| [2380, 2381].map(|port| format!("http://m{id}.sim:{port}")).to_vec();
+        let add = |id, peer_ur_ls| {
+            Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner: permille(nth(draw, 3), 500), id })
+        };
+        let update = |id, peer_ur_ls| Request::MemberUpdate(pb::MemberUpdateRequest { id, peer_ur_ls });
+        let unused = membership.free().map_or(id, |machine| machine.number());
+        match below(nth(draw, 4), 9) {
+            0 => Request::MemberRemove(pb::MemberRemoveRequest { id: unknown }),
+            1 => Request::MemberPromote(pb::MemberPromoteRequest { id: unknown }),
+            2 => Request::MemberPromote(pb::MemberPromoteRequest { id }),
+            3 => add(removed.unwrap_or(id), urls_of(UNKNOWN_ID)),
+            4 => add(id, urls_of(UNKNOWN_ID)),
+            5 => add(unused, urls_of(other)),
+            6 => add(unused, one_of(nth(draw, 5), &[Vec::new(), vec![String::new()]])),
+            7 => update(unknown, urls_of(UNKNOWN_ID)),
+            _ => update(id, urls_of(other)),
+        }
+    }
+
     /// Draws an operator's request. The member that it names may be a learner, may have been removed, or be down.
     pub(in crate::world) fn admin_request(&self, draw: u64) -> Request {
         let id = self.cluster.drawn(nth(draw, 0)).number();
+        if permille(nth(draw, 4), 200) {
+            return self.mistaken_change(nth(draw, 5));
+        }
         match below(nth(draw, 1), 12) {
             0 => Request::Status(pb::StatusRequest::default()),
             1 => Request::Defragment(pb::DefragmentRequest::default()),

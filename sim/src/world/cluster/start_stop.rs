@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::{HaltReason, Input, Node, Outputs};
 
 use super::membership::MachineState;
@@ -29,10 +30,15 @@ impl World<'_> {
     /// Starts the member on what its disk holds, unless it is up, or was started since this was planned.
     pub(in crate::world) fn start(&mut self, machine: MachineId, boot: u32) {
         let is_there = self.cluster.membership.machine_states[machine] == MachineState::Taken;
-        let host = &mut self.cluster[machine];
-        if host.is_up() || host.faults.downs > 0 || host.process.boot != boot || !is_there {
+        let is_due = self.cluster.first_start_at(machine) <= self.run.now();
+        let host = &self.cluster[machine];
+        if host.is_up() || host.faults.downs > 0 || host.process.boot != boot || !is_there || !is_due {
             return;
         }
+        if boot > 0 && self.run.plan.rollout.upgrade_at <= self.run.now() {
+            self.upgrade(machine);
+        }
+        let host = &mut self.cluster[machine];
         host.process.boot += 1;
         let draw = self.run.weather.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
         let rate_ppm = self.run.plan.clock_ppm[machine];
@@ -115,6 +121,9 @@ impl World<'_> {
                 self.check_exit(machine);
                 return self.leaves(machine);
             }
+        }
+        if matches!(reason, HaltReason::TooOld { .. }) && self.run.plan.nodes[machine].version < CLUSTER_VERSION {
+            return self.replace_old_release(machine);
         }
         let is_told = matches!(reason, HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. });
         if is_told && self.cluster[machine].drive.damages.is_emptied {

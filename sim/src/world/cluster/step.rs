@@ -34,8 +34,11 @@ impl Run<'_> {
             Input::Peer { from, .. } => {
                 if let Some(frame) = frame {
                     self.observe_io(machine, IoEvent::Received { from: *from, frame });
+                } else {
+                    self.observe_io(machine, IoEvent::ReceivedOther { from: *from });
                 }
             }
+            Input::Link { peer, up } => self.observe_io(machine, IoEvent::LinkChanged { peer: *peer, is_up: *up }),
             Input::Call { call, request, .. } => {
                 self.observe_io(machine, IoEvent::Called { call: *call, caller: &Caller::Nobody, request });
             }

@@ -29,6 +29,9 @@ impl World<'_> {
         let is_whole = |other: MachineId| other != machine && !self.cluster[other].drive.damages.are_there();
         // Any other wipe can lose writes, whatever the members do. A sole initial member would bootstrap a new cluster.
         let is_detected = self.run.plan.nodes[machine].joins || is_known && self.run.plan.founders > 1;
+        // So can one before the cluster has an incarnation ID, for which it waits until a late member has started.
+        let has_id = |host: &Host| host.process.node.as_ref().is_some_and(|node| node.view().founding() != 0);
+        let is_detected = is_detected && (self.cluster.late_start.is_none() || self.cluster.hosts.iter().any(has_id));
         if is_emptied && !(is_detected && self.cluster.is_quorum(is_whole)) {
             return None;
         }

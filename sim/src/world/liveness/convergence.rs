@@ -132,6 +132,7 @@ impl World<'_> {
         let member = self.cluster.members.on(self.clients.all[prober as usize].machine);
         let alarms = self.run.plan.workload.mix.alarm > 0 || self.run.plan.has_quota();
         let request = if alarms { workload::probe_alarm(member.0) } else { workload::probe_put(op) };
+        let request = self.cluster_probe(prober, self.clients.all[prober as usize].machine).unwrap_or(request);
         self.client_side().begin(prober, OpId(op), nth(op, 0), request);
     }
 
@@ -245,13 +246,14 @@ impl World<'_> {
                 let (its, theirs) = (told(&status), told(&head));
                 return Some(format!("{machine} differs from the leader {leader}: {its} {theirs}"));
             }
-            if let Some(flaw) = self.lasting_damage(machine) {
+            if let Some(flaw) = self.lasting_damage(machine).or_else(|| self.missing_identity(machine)) {
                 return Some(format!("{machine} {flaw}"));
             }
         }
         if let Some(prober) = self.clients.to_probe.first() {
             let machine = self.clients.all[*prober as usize].machine;
-            return Some(format!("nobody can write at {machine}"));
+            let what = self.cluster_probe(*prober, machine).map_or("write", |_| "change the cluster");
+            return Some(format!("nobody can {what} at {machine}"));
         }
         let busy = self.clients.all.iter().position(|client| !client.is_idle());
         if let Some(client) = busy {

@@ -1,0 +1,34 @@
+//! Bounds on the time that passes on a member's clock during a span of virtual time.
+
+use super::CheckConfig;
+use crate::history::Nanos;
+
+/// Covers the rounding of clocks and of the bounds.
+const ROUNDING: Nanos = 10_000;
+
+/// The drift and the jumps that the clocks of a run can have.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clocks {
+    skew_ppm: u64,
+    steps: Nanos,
+}
+
+impl Clocks {
+    pub fn of(config: &CheckConfig) -> Clocks {
+        Clocks { skew_ppm: config.clock_skew_ppm_max, steps: config.clock_steps }
+    }
+
+    /// Returns the least that a member can measure while `elapsed` passes.
+    pub fn at_least(self, elapsed: Nanos) -> Nanos {
+        elapsed.saturating_sub(self.drift(elapsed))
+    }
+
+    /// Returns the most that a member can measure while `elapsed` passes.
+    pub fn at_most(self, elapsed: Nanos) -> Nanos {
+        elapsed + self.drift(elapsed) + self.steps
+    }
+
+    fn drift(self, elapsed: Nanos) -> Nanos {
+        elapsed / 1_000 * self.skew_ppm / 1_000 + ROUNDING
+    }
+}

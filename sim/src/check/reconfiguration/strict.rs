@@ -1,0 +1,154 @@
+//! A model of the leader's checks of a membership change (contract, section 1.4), based on what was delivered to it.
+//!
+//! The checker knows neither the leader's clock nor the moment within a step at which it decides. So the model has two
+//! bounds: a refusal needs a cause in the worst case, and an accepted change must be safe in the best case.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::Status;
+use detcd_core::time::nanos;
+use detcd_core::types::{LogIndex, NodeId, Term};
+use detcd_core::{NodeConfig, NodeStatus};
+
+use super::change::{Action, Change};
+use crate::check::elapsed::Clocks;
+use crate::history::Nanos;
+
+/// An entry of a member list.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Listed {
+    pub id: NodeId,
+    pub is_learner: bool,
+    pub has_started: bool,
+}
+
+/// What was delivered to a member from or about one peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Peer {
+    pub heard_at: Option<Nanos>,
+    /// The highest index that the peer acknowledged in the latest term.
+    pub acknowledged: (Term, LogIndex),
+    /// Whether the link is up, and since when. A link without a notification counts as up.
+    pub link: Option<(bool, Nanos)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Case {
+    Worst,
+    Best,
+}
+
+/// One step of a leader.
+pub(super) struct LeaderStep<'a> {
+    pub now: Nanos,
+    pub clocks: Clocks,
+    pub config: &'a NodeConfig,
+    pub peers: &'a BTreeMap<NodeId, Peer>,
+    /// The members whose acknowledgements the leader may have dropped or forgotten.
+    pub is_doubtful: &'a dyn Fn(NodeId) -> bool,
+    /// The status before and after the step.
+    pub statuses: [&'a NodeStatus; 2],
+    /// The member list before and after the step.
+    pub lists: [&'a [Listed]; 2],
+}
+
+impl LeaderStep<'_> {
+    /// Returns the errors with which the leader may refuse `change` in this step.
+    pub fn possible_refusals(&self, change: &Change) -> Vec<Status> {
+        self.lists.iter().flat_map(|list| self.refusals(change, list, Case::Worst)).collect()
+    }
+
+    /// Returns whether the leader may accept `change` in this step.
+    pub fn may_accept(&self, change: &Change) -> bool {
+        self.lists.iter().any(|list| self.refusals(change, list, Case::Best).is_empty())
+    }
+
+    /// Returns whether the leader has received a frame from `id` within an election timeout, or is that member.
+    pub fn has_heard(&self, id: NodeId, case: Case) -> bool {
+        let is_recent = |at| {
+            let elapsed = self.now - at;
+            let age = if case == Case::Worst { self.clocks.at_most(elapsed) } else { self.clocks.at_least(elapsed) };
+            age <= nanos(self.config.election_timeout)
+        };
+        id == self.config.node_id || self.peer(id).heard_at.is_some_and(is_recent)
+    }
+
+    fn refusals(&self, change: &Change, list: &[Listed], case: Case) -> Vec<Status> {
+        let target = list.iter().find(|member| member.id == change.id);
+        let stays = |member: &&Listed| change.action != Action::Remove || member.id != change.id;
+        let voters = || list.iter().filter(|member| !member.is_learner).filter(stays).map(|member| member.id);
+        let count = voters().count();
+        let started = voters().filter(|id| self.has_started(*id, case)).count();
+        let active = voters().filter(|id| self.is_active(*id, case)).count();
+        let connected = voters().filter(|id| self.is_active(*id, case) && self.is_linked(*id, case)).count();
+        let is_short = |members: usize, voters: usize| members <= voters / 2;
+        let cannot_grow = count != 1 && is_short(connected, count + 1);
+        let rules = match (change.action, target.map(|member| member.is_learner)) {
+            (Action::AddLearner, _) => [
+                (cannot_grow, Status::Unhealthy),
+                (list.len() - count >= self.config.learners_max, Status::TooManyLearners),
+            ]
+            .to_vec(),
+            (Action::AddVoter, _) => [
+                (cannot_grow, Status::Unhealthy),
+                ((count, started) != (1, 1) && is_short(started, count + 1), Status::NotEnoughStarted),
+            ]
+            .to_vec(),
+            (Action::Promote, Some(true)) => {
+                let is_active = self.is_active(change.id, case);
+                let lacks_quorum = is_short(active + usize::from(is_active), count + 1);
+                vec![
+                    (lacks_quorum, Status::Unhealthy),
+                    (lacks_quorum && !is_active || self.is_behind(change.id, case), Status::LearnerNotReady),
+                    (is_short(started + 1, count + 1), Status::NotEnoughStarted),
+                ]
+            }
+            (Action::Remove, Some(false)) => {
+                // The removal of an active member is the harder one, so here the cases are swapped.
+                let is_active = self.is_active(change.id, if case == Case::Worst { Case::Best } else { Case::Worst });
+                vec![
+                    (is_short(if is_active { connected } else { active }, count), Status::Unhealthy),
+                    (is_short(started, count), Status::NotEnoughStarted),
+                ]
+            }
+            _ => Vec::new(),
+        };
+        rules.into_iter().filter(|(applies, _)| *applies).map(|(_, status)| status).collect()
+    }
+
+    fn peer(&self, id: NodeId) -> Peer {
+        self.peers.get(&id).copied().unwrap_or_default()
+    }
+
+    fn has_started(&self, id: NodeId, case: Case) -> bool {
+        let lists = if case == Case::Worst { &self.lists[..1] } else { &self.lists[..] };
+        lists.iter().copied().flatten().any(|member| member.id == id && member.has_started)
+    }
+
+    /// Returns the index that `id` has acknowledged in the leader's term, or 0.
+    fn matched(&self, id: NodeId, case: Case) -> u64 {
+        let (term, index) = self.peer(id).acknowledged;
+        let is_lost = case == Case::Worst && (self.is_doubtful)(id);
+        if term == self.statuses[0].term && !is_lost { index.0 } else { 0 }
+    }
+
+    fn is_active(&self, id: NodeId, case: Case) -> bool {
+        // Entries before the commit index may have been evicted from the log, or be of an earlier term.
+        let commit = self.statuses[0].commit.max(self.statuses[1].commit);
+        let needed = if case == Case::Worst { commit.0.max(1) } else { 1 };
+        id == self.config.node_id || self.has_heard(id, case) && self.matched(id, case) >= needed
+    }
+
+    fn is_behind(&self, id: NodeId, case: Case) -> bool {
+        let [before, after] = self.statuses.map(|status| status.last.0);
+        self.matched(id, case) * 10 < 9 * if case == Case::Worst { before.max(after) } else { before }
+    }
+
+    fn is_linked(&self, id: NodeId, case: Case) -> bool {
+        self.peer(id).link.is_none_or(|(is_up, since)| {
+            let elapsed = self.now - since;
+            let age = if case == Case::Worst { self.clocks.at_least(elapsed) } else { self.clocks.at_most(elapsed) };
+            is_up && age >= nanos(self.config.healthy_after)
+        })
+    }
+}

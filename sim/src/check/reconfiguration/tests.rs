@@ -1,0 +1,45 @@
+//! Tests of the `reconfiguration` checker on scripted observations.
+
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::ClusterId;
+
+use super::*;
+use crate::check::observations::{Script, judge};
+use crate::machine::M1;
+
+fn configured(index: u64, voters: &[u64]) -> [Note; 1] {
+    let conf = ConfState { voters: voters.iter().copied().map(NodeId).collect(), ..ConfState::default() };
+    [Note::Configured { index: LogIndex(index), conf }]
+}
+
+fn remove(id: u64) -> Request {
+    Request::MemberRemove(pb::MemberRemoveRequest { id })
+}
+
+/// Runs a script on m1, a follower among three voters, and returns the violation.
+fn violation(script: impl FnOnce(&mut Script)) -> Option<String> {
+    let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+    let verdict = judge(Reconfiguration::new(&CheckConfig::new(3)), |run| {
+        script(run.io(M1, IoEvent::Recovered(&config)).notes(M1, &configured(3, &[1, 2, 3])));
+    });
+    verdict.err().map(|violation| violation.detail)
+}
+
+#[test]
+fn only_an_unknown_member_is_not_found() {
+    let refused = |id| violation(|run| _ = run.call(M1, &remove(id)).answer(M1, Some(Status::MemberNotFound)));
+    assert_eq!(refused(9), None);
+    assert!(refused(2).expect("m2 is a member").contains("nothing explains"));
+}
+
+#[test]
+fn a_change_needs_a_request() {
+    let found = violation(|run| _ = run.call(M1, &remove(2)).notes(M1, &configured(4, &[1, 2])));
+    assert!(found.expect("m3 was removed instead").contains("without a request"));
+}
+
+#[test]
+fn a_member_answers_a_change_when_it_applies_it() {
+    let found = violation(|run| _ = run.call(M1, &remove(3)).notes(M1, &configured(4, &[1, 2])).notes(M1, &[]));
+    assert!(found.expect("the call is still pending").contains("does not answer"));
+}

@@ -1,0 +1,176 @@
+//! The `versions` checker: the cluster version rises only when all members allow it (VER; ARCHITECTURE.md, "Member
+//! identity"; contract, section 1.5 Downgrade).
+//!
+//! * The cluster version never decreases, and the incarnation ID never changes once it is chosen.
+//! * Once a cluster has agreed on a version, it raises it only if all members that have served support the new one.
+//! * If one of them holds the version, it is raised only after a request to finalize the upgrade.
+//! * At a member that holds the version, that request succeeds only once the version is raised. It fails with "upgrade
+//!   is not finalized yet" only after three election timeouts.
+//!
+//! The checker does nothing without [`IoEvent`]s. It assumes that no member goes back to an older release. The
+//! `convergence` checker requires that the version is raised in the end.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::{Request, Status};
+use detcd_core::proto::etcdserverpb::downgrade_request::DowngradeAction;
+use detcd_core::time::nanos;
+use detcd_core::types::{CallId, LogIndex, NodeId};
+use detcd_core::{Readiness, StoreView};
+
+use super::elapsed::Clocks;
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::history::Nanos;
+use crate::machine::{MachineId, PerMachine};
+use crate::members::Members;
+use crate::observe::{IoEvent, Observation, Observed};
+
+/// The checker's name.
+pub const NAME: &str = "versions";
+
+#[derive(Debug, Default)]
+struct Member {
+    /// The newest version that its binary supports, or 0 until it has started.
+    supported: u64,
+    /// The cluster version in its applied state.
+    applied: u64,
+    /// The same before its last change. A step runs its timers before it applies entries.
+    applied_before: u64,
+    /// Whether its disk shows that it has served. A hold has no effect on an initial member that never has.
+    has_served: bool,
+    /// Whether it has held the version in every incarnation of its current binary.
+    holds: bool,
+    election_timeout: Nanos,
+    /// The pending requests to finalize, with their times of arrival.
+    finalizing: BTreeMap<CallId, Nanos>,
+}
+
+/// Checks the changes of the cluster version.
+#[derive(Debug)]
+pub struct Versions {
+    ids: Members,
+    clocks: Clocks,
+    members: PerMachine<Member>,
+    /// The highest applied index, and the cluster version and incarnation ID there.
+    newest: (LogIndex, u64, u64),
+    is_finalizing: bool,
+}
+
+impl Versions {
+    /// Creates the checker.
+    pub fn new(config: &CheckConfig) -> Versions {
+        Versions {
+            ids: config.members.clone(),
+            clocks: Clocks::of(config),
+            members: PerMachine::new(config.members.count(), |_| Member::default()),
+            newest: (LogIndex(0), 1, 0),
+            is_finalizing: false,
+        }
+    }
+
+    /// Checks the state of the first member that has applied this far.
+    fn advanced(&mut self, view: &StoreView) -> Result<(), String> {
+        let (index, version) = (view.applied(), view.version());
+        let (_, before, incarnation) = std::mem::replace(&mut self.newest, (index, version, view.founding()));
+        if version < before || incarnation != 0 && incarnation != view.founding() {
+            return Err(format!("index {index} lowers the cluster version or changes the incarnation ID"));
+        }
+        if version == before || before == 1 {
+            return Ok(());
+        }
+        let served = view.members().filter(|member| !member.client_ur_ls.is_empty());
+        for machine in served.filter_map(|member| self.ids.machine_of(NodeId(member.id))) {
+            let Member { supported, holds, .. } = self.members[machine];
+            if supported < version {
+                return Err(format!("the cluster version rises to {version}, but {machine} supports only {supported}"));
+            } else if holds && !self.is_finalizing {
+                return Err(format!("the cluster version rises to {version}, although {machine} holds it"));
+            }
+        }
+        Ok(())
+    }
+
+    fn io(&mut self, at: Nanos, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+        let member = &mut self.members[machine];
+        match event {
+            IoEvent::Recovered(config) => {
+                let is_new_binary = member.supported != config.version;
+                member.holds = config.holds_version && member.has_served && (is_new_binary || member.holds);
+                (member.supported, member.election_timeout) = (config.version, nanos(config.election_timeout));
+            }
+            IoEvent::Called { call, request: Request::Downgrade(request), .. }
+                if request.action() == DowngradeAction::Cancel =>
+            {
+                self.is_finalizing = true;
+                member.finalizing.insert(call, at);
+            }
+            IoEvent::Answered { call, error } => {
+                let elapsed = member.finalizing.remove(&call).map(|arrived_at| self.clocks.at_most(at - arrived_at));
+                if error.is_none() && elapsed.is_some() && member.holds && member.applied < member.supported {
+                    return Err(format!("{machine} acknowledges a finalization, but still holds the cluster version"));
+                }
+                let may_time_out =
+                    member.applied_before < member.supported && elapsed >= Some(3 * member.election_timeout);
+                if error == Some(Status::NotFinalized) && !may_time_out {
+                    return Err(format!("{machine} fails a finalization that has succeeded or has not timed out"));
+                }
+            }
+            IoEvent::Canceled(call) => drop(member.finalizing.remove(&call)),
+            IoEvent::Down { .. } => member.finalizing.clear(),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Checker for Versions {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::CHANGES.and(Interest::WALS).and(Interest::CALLS)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let judged = match seen.what {
+            Observation::Io { machine, event } => self.io(seen.at, machine, event),
+            Observation::Stepped { machine, status, view, .. } if self.members[machine].supported > 0 => {
+                let member = &mut self.members[machine];
+                member.applied_before = std::mem::replace(&mut member.applied, view.version());
+                member.has_served |= status.readiness == Readiness::Ready && status.durable >= status.applied;
+                if view.applied() > self.newest.0 { self.advanced(view) } else { Ok(()) }
+            }
+            Observation::Damaged { machine, .. } => {
+                self.members[machine].has_served = false;
+                Ok(())
+            }
+            _ => Ok(()),
+        };
+        judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::NodeConfig;
+    use detcd_core::proto::etcdserverpb as pb;
+    use detcd_core::types::ClusterId;
+
+    use super::*;
+    use crate::check::observations::judge;
+    use crate::machine::M1;
+
+    #[test]
+    fn a_finalization_fails_only_after_three_election_timeouts() {
+        let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+        let cancel = pb::DowngradeRequest { action: DowngradeAction::Cancel as i32, ..Default::default() };
+        for (ms, is_allowed) in [(2_900, false), (3_000, true)] {
+            let verdict = judge(Versions::new(&CheckConfig::new(1)), |run| {
+                run.io(M1, IoEvent::Recovered(&config)).call(M1, &Request::Downgrade(cancel.clone()));
+                run.at_ms(ms).answer(M1, Some(Status::NotFinalized));
+            });
+            assert_eq!(verdict.is_ok(), is_allowed, "{ms} ms");
+        }
+    }
+}
