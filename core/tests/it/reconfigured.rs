@@ -313,3 +313,30 @@ fn a_member_whose_checkpoint_was_corrupt_keeps_its_name() {
     assert!(cluster.marked(new, Mark::BegunAnew) && cluster.marked(new, Mark::RepairOver));
     assert_eq!(name(&cluster).as_deref(), Some("m2"));
 }
+
+/// Without an incarnation ID, an added member looks empty to every peer that has not applied its name.
+#[test]
+fn a_candidate_votes_for_an_added_member_whose_name_it_has_missed() {
+    let mut cluster = Cluster::new(4, |_| {});
+    cluster.kill(3);
+    cluster.run_ms(9_000);
+    let leader = cluster.leader();
+    let [behind, other] = [1, 2].map(|further| (leader + further) % 3);
+    announce(&mut cluster, leader, false);
+    cluster.run_ms(200);
+    cluster.kill(behind);
+    let new = start(&mut cluster, leader, |_| {});
+    put(&mut cluster, leader, "acknowledged");
+    assert_eq!(cluster.node(new).view().founding(), 0, "an initial member has never started");
+    // The added member gets the longest log, so no other survivor can win an election.
+    cluster.kill(other);
+    cluster.call(leader, Request::Put(pb::PutRequest { key: "uncommitted".into(), ..Default::default() }));
+    cluster.run_ms(10);
+    cluster.kill(leader);
+    cluster.open(behind);
+    cluster.run_ms(5_000);
+    assert_eq!(cluster.node(behind).status().role, Role::PreCandidate);
+    cluster.open(other);
+    cluster.run_ms(20_000);
+    assert_eq!(has(&mut cluster, behind, "acknowledged"), Ok(true));
+}
