@@ -1,4 +1,4 @@
-//! Inspects an encoded Raft message to find out how much disk space it would need.
+//! Inspects an encoded Raft message before it is processed: what disk space it needs, and whether it grants a vote.
 
 use raft::eraftpb::MessageType;
 
@@ -26,4 +26,11 @@ pub(crate) fn carried(message: &[u8]) -> Carried {
     } else {
         Carried::Entries(received.into_entries())
     }
+}
+
+/// Returns whether an encoded Raft message grants a vote or a pre-vote, without processing it.
+pub(crate) fn grants_vote(message: &[u8]) -> bool {
+    let Ok(received) = wire::decode(message) else { return false };
+    let replies = [MessageType::MsgRequestVoteResponse as i32, MessageType::MsgRequestPreVoteResponse as i32];
+    replies.contains(&received.message.msg_type) && !received.message.reject
 }

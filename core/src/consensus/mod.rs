@@ -22,7 +22,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 use raft::{ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 
-pub(crate) use self::carried::{Carried, carried};
+pub(crate) use self::carried::{Carried, carried, grants_vote};
 pub(crate) use self::convert::entry_digest;
 use self::election::ElectionTimeouts;
 use self::log_cache::LogCache;

@@ -1,7 +1,7 @@
 //! A serving member: its parts, and the order in which each step runs them.
 
 use crate::config::NodeConfig;
-use crate::consensus::{Consensus, Outgoing, Rejected, SoftState, Start};
+use crate::consensus::{Consensus, Outgoing, Rejected, SoftState, Start, grants_vote};
 use crate::contract::{Caller, Status};
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
@@ -360,7 +360,8 @@ impl Member {
         }
         let campaigns = matches!(self.log.consensus.soft_state().role, Role::PreCandidate | Role::Candidate);
         let (view, lately) = (self.store.state.as_view(), self.ctx.config.election_timeout);
-        if campaigns && self.peers.must_ignore_vote(view, from, self.ctx.now, lately) {
+        // Only the vote is ignored. A peer that merely seems empty may be the leader, or the only electable voter.
+        if campaigns && self.peers.must_ignore_vote(view, from, self.ctx.now, lately) && grants_vote(&bytes) {
             return out.mark(Mark::EmptyVoteIgnored);
         }
         if self.log.writer.lacks_room() && !self.log.has_space_to_receive(&bytes) {
