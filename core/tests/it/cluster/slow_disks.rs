@@ -7,7 +7,7 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{CallId, Term};
 
-use crate::cluster::{get, put};
+use crate::cluster::{ask_leader, delete, fill, get, put};
 use detcd_core::testing::cluster::Cluster;
 
 /// How long each sync takes.
@@ -81,4 +81,23 @@ fn members_that_begin_on_slow_disks_elect_a_leader_in_time() {
         }
         slowest_ms(&mut cluster, 10, 500, |_| put("k", "v"));
     }
+}
+
+/// Full followers accept a new leader's empty entry. Their slow fsync must not be taken for a rejection.
+#[test]
+fn members_on_slow_and_full_disks_keep_a_leader_and_accept_deletions() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    cluster.full.fill(true);
+    fill(&mut cluster, leader);
+    // Deletions use up the space that a follower may have left for small puts.
+    for _ in 0..8 {
+        assert!(ask_leader(&mut cluster, &delete(&"x".repeat(500))).is_ok());
+    }
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster.sync_ms = SYNC_MS;
+    (0..3).for_each(|at| cluster.open(at));
+    cluster.run_ms(60_000);
+    assert!((0..3).all(|at| cluster.node(at).status().is_disk_full));
+    assert_eq!(cluster.ask(0, delete("k0")).map(drop), Ok(()));
 }
