@@ -21,6 +21,13 @@ use crate::types::{LogIndex, NodeId};
 /// has the longest log, so it would win.
 const ABSTAIN_ELECTION_TIMEOUTS: u32 = 5;
 
+/// A blocked leader gives its followers this many times the duration of its own fsync, because all disks may be slow.
+/// A follower may have to finish an earlier write first.
+const FSYNC_TIMES: u32 = 3;
+
+/// The limit of that extra time, in election timeouts. The leader's own disk may be stalled.
+const FSYNC_ELECTION_TIMEOUTS_MAX: u32 = 8;
+
 /// What a member knows about full disks in its cluster.
 #[derive(Debug, Default)]
 pub(crate) struct FullPeers {
@@ -32,6 +39,8 @@ pub(crate) struct FullPeers {
     pub(crate) blocks_quorum: bool,
     /// The commit index at which replication is blocked, and since when.
     blocked_at: Option<(LogIndex, Instant)>,
+    /// The last tick at which this leader was blocked and had no durable, uncommitted entry of its own term.
+    syncing_at: Instant,
     abstains_until: Option<Instant>,
     leads_since: Option<Instant>,
 }
@@ -86,7 +95,7 @@ impl Log {
     }
 
     /// Steps down if this leader has had entries for an election timeout that a quorum of full voters does not accept.
-    /// Call this on every tick.
+    /// It waits longer if its own disk is slow. Call this on every tick.
     pub(crate) fn step_down_if_blocked(&mut self, ctx: &NodeContext, peers: &Peers, out: &mut Outputs) {
         let commit = self.consensus.commit();
         self.count_full_voters(ctx, peers);
@@ -98,7 +107,14 @@ impl Log {
             return;
         }
         let (_, since) = *self.full_peers.blocked_at.insert(before.unwrap_or((commit, ctx.now)));
-        if ctx.now - since >= ctx.config.election_timeout {
+        let (durable, ..) = self.consensus.durable();
+        if durable <= commit || self.consensus.term_of(durable) != Some(self.consensus.soft_state().term) {
+            self.full_peers.syncing_at = ctx.now;
+        }
+        let timeout = ctx.config.election_timeout;
+        let for_fsyncs =
+            (self.full_peers.syncing_at.since(since) * FSYNC_TIMES).min(timeout * FSYNC_ELECTION_TIMEOUTS_MAX);
+        if ctx.now - since >= timeout + for_fsyncs {
             out.mark(Mark::LeaderBlockedByFullDisks);
             self.consensus.step_down();
             self.full_peers.abstains_until = Some(ctx.now + ctx.config.election_timeout * ABSTAIN_ELECTION_TIMEOUTS);
