@@ -2,7 +2,7 @@
 
 use super::mvcc::ReadAt;
 use super::txn::{SCAN_BYTES_PER_KEY, scan_cost};
-use super::{Command, StoreView};
+use super::{Command, Record, StoreView};
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -75,13 +75,10 @@ impl<'a> Footprint<'a> {
             return Some(0);
         }
         let keys_max = keys_max.checked_sub(scans * new_keys)?;
-        self.scans.iter().try_fold(0, |mut keys: u64, compare| {
-            view.store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |record| {
-                keys += scan_cost(compare, record);
-                keys <= keys_max
-            });
-            (keys <= keys_max).then_some(keys)
-        })
+        let ranges = self.scans.iter().map(|&compare| {
+            (KeyRange::new(&compare.key, &compare.range_end), move |record: &Record| scan_cost(compare, record))
+        });
+        count_keys(view, ranges, keys_max)
     }
 }
 
@@ -94,7 +91,7 @@ pub(crate) fn reads_many_keys(txn: &pb::TxnRequest, view: &StoreView, keys_max: 
     }
     // A range also sees the transaction's own puts, and at an old revision it walks over deleted keys.
     let own_keys = ranges.len() as u64 * Footprint::default().with_txn(txn).puts;
-    let keys = ranges.iter().map(|range| KeyRange::new(&range.key, &range.range_end));
+    let keys = ranges.iter().map(|range| (KeyRange::new(&range.key, &range.range_end), |_: &Record| 1));
     ranges.iter().any(|range| range.revision > 0)
         || keys_max.checked_sub(own_keys).and_then(|keys_max| count_keys(view, keys, keys_max)).is_none()
 }
@@ -109,11 +106,16 @@ fn collect_ranges<'a>(txn: &'a pb::TxnRequest, ranges: &mut Vec<&'a pb::RangeReq
     }
 }
 
-/// Returns the total number of keys in `ranges`, or `None` as soon as it exceeds `keys_max`.
-fn count_keys(view: &StoreView, mut ranges: impl Iterator<Item = KeyRange>, keys_max: u64) -> Option<u64> {
-    ranges.try_fold(0, |mut keys, range| {
-        view.store.mvcc.visit(&range, ReadAt::Latest, |_| {
-            keys += 1;
+/// Returns the total number of keys in `ranges`, or `None` as soon as it exceeds `keys_max`. Each range comes with a
+/// function that returns how many keys one of its records counts as.
+fn count_keys<C: Fn(&Record) -> u64>(
+    view: &StoreView,
+    mut ranges: impl Iterator<Item = (KeyRange, C)>,
+    keys_max: u64,
+) -> Option<u64> {
+    ranges.try_fold(0, |mut keys: u64, (range, cost)| {
+        view.store.mvcc.visit(&range, ReadAt::Latest, |record| {
+            keys += cost(record);
             keys <= keys_max
         });
         (keys <= keys_max).then_some(keys)
