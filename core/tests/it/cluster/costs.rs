@@ -93,3 +93,24 @@ fn long_keys_count_against_the_scan_limit_by_their_length() {
         assert_eq!(cluster.ask(leader, request).map(drop), expected, "{compares} compares");
     }
 }
+
+/// ARCHITECTURE.md, "A step does bounded work": a scan compares whole keys, and a sort by value whole values.
+#[test]
+fn ranges_over_a_few_long_records_are_not_read_in_the_step_that_applies_their_transaction() {
+    use pb::range_request::SortTarget;
+
+    for (key_bytes, value_bytes, target) in [(100_000, 1, SortTarget::Key), (1, 100_000, SortTarget::Value)] {
+        let (mut cluster, leader) = with_keys(0, 0, |config| config.scan_keys_max = 10_000);
+        for n in 0..2 {
+            let key = format!("{}{n}", "k".repeat(key_bytes));
+            cluster.ask(leader, put(&key, &"v".repeat(value_bytes))).expect("the put commits");
+        }
+        let sort_target = target.into();
+        let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), sort_target, ..Default::default() };
+        let request = txn(Vec::new(), [Op::RequestRange(all), put_op("other", false)]);
+        let Ok(Response::Txn(done)) = cluster.ask(leader, request) else { panic!("the transaction commits") };
+        assert!(matches!(&done.responses[0].response, Some(OpResponse::ResponseRange(range)) if range.count == 2));
+        let is_scanned = cluster.notes[leader].iter().any(|note| matches!(note, Note::Scanned { .. }));
+        assert!(!is_scanned, "sorted by {target:?}");
+    }
+}
