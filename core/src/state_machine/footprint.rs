@@ -5,6 +5,7 @@ use super::txn::{SCAN_BYTES_PER_KEY, scan_cost};
 use super::{Command, Record, StoreView};
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 
 /// The parts of a write whose cost depends on the state. Both branches of a transaction are included.
@@ -91,9 +92,18 @@ pub(crate) fn reads_many_keys(txn: &pb::TxnRequest, view: &StoreView, keys_max: 
     }
     // A range also sees the transaction's own puts, and at an old revision it walks over deleted keys.
     let own_keys = ranges.len() as u64 * Footprint::default().with_txn(txn).puts;
-    let keys = ranges.iter().map(|range| (KeyRange::new(&range.key, &range.range_end), |_: &Record| 1));
+    let keys = ranges
+        .iter()
+        .map(|&range| (KeyRange::new(&range.key, &range.range_end), move |record: &Record| read_cost(range, record)));
     ranges.iter().any(|range| range.revision > 0)
         || keys_max.checked_sub(own_keys).and_then(|keys_max| count_keys(view, keys, keys_max)).is_none()
+}
+
+/// Returns how many keys it counts as when a range operation visits `record`. The index compares keys as it scans them,
+/// and only a sort reads the values.
+fn read_cost(range: &pb::RangeRequest, record: &Record) -> u64 {
+    let value_bytes = if range.sort_target() == SortTarget::Value { record.value().len() } else { 0 };
+    1 + (record.key().len() + value_bytes) as u64 / SCAN_BYTES_PER_KEY
 }
 
 fn collect_ranges<'a>(txn: &'a pb::TxnRequest, ranges: &mut Vec<&'a pb::RangeRequest>) {
