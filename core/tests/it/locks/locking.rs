@@ -167,6 +167,19 @@ fn a_lease_that_ends_while_it_waits_ends_the_wait_at_once() {
     assert_eq!(world.keys(), [String::from_utf8_lossy(&first.key)]);
 }
 
+/// docs/differences.md, "Implicit leases".
+#[test]
+fn a_waiter_whose_key_is_deleted_revokes_the_lease_that_was_granted_for_it() {
+    let mut world = with_leases(&[1]);
+    locked(&mut world, "n", 1);
+    let mut second = lock("n", 0);
+    assert!(second.go_on(&mut world).is_none());
+    let key = world.keys().into_iter().find(|key| key != "n/1").expect("the waiter has a key");
+    world.delete(key.as_bytes());
+    assert_eq!(second.go_on(&mut world), Some(&Err(Status::LockKeyLost)));
+    assert_eq!(Vec::from_iter(world.leases()), [1]);
+}
+
 #[test]
 fn a_lock_is_never_taken_on_a_dead_lease() {
     let mut world = with_leases(&[1, 2]);
