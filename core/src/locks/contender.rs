@@ -233,7 +233,7 @@ impl Contender {
 
     fn proclaimed(&mut self, txn: &pb::TxnResponse) -> Ask<Won> {
         match (txn.succeeded, self.waited) {
-            (false, _) => self.fail(self.key_lost),
+            (false, _) => self.fail_without_key(),
             (true, true) => self.look(),
             // Nobody can have been created before it since.
             (true, false) => self.won(txn.header),
@@ -247,7 +247,7 @@ impl Contender {
 
     fn looked(&mut self, txn: pb::TxnResponse) -> Ask<Won> {
         if found_at(&txn, 1).is_none_or(|own| own.create_revision != self.created) {
-            return self.fail(self.key_lost);
+            return self.fail_without_key();
         }
         let Some(before) = found_at(&txn, 0) else { return self.won(txn.header) };
         self.step = Step::Waiting;
@@ -260,6 +260,11 @@ impl Contender {
         self.step = Step::Won;
         let (entered, key) = (self.entered, self.key.clone());
         Ask::Done(Ok(Won { entered, turn, key, created: self.created, lease: self.lease }))
+    }
+
+    /// Fails because the key is gone. Only a lease that was granted for this call is left to clean up.
+    fn fail_without_key(&mut self) -> Ask<Won> {
+        if self.own_lease { self.undo_and_fail(self.key_lost) } else { self.fail(self.key_lost) }
     }
 
     fn undo_and_fail(&mut self, why: Status) -> Ask<Won> {
