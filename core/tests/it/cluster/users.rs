@@ -192,3 +192,26 @@ fn a_token_that_has_ended_changes_no_roles_through_a_member_that_lags() {
     cluster.run_ms(2_000);
     assert_eq!(cluster.answers[&call], Err(Status::InvalidAuthToken));
 }
+
+/// Contract, section 1: etcd's Go client retries a write only after this error.
+#[test]
+fn a_write_whose_token_no_leader_confirms_fails_as_one_that_found_no_leader() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    let alone = (leader + 1) % 3;
+    switch_on(&mut cluster, leader);
+    cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+    cluster.run_ms(500);
+    (0..3).filter(|at| *at != alone).for_each(|at| cluster.kill(at));
+    cluster.run_ms(3_000);
+    let add = Request::RoleAdd(pb::AuthRoleAddRequest { name: "late".into() });
+    for (token, request, expected) in [
+        ("hash", add, Status::DeadlineExceeded),
+        ("unknown", put("key", "value"), Status::DeadlineExceeded),
+        ("unknown", get("key"), Status::Timeout),
+        ("hash", Request::Alarm(pb::AlarmRequest::default()), Status::Timeout),
+    ] {
+        cluster.caller = Caller::Token(token.into());
+        assert_eq!(cluster.ask(alone, request.clone()), Err(expected), "{request:?}");
+    }
+}
