@@ -5,7 +5,7 @@
 //! until that index is applied locally. Lease keepalives and time-to-live requests go through the same rounds.
 
 use crate::activity::Event;
-use crate::contract::ReadRequest;
+use crate::contract::{ReadRequest, Request};
 use crate::node::context::PeerCall;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, Revision, Term};
@@ -34,7 +34,7 @@ pub(crate) enum Waiter {
         /// Its call.
         call: CallId,
         /// The request to authorize.
-        request: Box<crate::contract::Request>,
+        request: Box<Request>,
     },
     /// The batch of new watchers whose permissions still have to be verified.
     Watchers,
@@ -218,6 +218,16 @@ impl Reads {
             round.waiters.retain(wanted);
         }
         self.confirmed.retain(|(_, waiter)| wanted(waiter));
+    }
+
+    /// Returns the requests that wait to be authorized again, at all stages.
+    pub(crate) fn reauthorizing(&self) -> impl Iterator<Item = (CallId, &Request)> {
+        let in_round = self.round.iter().flat_map(|round| &round.waiters);
+        let confirmed = self.confirmed.iter().map(|(_, waiter)| waiter);
+        self.waiting.iter().chain(in_round).chain(confirmed).chain(&self.parked).filter_map(|waiter| match waiter {
+            Waiter::Reauthorize { call, request } => Some((*call, &**request)),
+            _ => None,
+        })
     }
 
     /// Returns whether no read is pending at any stage.

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::Status;
+use crate::contract::{Request, Status, validate};
 use crate::effect::{Effect, Outputs};
 use crate::node::clients::Clients;
 use crate::node::clients::calls::Kind;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::time::Instant;
 use crate::types::NodeId;
 
@@ -66,7 +67,9 @@ impl Clients {
         if overdue.is_empty() {
             return;
         }
-        let unsent = self.proposals.remove_unsent(|call| self.calls.is_pending(call));
+        let mut unsent = self.proposals.remove_unsent(|call| self.calls.is_pending(call));
+        let held = self.reads.reauthorizing();
+        unsent.extend(held.filter(|(_, request)| needs_entry(request)).map(|(call, _)| call));
         let leader = log.consensus.soft_state().leader;
         for (call, kind) in overdue {
             let status = match kind {
@@ -95,5 +98,14 @@ impl Clients {
             leader == NodeId(0) || self.timeout_causes.was_connected(leader, begun)
         };
         if connected { Status::Timeout } else { Status::TimeoutConnectionLost }
+    }
+}
+
+/// Returns whether a request goes through the log. Transactions and alarm requests count as writes even if they do not.
+fn needs_entry(request: &Request) -> bool {
+    match request {
+        Request::Txn(txn) => !validate::is_read_only(txn),
+        Request::Alarm(alarm) => alarm.action != i32::from(AlarmAction::Get),
+        _ => request.is_write(),
     }
 }
