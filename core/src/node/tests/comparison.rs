@@ -203,6 +203,41 @@ fn the_initial_check_repeats_a_request_that_was_lost() {
     assert!(matches!(cluster.halted[starts], Some(HaltReason::Inconsistent { .. })), "{:?}", cluster.halted[starts]);
 }
 
+/// Contract, section 1.5 CORRUPT. The response to a write comes from the member's own data, too.
+#[test]
+fn a_write_waits_for_the_initial_check() {
+    for differs in [false, true] {
+        let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
+        let leader = cluster.leader();
+        let [starts, other] = [1, 2].map(|next| (leader + next) % 3);
+        cluster.ask(leader, put("k")).expect("put");
+        if differs {
+            [other, leader].into_iter().for_each(|at| spoil(&mut cluster, at, "k"));
+        }
+        cluster.kill(starts);
+        cluster.filter(|kind| usize::from(kind != "hash-request"));
+        cluster.open(starts);
+        cluster.run_ms(1_000);
+        let call = cluster.call(starts, put("l"));
+        cluster.run_ms(500);
+        assert_eq!(cluster.answers.get(&call), None);
+        cluster.filter(|_| 1);
+        cluster.run_ms(3_000);
+        assert_eq!(cluster.halted[starts].is_some(), differs);
+        assert_eq!(matches!(cluster.answers.get(&call), Some(Ok(_))), !differs);
+    }
+}
+
+#[test]
+fn a_write_that_finds_no_leader_before_the_initial_check_may_be_retried() {
+    let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
+    cluster.leader();
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster.open(0);
+    cluster.run_ms(10);
+    assert_eq!(cluster.ask(0, put("k")), Err(Status::DeadlineExceeded));
+}
+
 #[test]
 fn a_member_that_starts_while_another_one_is_silent_waits_for_it_only_so_long() {
     let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
