@@ -90,12 +90,14 @@ impl DeferredQueue {
         self.readiness() == Readiness::Ready && self.waiting.is_empty()
     }
 
-    /// Returns whether `request` must be deferred. Status and Defragment never are. Writes are not either, because
-    /// their response is sent when they are applied, which is after all earlier entries.
+    /// Returns whether `request` must be deferred. Status and Defragment never are. Writes wait only for the
+    /// initial corruption check, because their response is sent when they are applied, which is after all earlier
+    /// entries.
     pub(crate) fn must_defer(&self, request: &Request) -> bool {
         match request {
             Request::Status(_) | Request::Defragment(_) => false,
             Request::MemberList(_) => self.readiness() < Readiness::Ready,
+            _ if !self.is_compared => true,
             Request::Txn(txn) => !self.is_caught_up() && validate::is_read_only(txn),
             _ => !self.is_caught_up() && !request.is_write(),
         }
@@ -109,6 +111,14 @@ impl DeferredQueue {
     /// Returns the number of deferred requests.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// Returns the deferred unary calls.
+    pub(crate) fn calls(&self) -> impl Iterator<Item = (CallId, &Request)> {
+        self.waiting.iter().filter_map(|deferred| match deferred {
+            Deferred::Call(call, request) => Some((*call, request)),
+            Deferred::Stream(..) => None,
+        })
     }
 
     /// Defers a request.

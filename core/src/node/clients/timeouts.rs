@@ -9,6 +9,7 @@ use crate::effect::{Effect, Outputs};
 use crate::node::clients::Clients;
 use crate::node::clients::calls::Kind;
 use crate::node::context::NodeContext;
+use crate::node::deferred::DeferredQueue;
 use crate::node::log::Log;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::time::Instant;
@@ -62,13 +63,13 @@ impl TimeoutCauses {
 impl Clients {
     /// Fails the calls whose deadline has passed. A write that is still waiting for a leader is dropped, and fails with
     /// `DeadlineExceeded`, the one error after which etcd's Go client retries by itself.
-    pub(crate) fn end_overdue(&mut self, ctx: &NodeContext, log: &Log, out: &mut Outputs) {
+    pub(crate) fn end_overdue(&mut self, ctx: &NodeContext, log: &Log, deferred: &DeferredQueue, out: &mut Outputs) {
         let overdue: Vec<_> = std::iter::from_fn(|| self.calls.pop_overdue(ctx.now)).collect();
         if overdue.is_empty() {
             return;
         }
         let mut unsent = self.proposals.remove_unsent(|call| self.calls.is_pending(call));
-        let held = self.reads.reauthorizing();
+        let held = self.reads.reauthorizing().chain(deferred.calls());
         unsent.extend(held.filter(|(_, request)| needs_entry(request)).map(|(call, _)| call));
         let leader = log.consensus.soft_state().leader;
         for (call, kind) in overdue {
