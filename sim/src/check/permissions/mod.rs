@@ -360,8 +360,9 @@ fn is_answered_alone(request: &Request) -> bool {
     match request {
         Request::Range(_) | Request::Txn(_) => !is_linearizable(request),
         Request::MemberList(list) => !list.linearizable,
-        Request::Defragment(_) => true,
-        other => matches!(other, Request::LeaseLeases(_) | Request::Hash(_) | Request::HashKv(_) | Request::Status(_)),
+        Request::LeaseLeases(_) | Request::Hash(_) | Request::HashKv(_) | Request::Status(_) => true,
+        Request::Defragment(_) | Request::Downgrade(_) | Request::MoveLeader(_) => true,
+        _ => false,
     }
 }
 
