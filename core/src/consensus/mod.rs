@@ -617,8 +617,19 @@ impl Consensus {
     // ---- inside ----
 
     fn step(&mut self, message: eraftpb::Message) {
+        let committed = self.raw.raft.raft_log.committed;
+        // A pre-vote request carries the term after its sender's.
+        let pre_voter_term = (message.msg_type == MessageType::MsgRequestPreVote as i32).then_some(message.term);
         // An error means that raft-rs ignored the message: an unknown sender, a dropped reply.
         let _ignored = self.raw.step(message);
+        // raft-rs takes the commit index of a pre-vote that it rejects, but not the term. The leader of an older term
+        // may lack those entries, and `contradicts_committed` would take that for a split brain.
+        if let Some(term) = pre_voter_term.map(|term| term.saturating_sub(1))
+            && self.raw.raft.raft_log.committed > committed
+            && term > self.raw.raft.term
+        {
+            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        }
         self.fix_election_timeout();
     }
 

@@ -419,6 +419,20 @@ fn an_election_timeout_is_a_function_of_the_seed() {
     assert_ne!(drawn, (0..20).map(|seed| ticks_to_campaign(seed, 2)).collect::<Vec<_>>(), "lives differ");
 }
 
+/// The leader of term 3 never got entry 4, which the leader of term 4 committed.
+#[test]
+fn a_commit_index_from_a_pre_vote_does_not_make_a_stale_leader_a_split_brain() {
+    let mut follower = Bench::new(member(1, &[1, 2, 3], &[]));
+    follower.receive(append(2, 1, 2, (3, 1), vec![entry(4, 2), entry(5, 2)])).unwrap();
+    follower.receive(message(MessageType::MsgRequestVoteResponse, 3, 1, Term(3))).unwrap();
+    follower.sync();
+    let asks = message(MessageType::MsgRequestPreVote, 2, 1, Term(5));
+    follower.receive(eraftpb::Message { index: 4, log_term: 2, commit: 4, commit_term: 2, ..asks }).unwrap();
+    assert_eq!(follower.consensus.commit(), LogIndex(4));
+    assert_eq!(follower.receive(append(3, 1, 3, (3, 1), vec![entry(4, 3)])), Ok(()));
+    assert_eq!(follower.consensus.term_of(LogIndex(4)), Some(Term(2)));
+}
+
 #[test]
 fn a_message_that_proves_loss_is_told_apart() {
     let mut follower = Bench::new(member(1, &[1, 2, 3], &[]));
