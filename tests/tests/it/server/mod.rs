@@ -493,19 +493,29 @@ async fn a_long_range_comes_in_chunks_of_one_revision() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_a_quorum_says_so_in_every_way() {
     let plan = Plan::new(3);
-    let members = [plan.start(0).await, plan.start(1).await, plan.start(2).await];
-    for member in &members {
-        ready(member).await;
-    }
-    for member in members {
+    // A restarted member serves serializable reads alone only if it had applied its whole log. On a busy machine an
+    // election can append an entry while it stops, so the restart is repeated.
+    let mut attempts = 0;
+    let member = loop {
+        let members = [plan.start(0).await, plan.start(1).await, plan.start(2).await];
+        for member in &members {
+            ready(member).await;
+        }
+        for member in members {
+            stop(member).await;
+        }
+        let member = plan.start(0).await;
+        let health = tokio::time::timeout(TIMEOUT, http(plan.client_ports[0], "GET", "/health"));
+        let (code, body) = health.await.expect("soon");
+        assert_eq!((code, body.trim_end()), (503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#));
+        if http(plan.client_ports[0], "GET", "/health?serializable=true").await.0 == 200 {
+            break member;
+        }
+        attempts += 1;
+        assert!(attempts < 5, "the member never serves serializable reads without its peers");
         stop(member).await;
-    }
-    // It has all that it had shown, and answers who asks for no more than that.
-    let member = plan.start(0).await;
+    };
     let channel = plan.channel(0).await;
-    let (code, body) = tokio::time::timeout(TIMEOUT, http(plan.client_ports[0], "GET", "/health")).await.expect("soon");
-    assert_eq!((code, body.trim_end()), (503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#));
-    assert_eq!(http(plan.client_ports[0], "GET", "/health?serializable=true").await.0, 200);
     let mut request = tonic::Request::new(get("k"));
     request.metadata_mut().insert("hasleader", "true".parse().expect("ASCII"));
     let error = KvClient::new(channel.clone()).range(request).await.expect_err("nobody leads");
