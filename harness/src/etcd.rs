@@ -12,6 +12,10 @@ const BUILT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/ci/etcd");
 /// The oldest etcdctl 3.x whose output the tests can parse.
 const ETCDCTL_MINOR_MIN: u32 = 4;
 
+/// The environment for etcdctl. Its default timeouts of 2 and 5 seconds expire on a busy machine.
+pub const ETCDCTL_ENV: [(&str, &str); 3] =
+    [("ETCDCTL_API", "3"), ("ETCDCTL_DIAL_TIMEOUT", "60s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")];
+
 /// Returns the path of the binary `name`, such as `etcd`, `etcdctl` or `etcdutl`.
 ///
 /// It tries `DETCD_<NAME>_BIN` (such as `DETCD_ETCD_BIN`), then the binary built by `.ci/run packages`, then `PATH`.

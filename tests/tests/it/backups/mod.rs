@@ -62,7 +62,7 @@ async fn told(client: &mut Client) -> (Vec<String>, Vec<i64>, u32) {
 
 /// What a tool of etcd's says.
 fn run(program: &Path, arguments: &[&str]) -> String {
-    let output = Command::new(program).args(arguments).env("ETCDCTL_API", "3").output().expect("it starts");
+    let output = Command::new(program).args(arguments).envs(etcd::ETCDCTL_ENV).output().expect("it starts");
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{arguments:?}: {said}{}", String::from_utf8_lossy(&output.stderr));
     said

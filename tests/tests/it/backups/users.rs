@@ -11,7 +11,9 @@ fn users_outlast_a_killed_etcd_a_backup_of_detcd_and_the_way_back() {
         return;
     };
     let ask = |cluster: &Cluster, words: &str| {
-        let output = Command::new(&ctl).args(["--endpoints", &cluster.endpoints()[0]]).args(words.split(' ')).output();
+        let mut command = Command::new(&ctl);
+        command.envs(etcd::ETCDCTL_ENV).args(["--endpoints", &cluster.endpoints()[0]]);
+        let output = command.args(words.split(' ')).output();
         output
             .map(|output| (output.status.success(), String::from_utf8(output.stdout).expect("text")))
             .expect("it starts")

@@ -56,7 +56,7 @@ impl Etcdctl {
     /// Starts it. Without an endpoint among the arguments it asks all members.
     pub fn start(&self, arguments: &[&str]) -> Running {
         let mut command = launch::dying_with_us(&self.program).expect("the launcher is built");
-        command.env("ETCDCTL_API", "3").args(arguments);
+        command.envs(etcd::ETCDCTL_ENV).args(arguments);
         // The command that `lock` and `watch` run comes last, and takes what follows for its own.
         if !arguments.iter().any(|argument| argument.starts_with("--endpoints")) {
             command.env("ETCDCTL_ENDPOINTS", self.cluster.endpoints().join(","));

@@ -114,7 +114,8 @@ fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_load() {
     let earlier = settled_version(&cluster);
     let endpoint = cluster.members()[0].client_url();
     let ctl = |arguments: &[&str]| {
-        let output = Command::new(&etcdctl).args(["--endpoints", &endpoint]).args(arguments).output();
+        let output =
+            Command::new(&etcdctl).envs(etcd::ETCDCTL_ENV).args(["--endpoints", &endpoint]).args(arguments).output();
         let output = output.expect("etcdctl starts");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
