@@ -143,10 +143,9 @@ fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 
 /// At least one leader goes, and at least three faults of two kinds strike.
 fn certain_blow(draw: u64, nodes: u64) -> FaultSpec {
-    let kinds = [FaultKind::Crash, FaultKind::Pause, FaultKind::Isolate, FaultKind::DiskStall];
+    let kinds = [FaultKind::Crash, FaultKind::Pause, FaultKind::Isolate, FaultKind::DiskStall, FaultKind::Restart];
     // Where nobody else can win, a leader has to die to be another one's predecessor, or its own.
-    let choice = if nodes < 3 { 1 } else { 4 };
-    let kind = kinds[usize::try_from(below(draw, choice)).expect("below four")];
+    let kind = one_of(draw, if nodes < 3 { &kinds[..1] } else { &kinds });
     FaultSpec {
         at_ms: Some(vec![1_000 + below(nth(draw, 0), 4_000), 12_000 + below(nth(draw, 1), 4_000)]),
         duration_ms: Some(Span::new(3_000, 6_000)),

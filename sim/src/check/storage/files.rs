@@ -60,10 +60,10 @@ fn is_oversized(reserve_bytes: u64, config: &NodeConfig, view: &StoreView) -> bo
 /// Checks the rules that also apply during recovery. `disk` does not have the action's effect yet.
 pub(super) fn check_action(action: &DiskAction, disk: &Disk) -> Result<(), String> {
     match action {
-        DiskAction::Append { file, offset, bytes } => {
-            if disk.size_of(file).is_some_and(|size_bytes| offset + bytes.len() as u64 > size_bytes) {
-                return Err(format!("writes beyond the allocated size of {file}"));
-            }
+        DiskAction::Append { file, offset, bytes }
+            if disk.size_of(file).is_some_and(|size_bytes| offset + bytes.len() as u64 > size_bytes) =>
+        {
+            return Err(format!("writes beyond the allocated size of {file}"));
         }
         DiskAction::Rename { to, .. } if is_segment(to) => {
             if let Some(newer) = disk.files().find(|file| is_segment(file) && sequence(file) >= sequence(to)) {
