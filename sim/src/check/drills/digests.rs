@@ -25,29 +25,23 @@ macro_rules! entry {
 
 /// Applies each variant to the same state, and compares the digests, and the results of `Hash`.
 /// The states are fixed, because 32-bit hashes of drawn ones could collide by chance.
-pub(super) fn drill(_draw: u64) -> Result<(), String> {
+#[test]
+fn states_that_differ_in_one_item_have_different_digests() {
     let (mut digests, mut hashes) = (BTreeMap::new(), BTreeMap::new());
     let hashed = keys_leases_and_alarms().into_iter().map(|variant| (variant, true));
     for ((what, entries), is_hashed) in hashed.chain(members_and_users().into_iter().map(|variant| (variant, false))) {
         let mut state = StateMachine::genesis(CLUSTER, &members(2));
         for entry in entries.iter().chain(std::iter::repeat(&Command::Empty)).take(ENTRIES) {
-            let applied = state.apply(state.applied().next(), entry);
-            applied.result.map_err(|error| format!("an entry for {what} fails with \"{error}\""))?;
+            state.apply(state.applied().next(), entry).result.expect(what);
         }
-        if state.digest() != state.recompute_digest() {
-            return Err(format!("the digest after {what} is not that of the state"));
-        }
-        if let Some(other) = digests.insert(state.digest(), what) {
-            return Err(format!("the digest is the same after {other} and after {what}"));
-        }
+        assert_eq!(state.digest(), state.recompute_digest(), "{what}");
+        assert_eq!(digests.insert(state.digest(), what), None, "the same digest after {what}");
         if let Ok(Response::Hash(response)) = read::execute(&state.view(), &ReadRequest::Hash, Default::default())
             && is_hashed
-            && let Some(other) = hashes.insert(response.hash, what)
         {
-            return Err(format!("Hash is the same after {other} and after {what}"));
+            assert_eq!(hashes.insert(response.hash, what), None, "the same Hash after {what}");
         }
     }
-    Ok(())
 }
 
 fn keys_leases_and_alarms() -> Vec<Variant> {

@@ -7,6 +7,7 @@
 mod cluster;
 mod compaction;
 mod corruption;
+#[cfg(test)]
 mod digests;
 mod limits;
 
@@ -33,18 +34,12 @@ struct Drill {
     run: fn(draw: u64) -> Result<(), String>,
 }
 
-const DRILLS: [Drill; 6] = [
+const DRILLS: [Drill; 5] = [
     Drill {
         name: "corruption check",
         applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
         runs_permille: 1_000,
         run: corruption::drill,
-    },
-    Drill {
-        name: "state digest",
-        applies: |config, _| config.history_check_interval.is_some(),
-        runs_permille: 250,
-        run: digests::drill,
     },
     Drill {
         name: "quota",
