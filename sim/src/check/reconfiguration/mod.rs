@@ -25,7 +25,7 @@ use detcd_core::digest::Digest;
 use detcd_core::log::ConfState;
 use detcd_core::time::nanos;
 use detcd_core::types::{CallId, LogIndex, NodeId, Term};
-use detcd_core::{NodeConfig, NodeStatus, Note, Phase, Role, StoreView};
+use detcd_core::{NodeConfig, NodeStatus, Note, Phase, Readiness, Role, StoreView};
 use raft::eraftpb::MessageType;
 
 use self::change::{Action, Change};
@@ -358,8 +358,11 @@ impl Reconfiguration {
             IoEvent::Called { call, caller, request } => {
                 let Some(change) = Change::of(request) else { return Ok(()) };
                 let waits = !matches!(change.action, Action::Remove | Action::Update);
-                // A request with a token waits for a ReadIndex round first.
-                let is_deferred = waits && !matches!(caller, Caller::Token(_)) && member.status.phase == Phase::Serving;
+                // A request first waits for the initial corruption check, and with a token for a ReadIndex round.
+                let compares = self.machines[machine].config.as_ref().is_some_and(|config| config.compares_itself);
+                let is_held =
+                    matches!(caller, Caller::Token(_)) || compares && member.status.readiness == Readiness::CatchingUp;
+                let is_deferred = waits && !is_held && member.status.phase == Phase::Serving;
                 self.requested.push(change.clone());
                 let pending =
                     Call { change, arrived_at: at, is_deferred, causes: Vec::new(), is_acceptable: false, due: None };

@@ -56,17 +56,17 @@ impl Call {
     ) -> Call {
         let has_quota = (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes);
         let read = |is_local| (if is_local { Path::Local } else { Path::ReadIndex }, Readiness::CaughtUp);
+        // Writes wait only for the initial corruption check, which ends with the catch-up.
+        let writable = if config.compares_itself { Readiness::CaughtUp } else { Readiness::CatchingUp };
         let (path, needs) = match request {
             Request::Status(_) | Request::Defragment(_) => (Path::Local, Readiness::CatchingUp),
             Request::MemberList(list) => (read(!list.linearizable).0, Readiness::Ready),
             Request::Range(range) => read(range.serializable),
             Request::Txn(txn) if validate::is_read_only(txn) => read(validate::is_serializable(txn)),
             Request::LeaseLeases(_) | Request::Hash(_) => read(true),
-            Request::DeleteRange(_) | Request::LeaseRevoke(_) => (Path::Proposal, Readiness::CatchingUp),
-            Request::Put(_) | Request::Txn(_) | Request::LeaseGrant(_) if !has_quota => {
-                (Path::Proposal, Readiness::CatchingUp)
-            }
-            _ if request.is_write() => (Path::Unknown, Readiness::CatchingUp),
+            Request::DeleteRange(_) | Request::LeaseRevoke(_) => (Path::Proposal, writable),
+            Request::Put(_) | Request::Txn(_) | Request::LeaseGrant(_) if !has_quota => (Path::Proposal, writable),
+            _ if request.is_write() => (Path::Unknown, writable),
             _ => (Path::Unknown, Readiness::CaughtUp),
         };
         let is_known = match path {
