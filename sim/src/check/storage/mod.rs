@@ -80,6 +80,8 @@ struct Running {
     lacks_sizes: bool,
     /// Whether nothing has changed since the member was last checked at rest.
     is_checked: bool,
+    /// Whether the member has learned of its removal. Like a stopping member, it starts no new work.
+    is_removed: bool,
 }
 
 impl Running {
@@ -96,6 +98,7 @@ impl Running {
             receiving: 0,
             lacks_sizes: false,
             is_checked: false,
+            is_removed: false,
         }
     }
 
@@ -160,6 +163,7 @@ impl Running {
                 self.checkpoints.begun(&self.config, step.view, self.lacks_sizes || self.full_until.is_some())?;
             }
             _ if is_mark(note, Mark::CheckpointDurable) => self.checkpoints.durable(),
+            _ if is_mark(note, Mark::RemovedMemberStays) => self.is_removed = true,
             _ => {}
         }
         Ok(())
@@ -169,7 +173,7 @@ impl Running {
     fn check_at_rest(&mut self, step: &StepEnd<'_>) -> Result<(), String> {
         let status = step.status;
         let is_full = self.full_until.is_some_and(|until| self.ticks < until);
-        if self.is_checked || is_full || self.receiving > 0 || status.phase == Phase::Stopping {
+        if self.is_checked || is_full || self.receiving > 0 || status.phase == Phase::Stopping || self.is_removed {
             return Ok(());
         }
         (self.is_checked, self.full_until) = (true, None);
