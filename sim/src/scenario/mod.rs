@@ -258,7 +258,8 @@ section! {
         /// has acquired one. A pause lasts about as long as the TTL of its lease.
         pause_permille: u32 = 150, 0..=1_000;
         /// Out of 1,000 locks, how many are acquired and released through a member's Lock or Election service. After a
-        /// timeout, most of these calls are repeated with the same lease on a random member.
+        /// timeout, most of these calls are repeated with the same lease on a random member. A fifth race with two more
+        /// calls for that lease, which are abandoned.
         service_permille: u32 = 0, 0..=1_000;
     }
 }
@@ -304,7 +305,8 @@ section! {
         /// Send a small request with a large cost: hundreds of ranges or compares in one transaction, or a burst of
         /// transactions that rewrite large values with `ignore_value`.
         extreme: u32 = 0;
-        /// Watch for a while, and resume on another member if the stream breaks.
+        /// Watch for a while, and resume on another member if the stream breaks. Some clients choose watch IDs, request
+        /// progress, and cancel and resume watchers.
         watch: u32 = 3;
         /// The weight of every kind that is omitted, instead of its default weight.
         others: Option<u32> = None;

@@ -3,7 +3,7 @@
 //! * A stopping leader transfers its leadership as soon as a successor can take over (contract, section 4).
 //! * A shutdown waits only for that, for the log to be applied and for pending calls, and at most two election
 //!   timeouts. It ends when the last disk action has completed.
-//! * Election timeouts are randomized anew for each campaign (Raft thesis, section 3.4).
+//! * Election timeouts are randomized again for each campaign (Raft thesis, section 3.4).
 //! * A member that has nothing to do does not ask to be woken at once.
 
 use std::collections::BTreeMap;
