@@ -83,7 +83,7 @@ impl Contents {
     }
 
     fn knows(&self, revision: Revision) -> bool {
-        usize::try_from(revision - 1).is_ok_and(|revisions| revisions <= self.revisions.len())
+        usize::try_from(revision.saturating_sub(1)).is_ok_and(|revisions| revisions <= self.revisions.len())
     }
 
     /// Returns the records up to `revision`, newest first.

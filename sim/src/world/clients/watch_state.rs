@@ -194,6 +194,10 @@ impl Session {
 
     /// Gives up a confirmed watcher, if there is one, to resume it later. Returns it and its ID on the stream.
     pub fn cancel(&mut self, compacted: Revision) -> Option<(WatcherId, i64)> {
+        // A watcher that is being created may get the ID of one whose compaction the client has not seen yet.
+        if self.watches.iter().any(|watch| watch.watcher.is_some() && !watch.was_created) {
+            return None;
+        }
         let watch = self.watches.iter_mut().find(|watch| watch.watcher.is_some() && watch.was_created)?;
         self.canceling.push(watch.watch_id);
         Some((watch.lose(compacted)?, watch.watch_id))
