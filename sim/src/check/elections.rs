@@ -24,6 +24,7 @@ use detcd_core::{NodeStatus, Note, Role};
 use raft::eraftpb::MessageType;
 
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
@@ -39,6 +40,8 @@ struct Member {
     vote: Option<(Term, NodeId)>,
     /// And the one before it, for elections that are noticed late.
     vote_before: Option<(Term, NodeId)>,
+    /// The newest vote in its fsynced WAL. A vote that only recovery has made durable is reported in no note.
+    fsynced_vote: Option<(Term, NodeId)>,
     /// The newest term seen in this life; nothing until it has loaded what it stored.
     term: Option<Term>,
     /// Its disk came back empty.
@@ -48,7 +51,8 @@ struct Member {
 impl Member {
     /// Whether its vote in `term` can be durable and for `candidate`.
     fn may_have_voted(&self, term: Term, candidate: NodeId) -> bool {
-        let known = [self.vote, self.vote_before].into_iter().flatten().find(|(voted, _)| *voted == term);
+        let votes = [self.vote, self.vote_before, self.fsynced_vote];
+        let known = votes.into_iter().flatten().find(|(voted, _)| *voted == term);
         match known {
             Some((_, other)) => other == candidate,
             None => self.durable > term,
@@ -160,6 +164,15 @@ impl Elections {
     fn io(&mut self, machine: MachineId, event: IoEvent<'_>) {
         match (event, &mut self.grants[machine]) {
             (IoEvent::Recovered(_), grants) => *grants = Some(Vec::new()),
+            (IoEvent::Fsynced(records), _) => {
+                for record in records {
+                    if let WalRecord::HardState(term, vote) = *record
+                        && vote != NodeId(0)
+                    {
+                        self.members[machine].fsynced_vote = Some((term, vote));
+                    }
+                }
+            }
             (IoEvent::Received { from, frame: PeerFrame::Raft(message) }, Some(grants))
                 if message.kind == MessageType::MsgRequestVoteResponse && !message.reject =>
             {
@@ -323,6 +336,18 @@ mod tests {
         assert_eq!(told(Some(voted(2, 1))), Ok(()));
         // The voter's next term became durable together with its vote.
         assert_eq!(told(Some(durable(3, 0))), Ok(()));
+    }
+
+    #[test]
+    fn a_vote_that_recovery_has_fsynced_counts() {
+        let told = |candidate: u64| {
+            judge(|run| {
+                run.crash(M2).open(M2).fsync(M2, &[WalRecord::HardState(Term(2), NodeId(candidate))]);
+                run.notes(M1, &[voted(2, 1), leader(2, 1)]);
+            })
+        };
+        assert_eq!(told(1), Ok(()));
+        assert!(told(3).expect_err("another candidate").detail.contains("only 1 of 3"));
     }
 
     #[test]

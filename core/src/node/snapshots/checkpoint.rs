@@ -229,7 +229,7 @@ impl Snapshots {
         self.received_file_done(ctx, log, op, result, out)
     }
 
-    /// Abandons the checkpoint that is being written, if any, and removes its temporary file.
+    /// Abandons the checkpoint that is being written, if any, and removes its file.
     pub(crate) fn checkpoint_abandon(&mut self, log: &mut Log, out: &mut Outputs) {
         if let Some(writing) = self.checkpoints.writing.take() {
             writing.file.abandon(&mut log.disk);
