@@ -28,7 +28,7 @@ use crate::observe::{IoEvent, Observation, Observed};
 pub const NAME: &str = "contents";
 
 /// What a record adds to the size of the store, beside its key and value.
-const RECORD_BYTES: i64 = 64;
+pub(super) const RECORD_BYTES: i64 = 64;
 /// The size of the history at which the checker discards it, and stops.
 const HISTORY_BYTES_MAX: i64 = 32 << 20;
 /// How often the checks of hashes, and those of stores, may read each record on average.

@@ -145,8 +145,8 @@ impl Interest {
     pub const CALLERS: Interest = Interest::in_kinds(&[Kind::Caller]);
     /// The WAL records that are durable on each simulated disk.
     pub const WALS: Interest = Interest::in_kinds(&[Kind::Wal]);
-    /// The disk operations of members, and their files after each step.
-    pub const DISKS: Interest = Interest::in_kinds(&[Kind::Disk, Kind::StepEnd]);
+    /// The disk operations of members.
+    pub const DISKS: Interest = Interest::in_kinds(&[Kind::Disk]);
     /// The frames that members send and receive.
     pub const FRAMES: Interest = Interest::in_kinds(&[Kind::Frame]);
     /// The requests that arrive at members, and their responses.

@@ -281,6 +281,13 @@ impl Disk {
         Listing { files: self.names.iter().map(|(name, inode)| (name.to_string(), size(inode))).collect() }
     }
 
+    /// Issues an action and completes it at once, on a disk that has space.
+    pub(crate) fn perform(&mut self, action: DiskAction) -> Result<DiskReply, DiskError> {
+        let done = self.issue(action, true);
+        done.durable.iter().for_each(|durable| self.complete(durable));
+        done.reply
+    }
+
     /// Returns the names of all files, in ascending order.
     pub(crate) fn files(&self) -> impl Iterator<Item = &str> {
         self.names.keys().map(|name| &**name)

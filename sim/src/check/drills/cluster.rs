@@ -179,9 +179,8 @@ impl Cluster {
             match effect {
                 Effect::Send { to, frame, .. } => self.send(id(place), to, frame),
                 Effect::Disk { op, action } => {
-                    let done = self.disks[place].issue(action, true);
-                    done.durable.iter().for_each(|durable| self.disks[place].complete(durable));
-                    self.inputs.push_back((place, Input::DiskDone { op, result: done.reply }));
+                    let result = self.disks[place].perform(action);
+                    self.inputs.push_back((place, Input::DiskDone { op, result }));
                 }
                 Effect::Reply { result, .. } => self.answer = Some(result),
                 Effect::Read { request, view, header, .. } => {

@@ -7,12 +7,12 @@ use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
 use super::cluster::{Cluster, between, id, put, txn};
+use crate::check::contents::RECORD_BYTES;
 use crate::weather::{below, nth, permille};
 
-/// What a put and a lease count against the quota, and what a record takes in the store, beside keys and values.
+/// What a put and a lease count against the quota, beside keys and values.
 const PUT_BYTES: i64 = 256;
 const LEASE_BYTES: i64 = 64;
-const RECORD_BYTES: i64 = 64;
 /// The node reads a transaction's ranges itself only if this many such transactions fit into the scan limit.
 const SHORT_TXNS_PER_STEP: u64 = 1_000;
 

@@ -37,7 +37,7 @@ pub(super) fn back_up_and_restore(
     let read = |offset, len| Some(file.get(usize::try_from(offset).ok()?..)?.get(..len)?.to_vec());
     let state = restore(&read, &config, Revisions::default()).map_err(|error| error.to_string())?;
     let mut disk = Disk::default();
-    write_member(&config, &state.view(), &mut |action| perform(&mut disk, action)).map_err(|why| why.to_string())?;
+    write_member(&config, &state.view(), &mut |action| disk.perform(action)).map_err(|why| why.to_string())?;
     disk.crash(POWER_LOSS, nth(draw, 0));
     start_alone(config, &mut disk)
 }
@@ -60,7 +60,7 @@ pub(super) fn force_new_cluster(mut disk: Disk, config: &NodeConfig, draw: u64) 
         }
         let forced = survivor.go_on_alone(config, &mut |action| {
             actions_left = actions_left.checked_sub(1).ok_or_else(|| DiskError::Io("power loss".into()))?;
-            perform(&mut disk, action)
+            disk.perform(action)
         });
         disk.crash(POWER_LOSS, nth(draw, attempt));
         match forced {
@@ -75,20 +75,13 @@ pub(super) fn force_new_cluster(mut disk: Disk, config: &NodeConfig, draw: u64) 
 fn find(disk: &mut Disk, config: &NodeConfig) -> Result<Survivor, HaltReason> {
     let listing = disk.listing();
     let disk = RefCell::new(disk);
-    Survivor::find(config, &listing, &|file, offset, len| match perform(
-        &mut disk.borrow_mut(),
-        DiskAction::Read { file: file.into(), offset, len },
-    )? {
-        DiskReply::Data(bytes) => Ok(bytes),
-        DiskReply::Done => unreachable!("a read returns data"),
+    Survivor::find(config, &listing, &|file, offset, len| {
+        let read = DiskAction::Read { file: file.into(), offset, len };
+        match disk.borrow_mut().perform(read)? {
+            DiskReply::Data(bytes) => Ok(bytes),
+            DiskReply::Done => unreachable!("a read returns data"),
+        }
     })
-}
-
-/// Performs an action to its completion.
-fn perform(disk: &mut Disk, action: DiskAction) -> Result<DiskReply, DiskError> {
-    let done = disk.issue(action, true);
-    done.durable.iter().for_each(|durable| disk.complete(durable));
-    done.reply
 }
 
 /// Runs a member without peers until it has applied a new entry. Returns the store that it recovered.
@@ -108,7 +101,7 @@ fn start_alone(config: NodeConfig, disk: &mut Disk) -> Result<StoreView, String>
             }
         }
         let input = match effects.pop_front() {
-            Some(Effect::Disk { op, action }) => Input::DiskDone { op, result: perform(disk, action) },
+            Some(Effect::Disk { op, action }) => Input::DiskDone { op, result: disk.perform(action) },
             Some(Effect::Halt(why)) => return Err(format!("it halts: {why}")),
             Some(_) => continue,
             None => {

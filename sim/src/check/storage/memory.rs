@@ -12,7 +12,6 @@ use detcd_core::activity::Event;
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role};
 
-use super::is_mark;
 use crate::observe::StepEnd;
 
 /// The factor by which the limits grow for snapshot transfers.
@@ -106,7 +105,7 @@ impl Memory {
                     let restarts =
                         |event: &Event| matches!(event, Event::SnapshotSendStarted { to: it, .. } if *it == to);
                     let is_restarted = step.events.iter().any(restarts)
-                        || step.notes.iter().any(|note| is_mark(note, Mark::SnapshotAttemptOutdated));
+                        || step.notes.contains(&Note::Mark(Mark::SnapshotAttemptOutdated.text()));
                     let is_early = self.transfers.remove(&to).is_some_and(|transfer| step.now < transfer.until);
                     if is_early && is_steady && !is_restarted {
                         return Err("gives up a snapshot transfer before its timeout".into());

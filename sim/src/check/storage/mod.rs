@@ -46,10 +46,6 @@ fn state_bytes(view: &StoreView) -> u64 {
     view.logical_bytes().0.unsigned_abs()
 }
 
-fn is_mark(note: &Note, mark: Mark) -> bool {
-    matches!(note, Note::Mark(text) if *text == mark.text())
-}
-
 /// One incarnation of a member.
 #[derive(Debug, Default)]
 struct Incarnation {
@@ -158,12 +154,12 @@ impl Running {
                 self.receiving = self.receiving.saturating_sub(1);
                 self.checkpoints.installed(step.view);
             }
-            _ if is_mark(note, Mark::CheckpointBegun) => {
+            Note::Mark(text) if text == Mark::CheckpointBegun.text() => {
                 states.remember(step.view);
                 self.checkpoints.begun(&self.config, step.view, self.lacks_sizes || self.full_until.is_some())?;
             }
-            _ if is_mark(note, Mark::CheckpointDurable) => self.checkpoints.durable(),
-            _ if is_mark(note, Mark::RemovedMemberStays) => self.is_removed = true,
+            Note::Mark(text) if text == Mark::CheckpointDurable.text() => self.checkpoints.durable(),
+            Note::Mark(text) if text == Mark::RemovedMemberStays.text() => self.is_removed = true,
             _ => {}
         }
         Ok(())
@@ -233,8 +229,8 @@ impl Storage {
     fn step_ended(&mut self, machine: MachineId, step: &StepEnd<'_>) -> Result<(), String> {
         let member = &mut self.members[machine];
         let Some(running) = &mut member.running else {
-            let is_loss = |note| is_mark(note, Mark::RottenTailCut) || is_mark(note, Mark::BegunAnew);
-            member.has_lost_data |= step.notes.iter().any(is_loss);
+            let has = |mark: Mark| step.notes.contains(&Note::Mark(mark.text()));
+            member.has_lost_data |= has(Mark::RottenTailCut) || has(Mark::BegunAnew);
             return Ok(());
         };
         if std::mem::take(&mut member.has_lost_data) && step.status.phase == Phase::Serving {
@@ -280,7 +276,7 @@ impl Checker for Storage {
     }
 
     fn interest(&self) -> Interest {
-        Interest::FATES.and(Interest::WALS).and(Interest::FRAMES).and(Interest::DISKS)
+        Interest::FATES.and(Interest::WALS).and(Interest::FRAMES).and(Interest::DISKS).and(Interest::STEP_ENDS)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

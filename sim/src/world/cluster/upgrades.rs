@@ -81,9 +81,8 @@ impl World<'_> {
             return None;
         }
         let published = view.directory_of(self.cluster.members.on(machine));
-        let files = host.drive.disk.listing().files.into_iter().map(|(name, _)| name);
-        let mut files = files.filter(|name| name.ends_with(".directory"));
-        let is_only_file = files.next() == Some(format!("{WAL_DIR}/{published:016x}.directory")) && files.count() == 0;
+        let file = format!("{WAL_DIR}/{published:016x}.directory");
+        let is_only_file = host.drive.disk.files().filter(|name| name.ends_with(".directory")).eq([file.as_str()]);
         (!is_only_file).then_some("has not published the one ID of its data directory")
     }
 }

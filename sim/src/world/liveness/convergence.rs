@@ -215,8 +215,8 @@ impl World<'_> {
         if listed.name != own.name || listed.client_ur_ls != config.client_urls {
             return Some("is not listed with its name and client URLs");
         }
-        let is_preallocated = |(file, _): &&(String, u64)| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
-        let preallocated = host.drive.disk.listing().files.iter().filter(is_preallocated).count();
+        let is_preallocated = |file: &&str| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
+        let preallocated = host.drive.disk.files().filter(is_preallocated).count();
         (preallocated > 1).then_some("keeps a WAL segment that it will never use")
     }
 

@@ -89,8 +89,7 @@ impl Progress {
     /// Returns the free space in the segment that a member last wrote to, or 0 if that is not known.
     fn wal_free_bytes(&self, machine: MachineId, host: &Host) -> u64 {
         let Some((segment, end)) = self.wal_ends.get(&machine) else { return 0 };
-        let size = host.drive.disk.listing().files.into_iter().find(|(name, _)| **name == **segment);
-        size.map_or(0, |(_, size_bytes)| size_bytes.saturating_sub(*end))
+        host.drive.disk.size_of(segment).map_or(0, |size_bytes| size_bytes.saturating_sub(*end))
     }
 
     /// Returns whether a quorum of voters has all committed entries, and WAL space for a deletion.

@@ -235,9 +235,8 @@ impl World<'_> {
         let (now, wakeup) = (host.clock.local(self.run.now()), node.next_wakeup().at);
         let config = &self.run.plan.nodes[machine];
         let step = Step { now, config, cause, before: &before, status, out, wakeup, facts, is_transition };
-        if let Err(what) =
-            calls.check(&step).and_then(|()| Ok(reads.check(&step).and_then(|()| forwards.check(&step))?))
-        {
+        let served = calls.check(&step).and_then(|()| reads.check(&step).map_err(String::from));
+        if let Err(what) = served.and_then(|()| forwards.check(&step).map_err(String::from)) {
             self.run.fail(ViolationKind::Safety, "requests", format!("{machine} {what}"));
         } else if let Err(what) = timers.check(&step, node, calls.is_empty()) {
             self.run.fail(ViolationKind::Liveness, "timers", format!("{machine} {what}"));
