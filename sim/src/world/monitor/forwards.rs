@@ -125,7 +125,20 @@ fn sent_proposals(step: &Step<'_>) -> Result<Vec<Vec<pb::Proposal>>, &'static st
     Ok(messages)
 }
 
-fn entries_of(frame: &Bytes) -> Option<Vec<raft::eraftpb::Entry>> {
+/// The entries of a Raft message. The published raft-proto, which library users get, has another version of prost.
+#[derive(prost::Message)]
+struct Append {
+    #[prost(message, repeated, tag = "7")]
+    entries: Vec<Entry>,
+}
+
+#[derive(prost::Message)]
+struct Entry {
+    #[prost(bytes = "bytes", tag = "4")]
+    data: Bytes,
+}
+
+fn entries_of(frame: &Bytes) -> Option<Vec<Entry>> {
     let Body::Raft(message) = body_of(frame)? else { return None };
-    Some(raft::eraftpb::Message::decode(message).ok()?.entries)
+    Some(Append::decode(message).ok()?.entries)
 }
