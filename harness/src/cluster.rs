@@ -161,7 +161,7 @@ impl MemberProcess {
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
 
-    fn start(&mut self, program: &Path) -> Result<(), ClusterError> {
+    fn start(&mut self, wrapper: &[String], program: &Path) -> Result<(), ClusterError> {
         assert!(self.child.is_none(), "{} is already running", self.name);
         let log = OpenOptions::new()
             .create(true)
@@ -170,8 +170,10 @@ impl MemberProcess {
             .map_err(failed(format!("open {}", self.log_path().display())))?;
         let length = log.metadata().map_err(failed("read the size of the log file"))?.len();
         self.log_start = usize::try_from(length).expect("a log fits in memory");
-        let mut command = launch::dying_with_us(program).map_err(failed("find the launcher"))?;
-        command.args(&self.arguments).stdin(Stdio::null());
+        let mut words = wrapper.iter().map(Path::new).chain([program]);
+        let first = words.next().expect("there is the program");
+        let mut command = launch::dying_with_us(first).map_err(failed("find the launcher"))?;
+        command.args(words).args(&self.arguments).stdin(Stdio::null());
         command.stdout(log.try_clone().map_err(failed("duplicate the log file descriptor"))?).stderr(log);
         self.child = Some(launch::spawn(command).map_err(failed(format!("start {}", program.display())))?);
         Ok(())
@@ -238,6 +240,7 @@ impl ClusterOptions {
 /// If `DETCD_KEEP` is set or the test panics, the directory is kept and its path is printed.
 #[derive(Debug)]
 pub struct Cluster {
+    wrapper: Vec<String>,
     program: PathBuf,
     members: Vec<MemberProcess>,
     /// Extra flags passed to every member.
@@ -271,7 +274,8 @@ impl Cluster {
         for member in &mut members {
             member.configure(&peers, &options.flags);
         }
-        Ok(Cluster { program: options.program.clone(), members, flags: options.flags.clone(), folder: Some(folder) })
+        let ClusterOptions { program, flags, .. } = options.clone();
+        Ok(Cluster { wrapper: Vec::new(), program, members, flags, folder: Some(folder) })
     }
 
     /// Prepares a new member that will join the members with the indexes `present`, and returns its index. The caller
@@ -293,7 +297,7 @@ impl Cluster {
     pub fn start_all(&mut self) -> Result<(), ClusterError> {
         let down: Vec<usize> = (0..self.members.len()).filter(|index| self.members[*index].child.is_none()).collect();
         for index in &down {
-            self.members[*index].start(&self.program)?;
+            self.members[*index].start(&self.wrapper, &self.program)?;
         }
         down.into_iter().try_for_each(|index| self.members[index].wait_ready())
     }
@@ -303,7 +307,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the process cannot be spawned.
     pub fn launch(&mut self, index: usize) -> Result<(), ClusterError> {
-        self.members[index].start(&self.program)
+        self.members[index].start(&self.wrapper, &self.program)
     }
 
     /// Waits until the member at `index` is ready to serve clients.
@@ -369,6 +373,12 @@ impl Cluster {
     /// Sets the binary that members run from their next start.
     pub fn set_program(&mut self, program: PathBuf) {
         self.program = program;
+    }
+
+    /// Sets a command, such as `strace -D`, under which members run from their next start. It must execute the program
+    /// in its own process, because that is the one that gets the signals.
+    pub fn set_wrapper(&mut self, wrapper: Vec<String>) {
+        self.wrapper = wrapper;
     }
 
     /// Replaces the command-line arguments of the member at `index`, from its next start.
