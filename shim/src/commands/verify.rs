@@ -12,7 +12,7 @@ use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{Member, Node, NodeConfig, Trial};
 use sha2::{Digest as _, Sha256};
 
-use crate::disk::ReadOnlyDir;
+use crate::disk::{ReadOnlyDir, durable};
 use report::{Problem, Report};
 
 /// How much of a backup is made at once.
@@ -102,7 +102,8 @@ fn save(file: &Path, newest: &Newest) -> io::Result<()> {
             written.write_all(&piece)?;
         }
         written.write_all(&checksum.finalize())?;
-        written.sync_all()
+        written.sync_all()?;
+        durable::sync_ancestors(file)
     };
     // Half a backup would only be taken for one.
     write(&mut written).inspect_err(|_| drop(fs::remove_file(file)))

@@ -1,13 +1,14 @@
 //! Creates, locks and lists the data directory.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use detcd_core::Listing;
 use detcd_core::backup::etcdutl;
 use rustix::fs::{Access, FlockOperation};
+
+use super::durable;
 
 /// The folders inside a data directory, as etcd has them.
 const FOLDERS: [&str; 3] = ["member", "member/wal", "member/snap"];
@@ -17,8 +18,6 @@ pub(super) const ETCDS_STORE: &str = "member/snap/db";
 const INTRODUCTION: &str = "member/introduction";
 /// Empty, and there if `--force-new-cluster` has done its work and was not taken away since.
 const FORCED: &str = "member/forced";
-/// Only the owner may look into a data directory.
-const MODE: u32 = 0o700;
 
 /// A data directory that this process has locked exclusively.
 #[derive(Debug)]
@@ -83,22 +82,20 @@ pub(super) fn refused<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io:
 }
 
 impl DataDir {
-    /// Locks the data directory, first creating and fsyncing it and its subdirectories if they are missing.
+    /// Locks the data directory, creates what is missing of it and its subdirectories, and makes their names durable.
     /// Rejects an etcd data directory, unless its file names are those that `etcdutl snapshot restore` leaves.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
         if path.join(ETCDS_STORE).exists() && !etcdutl::may_be_restored(&Listing { files: files_of(path)? }) {
             return Err(DataDirError::Etcds(path.to_path_buf()));
         }
-        create_durably(path)?;
+        create(path)?;
         let locked = lock(path)?;
         super::wal_dir::check_id(path, &path.join("member/wal"))?;
         for name in FOLDERS {
-            create_durably(&path.join(name))?;
+            create(&path.join(name))?;
         }
-        // A start that was killed may have made folders whose names are not durable yet.
-        for folder in [path.to_path_buf(), path.join("member")] {
-            File::open(&folder).and_then(|opened| opened.sync_all()).map_err(refused("sync", &folder))?;
-        }
+        sync_member(path)?;
+        sync_with_ancestors(path)?;
         for name in ["", "member", "member/wal", "member/snap"] {
             let inner = path.join(name);
             rustix::fs::access(&inner, Access::WRITE_OK | Access::EXEC_OK)
@@ -125,14 +122,11 @@ impl DataDir {
     /// Durably saves the encoded member list in `member/introduction`. Writes nothing if the file is unchanged, so that
     /// a restart succeeds on a full disk.
     pub fn introduce(&self, member_list: &[u8]) -> Result<(), DataDirError> {
-        let (file, new) = (self.path.join(INTRODUCTION), self.path.join(format!("{INTRODUCTION}.tmp")));
+        let file = self.path.join(INTRODUCTION);
         if fs::read(&file).is_ok_and(|kept| kept == member_list) {
             return Ok(());
         }
-        fs::write(&new, member_list).map_err(refused("write", &new))?;
-        File::open(&new).and_then(|written| written.sync_all()).map_err(refused("sync", &new))?;
-        fs::rename(&new, &file).map_err(refused("rename", &new))?;
-        self.sync_member()
+        durable::replace(&file, member_list).map_err(refused("write", &file))
     }
 
     /// Returns whether `--force-new-cluster` has been applied and has been set on every start since.
@@ -151,12 +145,7 @@ impl DataDir {
         } else {
             fs::remove_file(&file).map_err(refused("remove", &file))?;
         }
-        self.sync_member()
-    }
-
-    fn sync_member(&self) -> Result<(), DataDirError> {
-        let folder = self.path.join("member");
-        File::open(&folder).and_then(|opened| opened.sync_all()).map_err(refused("sync", &folder))
+        sync_member(&self.path)
     }
 
     /// Returns the full path of a file named relative to the data directory.
@@ -204,21 +193,17 @@ pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String,
     Ok(files)
 }
 
-/// Creates a folder and its missing parents, each made durable in the one above it.
-pub(super) fn create_durably(path: &Path) -> Result<(), DataDirError> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    let parent = match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-        Some(parent) => parent,
-        None => Path::new("/"),
-    };
-    create_durably(parent)?;
-    match DirBuilder::new().mode(MODE).create(path) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-        Err(error) => return Err(refused("create", path)(error)),
-    }
-    File::open(parent).and_then(|folder| folder.sync_all()).map_err(refused("sync", parent))
+/// Creates a directory and its missing parents. Their names are not durable yet.
+pub(super) fn create(path: &Path) -> Result<(), DataDirError> {
+    durable::create_dirs(path).map_err(refused("create", path))
+}
+
+fn sync_member(data_dir: &Path) -> Result<(), DataDirError> {
+    let member = data_dir.join("member");
+    durable::sync_dir(&member).map_err(refused("sync", &member))
+}
+
+/// Makes the names in a directory durable, and the path to it.
+pub(super) fn sync_with_ancestors(path: &Path) -> Result<(), DataDirError> {
+    durable::sync_dir(path).and_then(|()| durable::sync_ancestors(path)).map_err(refused("sync", path))
 }

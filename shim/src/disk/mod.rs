@@ -6,6 +6,7 @@
 //! a separate worker too.
 
 mod data_dir;
+pub(crate) mod durable;
 mod read_only;
 mod reclaim;
 pub mod wal_dir;

@@ -8,15 +8,16 @@
 //! The ID is first written to `member/wal.id.tmp`, then to the WAL directory, and is then renamed. The symlink comes
 //! last. After a crash at any point, the next start continues from there.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::WAL_DIR;
 
-use super::data_dir::{DataDirError, ETCDS_STORE, create_durably, lock, refused};
+use super::data_dir::{DataDirError, ETCDS_STORE, create, lock, refused, sync_with_ancestors};
+use super::durable;
 use crate::runtime::host::Host;
 
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
@@ -47,7 +48,8 @@ pub fn attach_existing(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Da
 }
 
 /// Makes `member/wal` in `data_dir` lead to `wal_dir`, and creates both directories if they are missing. Without a
-/// `wal_dir`, only checks that `member/wal` still leads to the member's WAL.
+/// `wal_dir`, only checks that `member/wal` still leads to the member's WAL. The names in the data directory become
+/// durable in [`DataDir::open`](super::DataDir::open), before the WAL is written.
 ///
 /// # Errors
 /// Fails, without changing anything, if the two directories do not belong together or one of them is in use.
@@ -60,17 +62,17 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirErro
         return Err(DataDirError::Etcds(data_dir.into()));
     }
     check(data_dir, wal_dir)?;
-    create_durably(wal_dir).map_err(of_wal_dir)?;
-    create_durably(data_dir)?;
+    create(wal_dir).map_err(of_wal_dir)?;
+    create(data_dir)?;
     let _locks = (lock(data_dir)?, lock(wal_dir).map_err(of_wal_dir)?);
     // Another process may have taken one of them in the meantime.
     check(data_dir, wal_dir)?;
     let member = data_dir.join("member");
-    create_durably(&member)?;
+    create(&member)?;
+    sync_with_ancestors(wal_dir).map_err(of_wal_dir)?;
     pair(&member, wal_dir)?;
     if !is_same(&link, wal_dir) {
-        let linked = replace_by_link(&link, data_dir, wal_dir).and_then(|()| File::open(&member)?.sync_all());
-        linked.map_err(refused("create the symlink", &link))?;
+        replace_by_link(&link, data_dir, wal_dir).map_err(refused("create the symlink", &link))?;
     }
     Ok(())
 }
@@ -152,24 +154,14 @@ fn pair(member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     }
     let found = read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?;
     if found.is_none() || found != read_id(member, NEW_ID_FILE)? {
-        let id = Host::start().seed().map_err(refused("choose an ID for", wal_dir))?;
-        write_new_id(member, id).map_err(refused("write to", member))?;
-        let written = write_new_id(wal_dir, id).and_then(|()| commit_id(wal_dir));
-        written.map_err(refused("write to", wal_dir)).map_err(of_wal_dir)?;
+        let id = format!("{:016x}\n", Host::start().seed().map_err(refused("choose an ID for", wal_dir))?);
+        let written = durable::write(&member.join(NEW_ID_FILE), id.as_bytes()).and_then(|()| durable::sync_dir(member));
+        written.map_err(refused("write to", member))?;
+        durable::replace(&wal_dir.join(ID_FILE), id.as_bytes())
+            .map_err(refused("write to", wal_dir))
+            .map_err(of_wal_dir)?;
     }
-    commit_id(member).map_err(refused("write to", member))
-}
-
-fn write_new_id(dir: &Path, id: u64) -> io::Result<()> {
-    let mut file = File::create(dir.join(NEW_ID_FILE))?;
-    file.write_all(format!("{id:016x}\n").as_bytes())?;
-    file.sync_all()?;
-    File::open(dir)?.sync_all()
-}
-
-fn commit_id(dir: &Path) -> io::Result<()> {
-    fs::rename(dir.join(NEW_ID_FILE), dir.join(ID_FILE))?;
-    File::open(dir)?.sync_all()
+    fs::rename(member.join(NEW_ID_FILE), member.join(ID_FILE)).map_err(refused("write to", member))
 }
 
 fn read_id(dir: &Path, name: &str) -> Result<Option<Vec<u8>>, DataDirError> {

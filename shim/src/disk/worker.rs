@@ -14,7 +14,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::reclaim::SpaceReclaimer;
-use super::{DataDir, wal_reserve};
+use super::{DataDir, durable, wal_reserve};
 use crate::runtime::host::Host;
 
 /// Only the owner may read a file.
@@ -88,7 +88,7 @@ impl Worker {
             DiskAction::Rename { from, to } => self.rename(&from, to).map(done),
             DiskAction::Remove { file } => self.remove(&file).map(done),
             DiskAction::Sync { file } => self.sync(&file).map(done),
-            DiskAction::SyncDir { dir } => self.sync_dir(&dir).map(done),
+            DiskAction::SyncDir { dir } => durable::sync_dir(&self.dir.path_of(&dir)).map(done),
         }
         .map_err(|error| DiskError::Io(error.to_string()))
     }
@@ -208,10 +208,6 @@ impl Worker {
         }
         (opened.unsynced_bytes, opened.contents) = (0, Contents::Synced);
         Ok(())
-    }
-
-    fn sync_dir(&mut self, name: &FileName) -> io::Result<()> {
-        File::open(self.dir.path_of(name))?.sync_all()
     }
 
     fn open(&mut self, name: &FileName) -> io::Result<&mut Opened> {

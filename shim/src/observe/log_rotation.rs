@@ -14,6 +14,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use time::OffsetDateTime;
 
+use crate::disk::durable;
 use crate::runtime::host::Host;
 
 /// The form of the time in a rotated file's name, with 0 for each digit. Such times sort as text.
@@ -152,6 +153,7 @@ fn compress(plain: &Path) -> io::Result<()> {
     let mut encoder = GzEncoder::new(options.open(plain.with_added_extension("gz"))?, Compression::default());
     io::copy(&mut source, &mut encoder)?;
     encoder.finish()?.sync_all()?;
+    durable::sync_dir(plain.parent().unwrap_or(plain))?;
     fs::remove_file(plain)
 }
 
