@@ -42,6 +42,12 @@ section_real() {
     DETCD_REAL_CLUSTER=long integration real_cluster::
 }
 
+# Power losses and kills of real members, and each fsync left out in turn.
+section_power() {
+    needs_etcd
+    DETCD_POWER_LOSS=20 integration power_loss::
+}
+
 # More random requests than in `test`, against the etcd that `packages` builds.
 section_differential() {
     needs_etcd

@@ -6,12 +6,13 @@ programs() {
     cargo build --locked --workspace --bins --tests
 }
 
-# Installs a C compiler, and builds etcd, etcdctl and etcdutl with Go, at the version that tests/etcd/go.mod pins.
-# They are rebuilt only when the module changes.
+# Installs a C compiler and strace, and builds etcd, etcdctl and etcdutl with Go, at the version that tests/etcd/go.mod
+# pins. They are rebuilt only when the module changes.
 section_packages() {
     local missing=() built=target/ci/etcd
     command -v cc >/dev/null || missing+=(gcc libc6-dev)
     command -v openssl >/dev/null || missing+=(openssl)
+    command -v strace >/dev/null || missing+=(strace)
     command -v go >/dev/null || missing+=(golang-go)
     apt_install "${missing[@]}"
     if ! cmp -s tests/etcd/go.sum $built/go.sum || ! cmp -s tests/etcd/steady/main.go $built/steady.go; then

@@ -11,6 +11,7 @@ mod flags_table;
 mod locks;
 mod members;
 mod monitoring;
+mod power_loss;
 mod real_cluster;
 mod restarts;
 mod security;

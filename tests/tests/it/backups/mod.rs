@@ -69,7 +69,7 @@ fn run(program: &Path, arguments: &[&str]) -> String {
 }
 
 /// Returns the path of `etcdutl`, or reports the test described by `untested` as skipped.
-fn find_etcdutl(untested: &str) -> Option<PathBuf> {
+pub fn find_etcdutl(untested: &str) -> Option<PathBuf> {
     let program = etcd::program("etcdutl");
     if program.is_none() {
         etcd::skipped(&format!("{untested}: etcdutl was not found; `.ci/run packages` builds it"));
@@ -92,7 +92,7 @@ fn backup_of(state: &StateMachine) -> Vec<u8> {
 }
 
 /// The flags that say where the member's data is, and who founds its cluster.
-fn founding(cluster: &Cluster, place: usize) -> Vec<String> {
+pub fn founding(cluster: &Cluster, place: usize) -> Vec<String> {
     let arguments = cluster.members()[place].arguments();
     let flag = |name: &str| {
         let place = arguments.iter().position(|argument| argument == name).expect("a flag that it has");

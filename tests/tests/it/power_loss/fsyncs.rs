@@ -1,0 +1,67 @@
+//! Which fsyncs the server needs, and which activity shows that. [`Call::Fsync`](super::strace::Call) explains the
+//! names. An fsync "after no change" is for what a killed process or the operator has left unsynced.
+
+/// Each fsync that is needed, after the activity that must fail without it.
+pub const NEEDED: &[(&str, &str)] = &[
+    ("checkpoints", ". after creating *.etcd"),
+    ("checkpoints", ". after no change"),
+    ("checkpoints", "*.etcd after creating member"),
+    ("checkpoints", "*.etcd after no change"),
+    ("checkpoints", "member after creating snap"),
+    ("checkpoints", "*.tmp after a write"),
+    ("checkpoints", "wal after renaming to *-*.wal"),
+    ("checkpoints", "wal after no change"),
+    ("checkpoints", "*-*.wal after a write"),
+    ("checkpoints", "durable.marks.tmp after a write"),
+    ("checkpoints", "*-*.ckpt.tmp after a write"),
+    ("large write", "*-*.wal after a large write"),
+    ("three members", "*-*.wal after a write"),
+    ("WAL directory", "volume after creating wal"),
+    ("WAL directory", "volume after no change"),
+    ("moved WAL", "wal.id.tmp after a write"),
+    ("moved WAL", "member after creating wal.id.tmp"),
+    ("moved WAL", "wal after renaming to wal.id"),
+    ("moved WAL", "member after creating wal"),
+    ("auto-TLS", "key.pem.tmp after a write"),
+    ("auto-TLS", "cert.pem.tmp after a write"),
+    ("auto-TLS", "peer after no change"),
+    ("auto-TLS", "fixtures after creating peer"),
+    ("auto-TLS", "fixtures after no change"),
+    ("join", "introduction.tmp after a write"),
+    ("join", "member after renaming to introduction"),
+    ("join", "snap after renaming to *-*.ckpt"),
+    ("force", "*-*.ckpt.tmp after a write"),
+    ("force", "snap after renaming to *-*.ckpt"),
+    ("force", "member after creating forced"),
+    ("force again", "member after removing forced"),
+    ("force again", "member after no change"),
+    ("save", "backup.db after a write"),
+    ("save", ". after creating backup.db"),
+    ("restore", "*-*.ckpt.tmp after a write"),
+    ("restore", "snap after renaming to *-*.ckpt"),
+    ("restore", "*-*.wal after a write"),
+    ("restore", "wal after renaming to durable.marks"),
+    ("conversion", "wal after renaming to etcdutl.wal"),
+    ("log compression", "detcd-*-*-*-*-*.*.log.gz after a write"),
+    ("log compression", "logs after creating detcd-*-*-*-*-*.*.log.gz"),
+];
+
+/// The fsyncs that a power loss alone does not need, by a part of their names.
+pub const NOT_NEEDED: &[&str] = &[
+    // The watermark tells corruption from a torn write.
+    "durable.marks after a write",
+    // The reserve is for a full disk. Another file may be created before its directory is synced.
+    "reserve.tmp",
+    "snap after creating",
+    // A file that comes back is removed again.
+    "snap after removing",
+    "wal after removing",
+    // The same directory is synced again before anything depends on the name.
+    "wal after creating",
+    "snap after no change",
+    "snap after renaming to db.tmp",
+    "peer after renaming to cert.pem",
+    "*.etcd after creating fixtures",
+    // This orders the key before the certificate, which matters after a second interruption.
+    "peer after renaming to key.pem",
+];
