@@ -151,8 +151,10 @@ fn pairing_continues_after_a_crash_at_any_step() {
             dirs.rename("a/member/wal", "wal");
         }
         fs::create_dir_all(&member).and_then(|()| fs::create_dir_all(&wal)).expect("directories");
+        let write_new_id = |dir: &Path| fs::write(dir.join(NEW_ID_FILE), "0000000000000007\n");
+        let commit_id = |dir: &Path| fs::rename(dir.join(NEW_ID_FILE), dir.join(ID_FILE));
         let all: [&dyn Fn() -> io::Result<()>; 4] =
-            [&|| write_new_id(&member, 7), &|| write_new_id(&wal, 7), &|| commit_id(&wal), &|| commit_id(&member)];
+            [&|| write_new_id(&member), &|| write_new_id(&wal), &|| commit_id(&wal), &|| commit_id(&member)];
         all[..steps].iter().for_each(|step| step().expect("done"));
         drop(dirs.open("a", Some("wal")).expect("it continues"));
         assert!(member.join(ID_FILE).exists() && dirs.open("a", None).is_ok(), "{has_run} {steps}");
