@@ -40,9 +40,14 @@ section_format() {
     ! gofmt -l tests/etcd | grep .
 }
 
+# Runs cargo in a target directory of its own, whose lock does not hold up `test`.
+cargo_beside() {
+    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=target/lint cargo "$@"
+}
+
 # Also checks that the bans of clippy.toml take effect, on a crate that violates them.
 section_lint() {
-    CARGO_INCREMENTAL=0 cargo clippy --workspace --all-targets --locked -- -D warnings
+    cargo_beside clippy --workspace --all-targets --locked -- -D warnings
     # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
     cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
     go -C tests/etcd vet ./...
@@ -74,7 +79,7 @@ RUST
 # With --examples, dependencies have the features with which `lint` has already checked them. The programs that are left
 # out have the name of a library, and `doc = false`.
 section_docs() {
-    CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --lib --examples \
+    RUSTDOCFLAGS="-D warnings" cargo_beside doc --workspace --no-deps --locked --lib --examples \
         --bin zoo --bin config --bin leader --bin lock --bin services
 }
 
