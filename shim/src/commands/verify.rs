@@ -102,9 +102,9 @@ fn save(file: &Path, newest: &Newest) -> io::Result<()> {
             written.write_all(&piece)?;
         }
         written.write_all(&checksum.finalize())?;
-        written.sync_all()?;
-        durable::sync_ancestors(file)
+        written.sync_all()
     };
     // Half a backup would only be taken for one.
-    write(&mut written).inspect_err(|_| drop(fs::remove_file(file)))
+    write(&mut written).inspect_err(|_| drop(fs::remove_file(file)))?;
+    durable::sync_ancestors(file)
 }

@@ -4,9 +4,11 @@
 //! one, like `mkdir`. So a process fsyncs the directories that it relies on at every start, not only when it creates
 //! them.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 /// Creates a directory and its missing parents, for the owner only. Their names are not durable yet.
@@ -19,18 +21,17 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes the name of `path` durable, and those of its ancestors up to the mount point. Skips a directory that this
-/// process may not read.
+/// Makes the names on the way to `path` durable, both as it is given and with its symlinks resolved. Skips a directory
+/// that this process may not read, or whose file system cannot fsync it.
 pub fn sync_ancestors(path: &Path) -> io::Result<()> {
-    let path = fs::canonicalize(path)?;
-    let device = fs::metadata(&path)?.dev();
-    for dir in path.ancestors().skip(1) {
-        match File::open(dir) {
-            Ok(dir) if dir.metadata()?.dev() != device => break,
-            Ok(dir) => dir.sync_all()?,
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-            Err(error) => return Err(error),
-        }
+    // Resolving needs access to all ancestors of the working directory, which a relative path does not.
+    let paths = [Path::new(".").join(path), fs::canonicalize(path).unwrap_or_default()];
+    let dirs = paths.iter().flat_map(|path| path.ancestors().skip(1)).filter(|dir| !dir.as_os_str().is_empty());
+    for dir in dirs.collect::<BTreeSet<_>>() {
+        sync_dir(dir).or_else(|error| match error.kind() {
+            PermissionDenied | InvalidInput | Unsupported | ReadOnlyFilesystem => Ok(()),
+            _ => Err(error),
+        })?;
     }
     Ok(())
 }

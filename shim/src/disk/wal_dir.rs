@@ -48,7 +48,7 @@ pub fn attach_existing(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Da
 }
 
 /// Makes `member/wal` in `data_dir` lead to `wal_dir`, and creates both directories if they are missing. Without a
-/// `wal_dir`, only checks that `member/wal` still leads to the member's WAL. The names in the data directory become
+/// `wal_dir`, only checks that `member/wal` still leads to the member's WAL. The symlink becomes
 /// durable in [`DataDir::open`](super::DataDir::open), before the WAL is written.
 ///
 /// # Errors
@@ -72,7 +72,8 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirErro
     sync_with_ancestors(wal_dir).map_err(of_wal_dir)?;
     pair(&member, wal_dir)?;
     if !is_same(&link, wal_dir) {
-        replace_by_link(&link, data_dir, wal_dir).map_err(refused("create the symlink", &link))?;
+        let linked = durable::sync_dir(&member).and_then(|()| replace_by_link(&link, data_dir, wal_dir));
+        linked.map_err(refused("create the symlink", &link))?;
     }
     Ok(())
 }

@@ -121,7 +121,7 @@ pub const JOIN: Activity = Activity {
     perform: |session| {
         session.start()?;
         let joining = session.cluster.prepare_joining(&[0]);
-        session.add_voter(&session.cluster.members()[joining].peer_url())?;
+        session.add_member(&session.cluster.members()[joining].peer_url(), &Default::default())?;
         session.members.push(joining);
         bootstrap(session, 1)
     },

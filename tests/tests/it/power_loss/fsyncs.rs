@@ -62,6 +62,8 @@ pub const NOT_NEEDED: &[&str] = &[
     "snap after renaming to db.tmp",
     "peer after renaming to cert.pem",
     "*.etcd after creating fixtures",
+    // This orders the ID before the symlink, which matters if the WAL's volume is then unmounted.
+    "member after renaming to wal.id",
     // This orders the key before the certificate, which matters after a second interruption.
     "peer after renaming to key.pem",
 ];

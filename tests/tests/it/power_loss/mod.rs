@@ -4,7 +4,8 @@
 //! every fsync. The resulting states are written to the real disk, and the real binary must recover from them with all
 //! that had been acknowledged.
 //!
-//! `DETCD_POWER_LOSS` is the number of states to try for each activity, by default 2. Setting it adds two checks:
+//! `DETCD_POWER_LOSS` is the number of states to try for each activity, besides the one that has lost the most. It
+//! is 1 by default. Setting it adds two checks:
 //!
 //! - The activity is cut off during each kind of fsync, as by a kill, and the power fails after the restart. A process
 //!   must not rely on what its predecessor left unsynced.
@@ -125,21 +126,32 @@ fn check(activity: &Activity) {
     let mut session = Session::new(activity.members);
     let histories = record(&mut session, activity, if count.is_some() { usize::MAX } else { 0 });
     let possible = states(&histories, None);
-    let tried = sample(&possible, count.unwrap_or(2));
+    let mut tried = sample(&possible, count.unwrap_or(1));
+    // The state that has lost the most of what was acknowledged last.
+    let last = possible.iter().filter(|state| state.0 == tried[0].0);
+    tried.extend(last.min_by_key(|(_, tree)| tree.0.len()));
     println!("{}: {} of {} states, {} kills", activity.name, tried.len(), possible.len(), histories.len() - 1);
     if let Some(error) = first_failure(&mut session, activity, tried) {
         panic!("after a power loss: {error}");
     }
+    let mut sites = BTreeSet::new();
+    for event in histories.iter().flat_map(|history| &history.events) {
+        if let Event::Call(Call::Fsync { site, .. }) = event {
+            sites.insert(&site[..]);
+        }
+    }
+    let needed = NEEDED.iter().filter(|(name, _)| *name == activity.name).map(|(_, site)| *site);
+    for site in needed.clone().filter(|site| !site.ends_with("no change")) {
+        assert!(sites.contains(site), "there was no fsync of {site}");
+    }
     if count.is_none() {
         return;
     }
-    for event in histories.iter().flat_map(|history| &history.events) {
-        if let Event::Call(Call::Fsync { site, .. }) = event {
-            let is_listed = NEEDED.iter().any(|(_, needed)| needed == site);
-            assert!(is_listed || NOT_NEEDED.iter().any(|part| site.contains(part)), "add {site:?} to fsyncs.rs");
-        }
+    for site in sites {
+        let is_listed = NEEDED.iter().any(|(_, needed)| *needed == site);
+        assert!(is_listed || NOT_NEEDED.iter().any(|part| site.contains(part)), "add {site:?} to fsyncs.rs");
     }
-    for (_, site) in NEEDED.iter().filter(|(name, _)| *name == activity.name) {
+    for site in needed {
         let without = states(&histories, Some(site));
         let failure = first_failure(&mut session, activity, sample(without.difference(&possible), usize::MAX));
         let failure = failure.unwrap_or_else(|| panic!("nothing fails without the fsync of {site}"));

@@ -174,14 +174,17 @@ impl Session {
         Ok(self.call(async |client| client.member_list().await)?.members().len())
     }
 
-    pub fn add_voter(&self, peer_url: &str) -> Result<(), String> {
-        self.call(async |client| client.member_add([peer_url], None).await).map(drop)
+    pub fn add_member(&self, peer_url: &str, options: &MemberAddOptions) -> Result<(), String> {
+        self.call(async |client| match client.member_add([peer_url], Some(options.clone())).await {
+            // An earlier attempt has succeeded after its timeout.
+            Err(error) if error.to_string().contains("Peer URLs already exists") => Ok(()),
+            added => added.map(drop),
+        })
     }
 
     /// Adds a learner that never starts.
     pub fn add_learner(&self) -> Result<(), String> {
-        let (url, options) = (format!("http://127.0.0.1:{}", free_port()), MemberAddOptions::new().with_is_learner());
-        self.call(async |client| client.member_add([&url], Some(options.clone())).await).map(drop)
+        self.add_member(&format!("http://127.0.0.1:{}", free_port()), &MemberAddOptions::new().with_is_learner())
     }
 }
 

@@ -149,6 +149,7 @@ fn change(line: &Line<'_>, root: &Path) -> Option<Call> {
         "rename" | "renameat" | "renameat2" => Call::Rename { from: line.path(0, root)?, path: line.path(1, root)? },
         "unlink" | "unlinkat" | "rmdir" => Call::Remove { path: line.path(0, root)? },
         "writev" | "pwritev" | "ftruncate" => panic!("{} of {} is not modelled", line.name, line.file(0, root)?),
+        "link" | "linkat" | "truncate" | "creat" | "mknod" | "mknodat" => panic!("{} is not modelled", line.name),
         _ => return None,
     })
 }
