@@ -4,6 +4,7 @@
 //! * The cluster version never decreases, and the incarnation ID never changes once it is chosen.
 //! * Once a cluster has agreed on a version, it raises it only if all members that have served support the new one.
 //! * If one of them holds the version, it is raised only after a request to finalize the upgrade.
+//! * No member is added before cluster version 3, because older releases would misread the entry.
 //! * At a member that holds the version, that request succeeds only once the version is raised. It fails with "upgrade
 //!   is not finalized yet" only after three election timeouts.
 //!
@@ -19,6 +20,7 @@ use detcd_core::types::{CallId, LogIndex, NodeId};
 use detcd_core::{Readiness, StoreView};
 
 use super::elapsed::Clocks;
+use super::reconfiguration::CHANGES_SINCE;
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
@@ -53,6 +55,8 @@ pub struct Versions {
     members: PerMachine<Member>,
     /// The highest applied index, and the cluster version and incarnation ID there.
     newest: (LogIndex, u64, u64),
+    /// The number of members at that index.
+    member_count: Option<usize>,
     is_finalizing: bool,
 }
 
@@ -64,6 +68,7 @@ impl Versions {
             clocks: Clocks::of(config),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             newest: (LogIndex(0), 1, 0),
+            member_count: None,
             is_finalizing: false,
         }
     }
@@ -74,6 +79,10 @@ impl Versions {
         let (_, before, incarnation) = std::mem::replace(&mut self.newest, (index, version, view.founding()));
         if version < before || incarnation != 0 && incarnation != view.founding() {
             return Err(format!("index {index} lowers the cluster version or changes the incarnation ID"));
+        }
+        let count = view.members().count();
+        if self.member_count.replace(count).is_some_and(|before| count > before) && version < CHANGES_SINCE {
+            return Err(format!("index {index} adds a member at cluster version {version}"));
         }
         if version == before || before == 1 {
             return Ok(());
@@ -154,12 +163,30 @@ impl Checker for Versions {
 #[cfg(test)]
 mod tests {
     use detcd_core::NodeConfig;
+    use detcd_core::api::Caller;
     use detcd_core::proto::etcdserverpb as pb;
+    use detcd_core::state_machine::{Command, MemberAction, MemberChange, StateMachine};
     use detcd_core::types::ClusterId;
 
     use super::*;
     use crate::check::observations::judge;
     use crate::machine::M1;
+
+    #[test]
+    fn no_member_is_added_at_the_first_cluster_version() {
+        for (action, is_allowed) in
+            [(MemberAction::Remove, true), (MemberAction::AddLearner(Default::default()), false)]
+        {
+            let member = |id| detcd_core::Member { id: NodeId(id), name: format!("m{id}"), peer_urls: Vec::new() };
+            let mut state = StateMachine::genesis(ClusterId(1), &[member(1), member(2)]);
+            let node_id = NodeId(if is_allowed { 2 } else { 3 });
+            let change = MemberChange { proposer: NodeId(1), id: 1, node_id, action, caller: Caller::Nobody };
+            let mut checker = Versions::new(&CheckConfig::new(3));
+            assert_eq!(checker.advanced(&state.view()), Ok(()));
+            state.apply(state.applied().next(), &Command::ConfChange(change));
+            assert_eq!(checker.advanced(&state.view()).is_ok(), is_allowed);
+        }
+    }
 
     #[test]
     fn a_finalization_fails_only_after_three_election_timeouts() {

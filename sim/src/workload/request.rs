@@ -295,6 +295,10 @@ fn filtered(asked: pb::RangeRequest, draw: u64, seen: &Seen) -> pb::RangeRequest
     if !permille(draw, 150) {
         return asked;
     }
+    // A filter changes whether the limit applies before or after the sort, so the three have to meet.
+    let limit = 1 + below_i64(nth(draw, 21), 3);
+    let asked =
+        if permille(nth(draw, 20), 400) { sorted(pb::RangeRequest { limit, ..asked }, nth(draw, 22)) } else { asked };
     let bound = |n: u64| if permille(nth(draw, n), 400) { seen.older(nth(draw, 10 + n), 60) } else { 0 };
     pb::RangeRequest {
         min_mod_revision: bound(0),
