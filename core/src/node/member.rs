@@ -141,6 +141,7 @@ impl Member {
     pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Exit> {
         self.ctx.now = now;
         self.store.scanned_keys = 0;
+        self.log.in_flight.step_keys = 0;
         if self.log_is_stopped() {
             return self.step_stopped(input, out);
         }
@@ -222,6 +223,9 @@ impl Member {
         }
         if self.deferred.has_work() {
             return Wakeup { at: now, why: "clients who came early" };
+        }
+        if self.log.in_flight.step_keys >= self.ctx.config.scan_keys_max {
+            return Wakeup { at: now, why: "proposals to admit" };
         }
         let never = |at: Option<Instant>| at.unwrap_or(Instant::NEVER);
         Wakeup { at: self.next_tick, why: "raft tick" }

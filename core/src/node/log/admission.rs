@@ -20,6 +20,8 @@ use crate::types::{LeaseId, LogIndex, Term};
 pub(crate) struct InFlight {
     term: Term,
     entries: VecDeque<(LogIndex, Admitted)>,
+    /// The number of keys that were visited in the current step, also for proposals that were then rejected.
+    pub(crate) step_keys: u64,
 }
 
 /// Upper bounds on what one entry does when it is applied.
@@ -54,7 +56,7 @@ impl InFlight {
     /// Fails with `Busy` if the entry could take the store far beyond its quota, or scan too many keys. Fails with
     /// `Later` if that cannot be known yet.
     pub(crate) fn admit(
-        &self,
+        &mut self,
         config: &NodeConfig,
         (view, is_view_current): (&StoreView, bool),
         data: &Bytes,
@@ -74,11 +76,13 @@ impl InFlight {
         }
         // Counting keys is itself a scan, so it is limited like the work of one step.
         let counted_keys: u64 = self.all().map(|entry| entry.counted_keys).sum();
-        if !is_view_current || footprint.scans.len() > 1 && counted_keys >= config.scan_keys_max {
+        if !is_view_current || footprint.scans.len() > 1 && counted_keys.max(self.step_keys) >= config.scan_keys_max {
             return Err(ProposeError::Later);
         }
         let new_keys = self.all().map(|entry| entry.puts).sum();
-        let counted_keys = footprint.check_scans(view, config.scan_keys_max, new_keys).ok_or(ProposeError::Busy)?;
+        let counted_keys = footprint.check_scans(view, config.scan_keys_max, new_keys);
+        self.step_keys = self.step_keys.saturating_add(counted_keys.unwrap_or(config.scan_keys_max));
+        let counted_keys = counted_keys.ok_or(ProposeError::Busy)?;
         let largest_bytes = self.all().map(|entry| entry.data_bytes).max().unwrap_or(0);
         let kept_bytes = footprint.kept_bytes(view, largest_bytes);
         if kept_bytes > 0 && !self.may_keep(config.quota_bytes, view, kept_bytes) {

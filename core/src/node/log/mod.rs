@@ -67,7 +67,7 @@ pub(crate) struct Log {
     lacked_space: bool,
     /// When this member last started a leadership transfer because its disk was stalled or full.
     transferred_at: Option<Instant>,
-    in_flight: InFlight,
+    pub(crate) in_flight: InFlight,
     pub(crate) full_peers: FullPeers,
 }
 

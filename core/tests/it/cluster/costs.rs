@@ -114,3 +114,25 @@ fn ranges_over_a_few_long_records_are_not_read_in_the_step_that_applies_their_tr
         assert!(!is_scanned, "sorted by {target:?}");
     }
 }
+
+/// ARCHITECTURE.md, "A step does bounded work": the leader counts the keys of a transaction that it rejects, too.
+#[test]
+fn a_backlog_of_transactions_over_the_scan_limit_is_not_counted_in_one_step() {
+    let (mut cluster, leader) = with_keys(50, 1, |config| config.scan_keys_max = 100);
+    cluster.ask(leader, put("other", "v")).expect("the put commits");
+    cluster.sync_ms = 10;
+    let result = pb::compare::CompareResult::Greater.into();
+    let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+    // The first one is just within the limit. The others wait for it, and its key takes them over the limit.
+    for _ in 0..200 {
+        cluster.call(leader, txn(vec![all.clone(); 2], [put_op("k-new", false)]));
+    }
+    for _ in 0..1_000 {
+        let before = cluster.answers.len();
+        cluster.run_ms(1);
+        let answered = cluster.answers.len() - before;
+        assert!(answered <= 20, "the few steps of one millisecond scanned up to the limit {answered} times");
+    }
+    let rejected = cluster.answers.values().filter(|answer| matches!(answer, Err(Status::TooManyRequests))).count();
+    assert_eq!((cluster.answers.len(), rejected), (200, 199));
+}
