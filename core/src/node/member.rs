@@ -491,7 +491,7 @@ impl Member {
             self.store.raise_version(&self.ctx, &mut self.clients, &mut self.log, &self.peers);
             self.compare_data(out);
         }
-        self.clients.end_overdue(&self.ctx, &self.log, &self.deferred, out);
+        self.clients.end_overdue(&self.ctx, &self.log, &self.store, &self.deferred, out);
         let term = self.log.consensus.soft_state().term;
         if let Some(event) = self.clients.reads.give_up_stale(self.ctx.now, term) {
             out.activity.events.push(event);

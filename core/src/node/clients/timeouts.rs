@@ -11,6 +11,7 @@ use crate::node::clients::calls::Kind;
 use crate::node::context::NodeContext;
 use crate::node::deferred::DeferredQueue;
 use crate::node::log::Log;
+use crate::node::store::Store;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::time::Instant;
 use crate::types::NodeId;
@@ -63,7 +64,14 @@ impl TimeoutCauses {
 impl Clients {
     /// Fails the calls whose deadline has passed. A write that is still waiting for a leader is dropped, and fails with
     /// `DeadlineExceeded`, the one error after which etcd's Go client retries by itself.
-    pub(crate) fn end_overdue(&mut self, ctx: &NodeContext, log: &Log, deferred: &DeferredQueue, out: &mut Outputs) {
+    pub(crate) fn end_overdue(
+        &mut self,
+        ctx: &NodeContext,
+        log: &Log,
+        store: &Store,
+        deferred: &DeferredQueue,
+        out: &mut Outputs,
+    ) {
         let overdue: Vec<_> = std::iter::from_fn(|| self.calls.pop_overdue(ctx.now)).collect();
         if overdue.is_empty() {
             return;
@@ -71,6 +79,7 @@ impl Clients {
         let mut unsent = self.proposals.remove_unsent(|call| self.calls.is_pending(call));
         let held = self.reads.reauthorizing().chain(deferred.calls());
         unsent.extend(held.filter(|(_, request)| needs_entry(request)).map(|(call, _)| call));
+        unsent.extend(store.held_for_quota());
         let leader = log.consensus.soft_state().leader;
         for (call, kind) in overdue {
             let status = match kind {

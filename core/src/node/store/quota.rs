@@ -90,6 +90,11 @@ impl Store {
         }
     }
 
+    /// Returns the writes that wait for the alarm. None of them has been proposed.
+    pub(crate) fn held_for_quota(&self) -> impl Iterator<Item = CallId> + '_ {
+        self.quota.waiting.iter().map(|(call, _)| *call)
+    }
+
     /// Returns whether no alarm proposal is in flight, and none was rejected recently.
     fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients) -> bool {
         let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);

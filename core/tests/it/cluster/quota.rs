@@ -105,7 +105,7 @@ fn nobody_is_refused_for_an_alarm_that_does_not_come() {
     let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
     cluster.leader();
     (1..3).for_each(|at| cluster.kill(at));
-    assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::Timeout), "there is no quorum for it");
+    assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::DeadlineExceeded), "there is no quorum for it");
     let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
     let leader = cluster.leader();
     cluster.filter(|kind| usize::from(!kind.starts_with("forward-")));
@@ -117,6 +117,18 @@ fn nobody_is_refused_for_an_alarm_that_does_not_come() {
     cluster.run_ms(500);
     assert_eq!(cluster.answers.remove(&call), Some(Err(Status::NoSpace)));
     assert_eq!(alarms(&mut cluster, leader), [follower as u64 + 1]);
+}
+
+/// Contract, section 1: etcd's Go client retries a write only after this error.
+#[test]
+fn a_write_that_waits_for_its_alarm_fails_as_one_that_found_no_leader() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
+    let alone = (cluster.leader() + 1) % 3;
+    (0..3).filter(|at| *at != alone).for_each(|at| cluster.kill(at));
+    cluster.run_ms(3_000);
+    for value_bytes in [1, 1_000] {
+        assert_eq!(cluster.ask(alone, put("k", value_bytes)), Err(Status::DeadlineExceeded), "{value_bytes} bytes");
+    }
 }
 
 #[test]
