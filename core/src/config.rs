@@ -123,6 +123,10 @@ pub struct NodeConfig {
     pub wal_write_bytes_max: usize,
     /// The durability watermark is written each time this many more bytes of the WAL have become durable.
     pub wal_mark_interval_bytes: u64,
+    /// How far the durability watermark's bound on terms is raised beyond the current term, so that elections rarely
+    /// wait for a watermark.
+    #[serde(default = "wal_terms_ahead")]
+    pub wal_terms_ahead: u64,
     /// The number of applied entries after which a checkpoint (a snapshot file) is due, provided that
     /// `checkpoint_growth_percent` is also reached. The in-memory log is truncated at the same interval.
     pub checkpoint_entries: u64,
@@ -201,6 +205,11 @@ pub struct NodeConfig {
     pub watch_progress_interval: Duration,
 }
 
+/// Returns the default of [`NodeConfig::wal_terms_ahead`].
+fn wal_terms_ahead() -> u64 {
+    16
+}
+
 /// Returns the default of [`NodeConfig::scan_keys_max`]. Scanning that many keys takes less than a heartbeat interval.
 fn scan_keys_max() -> u64 {
     1_000_000
@@ -228,6 +237,7 @@ impl NodeConfig {
             wal_writes_in_flight_max: 1,
             wal_write_bytes_max: 4 << 20,
             wal_mark_interval_bytes: 1 << 20,
+            wal_terms_ahead: wal_terms_ahead(),
             checkpoint_entries: 10_000,
             checkpoint_growth_percent: 100,
             checkpoint_chunk_bytes: 256 << 10,

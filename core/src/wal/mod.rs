@@ -112,6 +112,8 @@ pub struct WalConfig {
     pub record_bytes_max: u64,
     /// A new durability watermark is due when this many more bytes have become durable.
     pub mark_interval_bytes: u64,
+    /// A watermark that raises the bound on terms raises it by this many extra terms.
+    pub terms_ahead: u64,
     /// The maximum size of one read during recovery, in bytes.
     pub read_bytes_max: u64,
 }
@@ -127,6 +129,7 @@ impl WalConfig {
             write_bytes_max: config.wal_write_bytes_max,
             record_bytes_max: config.request_bytes_max as u64 + (64 << 10),
             mark_interval_bytes: config.wal_mark_interval_bytes,
+            terms_ahead: config.wal_terms_ahead,
             read_bytes_max: 256 << 10,
         }
     }

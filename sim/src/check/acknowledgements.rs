@@ -6,6 +6,8 @@
 //! * An append response acknowledges only an entry that is in the durable log, with the term that the leader sent. A
 //!   response that was held back until a later term may refer to an entry that has been overwritten since its fsync.
 //! * A vote is granted or requested only after it is durable.
+//! * A member takes part in an election only with all committed entries that it has ever fsynced, unless its disk was
+//!   wiped. After corruption it must therefore abstain until it has them again.
 //! * No Raft message is sent before its term is durable. Pre-votes are exempt, because they carry a future term.
 //! * The index, term and vote that a member reports as durable are on its disk, and the entry at that index is the one
 //!   in its current log.
@@ -108,6 +110,8 @@ struct Member {
     /// The durable index that it reported last.
     durable: LogIndex,
     is_installing: bool,
+    /// The highest committed index that it has had on disk, also in earlier incarnations.
+    kept: LogIndex,
 }
 
 impl Member {
@@ -168,6 +172,7 @@ impl Member {
             }
         }
         self.term = self.term.max(status.term);
+        self.kept = self.kept.max(status.commit.min(status.durable).min(LogIndex(self.disk.log.last())));
         if status.durable == self.durable { Ok(()) } else { self.check_durable_index(status.durable, excuses) }
     }
 }
@@ -192,6 +197,14 @@ impl Acknowledgements {
 
     fn sent(&mut self, machine: MachineId, to: NodeId, message: &RaftHeader<'_>) -> Result<(), String> {
         let (member, term) = (&self.members[machine], message.term);
+        let is_voting = match message.kind {
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => true,
+            MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse => !message.reject,
+            _ => false,
+        };
+        if is_voting && !member.disk.holds(member.kept, None) {
+            return Err(format!("votes in term {term}, but has lost the committed entry {}", member.kept));
+        }
         let vote = match message.kind {
             MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => return Ok(()),
             MessageType::MsgRequestVote => Some(self.cluster.on(machine)),
@@ -250,7 +263,11 @@ impl Checker for Acknowledgements {
                 (machine, self.members[machine].stepped(notes.all(), status, &mut self.excuses))
             }
             Observation::Opened { machine } => {
-                self.members[machine] = Member::default();
+                self.members[machine] = Member { kept: self.members[machine].kept, ..Member::default() };
+                return Ok(());
+            }
+            Observation::Damaged { machine, is_emptied: true, .. } => {
+                self.members[machine].kept = LogIndex(0);
                 return Ok(());
             }
             _ => return Ok(()),
@@ -312,6 +329,20 @@ mod tests {
         assert!(passes(|run| run.fsync(M2, &[WalRecord::HardState(Term(2), NodeId(1))]).send(M2, M1, grant)));
         assert!(!passes(|run| run.send(M2, M1, message(MessageType::MsgHeartbeatResponse, 3))));
         assert!(passes(|run| run.send(M2, M1, message(MessageType::MsgRequestPreVote, 3))));
+    }
+
+    #[test]
+    fn a_member_that_has_lost_a_committed_entry_does_not_vote() {
+        let grant = PeerFrame::Raft(RaftHeader::new(MessageType::MsgRequestPreVoteResponse, Term(3)));
+        for (commit, is_allowed) in [(1, true), (2, false)] {
+            let verdict = passes(|run| {
+                (run.status(M2).commit, run.status(M2).durable) = (LogIndex(commit), LogIndex(2));
+                run.notes(M2, &[]).crash(M2).open(M2);
+                (run.status(M2).commit, run.status(M2).durable) = (LogIndex(0), LogIndex(0));
+                run.recover(M2, &[1, 2, 3]).fsync(M2, &[entry_record(1, 1)]).send(M2, M1, grant)
+            });
+            assert_eq!(verdict, is_allowed);
+        }
     }
 
     #[test]

@@ -69,6 +69,8 @@ knobs! {
     wal_write_bytes_max: 1..=GIB, Member(4), Small(3, [256, 2 << 10], [256, 64 << 10]);
     /// How many bytes a member appends to the WAL before it updates the durability watermark.
     wal_mark_interval_bytes: 1..=u64::MAX, Member(20), Small(20, [64, 1 << 10], [256, 64 << 10]);
+    /// How far ahead of the current term a durability watermark sets its bound on terms.
+    wal_terms_ahead: 0..=1_000, Member(32), Sometimes(37, 400, [0, 1]);
     /// The size of the in-memory Raft log above which applied entries are evicted.
     log_bytes_max: 1..=u64::MAX, Member(21), Small(21, [1 << 10, 8 << 10], [4 << 10, 256 << 10]);
     /// The number of entries after which a checkpoint is due, provided that the WAL has also grown enough.

@@ -30,6 +30,7 @@ fn small_config() -> WalConfig {
         write_bytes_max: 512,
         record_bytes_max: 256,
         mark_interval_bytes: 700,
+        terms_ahead: 16,
         read_bytes_max: 333,
     }
 }

@@ -11,9 +11,6 @@ use super::super::segment::SegmentName;
 use super::super::watermark::{Membership, Position, Watermark, watermark_file};
 use super::{OpKind, Writer};
 
-/// A watermark that raises the term limit raises it by this many extra terms, so that elections rarely wait for one.
-const TERMS_AHEAD: u64 = 16;
-
 /// The writer's watermark state.
 #[derive(Debug, Default)]
 pub(super) struct Watermarks {
@@ -86,7 +83,7 @@ impl Writer {
             first_segment: self.segments.first().seq,
             durable: self.watermarks.durable,
             in_flight_bytes_max: self.config.in_flight_bytes_max(),
-            term_max: if term < newest.term_max { newest.term_max } else { Term(term.0 + TERMS_AHEAD) },
+            term_max: if term < newest.term_max { newest.term_max } else { Term(term.0 + self.config.terms_ahead) },
             lost_until: newest.lost_until,
             membership: self.watermarks.membership,
         }
