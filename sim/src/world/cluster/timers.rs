@@ -14,6 +14,8 @@ use crate::world::run::Run;
 const MS: u64 = 1_000_000;
 /// A node that wants to be woken at once is woken this much later: time never stands still.
 const WAKE_STEP_NS: u64 = 1_000;
+/// Until the faults end, a slice of work may take this long, so that inputs arrive between the slices.
+const SLICE_NS_MAX: u64 = 5 * MS;
 
 impl Cluster {
     /// Plans the wake-up that the node asks for, if it is earlier than the one that is planned. Returns the time
@@ -22,8 +24,13 @@ impl Cluster {
         let host = &mut self[machine];
         let wakeup = host.process.node.as_ref()?.next_wakeup().at;
         let at = host.clock.when(wakeup);
+        let mut step_ns = WAKE_STEP_NS;
+        if at <= run.now() && run.now() < run.plan.heal_at {
+            let draw = run.weather.draw(Domain::Read, &[machine.word(), run.now(), 0, 3]);
+            step_ns += below(draw, 2 * SLICE_NS_MAX).saturating_sub(SLICE_NS_MAX);
+        }
         if at < u64::MAX
-            && let Some((at, token)) = host.wakeups.plan(at.max(run.now() + WAKE_STEP_NS))
+            && let Some((at, token)) = host.wakeups.plan(at.max(run.now() + step_ns))
         {
             run.at(at, Event::Wake { machine, token });
         }
