@@ -12,6 +12,7 @@
 //!   TTL 0. `LeaseTimeToLive` is evidence only in a simulation, because in etcd a deposed leader may answer it.
 //! * A lease that is gone cannot be renewed. Keepalives return TTL 0, except for those that were invoked before it was
 //!   gone (etcd 21638).
+//! * A keepalive returns TTL 0 only after the revocation, not at the deadline (contract, section 1.3 KeepAlive).
 //! * The keys of a lease are deleted with it (contract, section 1.3 Revoke). [`super::serializability`] checks that
 //!   they are deleted in one revision and in byte order.
 //! * After the faults have ended, a lease that is not renewed is gone within its TTL, by the slowest legal clock, plus
@@ -213,7 +214,8 @@ impl Leases {
                 self.renewed(op, open.at, at, keep.id, told.ttl)
             }
             (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(_))) => {
-                self.told_gone(op, keep.id, open.at, at, "was answered with TTL 0")
+                self.told_gone(op, keep.id, open.at, at, "was answered with TTL 0")?;
+                self.check_revoked(op, keep.id, open.at)
             }
             (Request::LeaseKeepAlive(keep), _) => {
                 if let Some(life) = self.lives.get_mut(&keep.id) {
@@ -342,6 +344,16 @@ impl Leases {
         }
         let early = (life.earliest - at) / 1_000_000;
         Err(format!("operation {} {how}, as if lease {lease:x} were gone, {early} ms too early", op.0))
+    }
+
+    /// Checks that the lease for which a keepalive from `from` got TTL 0 has ended. That is known only if members are
+    /// observed.
+    fn check_revoked(&self, op: OpId, lease: i64, from: Nanos) -> Result<(), String> {
+        let life = self.lives.get(&lease).filter(|_| self.clock_began.is_some() && !self.reuse.is_reused(lease));
+        if life.is_some_and(|life| life.gone.is_none() && life.renewed.is_some_and(|renewed| renewed < from)) {
+            return Err(format!("operation {} was answered with TTL 0 before lease {lease:x} was revoked", op.0));
+        }
+        Ok(())
     }
 
     fn note(&mut self, at: Nanos, note: &Note) -> Result<(), String> {
@@ -602,6 +614,16 @@ mod tests {
         // A clock that is a tenth too fast measures 10 s in 9.09.
         assert!(told(9_090, 100_000).is_err());
         assert_eq!(told(9_091, 100_000), Ok(()));
+    }
+
+    #[test]
+    fn a_keepalive_after_the_deadline_gets_ttl_0_only_after_the_revocation() {
+        for (notes, is_allowed) in [(&[gone(5)][..], true), (&[], false)] {
+            let mut run = Script::new(Box::new(Leases { clock_began: Some(0), ..Leases::new(&CheckConfig::new(3)) }));
+            alive(&mut run);
+            run.at_ms(11_000).history(&keep(2)).notes(M2, notes).history(&kept(2, 0));
+            assert_eq!(run.verdict().is_ok(), is_allowed);
+        }
     }
 
     #[test]

@@ -295,6 +295,11 @@ fn lease_steps(grant: &PlannedOp, lease: i64, ttl_s: i64, until: u64, ops: &mut 
         0..=2 => push(below(nth(draw, 4), ttl_ms * (renewals + 3) / 3), OpKind::LeaseRevoke { lease }),
         3 => push(below(nth(draw, 4), 3_000), OpKind::LeaseLeases),
         4 => push(below(nth(draw, 4), 3_000), OpKind::MemberList),
+        5 | 6 => {
+            // A renewal that comes just too late, while the expiry is in flight.
+            let late_ms = below(nth(draw, 4), 2 << below(nth(draw, 5), 6));
+            push(renewals * ttl_ms / 3 + ttl_ms + late_ms, OpKind::LeaseKeepAlive { lease });
+        }
         _ => {}
     }
 }
