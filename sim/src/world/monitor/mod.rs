@@ -156,8 +156,7 @@ impl Monitor {
         let Some(status) = &self.status else { return };
         match input {
             Input::CallBy { caller, call, deadline, request } => {
-                let verdict = node.view().permits(caller, request);
-                let pending = Call::new(config, status, (now, *deadline), (caller, request), verdict);
+                let pending = Call::new(config, status, (now, *deadline), (caller, request), &node.view());
                 self.cause = Cause::Call(*call, pending.path);
                 self.calls.begin(*call, pending);
             }
