@@ -7,7 +7,7 @@
 //!   response that was held back until a later term may refer to an entry that has been overwritten since its fsync.
 //! * A vote is granted or requested only after it is durable.
 //! * A member takes part in an election only with all committed entries that it has ever fsynced, unless its disk was
-//!   wiped. After corruption it must therefore abstain until it has them again.
+//!   wiped. After corruption it must therefore stay in repair until it has them again.
 //! * No Raft message is sent before its term is durable. Pre-votes are exempt, because they carry a future term.
 //! * The index, term and vote that a member reports as durable are on its disk, and the entry at that index is the one
 //!   in its current log.
@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 
 use detcd_core::types::{LogIndex, NodeId, Term};
-use detcd_core::{NodeStatus, Note};
+use detcd_core::{NodeStatus, Note, Phase};
 use raft::eraftpb::MessageType;
 
 use super::fsynced_terms::FsyncedTerms;
@@ -172,6 +172,9 @@ impl Member {
             }
         }
         self.term = self.term.max(status.term);
+        if status.phase == Phase::Serving && !self.disk.holds(self.kept, None) {
+            return Err(format!("is not in repair, but has lost the committed entry {}", self.kept));
+        }
         self.kept = self.kept.max(status.commit.min(status.durable).min(LogIndex(self.disk.log.last())));
         if status.durable == self.durable { Ok(()) } else { self.check_durable_index(status.durable, excuses) }
     }
@@ -334,12 +337,19 @@ mod tests {
     #[test]
     fn a_member_that_has_lost_a_committed_entry_does_not_vote() {
         let grant = PeerFrame::Raft(RaftHeader::new(MessageType::MsgRequestPreVoteResponse, Term(3)));
-        for (commit, is_allowed) in [(1, true), (2, false)] {
+        for (commit, phase, votes, is_allowed) in [
+            (1, Phase::Serving, true, true),
+            (2, Phase::Serving, false, false),
+            (2, Phase::Repairing, false, true),
+            (2, Phase::Repairing, true, false),
+        ] {
             let verdict = passes(|run| {
                 (run.status(M2).commit, run.status(M2).durable) = (LogIndex(commit), LogIndex(2));
                 run.notes(M2, &[]).crash(M2).open(M2);
                 (run.status(M2).commit, run.status(M2).durable) = (LogIndex(0), LogIndex(0));
-                run.recover(M2, &[1, 2, 3]).fsync(M2, &[entry_record(1, 1)]).send(M2, M1, grant)
+                run.status(M2).phase = phase;
+                run.recover(M2, &[1, 2, 3]).fsync(M2, &[entry_record(1, 1)]).notes(M2, &[]);
+                if votes { run.send(M2, M1, grant) } else { run }
             });
             assert_eq!(verdict, is_allowed);
         }
