@@ -348,7 +348,7 @@ mod tests {
                 run.notes(M2, &[]).crash(M2).open(M2);
                 (run.status(M2).commit, run.status(M2).durable) = (LogIndex(0), LogIndex(0));
                 run.status(M2).phase = phase;
-                run.recover(M2, &[1, 2, 3]).fsync(M2, &[entry_record(1, 1)]).notes(M2, &[]);
+                run.fsync(M2, &[entry_record(1, 1)]).recover(M2, &[1, 2, 3]);
                 if votes { run.send(M2, M1, grant) } else { run }
             });
             assert_eq!(verdict, is_allowed);

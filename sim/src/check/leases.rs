@@ -349,7 +349,7 @@ impl Leases {
     /// Checks that the lease for which a keepalive from `from` got TTL 0 has ended. That is known only if members are
     /// observed.
     fn check_revoked(&self, op: OpId, lease: i64, from: Nanos) -> Result<(), String> {
-        let life = self.lives.get(&lease).filter(|_| self.clock_began.is_some() && !self.reuse.is_reused(lease));
+        let life = self.lives.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.reuse.is_reused(lease));
         if life.is_some_and(|life| life.gone.is_none() && life.renewed.is_some_and(|renewed| renewed < from)) {
             return Err(format!("operation {} was answered with TTL 0 before lease {lease:x} was revoked", op.0));
         }
@@ -619,7 +619,8 @@ mod tests {
     #[test]
     fn a_keepalive_after_the_deadline_gets_ttl_0_only_after_the_revocation() {
         for (notes, is_allowed) in [(&[gone(5)][..], true), (&[], false)] {
-            let mut run = Script::new(Box::new(Leases { clock_began: Some(0), ..Leases::new(&CheckConfig::new(3)) }));
+            let mut run = script(0);
+            run.lead(M1, 1);
             alive(&mut run);
             run.at_ms(11_000).history(&keep(2)).notes(M2, notes).history(&kept(2, 0));
             assert_eq!(run.verdict().is_ok(), is_allowed);
