@@ -64,20 +64,17 @@ impl Member {
     }
 
     /// Returns whether the caller's token must be looked up again after a ReadIndex round. An entry names only the
-    /// user, so apply cannot tell that the token is no longer valid. Key and lease writes are spared the round trip,
-    /// unless auth is disabled here: this member may be lagging, and would forward a valid token as no user at all.
+    /// user, so apply cannot tell that the token is no longer valid. Key and lease writes are spared the round trip.
     fn must_confirm_token(&self, call: CallId, request: &Request) -> bool {
-        let is_disabled = !self.store.state.as_view().auth().is_enabled();
-        let needs_round = match request {
-            Request::Put(_) | Request::DeleteRange(_) => is_disabled,
-            Request::Txn(txn) => is_disabled && !validate::is_read_only(txn),
-            Request::LeaseGrant(_) | Request::LeaseRevoke(_) | Request::LeaseKeepAlive(_) => is_disabled,
+        let is_administrative = match request {
+            Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) => false,
+            Request::LeaseGrant(_) | Request::LeaseRevoke(_) => false,
             Request::MemberAdd(_) => !self.is_too_isolated_to_add(),
             // It may finalize an upgrade.
             Request::Downgrade(_) => true,
             _ => request.is_write(),
         };
-        needs_round && matches!(self.clients.calls.caller(call), Caller::Token(_))
+        is_administrative && matches!(self.clients.calls.caller(call), Caller::Token(_))
     }
 
     /// Returns whether a denial must be checked again after a ReadIndex round. A request that is served locally is also

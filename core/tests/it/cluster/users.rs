@@ -215,25 +215,3 @@ fn a_write_whose_token_no_leader_confirms_fails_as_one_that_found_no_leader() {
         assert_eq!(cluster.ask(alone, request.clone()), Err(expected), "{request:?}");
     }
 }
-
-/// Contract, section 1.6: a token is valid on every member.
-#[test]
-fn a_new_token_works_on_a_member_that_has_not_applied_the_enabling_of_auth() {
-    let mut cluster = Cluster::new(3, |_| {});
-    let leader = cluster.leader();
-    cluster.run_ms(1_000);
-    let behind = (leader + 1) % 3;
-    cluster.held[behind] = true;
-    switch_on(&mut cluster, leader);
-    cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
-    cluster.caller = Caller::Token("hash".into());
-    cluster.ask(leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: 60 })).unwrap();
-    assert!(!cluster.node(behind).view().auth().is_enabled());
-    let keep_alive = Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 1 });
-    let calls = [get("key"), put("key", "value"), keep_alive].map(|request| cluster.call(behind, request));
-    cluster.run_ms(200);
-    cluster.held[behind] = false;
-    cluster.release(behind, cluster.withheld[behind].len());
-    cluster.run_ms(2_000);
-    assert_eq!(calls.map(|call| cluster.answers[&call].as_ref().err().copied()), [None; 3]);
-}

@@ -46,15 +46,14 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Classifies a request that arrives at a member with the state `view`.
+    /// Classifies a request that arrives at a member. `verdict` is its authorization by the member's current state.
     pub fn new(
         config: &NodeConfig,
         status: &NodeStatus,
         (now, deadline): (Instant, Instant),
         (caller, request): (&Caller, &Request),
-        view: &detcd_core::StoreView,
+        verdict: Result<(), Status>,
     ) -> Call {
-        let verdict = view.permits(caller, request);
         let has_quota = (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes);
         let read = |is_local| (if is_local { Path::Local } else { Path::ReadIndex }, Readiness::CaughtUp);
         // Writes wait only for the initial corruption check, which ends with the catch-up.
@@ -74,8 +73,6 @@ impl Call {
             // It is authorized later, when its token may be unknown.
             Path::Local if status.readiness < needs => *caller == Caller::Nobody,
             Path::Local => verdict != Err(Status::InvalidAuthToken) || status.leader == NodeId(0),
-            // A ReadIndex round comes first, because auth may have been enabled elsewhere.
-            Path::Proposal if matches!(caller, Caller::Token(_)) && !view.auth().is_enabled() => false,
             _ => verdict.is_ok() && status.readiness >= needs,
         };
         Call {

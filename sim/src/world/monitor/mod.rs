@@ -156,7 +156,8 @@ impl Monitor {
         let Some(status) = &self.status else { return };
         match input {
             Input::CallBy { caller, call, deadline, request } => {
-                let pending = Call::new(config, status, (now, *deadline), (caller, request), &node.view());
+                let verdict = node.view().permits(caller, request);
+                let pending = Call::new(config, status, (now, *deadline), (caller, request), verdict);
                 self.cause = Cause::Call(*call, pending.path);
                 self.calls.begin(*call, pending);
             }
