@@ -1,5 +1,6 @@
 //! The build script. From the messages of `detcd-core` and the table of services, it generates the protobuf descriptors
 //! that the JSON gateway uses and the gRPC clients that tests use.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this runs at build time")]
 
 #[cfg(feature = "rpc")]
 mod clients;

@@ -15,13 +15,15 @@
 //! - `config/`: flags, the configuration file, and their validation.
 //! - `commands/`: the `restore`, `verify`, `check-certs` and `gateway` subcommands.
 //! - `bootstrap/`: member and cluster IDs, joining a cluster, `--force-new-cluster`.
-//! - `runtime/`: the node's event loop, its input queue and its I/O backend.
+//! - `runtime/`: the node's event loop, its input queue and its I/O backend, and the seam for a simulated
+//!   [`environment`].
 //! - `net/`: listeners, TLS and CORS.
 //! - `grpc/`: the client services and the JSON gateway.
 //! - `peers/`: the transport between members.
 //! - `disk/`: the data directory and file I/O.
 //! - `users/`: authentication and audit logging.
 //! - `observe/`: health endpoints, metrics, logging and systemd notifications.
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS"))]
 
 mod bootstrap;
 mod commands;
@@ -34,6 +36,7 @@ pub mod member;
 mod net;
 mod observe;
 mod peers;
+pub mod process;
 mod runtime;
 pub mod users;
 
@@ -42,7 +45,7 @@ pub use commands::{check_certs, restore, tcp_proxy, tcp_proxy as gateway, verify
 pub use config::{config_file, etcd_flags, flags, urls};
 pub use net::{cors as access, tls};
 pub use observe::{log_format, log_outputs, systemd, version};
-pub use runtime::{driver, host, inbox, recording};
+pub use runtime::{driver, environment, host, inbox, recording};
 
 pub use driver::{End, Published};
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_core::api::{Caller, Request};
@@ -13,7 +13,8 @@ use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Unheard};
 use detcd_recording::Recorder;
 use detcd_wire::{Manners, Server};
-use tokio::sync::{Semaphore, watch};
+use futures_util::FutureExt as _;
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::bootstrap::etcdutl::{self, RestoredDirError};
 use crate::bootstrap::force_new_cluster::{self, ForceError};
@@ -137,6 +138,7 @@ impl Member {
         crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
         let mut node = config.node_config(host.seed()?);
+        host.simulated().inspect(|environment| environment.tune(&mut node));
         etcdutl::convert(&config, &node, &dir)?;
         if let Some(joining) = joining {
             joining.save(&dir)?;
@@ -171,7 +173,7 @@ impl Member {
         let (election_timeout, chunk_bytes) = (config.election_timeout, config.request_bytes_max);
         let services = Services::new(Arc::clone(&calls), users, stops.clone(), election_timeout, chunk_bytes);
         let (plain, memory, connections) =
-            (http::router(Arc::clone(&calls), metrics.clone()), memory(), connections(host.files_max()));
+            (http::router(Arc::clone(&calls), metrics.clone()), memory(&host), connections(host.files_max()));
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
         tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));
@@ -214,6 +216,7 @@ impl Member {
             }
         };
         tokio::select! {
+            biased;
             end = self.ended() => Err(end),
             Some(()) = round_trip => Ok(()),
         }
@@ -308,11 +311,9 @@ fn start_driver(
         Arc::new(move |op, result| inbox.enqueue(Input::DiskDone { op, result }.into()))
     };
     let disk = Disk::new(host.clone(), dir, done, Arc::new(move |what, time| disk_metrics.record(what, time)));
-    let (garbage, garbage_of) = mpsc::channel::<Garbage>();
-    host.thread("garbage", move || garbage_of.into_iter().for_each(drop))?;
-    let (hashes, hashes_of) = mpsc::channel::<HashWork>();
+    let garbage = start_worker(host, "garbage", drop::<Garbage>)?;
     let hashed = Arc::clone(inbox);
-    host.thread("hashes", move || hashes_of.into_iter().for_each(|work| hashed.enqueue(work.execute().into())))?;
+    let hashes = start_worker(host, "hashes", move |work: HashWork| hashed.enqueue(work.execute().into()))?;
     let (end, ended) = watch::channel(None);
     let inbox = Arc::clone(inbox);
     let backend = RealBackend {
@@ -325,23 +326,36 @@ fn start_driver(
         garbage,
         observer,
     };
-    let (opened, published) = std::sync::mpsc::sync_channel(1);
-    host.thread("node", move || {
-        if let Err(error) = crate::observe::log_outputs::queue_on_this_thread(&backend.host) {
+    let host = backend.host.clone();
+    let open = || Driver::open_recorded(config, listing, backend, recorder.zip(Some(epoch_ns)));
+    let driver =
+        catch_unwind(AssertUnwindSafe(open)).map_err(|_| io::Error::other("the node failed during startup"))?;
+    let published = driver.published();
+    host.clone().dedicated("node", async move {
+        if let Err(error) = crate::observe::log_outputs::queue_on_this_thread(&host) {
             tracing::warn!(%error, "cannot start the log thread; a blocked log output will block this member");
         }
-        let life = || {
-            let driver = Driver::open_recorded(config, listing, backend, recorder.zip(Some(epoch_ns)));
-            opened.send(driver.published()).expect("the starter waits for it");
-            real_backend::run(driver, &end);
-        };
-        if catch_unwind(AssertUnwindSafe(life)).is_err() {
+        if AssertUnwindSafe(real_backend::run(driver, &end)).catch_unwind().await.is_err() {
             inbox.close();
             end.send_replace(Some(End::Panicked));
         }
     })?;
-    let published = published.recv().map_err(|_| io::Error::other("the node thread failed during startup"))?;
     Ok((published, ended))
+}
+
+/// Starts a thread that calls `work` with each value that is sent to the returned channel.
+fn start_worker<T: Send + 'static>(
+    host: &Host,
+    name: &str,
+    work: impl Fn(T) + Send + 'static,
+) -> io::Result<mpsc::UnboundedSender<T>> {
+    let (sender, mut values) = mpsc::unbounded_channel();
+    host.dedicated(name, async move {
+        while let Some(value) = values.recv().await {
+            work(value);
+        }
+    })?;
+    Ok(sender)
 }
 
 /// Runs `task` once the node has loaded its data, or never if loading fails.

@@ -28,9 +28,12 @@ impl Ready {
         self.task.register(task);
     }
 
-    /// Moves the ready calls to `into`.
+    /// Appends the ready calls to `into`, oldest stream first. tokio's `watch` channels wake their receivers in a random
+    /// order, which a simulation could not repeat.
     pub(crate) fn take(&self, into: &mut Vec<Arc<CallWaker>>) {
+        let earlier = into.len();
         into.append(&mut self.call_wakers.lock().unwrap_or_else(PoisonError::into_inner));
+        into[earlier..].sort_unstable_by_key(|waker| waker.number());
     }
 }
 
@@ -94,7 +97,7 @@ mod tests {
         let (ready, task) = (Arc::new(Ready::default()), Arc::new(Counted::default()));
         ready.register(&Waker::from(Arc::clone(&task)));
         let call_wakers: Vec<_> = (1..4).map(|number| CallWaker::new(&ready, number)).collect();
-        for call_waker in call_wakers.iter().chain(&call_wakers) {
+        for call_waker in call_wakers.iter().rev().chain(&call_wakers) {
             call_waker.wake_by_ref();
         }
         assert_eq!(task.0.load(Ordering::SeqCst), 1);

@@ -1,15 +1,15 @@
 //! Starts a member on a data directory that `etcdutl snapshot restore` wrote. [`detcd_core::backup::etcdutl`] has the
 //! conversion and its crash safety.
 
-use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use detcd_core::NodeConfig;
 use detcd_core::backup::etcdutl::{self, ConvertError, Converted, DATABASE};
-use rustix::fs::FlockOperation;
 
 use crate::config::Config;
+use crate::disk::fs::{File, LockMode, OpenMode, fs};
 use crate::disk::{DataDir, DataDirError, performer};
 
 /// The reason why a member cannot start on a directory with etcd's files, as one line for the operator.
@@ -53,9 +53,9 @@ pub fn convert(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>) -> Result
 /// Locks etcd's database, if it is still there. etcd and `etcdutl` hold that lock while they use it.
 fn lock_database(dir: &DataDir, path: &Path) -> Result<Option<File>, DataDirError> {
     // The conversion reports a database that cannot be read.
-    let Ok(database) = File::open(dir.path_of(DATABASE)) else { return Ok(None) };
-    match rustix::fs::flock(&database, FlockOperation::NonBlockingLockShared) {
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::InUse(path.to_path_buf())),
+    let Ok(database) = fs().open(&dir.path_of(DATABASE), OpenMode::Read) else { return Ok(None) };
+    match database.try_lock(LockMode::Shared) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(DataDirError::InUse(path.to_path_buf())),
         // The data directory's own lock has shown that the file system has locks.
         Ok(()) | Err(_) => Ok(Some(database)),
     }

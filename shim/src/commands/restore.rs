@@ -1,8 +1,6 @@
 //! `detcd restore`: creates a data directory from a detcd or etcd backup, or from a stopped etcd's data directory.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::os::unix::fs::FileExt as _;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,11 +10,13 @@ use sha2::{Digest as _, Sha256};
 
 use crate::config::Config;
 use crate::config::flags::FlagValues;
+use crate::disk::fs::{File, OpenMode, fs};
 use crate::disk::{DataDir, ReadOnlyDir, performer, wal_dir};
 
 /// A backup ends with the SHA-256 of all before, which makes its length odd.
 const CHECKSUM_BYTES: u64 = 32;
 const PAGE_MULTIPLE: u64 = 512;
+const READ_BYTES: usize = 64 << 10;
 
 /// The arguments of `detcd restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,12 +47,12 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     if let Some(wal) = config.wal_dir.as_ref().filter(|wal| !wal_dir::is_unused(wal)) {
         return Err(format!("--wal-dir: {} is not empty", wal.display()));
     }
-    if args.source_wal_dir.is_some() && !args.file.is_dir() {
+    if args.source_wal_dir.is_some() && !fs().is_dir(&args.file) {
         return Err("--source-wal-dir: applies only to the data directory of a stopped etcd".into());
     }
     let node = config.node_config(0);
     let cannot = |why: String| format!("cannot restore {}: {why}", args.file.display());
-    let (Restored { state, warnings }, remark) = if args.file.is_dir() {
+    let (Restored { state, warnings }, remark) = if fs().is_dir(&args.file) {
         let BroughtIn { state, last: (term, index), warnings } = stopped_etcd(args, &node).map_err(cannot)?;
         let remark = format!("; the last entry in etcd's WAL has term {term} and index {index}");
         (Restored { state, warnings }, remark)
@@ -65,7 +65,7 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     let view = state.view();
     backup::write_member(&node, &view, &mut perform).map_err(|reason| {
         // The directory was empty, and is so when it is tried again.
-        drop(fs::remove_dir_all(config.data_dir.join("member")));
+        drop(fs().remove_dir_all(&config.data_dir.join("member")));
         config.wal_dir.iter().for_each(|wal| wal_dir::clear(wal));
         reason.to_string()
     })?;
@@ -77,8 +77,8 @@ pub fn restore(args: &Restore) -> Result<String, String> {
 
 /// The state in a backup.
 fn backup(args: &Restore, node: &NodeConfig) -> Result<Restored, String> {
-    let file = File::open(&args.file).map_err(|error| error.to_string())?;
-    let length = file.metadata().map_err(|error| error.to_string())?.len();
+    let file = fs().open(&args.file, OpenMode::Read).map_err(|error| error.to_string())?;
+    let length = file.metadata().map_err(|error| error.to_string())?.len;
     check(&file, length, args.skip_hash_check).map_err(|error| error.to_string())?;
     backup::restore_with_warnings(&|offset, bytes| read_at(&file, length, offset, bytes), node, args.revisions)
         .map_err(|error| error.to_string())
@@ -95,7 +95,7 @@ fn stopped_etcd(args: &Restore, node: &NodeConfig) -> Result<BroughtIn, String> 
             "the directory contains no etcd data".to_owned()
         });
     };
-    let length = store.metadata().map_err(|error| error.to_string())?.len();
+    let length = store.metadata().map_err(|error| error.to_string())?.len;
     let etcd = StoppedEtcd {
         store: &|offset, bytes| read_at(store, length, offset, bytes),
         listing: &dir.listing,
@@ -121,22 +121,14 @@ fn check(file: &File, length: u64, is_skipped: bool) -> io::Result<()> {
         return Err(io::Error::other(what));
     }
     let mut checksum = Sha256::new();
-    io::copy(&mut file.take(length - CHECKSUM_BYTES), &mut Hashing(&mut checksum))?;
+    let (end, mut buffer) = (length - CHECKSUM_BYTES, vec![0; READ_BYTES]);
+    for offset in (0..end).step_by(READ_BYTES) {
+        let piece = &mut buffer[..(end - offset).min(READ_BYTES as u64) as usize];
+        file.read_exact_at(piece, offset)?;
+        checksum.update(piece);
+    }
     let mut stored = [0; CHECKSUM_BYTES as usize];
-    file.read_exact_at(&mut stored, length - CHECKSUM_BYTES)?;
+    file.read_exact_at(&mut stored, end)?;
     let is_right = checksum.finalize()[..] == stored;
     if is_right { Ok(()) } else { Err(io::Error::other("checksum mismatch")) }
-}
-
-struct Hashing<'a>(&'a mut Sha256);
-
-impl io::Write for Hashing<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

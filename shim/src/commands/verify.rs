@@ -2,9 +2,7 @@
 
 mod report;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use detcd_core::backup::{BackupWriter, Inspected, Newest, inspect};
@@ -12,13 +10,12 @@ use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{Member, Node, NodeConfig, Trial};
 use sha2::{Digest as _, Sha256};
 
+use crate::disk::fs::{OpenMode, fs};
 use crate::disk::{ReadOnlyDir, durable};
 use report::{Problem, Report};
 
 /// How much of a backup is made at once.
 const PIECE_BYTES: usize = 1 << 20;
-/// Only the owner may read a backup.
-const MODE: u32 = 0o600;
 
 /// The arguments of `detcd verify`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,18 +90,19 @@ fn recovery_outcome(dir: &ReadOnlyDir, found: &Inspected) -> Trial {
 
 /// Writes the same file as `etcdctl snapshot save`: a database and its checksum.
 fn save(file: &Path, newest: &Newest) -> io::Result<()> {
-    let mut written = OpenOptions::new().write(true).create_new(true).mode(MODE).open(file)?;
-    let write = |written: &mut File| {
+    let written = fs().open(file, OpenMode::CreateNew)?;
+    let write = || {
         let mut backup = BackupWriter::new(newest.view.clone(), newest.term);
-        let mut checksum = Sha256::new();
+        let (mut checksum, mut offset) = (Sha256::new(), 0);
         while let Some(piece) = backup.next_piece(PIECE_BYTES) {
             checksum.update(&piece);
-            written.write_all(&piece)?;
+            written.write_all_at(&piece, offset)?;
+            offset += piece.len() as u64;
         }
-        written.write_all(&checksum.finalize())?;
+        written.write_all_at(&checksum.finalize(), offset)?;
         written.sync_all()
     };
     // Half a backup would only be taken for one.
-    write(&mut written).inspect_err(|_| drop(fs::remove_file(file)))?;
+    write().inspect_err(|_| drop(fs().remove_file(file)))?;
     durable::sync_ancestors(file)
 }

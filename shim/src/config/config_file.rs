@@ -2,14 +2,15 @@
 //! flags and environment variables are ignored. TLS settings are in two nested sections, and durations given as numbers
 //! are nanoseconds.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use serde_json::{Map, Value};
 
 use crate::config::flags::{self, FLAGS, FlagValues};
 use crate::config::yaml;
 use crate::disk::DataDir;
+use crate::disk::fs::fs;
 
 /// The nested sections, each with the prefix that turns its keys into flag names.
 const GROUPS: [(&str, &str); 5] = [
@@ -68,7 +69,7 @@ pub enum FileError {
 /// # Errors
 /// Fails if the file cannot be read or is malformed.
 pub fn read(path: &Path) -> Result<FlagValues, FileError> {
-    let bytes = fs::read(path).map_err(|error| FileError::Unreadable { path: path.into(), error })?;
+    let bytes = fs().read(path).map_err(|error| FileError::Unreadable { path: path.into(), error })?;
     let fields = yaml::parse(&bytes).map_err(|error| FileError::NotYaml { path: path.into(), error })?;
     let given = given(fields)?;
     check_renamed(&given, Path::new(""))?;
@@ -170,6 +171,8 @@ fn boolean(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::config::Config;
 

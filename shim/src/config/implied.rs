@@ -4,7 +4,6 @@
 //! on `0.0.0.0` advertises the machine's address. It also starts with values beyond detcd's limits. Those are replaced
 //! by the nearest supported value, with a warning.
 
-use std::fs;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -127,7 +126,7 @@ fn derive_urls(given: &mut FlagValues, default_host: fn() -> Option<Ipv4Addr>) {
 
 /// Returns this machine's IPv4 address on the interface of its default route.
 pub(super) fn default_host() -> Option<Ipv4Addr> {
-    let read = |file| fs::read_to_string(file).ok();
+    let read = |file: &str| String::from_utf8(crate::disk::fs::fs().read(file.as_ref()).ok()?).ok();
     default_host_in(&read("/proc/net/route")?, &read("/proc/net/fib_trie")?)
 }
 

@@ -1,14 +1,13 @@
 //! Creates, locks and lists the data directory.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use detcd_core::Listing;
 use detcd_core::backup::etcdutl;
-use rustix::fs::{Access, FlockOperation};
 
 use super::durable;
+use super::fs::{File, FileKind, LockMode, OpenMode, fs};
 
 /// The folders inside a data directory, as etcd has them.
 const FOLDERS: [&str; 3] = ["member", "member/wal", "member/snap"];
@@ -34,17 +33,17 @@ pub(super) struct Lock(File);
 impl Drop for Lock {
     fn drop(&mut self) {
         // Closing the file is not enough while a child process that has not called exec yet shares it.
-        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+        let _ = self.0.unlock();
     }
 }
 
 /// Locks a directory exclusively, without waiting.
 pub(super) fn lock(path: &Path) -> Result<Lock, DataDirError> {
-    let folder = File::open(path).map_err(refused("open", path))?;
-    match rustix::fs::flock(&folder, FlockOperation::NonBlockingLockExclusive) {
+    let folder = fs().open(path, OpenMode::Read).map_err(refused("open", path))?;
+    match folder.try_lock(LockMode::Exclusive) {
         Ok(()) => Ok(Lock(folder)),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::InUse(path.to_path_buf())),
-        Err(error) => Err(refused("lock", path)(error.into())),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(DataDirError::InUse(path.to_path_buf())),
+        Err(error) => Err(refused("lock", path)(error)),
     }
 }
 
@@ -85,7 +84,7 @@ impl DataDir {
     /// Locks the data directory, creates what is missing of it and its subdirectories, and makes their names durable.
     /// Rejects an etcd data directory, unless its file names are those that `etcdutl snapshot restore` leaves.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
-        if path.join(ETCDS_STORE).exists() && !etcdutl::may_be_restored(&Listing { files: files_of(path)? }) {
+        if fs().exists(&path.join(ETCDS_STORE)) && !etcdutl::may_be_restored(&Listing { files: files_of(path)? }) {
             return Err(DataDirError::Etcds(path.to_path_buf()));
         }
         create(path)?;
@@ -98,8 +97,7 @@ impl DataDir {
         sync_with_ancestors(path)?;
         for name in ["", "member", "member/wal", "member/snap"] {
             let inner = path.join(name);
-            rustix::fs::access(&inner, Access::WRITE_OK | Access::EXEC_OK)
-                .map_err(|error| refused("write to", &inner)(error.into()))?;
+            fs().check_writable(&inner).map_err(refused("write to", &inner))?;
         }
         Ok(DataDir { path: path.to_path_buf(), _locked: [locked, lock(&path.join("member/wal"))?] })
     }
@@ -112,7 +110,7 @@ impl DataDir {
     /// Reads `member/introduction`, the member list saved when this member joined its cluster, if the file exists.
     pub fn introduction(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
         let file = path.join(INTRODUCTION);
-        match fs::read(&file) {
+        match fs().read(&file) {
             Ok(member_list) => Ok(Some(member_list)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(refused("read", &file)(error)),
@@ -123,7 +121,7 @@ impl DataDir {
     /// a restart succeeds on a full disk.
     pub fn introduce(&self, member_list: &[u8]) -> Result<(), DataDirError> {
         let file = self.path.join(INTRODUCTION);
-        if fs::read(&file).is_ok_and(|kept| kept == member_list) {
+        if fs().read(&file).is_ok_and(|kept| kept == member_list) {
             return Ok(());
         }
         durable::replace(&file, member_list).map_err(refused("write", &file))
@@ -131,7 +129,7 @@ impl DataDir {
 
     /// Returns whether `--force-new-cluster` has been applied and has been set on every start since.
     pub fn is_forced(&self) -> bool {
-        self.path.join(FORCED).exists()
+        fs().exists(&self.path.join(FORCED))
     }
 
     /// Durably creates or removes `member/forced`, the marker that [`DataDir::is_forced`] checks.
@@ -141,9 +139,9 @@ impl DataDir {
         }
         let file = self.path.join(FORCED);
         if is_forced {
-            File::create(&file).map_err(refused("create", &file))?;
+            fs().open(&file, OpenMode::Create).map_err(refused("create", &file))?;
         } else {
-            fs::remove_file(&file).map_err(refused("remove", &file))?;
+            fs().remove_file(&file).map_err(refused("remove", &file))?;
         }
         sync_member(&self.path)
     }
@@ -170,7 +168,7 @@ pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String,
     let mut files = Vec::new();
     for name in FOLDERS {
         let folder = if name == "member/wal" { wal_dir.to_path_buf() } else { root.join(name) };
-        let entries = match fs::read_dir(&folder) {
+        let entries = match fs().read_dir(&folder) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(refused("list", &folder)(error)),
@@ -178,14 +176,15 @@ pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String,
         for entry in entries {
             let entry = entry.map_err(refused("list", &folder))?;
             // What has no UTF-8 name is not a file of ours.
-            let Ok(file) = entry.file_name().into_string() else { continue };
+            let Ok(file) = entry.into_string() else { continue };
             if name == "member" && file == "wal" {
                 // The symlink may lead nowhere. `DataDir::open` refuses that, but `verify` reads the checkpoints.
                 continue;
             }
-            let metadata = fs::metadata(entry.path()).map_err(refused("stat", &entry.path()))?;
-            if metadata.is_file() {
-                files.push((format!("{name}/{file}"), metadata.len()));
+            let path = folder.join(&file);
+            let metadata = fs().metadata(&path).map_err(refused("stat", &path))?;
+            if metadata.kind == FileKind::File {
+                files.push((format!("{name}/{file}"), metadata.len));
             }
         }
     }
@@ -195,7 +194,7 @@ pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String,
 
 /// Creates a directory and its missing parents. Their names are not durable yet.
 pub(super) fn create(path: &Path) -> Result<(), DataDirError> {
-    durable::create_dirs(path).map_err(refused("create", path))
+    fs().create_dir_all(path).map_err(refused("create", path))
 }
 
 fn sync_member(data_dir: &Path) -> Result<(), DataDirError> {

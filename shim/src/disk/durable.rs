@@ -5,27 +5,22 @@
 //! them.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io;
 use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// Creates a directory and its missing parents, for the owner only. Their names are not durable yet.
-pub fn create_dirs(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
-}
+use super::fs::{OpenMode, fs};
 
 /// Makes the names in a directory durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    fs().open(dir, OpenMode::Read)?.sync_all()
 }
 
 /// Makes the names on the way to `path` durable, both as it is given and with its symlinks resolved. Skips a directory
 /// that this process may not read, or whose file system cannot fsync it.
 pub fn sync_ancestors(path: &Path) -> io::Result<()> {
     // Resolving needs access to all ancestors of the working directory, which a relative path does not.
-    let paths = [Path::new(".").join(path), fs::canonicalize(path).unwrap_or_default()];
+    let paths = [Path::new(".").join(path), fs().canonicalize(path).unwrap_or_default()];
     let dirs = paths.iter().flat_map(|path| path.ancestors().skip(1)).filter(|dir| !dir.as_os_str().is_empty());
     for dir in dirs.collect::<BTreeSet<_>>() {
         sync_dir(dir).or_else(|error| match error.kind() {
@@ -38,8 +33,8 @@ pub fn sync_ancestors(path: &Path) -> io::Result<()> {
 
 /// Writes and fsyncs a file that only the owner may read. Its name is not durable yet.
 pub fn write(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
-    opened.write_all(bytes)?;
+    let opened = fs().open(file, OpenMode::Truncate)?;
+    opened.write_all_at(bytes, 0)?;
     opened.sync_all()
 }
 
@@ -47,6 +42,6 @@ pub fn write(file: &Path, bytes: &[u8]) -> io::Result<()> {
 pub fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = file.with_added_extension("tmp");
     write(&new, bytes)?;
-    fs::rename(new, file)?;
+    fs().rename(&new, file)?;
     sync_dir(file.parent().expect("a file is in a directory"))
 }

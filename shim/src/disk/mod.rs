@@ -7,6 +7,8 @@
 
 mod data_dir;
 pub(crate) mod durable;
+pub(crate) mod fs;
+mod os;
 mod read_only;
 mod reclaim;
 pub mod wal_dir;
@@ -15,13 +17,13 @@ mod worker;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_core::types::DiskOp;
 use detcd_core::wal::MARKS_FILE;
 use detcd_core::{DiskAction, DiskError, DiskReply};
+use tokio::sync::mpsc;
 
 pub use data_dir::{DataDir, DataDirError};
 pub use read_only::ReadOnlyDir;
@@ -29,6 +31,7 @@ use reclaim::SpaceReclaimer;
 use worker::Worker;
 
 use crate::runtime::host::Host;
+use crate::runtime::tasks::block_on;
 
 /// The callback that receives the result of a disk action. It runs on a worker thread.
 pub type Done = Arc<dyn Fn(DiskOp, Result<DiskReply, DiskError>) + Send + Sync>;
@@ -54,8 +57,8 @@ pub type Measure = Arc<dyn Fn(Synced, Duration) + Send + Sync>;
 
 /// The maximum number of workers. Further directories share the last one.
 const WORKERS_MAX: usize = 4;
-/// How often it is looked whether the threads have ended.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How often to check whether the workers have ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 type Issued = (DiskOp, DiskAction);
 
@@ -68,20 +71,22 @@ pub struct Disk {
     measure: Measure,
     /// The worker index for each directory, and for the watermark file.
     worker_of: BTreeMap<String, usize>,
-    workers: Vec<(mpsc::Sender<Issued>, JoinHandle<()>)>,
+    workers: Vec<mpsc::UnboundedSender<Issued>>,
+    /// Each worker holds a clone until it ends.
+    running: Arc<()>,
 }
 
 impl Disk {
     /// Creates the disk without starting any thread. Each worker starts with the first action for its directory.
     pub fn new(host: Host, dir: Arc<DataDir>, done: Done, measure: Measure) -> Disk {
         let (reclaimer, worker_of) = (SpaceReclaimer::new(host.clone()), BTreeMap::new());
-        Disk { reclaimer, host, dir, done, measure, worker_of, workers: Vec::new() }
+        Disk { reclaimer, host, dir, done, measure, worker_of, workers: Vec::new(), running: Arc::default() }
     }
 
     /// Queues an action without blocking. Its result, or the error from starting a worker, goes to the `done` callback.
     pub fn issue(&mut self, op: DiskOp, action: DiskAction) {
         match self.worker_for(worker_key(&action)) {
-            Ok(worker) => self.workers[worker].0.send((op, action)).expect("a worker lives as long as its sender"),
+            Ok(worker) => self.workers[worker].send((op, action)).expect("a worker lives as long as its sender"),
             Err(error) => (self.done)(op, Err(DiskError::Io(format!("cannot start a disk thread: {error}")))),
         }
     }
@@ -91,50 +96,39 @@ impl Disk {
             return Ok(*worker);
         }
         if self.workers.len() < WORKERS_MAX {
-            let (sender, issued) = mpsc::channel::<Issued>();
+            let (sender, mut issued) = mpsc::unbounded_channel::<Issued>();
             let mut worker = Worker::new(self.host.clone(), Arc::clone(&self.dir), self.reclaimer.clone());
             let (done, measure, host) = (Arc::clone(&self.done), Arc::clone(&self.measure), self.host.clone());
-            let name = format!("disk-{}", self.workers.len());
-            let thread = self.host.thread(&name, move || {
-                for (op, action) in issued {
+            let (name, running) = (format!("disk-{}", self.workers.len()), Arc::clone(&self.running));
+            self.host.dedicated(&name, async move {
+                while let Some((op, action)) = issued.recv().await {
                     let begun = syncs(&action).map(|what| (what, host.now()));
-                    let result = worker.perform(action);
+                    let result = worker.perform(action).await;
+                    host.blocked().await;
                     begun.into_iter().for_each(|(what, begun)| measure(what, host.now() - begun));
                     done(op, result);
                 }
+                drop((worker, running));
             })?;
-            self.workers.push((sender, thread));
+            self.workers.push(sender);
         }
         let worker = self.workers.len() - 1;
         self.worker_of.insert(worker_key.to_string(), worker);
         Ok(worker)
     }
 
-    /// Waits for all issued actions to finish, and stops the workers.
-    pub fn close(self) {
-        for thread in self.stop_workers() {
-            // A worker that panicked has reported it on stderr; there is nothing left to do for it.
-            let _ = thread.join();
-        }
-    }
-
-    /// Stops the workers like [`Disk::close`], but waits at most `timeout`, because a failing disk may hang for ever.
-    pub fn close_within(self, timeout: Duration) {
-        let host = self.host.clone();
-        let deadline = host.now() + timeout;
-        let threads = self.stop_workers();
-        while !threads.iter().all(JoinHandle::is_finished) {
-            if host.now() >= deadline {
+    /// Waits for all issued actions to finish, but at most `timeout`, and stops the workers. It may block the thread.
+    pub async fn close(self, timeout: Option<Duration>) {
+        let Disk { host, workers, running, .. } = self;
+        let deadline = timeout.map(|timeout| host.now() + timeout);
+        drop(workers);
+        while Arc::strong_count(&running) > 1 {
+            if deadline.is_some_and(|deadline| host.now() >= deadline) {
                 tracing::warn!("timed out waiting for pending disk writes; exiting without them. Check the disk");
                 return;
             }
-            host.pause_thread(LOOK_EVERY);
+            host.pause(POLL_INTERVAL).await;
         }
-    }
-
-    /// Issues nothing more.
-    fn stop_workers(self) -> Vec<JoinHandle<()>> {
-        self.workers.into_iter().map(|(_sender, thread)| thread).collect()
     }
 }
 
@@ -142,7 +136,7 @@ impl Disk {
 pub fn performer(dir: Arc<DataDir>) -> impl FnMut(DiskAction) -> Result<DiskReply, DiskError> {
     let host = Host::start();
     let mut worker = Worker::new(host.clone(), dir, SpaceReclaimer::new(host));
-    move |action| worker.perform(action)
+    move |action| block_on(worker.perform(action))
 }
 
 /// Returns the key that selects the action's worker: the file's directory, or the watermark file under any of its

@@ -1,16 +1,14 @@
 //! Read-only access to a data directory, for `verify` and `restore`. It modifies nothing and creates no lock file.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{DiskError, Listing};
-use rustix::fs::FlockOperation;
 
 use super::data_dir::{ETCDS_STORE, files_with_wal};
+use super::fs::{File, LockMode, OpenMode, fs};
 use super::wal_dir::{check_id, holds_checkpoint, holds_wal};
 
 /// A detcd or etcd data directory under a shared lock. No member can run on it, but other readers can open it.
@@ -42,7 +40,7 @@ impl ReadOnlyDir {
     /// Also fails if that is not the WAL of this data directory.
     pub fn open_with_wal(path: &Path, wal_dir: Option<&Path>) -> Result<ReadOnlyDir, String> {
         let locked = opened_and_locked(path)?;
-        let has_wal_dir = wal_dir.is_some() || path.join(WAL_DIR).exists();
+        let has_wal_dir = wal_dir.is_some() || fs().exists(&path.join(WAL_DIR));
         let wal_dir = wal_dir.map_or_else(|| path.join(WAL_DIR), Path::to_path_buf);
         let locked = (locked, has_wal_dir.then(|| opened_and_locked(&wal_dir)).transpose()?);
         // If the WAL is lost, a checkpoint can still be saved.
@@ -50,7 +48,7 @@ impl ReadOnlyDir {
             check_id(path, &wal_dir).map_err(|error| error.to_string())?;
         }
         let store = path.join(ETCDS_STORE);
-        let etcds_store = if store.exists() { Some(opened_and_locked(&store)?) } else { None };
+        let etcds_store = if fs().exists(&store) { Some(opened_and_locked(&store)?) } else { None };
         // What is wrong there names a flag that may not have been given.
         let files = files_with_wal(path, &wal_dir).map_err(|error| error.to_string().replace("--data-dir: ", ""))?;
         Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing: Listing { files }, etcds_store, _locked: locked })
@@ -68,8 +66,8 @@ impl ReadOnlyDir {
     pub fn read(&self, file: &str, offset: u64, len: u64) -> Result<Bytes, DiskError> {
         let read = || {
             let in_wal_dir = Path::new(file).strip_prefix(WAL_DIR).map(|name| self.wal_dir.join(name));
-            let opened = File::open(in_wal_dir.unwrap_or_else(|_| self.path.join(file)))?;
-            let len = len.min(opened.metadata()?.len().saturating_sub(offset));
+            let opened = fs().open(&in_wal_dir.unwrap_or_else(|_| self.path.join(file)), OpenMode::Read)?;
+            let len = len.min(opened.metadata()?.len.saturating_sub(offset));
             let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
             opened.read_exact_at(&mut bytes, offset)?;
             Ok(bytes.into())
@@ -80,17 +78,20 @@ impl ReadOnlyDir {
     /// Returns whether the path `file`, which need not exist, is inside this directory or its WAL directory.
     pub fn would_hold(&self, file: &Path) -> bool {
         let folder = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let Ok(folder) = fs::canonicalize(folder) else { return false };
-        [&self.path, &self.wal_dir].into_iter().flat_map(fs::canonicalize).any(|own| folder.starts_with(own))
+        let Ok(folder) = fs().canonicalize(folder) else { return false };
+        [&self.path, &self.wal_dir]
+            .into_iter()
+            .flat_map(|own| fs().canonicalize(own))
+            .any(|own| folder.starts_with(own))
     }
 }
 
 /// Opens a file or folder for reading. Whoever writes there holds its lock alone: detcd that of the data directory,
 /// etcd that of its database.
 fn opened_and_locked(path: &Path) -> Result<File, String> {
-    let opened = File::open(path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
-    match rustix::fs::flock(&opened, FlockOperation::NonBlockingLockShared) {
-        Err(rustix::io::Errno::WOULDBLOCK) => {
+    let opened = fs().open(path, OpenMode::Read).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
+    match opened.try_lock(LockMode::Shared) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(format!("{} is in use by another process; stop that member first", path.display()))
         }
         // Where there are no locks, nobody holds one.

@@ -1,12 +1,13 @@
 //! Frees the disk space of deleted files gradually, on background threads. Many file systems stall every fsync while
 //! they free a large file at once.
 
-use std::fs::File;
-use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::Mutex;
+
+use super::fs::File;
 use crate::runtime::host::Host;
 
 /// So much goes at once.
@@ -38,19 +39,25 @@ impl SpaceReclaimer {
 
     /// Starts to free the space of an unlinked file. Small files and files with another hard link are simply closed.
     pub fn reclaim(&self, file: File) {
-        let Ok((bytes, names)) = file.metadata().map(|metadata| (metadata.len(), metadata.nlink())) else { return };
+        let Ok((bytes, names)) = file.metadata().map(|metadata| (metadata.len, metadata.links)) else { return };
         if bytes <= PIECE_BYTES || names > 0 {
             return;
         }
         self.shared.files.fetch_add(1, Ordering::SeqCst);
         let SpaceReclaimer { host, shared } = self.clone();
-        let thread = self.host.thread("disk-remains", move || {
-            let turn = shared.turn.lock().unwrap_or_else(PoisonError::into_inner);
-            give_back(&file, bytes, || {
-                if shared.waiting.load(Ordering::SeqCst) == 0 {
-                    host.pause_thread(PAUSE);
+        let thread = self.host.dedicated("disk-remains", async move {
+            let turn = shared.turn.lock().await;
+            let mut left = bytes;
+            while left > 0 {
+                left = left.saturating_sub(PIECE_BYTES);
+                if file.set_len(left).is_err() {
+                    // Closing the file frees the rest.
+                    break;
                 }
-            });
+                if shared.waiting.load(Ordering::SeqCst) == 0 {
+                    host.pause(PAUSE).await;
+                }
+            }
             drop(file);
             drop(turn);
             shared.files.fetch_sub(1, Ordering::SeqCst);
@@ -61,36 +68,26 @@ impl SpaceReclaimer {
         }
     }
 
-    /// Blocks until all pending space is freed, skipping the pauses. Returns whether anything was pending.
-    pub fn wait_idle(&self) -> bool {
+    /// Waits until all pending space is freed, skipping the pauses. Returns whether anything was pending.
+    pub async fn wait_idle(&self) -> bool {
         if self.shared.files.load(Ordering::SeqCst) == 0 {
             return false;
         }
         self.shared.waiting.fetch_add(1, Ordering::SeqCst);
         while self.shared.files.load(Ordering::SeqCst) > 0 {
-            self.host.pause_thread(Duration::from_millis(1));
+            self.host.pause(Duration::from_millis(1)).await;
         }
         self.shared.waiting.fetch_sub(1, Ordering::SeqCst);
         true
     }
 }
 
-/// Shortens a file to nothing; `pause` is called between two pieces.
-fn give_back(file: &File, bytes: u64, pause: impl Fn()) {
-    let mut left = bytes;
-    while left > 0 {
-        left = left.saturating_sub(PIECE_BYTES);
-        if file.set_len(left).is_err() {
-            // The rest goes when the file is closed.
-            return;
-        }
-        pause();
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::*;
+    use crate::runtime::tasks::block_on;
 
     #[test]
     fn whoever_settles_finds_the_room_of_large_files_given_back() {
@@ -98,13 +95,13 @@ mod tests {
         let files: Vec<File> = (0..3).map(|_| tempfile::tempfile().expect("a temporary file")).collect();
         for file in &files {
             file.set_len(5 * PIECE_BYTES + 1).expect("room");
-            reclaimer.reclaim(file.try_clone().expect("a second handle"));
+            reclaimer.reclaim(Box::new(file.try_clone().expect("a second handle")));
         }
-        reclaimer.wait_idle();
+        block_on(reclaimer.wait_idle());
         for file in &files {
             assert_eq!(file.metadata().expect("metadata").len(), 0);
         }
-        assert!(!reclaimer.wait_idle(), "nothing is left to wait for");
+        assert!(!block_on(reclaimer.wait_idle()), "nothing is left to wait for");
     }
 
     #[test]
@@ -116,8 +113,8 @@ mod tests {
         std::fs::hard_link(&name, &copy).expect("a second name");
         std::fs::remove_file(&name).expect("removed");
         let reclaimer = SpaceReclaimer::new(Host::start());
-        reclaimer.reclaim(file);
-        reclaimer.wait_idle();
+        reclaimer.reclaim(Box::new(file));
+        block_on(reclaimer.wait_idle());
         assert_eq!(std::fs::metadata(&copy).expect("metadata").len(), 2 * PIECE_BYTES);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::mpsc;
 
 use bytes::Bytes;
 
@@ -58,7 +59,7 @@ fn what_is_written_reads_back_under_the_name_it_got() {
     assert_eq!(bench.perform(DiskAction::Remove { file: b.clone() }), DONE);
     assert_eq!(bench.perform(DiskAction::Remove { file: b.clone() }), DONE, "its absence is no error");
     assert!(matches!(bench.perform(DiskAction::Sync { file: b }), Err(DiskError::Io(_))));
-    bench.disk.close();
+    block_on(bench.disk.close(None));
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn neither_marks_nor_checkpoints_hold_up_the_log() {
         assert_eq!(done.recv(), Ok((DiskOp(2), DONE)));
         release.send(()).expect("it waits");
         assert_eq!(done.recv(), Ok((DiskOp(1), DONE)));
-        disk.close();
+        block_on(disk.close(None));
     }
 }
 

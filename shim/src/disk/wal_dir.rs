@@ -8,9 +8,7 @@
 //! The ID is first written to `member/wal.id.tmp`, then to the WAL directory, and is then renamed. The symlink comes
 //! last. After a crash at any point, the next start continues from there.
 
-use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use detcd_core::snapshot::CHECKPOINT_DIR;
@@ -18,6 +16,7 @@ use detcd_core::wal::WAL_DIR;
 
 use super::data_dir::{DataDirError, ETCDS_STORE, create, lock, refused, sync_with_ancestors};
 use super::durable;
+use super::fs::fs;
 use crate::runtime::host::Host;
 
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
@@ -42,7 +41,7 @@ pub fn is_unused(dir: &Path) -> bool {
 /// Like [`attach`], but only checks the directories if the member is new, so that a failed join leaves no trace.
 pub fn attach_existing(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     match wal_dir {
-        Some(wal_dir) if !data_dir.join("member").exists() => check(data_dir, wal_dir),
+        Some(wal_dir) if !fs().exists(&data_dir.join("member")) => check(data_dir, wal_dir),
         _ => attach(data_dir, wal_dir),
     }
 }
@@ -55,10 +54,10 @@ pub fn attach_existing(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Da
 /// Fails, without changing anything, if the two directories do not belong together or one of them is in use.
 pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let link = data_dir.join(WAL_DIR);
-    let Some(wal_dir) = wal_dir.filter(|wal_dir| link.is_symlink() || !is_same(&link, wal_dir)) else {
+    let Some(wal_dir) = wal_dir.filter(|wal_dir| fs().is_symlink(&link) || !is_same(&link, wal_dir)) else {
         return check_id(data_dir, &link);
     };
-    if data_dir.join(ETCDS_STORE).exists() && !may_be_restored(data_dir, wal_dir) {
+    if fs().exists(&data_dir.join(ETCDS_STORE)) && !may_be_restored(data_dir, wal_dir) {
         return Err(DataDirError::Etcds(data_dir.into()));
     }
     check(data_dir, wal_dir)?;
@@ -80,7 +79,7 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirErro
 
 /// Deletes the files in `wal_dir`, after a restore into it has failed.
 pub fn clear(wal_dir: &Path) {
-    names_in(wal_dir).for_each(|name| drop(fs::remove_file(wal_dir.join(name))));
+    names_in(wal_dir).for_each(|name| drop(fs().remove_file(&wal_dir.join(name))));
 }
 
 /// Checks that `wal_dir` has the ID that the data directory has, if that has one.
@@ -117,7 +116,7 @@ fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     let found = read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?;
     let belongs = match holds_wal(wal_dir) {
         // The operator has moved the WAL there. The node checks its member and cluster IDs.
-        true => checkpoints.is_dir() && (found.is_none() || found == read_id(&member, NEW_ID_FILE)?),
+        true => fs().is_dir(&checkpoints) && (found.is_none() || found == read_id(&member, NEW_ID_FILE)?),
         false => is_unused(&checkpoints),
     };
     if belongs { Ok(()) } else { Err(mismatch(data_dir, wal_dir)) }
@@ -128,12 +127,12 @@ fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
 fn may_be_restored(data_dir: &Path, wal_dir: &Path) -> bool {
     let is_of_first_term = |name: String| name.starts_with("0000000000000001-") && name.ends_with(".snap");
     let segments = names_in(wal_dir).filter(|name| name.ends_with(".wal")).count();
-    data_dir.join("member").join(ID_FILE).exists()
+    fs().exists(&data_dir.join("member").join(ID_FILE))
         || segments <= 1 && names_in(&data_dir.join(CHECKPOINT_DIR)).any(is_of_first_term)
 }
 
 fn mismatch(data_dir: &Path, wal_dir: &Path) -> DataDirError {
-    let target = fs::read_link(wal_dir).ok().filter(|target| target.is_absolute());
+    let target = fs().read_link(wal_dir).ok().filter(|target| target.is_absolute());
     let (own, other) = (data_dir.display(), target.as_deref().unwrap_or(wal_dir).display());
     DataDirError::WalDir(match holds_wal(wal_dir) {
         true => format!(
@@ -162,12 +161,12 @@ fn pair(member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
             .map_err(refused("write to", wal_dir))
             .map_err(of_wal_dir)?;
     }
-    fs::rename(member.join(NEW_ID_FILE), member.join(ID_FILE)).map_err(refused("write to", member))
+    fs().rename(&member.join(NEW_ID_FILE), &member.join(ID_FILE)).map_err(refused("write to", member))
 }
 
 fn read_id(dir: &Path, name: &str) -> Result<Option<Vec<u8>>, DataDirError> {
     let file = dir.join(name);
-    match fs::read(&file) {
+    match fs().read(&file) {
         Ok(id) => Ok(Some(id)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
         Err(error) => Err(refused("read", &file)(error)),
@@ -177,28 +176,28 @@ fn read_id(dir: &Path, name: &str) -> Result<Option<Vec<u8>>, DataDirError> {
 /// Replaces a symlink or an empty directory by a symlink to `wal_dir`. If that is inside the data directory, the
 /// symlink is relative, so that a copy of the data directory uses its own WAL.
 fn replace_by_link(link: &Path, data_dir: &Path, wal_dir: &Path) -> io::Result<()> {
-    let target: PathBuf = match fs::canonicalize(wal_dir)?.strip_prefix(fs::canonicalize(data_dir)?) {
-        Ok(inside) if !data_dir.join("member").is_symlink() => Path::new("..").join(inside),
+    let target: PathBuf = match fs().canonicalize(wal_dir)?.strip_prefix(fs().canonicalize(data_dir)?) {
+        Ok(inside) if !fs().is_symlink(&data_dir.join("member")) => Path::new("..").join(inside),
         _ => std::path::absolute(wal_dir)?,
     };
-    if link.is_symlink() {
-        fs::remove_file(link)?;
-    } else if link.exists() {
-        fs::remove_dir(link)?;
+    if fs().is_symlink(link) {
+        fs().remove_file(link)?;
+    } else if fs().exists(link) {
+        fs().remove_dir(link)?;
     }
-    symlink(target, link)
+    fs().symlink(&target, link)
 }
 
 /// Returns whether two paths name the same directory, which need not exist yet.
 fn is_same(one: &Path, other: &Path) -> bool {
-    match (fs::metadata(one), fs::metadata(other)) {
-        (Ok(one), Ok(other)) => (one.dev(), one.ino()) == (other.dev(), other.ino()),
+    match (fs().metadata(one), fs().metadata(other)) {
+        (Ok(one), Ok(other)) => (one.device, one.inode) == (other.device, other.inode),
         _ => std::path::absolute(one).ok() == std::path::absolute(other).ok(),
     }
 }
 
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name().to_string_lossy().into_owned())
+    fs().read_dir(dir).into_iter().flatten().flatten().map(|name| name.to_string_lossy().into_owned())
 }
 
 /// Attributes an error to `--wal-dir`.

@@ -4,14 +4,11 @@
 //! nothing for a WAL on another file system. There, this file provides the segment. It is deleted when a segment cannot
 //! be allocated, and is created again after a later allocation has succeeded.
 
-use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt as _;
-
 use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::{MARKS_FILE, WAL_DIR};
 
 use super::DataDir;
-use super::worker::grow;
+use super::fs::{OpenMode, fs};
 
 /// The node ignores this name.
 pub(super) const FILE: &str = "member/wal/segment.reserve";
@@ -21,22 +18,22 @@ pub(super) fn replenish(dir: &DataDir, file: &str, size_bytes: u64) {
     if !file.starts_with(WAL_DIR) || file.starts_with(MARKS_FILE) || size_bytes == 0 {
         return;
     }
-    let device = |name| fs::metadata(dir.path_of(name)).map(|metadata| metadata.dev()).ok();
+    let device = |name| fs().metadata(&dir.path_of(name)).map(|metadata| metadata.device).ok();
     let path = dir.path_of(FILE);
     let allocate = || {
-        let reserve = File::options().write(true).create(true).truncate(false).open(&path)?;
-        match reserve.metadata()?.len() {
-            0 => grow(&reserve, 0, size_bytes),
+        let reserve = fs().open(&path, OpenMode::Create)?;
+        match reserve.metadata()?.len {
+            0 => reserve.grow(0, size_bytes),
             _ => Ok(()),
         }
     };
     if device(WAL_DIR) == device(CHECKPOINT_DIR) || allocate().is_err() {
         // Usually there is no such file.
-        let _ = fs::remove_file(&path);
+        let _ = fs().remove_file(&path);
     }
 }
 
 /// Frees the reserve for `file`, which could not be allocated. Returns whether that freed any space.
 pub(super) fn release(dir: &DataDir, file: &str) -> bool {
-    file.starts_with(WAL_DIR) && fs::remove_file(dir.path_of(FILE)).is_ok()
+    file.starts_with(WAL_DIR) && fs().remove_file(&dir.path_of(FILE)).is_ok()
 }

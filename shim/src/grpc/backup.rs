@@ -51,8 +51,9 @@ impl Services {
         Ok(Produced::spawn(self.calls.host(), move |blobs| async move {
             let _permit = permit;
             tokio::select! {
-                sent = services.send_backup(view, &blobs) => sent,
+                biased;
                 why = services.stopped() => Err(why),
+                sent = services.send_backup(view, &blobs) => sent,
             }
         }))
     }

@@ -41,6 +41,7 @@ impl Services {
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move { hold(&services, &metadata, conversation, caller).await });
         tokio::select! {
+            biased;
             // Without a word it is gone with the runtime.
             answer = answer => answer.unwrap_or(Err(Status::Stopped)).map_err(to_grpc),
             // As if the client had gone away: there is time to take back what it would leave behind.
@@ -66,9 +67,10 @@ impl Services {
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move {
             let why = tokio::select! {
-                why = follow(&services, &metadata, observe, &leaders) => to_grpc(why),
+                biased;
                 why = services.cut_off(&metadata) => why,
                 () = leaders.closed() => return,
+                why = follow(&services, &metadata, observe, &leaders) => to_grpc(why),
             };
             // A client that is gone needs no reason.
             let _ = leaders.send(Err(why)).await;

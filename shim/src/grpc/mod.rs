@@ -132,6 +132,7 @@ impl Services {
     /// status.
     async fn cut_off(&self, metadata: &CallMetadata) -> Status {
         let why = tokio::select! {
+            biased;
             () = self.leadership.lost(), if metadata.wants_leader => api::Status::NoLeader,
             () = self.stops() => api::Status::Stopped,
         };
@@ -147,6 +148,7 @@ impl Services {
     async fn stops(&self) {
         let mut stopping = self.stopping.clone();
         tokio::select! {
+            biased;
             Ok(_) = stopping.wait_for(|stopping| *stopping) => {}
             () = self.calls.gone() => {}
         }

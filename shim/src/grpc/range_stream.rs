@@ -45,6 +45,7 @@ impl Services {
         Ok(Produced::spawn(self.calls.host(), move |responses| async move {
             let _permit = permit;
             tokio::select! {
+                biased;
                 sent = services.send_chunks(chunks, revision, &responses) => sent,
                 // Like a unary read, it may finish while the member drains its connections.
                 () = services.calls.gone() => Err(status::to_grpc(api::Status::Stopped)),

@@ -58,8 +58,9 @@ impl Services {
             let (services, metadata, state) = of_requests;
             let sending = send_to_node(&services, &metadata, stream, requests, &state);
             let why = tokio::select! {
-                why = sending => why,
+                biased;
                 why = services.cut_off(&metadata) => why,
+                why = sending => why,
             };
             // A client that is gone already needs no reason.
             let _ = end.send(why);

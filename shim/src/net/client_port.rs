@@ -29,8 +29,8 @@ const MEMORY_BYTES_MAX: usize = 512 << 20;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates the memory budget that all client connections share.
-pub fn memory() -> Arc<Memory> {
-    Memory::new(MEMORY_BYTES_MAX)
+pub fn memory(host: &Host) -> Arc<Memory> {
+    Memory::new(host.budget(MEMORY_BYTES_MAX))
 }
 
 /// Spawns an accept loop for each port, which runs until `stopping` becomes true. Each connection holds a permit of
@@ -82,8 +82,9 @@ impl<S: Service> Serving<S> {
         loop {
             let permit = Arc::clone(&self.open).acquire_owned().await.expect("this semaphore is never closed");
             let accepted = tokio::select! {
-                accepted = self.host.accept(&port.listener) => accepted,
+                biased;
                 _ = wait_for_end(self.stopping.clone()) => return,
+                accepted = self.host.accept(&port.listener) => accepted,
             };
             match accepted {
                 Ok((stream, address)) => self.attend(port.acceptor.clone(), is_for_grpc, stream, address, permit).await,

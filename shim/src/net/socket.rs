@@ -1,5 +1,6 @@
-//! Streams and listeners that are either TCP or Unix sockets.
+//! Streams and listeners: TCP, Unix or simulated sockets.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
@@ -9,16 +10,20 @@ use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_util::either::Either;
 
-/// A TCP or Unix socket connection.
-pub type Stream = Either<TcpStream, UnixStream>;
+use crate::runtime::environment::{Listen, Socket};
 
-/// A TCP or Unix socket listener.
+/// A TCP, Unix or simulated connection.
+pub type Stream = Either<TcpStream, Either<UnixStream, Box<dyn Socket>>>;
+
+/// A TCP, Unix or simulated listener.
 #[derive(Debug)]
 pub enum Listener {
     /// A TCP listener.
     Network(TcpListener),
     /// A Unix socket listener.
     Socket(UnixListener),
+    /// A TCP listener in a simulated environment.
+    Simulated(Box<dyn Listen>),
 }
 
 impl Listener {
@@ -27,6 +32,7 @@ impl Listener {
         match self {
             Listener::Network(listener) => listener.local_addr().ok(),
             Listener::Socket(_) => None,
+            Listener::Simulated(listener) => Some(listener.address()),
         }
     }
 }
@@ -36,17 +42,21 @@ pub struct Shared<'a>(pub &'a Stream);
 
 macro_rules! of_either {
     ($either:expr, $stream:ident => $what:expr) => {
+        of_either!($either, $stream => $what, simulated => $what)
+    };
+    ($either:expr, $stream:ident => $what:expr, simulated => $simulated:expr) => {
         match $either {
             Either::Left($stream) => $what,
-            Either::Right($stream) => $what,
+            Either::Right(Either::Left($stream)) => $what,
+            Either::Right(Either::Right($stream)) => $simulated,
         }
     };
 }
 
 impl Shared<'_> {
-    /// Waits until the socket may be ready for `interest`. Spurious wake-ups are possible.
-    pub async fn ready(self, interest: Interest) -> io::Result<()> {
-        of_either!(self.0, stream => stream.ready(interest).await.map(drop))
+    /// Waits until the socket may be writable. Spurious wake-ups are possible.
+    pub async fn writable(self) -> io::Result<()> {
+        poll_fn(|context| of_either!(self.0, stream => stream.poll_write_ready(context))).await
     }
 
     /// Polls whether the socket may be readable. Spurious wake-ups are possible.
@@ -59,6 +69,8 @@ impl Shared<'_> {
         let mut byte = [0];
         let (length, _) = of_either!(self.0, stream => {
             stream.async_io(Interest::READABLE, || Ok(recv(stream, &mut byte, RecvFlags::PEEK)?)).await?
+        }, simulated => {
+            return poll_fn(|context| stream.poll_read_ready(context)).await.map(|()| stream.peek());
         });
         Ok((length > 0).then_some(byte[0]))
     }
@@ -72,7 +84,7 @@ impl Read for Shared<'_> {
 
 impl Write for Shared<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        of_either!(self.0, stream => stream.try_write(bytes))
+        of_either!(self.0, stream => stream.try_write(bytes), simulated => stream.try_write_vectored(&[IoSlice::new(bytes)]))
     }
 
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {

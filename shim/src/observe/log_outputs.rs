@@ -3,6 +3,7 @@
 //! Each line is written with one unbuffered write. A line that the journal or a file does not take goes to stderr
 //! instead. The node's thread must not block on a destination, so it queues its lines. Every other thread writes the
 //! queue before its own line, which keeps the order and loses nothing at exit.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "log outputs are not simulated")]
 
 use std::cell::OnceCell;
 use std::io::{self, Write};
@@ -46,6 +47,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Makes the calling thread queue its lines, and starts a thread that writes them until the caller ends.
 pub(crate) fn queue_on_this_thread(host: &Host) -> io::Result<()> {
+    if host.simulated().is_some() {
+        return Ok(());
+    }
     let (wake, woken) = sync_channel(1);
     host.thread("log", move || {
         for () in woken {

@@ -72,6 +72,10 @@ impl LogRateLimiter {
     /// Calls `log` unless the line must be suppressed, with the number of suppressed lines if there are any.
     pub fn log(&self, log: impl FnOnce(Option<u64>)) {
         static CLOCK: LazyLock<Host> = LazyLock::new(Host::start);
+        // The limiters and their clock are static, so simulated members would share them across runs.
+        if crate::runtime::environment::current().is_some() {
+            return log(None);
+        }
         if let Some(suppressed) = self.allow(CLOCK.now()) {
             log(Some(suppressed).filter(|lines| *lines > 0));
         }

@@ -2,6 +2,7 @@
 //!
 //! Rotated files are named as in etcd: `etcd.log` becomes `etcd-2006-01-02T15-04-05.000.log`, in UTC, and gets `.gz`
 //! when it is compressed. A background thread compresses and deletes them, so that logging never waits for it.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "log outputs are not simulated")]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

@@ -1,6 +1,6 @@
 //! Accepts connections from peers, checks their handshake, and passes their frames to the node.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub struct Inbound {
     host: Host,
     published: Arc<Published>,
     outboxes: Outboxes,
-    others: Mutex<HashMap<NodeId, Arc<Other>>>,
+    others: Mutex<BTreeMap<NodeId, Arc<Other>>>,
     newcomers: watch::Sender<BTreeMap<NodeId, Vec<Url>>>,
     inbox: Arc<Inbox>,
     /// Log lines about connections that are not taken.
@@ -164,9 +164,11 @@ impl Inbound {
                 ReturnWriter::new(local, peer, outboxes.clone(), inbox).run(&host, writing).await
             };
             let error = tokio::select! {
-                error = receiver.run(reading, buffer, || heartbeat.notify_one()) => error,
-                error = write => error,
-            };
+                           biased;
+                           // Outside of the task's budget, so that a busy writer cannot starve the reader.
+            error = tokio::task::unconstrained(write) => error,
+                           error = receiver.run(reading, buffer, || heartbeat.notify_one()) => error,
+                       };
             tracing::warn!(
                 "local-member-id" = %local, "remote-peer-id" = %peer,
                 "remote-peer-name" = outboxes.get(peer).map_or(name, |outbox| outbox.name()),

@@ -1,7 +1,7 @@
 //! Keeps the set of peer connections in step with the cluster membership. It also connects to peers that announced
 //! their URLs because this member does not know them yet or has outdated URLs for them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use detcd_core::NodeStatus;
@@ -55,7 +55,7 @@ impl Links {
 
     /// Maintains an outgoing connection to every current peer until the future is dropped.
     pub async fn dial(self) {
-        let mut links = HashMap::new();
+        let mut links = BTreeMap::new();
         let local_urls = watch::Sender::new(self.listens.clone());
         let (mut status, mut newcomers) = (self.published.status(), self.inbound.newcomers());
         loop {
@@ -66,6 +66,7 @@ impl Links {
             let unlisted = newcomers.borrow_and_update().clone();
             self.relink(&mut links, local, &local_urls, &unlisted);
             tokio::select! {
+                biased;
                 changed = status.wait_for(|status| status.members != listed || !status.phase.takes_part()) => {
                     if changed.is_err() {
                         break;
@@ -81,7 +82,7 @@ impl Links {
     /// Ends the links to those who left, begins those to whoever is new, and tells the others who listens elsewhere.
     fn relink(
         &self,
-        links: &mut HashMap<NodeId, Link>,
+        links: &mut BTreeMap<NodeId, Link>,
         local: NodeId,
         local_urls: &watch::Sender<Vec<Url>>,
         unlisted: &BTreeMap<NodeId, Vec<Url>>,
@@ -103,7 +104,7 @@ impl Links {
             local_urls.send_replace(urls);
         }
         self.inbound.forget_removed(&view);
-        for (peer, link) in links.extract_if(|peer, _| !wanted.contains_key(peer)) {
+        for (peer, link) in links.extract_if(.., |peer, _| !wanted.contains_key(peer)) {
             tracing::info!("removed-remote-peer-id" = %peer, "remote-peer-name" = link.name, "removed remote peer");
             self.outboxes.counted.set_known(local, peer, false);
             self.outboxes.counted.set_active(local, peer, false, false);

@@ -18,7 +18,7 @@ mod return_path;
 mod round_trip;
 mod wire;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub struct Identity {
 #[derive(Clone)]
 #[cfg_attr(test, derive(Default))]
 pub struct Outboxes {
-    queues: Arc<RwLock<HashMap<NodeId, Arc<Outbox>>>>,
+    queues: Arc<RwLock<BTreeMap<NodeId, Arc<Outbox>>>>,
     counted: PeerMetrics,
 }
 

@@ -12,7 +12,7 @@ use detcd_core::Input;
 use detcd_core::types::NodeId;
 use detcd_wire::outgoing::Outgoing;
 use rustls::ClientConnection;
-use tokio::io::{AsyncRead, Interest, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{Notify, watch};
 
 use super::dialer::{Dialer, Dialled};
@@ -354,9 +354,10 @@ impl Link<'_> {
             direction = "outgoing", "established TCP streaming connection with remote peer"
         );
         let error = tokio::select! {
+            biased;
+            never = self.send_heartbeats() => match never {},
             error = self.write_backlog(&stream) => error,
             error = receiver.run(Incoming(&stream, outbox), BytesMut::new(), || {}) => error,
-            never = self.send_heartbeats() => match never {},
         };
         tracing::warn!(
             "local-member-id" = %local, "remote-peer-id" = %outbox.peer, "remote-peer-name" = outbox.name(), %url,
@@ -371,7 +372,7 @@ impl Link<'_> {
         loop {
             self.outbox.left.notified().await;
             loop {
-                if let Err(error) = Shared(stream).ready(Interest::WRITABLE).await {
+                if let Err(error) = Shared(stream).writable().await {
                     return error;
                 }
                 let mut queue = self.outbox.lock();

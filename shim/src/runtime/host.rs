@@ -1,9 +1,8 @@
-//! Wraps the operating system and tokio: clock, entropy, sockets, tasks and threads.
-//!
-//! The async code of this crate gets these through [`Host`], and leaves the node's files to `disk`. The node's event
-//! loop uses neither: it depends only on an `IoBackend`, so it also runs on a simulated runtime.
+//! A member's clock, entropy and sockets. They are the operating system's, unless the member runs in a simulated
+//! [`Environment`]. The module `tasks` adds tasks and threads to [`Host`], and files are in `disk`.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the real environment")]
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt as _;
@@ -16,12 +15,15 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
+use tokio_util::either::Either;
 
 /// The socket types that [`Host`] returns.
 pub use crate::net::socket::{Listener, Stream};
 
 use crate::config::urls::Url;
 use crate::runtime::dns::{NameService, Resolver, System};
+use crate::runtime::environment::{self, Environment};
+pub use crate::runtime::tasks::Task;
 
 /// After so much silence the other end of a connection is asked whether it is there, and again after as much (etcd's
 /// times).
@@ -29,7 +31,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 /// The listen backlog. The kernel reduces it to `net.core.somaxconn`, which is what Go asks for.
 const WAITING_MAX: u32 = 65_535;
 /// How long data may stay unacknowledged by the other end before a connection counts as broken.
-const UNACKNOWLEDGED_MS_MAX: u32 = 5_000;
+const USER_TIMEOUT_MS: u32 = 5_000;
 /// How long one address of a name may take before the next is dialled as well (RFC 8305).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// How long [`Host::connect`] waits for each address.
@@ -40,45 +42,41 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 pub struct Host {
     start: std::time::Instant,
     resolver: Arc<Resolver>,
+    pub(super) simulated: Option<Arc<dyn Environment>>,
 }
 
-/// A spawned task that is aborted when this handle is dropped.
-#[derive(Debug)]
-pub struct Task(tokio::task::JoinHandle<()>);
-
-impl Task {
-    /// Aborts the task and waits until it has released its resources, such as a listening port.
-    pub async fn end(mut self) {
-        self.0.abort();
-        // It was cut off, or had ended by itself; both are what is wanted.
-        let _ = (&mut self.0).await;
-    }
-}
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
+/// Returns the time since the Unix epoch on the wall clock of this thread's environment. It may jump.
+pub(crate) fn wall_clock() -> Duration {
+    match environment::current() {
+        Some(environment) => environment.wall_clock(),
+        None => std::time::UNIX_EPOCH.elapsed().unwrap_or_default(),
     }
 }
 
 impl Host {
-    /// Creates a host whose monotonic clock starts at 0 now.
+    /// Creates a host in this thread's environment. The operating system's monotonic clock starts at 0 now.
     pub fn start() -> Host {
-        Host::with_name_service(Arc::new(System))
+        match environment::current() {
+            Some(environment) => Host { simulated: Some(environment.clone()), ..Host::with_name_service(environment) },
+            None => Host::with_name_service(Arc::new(System)),
+        }
     }
 
     pub(crate) fn with_name_service(service: Arc<dyn NameService>) -> Host {
-        Host { start: std::time::Instant::now(), resolver: Arc::new(Resolver::new(service)) }
+        Host { start: std::time::Instant::now(), resolver: Arc::new(Resolver::new(service)), simulated: None }
     }
 
     /// Returns the time on this host's monotonic clock.
     pub fn now(&self) -> Instant {
-        Instant::from_nanos(detcd_core::time::nanos(self.start.elapsed()))
+        match &self.simulated {
+            Some(environment) => environment.now(),
+            None => Instant::from_nanos(detcd_core::time::nanos(self.start.elapsed())),
+        }
     }
 
     /// Returns the wall-clock time in nanoseconds since the Unix epoch. It may jump.
     pub fn calendar_nanos(&self) -> u128 {
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_nanos())
+        wall_clock().as_nanos()
     }
 
     /// Returns a cryptographically random number from the operating system.
@@ -89,6 +87,10 @@ impl Host {
     /// Returns `N` cryptographically random bytes. `N` must be at most 256.
     pub fn entropy<const N: usize>(&self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
+        if let Some(environment) = &self.simulated {
+            environment.fill_random(&mut bytes);
+            return Ok(bytes);
+        }
         let length = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
         if length < bytes.len() {
             return Err(io::Error::other("getrandom returned fewer bytes than requested"));
@@ -98,17 +100,38 @@ impl Host {
 
     /// Suspends the current task for `duration`.
     pub async fn sleep(&self, duration: Duration) {
-        tokio::time::sleep(duration).await;
+        tokio::time::sleep(self.true_duration(duration)).await;
     }
 
     /// Runs a future with a timeout of `limit`. Returns `None` if it times out.
     pub async fn within<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
-        tokio::time::timeout(limit, future).await.ok()
+        tokio::time::timeout(self.true_duration(limit), future).await.ok()
+    }
+
+    fn true_duration(&self, duration: Duration) -> Duration {
+        self.simulated.as_ref().map_or(duration, |environment| environment.true_duration(duration))
+    }
+
+    /// Returns the number of threads for one kind of CPU-bound work: half the CPUs, because the node and disk threads
+    /// need the rest.
+    pub fn worker_threads(&self) -> usize {
+        let processors = std::thread::available_parallelism().ok().filter(|_| self.simulated.is_none());
+        processors.map_or(1, |processors| processors.get().div_ceil(2))
+    }
+
+    /// Returns the size in bytes of a memory budget that is usually `bytes`. A simulation may shrink it.
+    pub(crate) fn budget(&self, bytes: usize) -> usize {
+        self.simulated.as_ref().map_or(bytes, |environment| environment.budget(bytes))
+    }
+
+    /// Returns the simulated environment, or `None` if this is a real process.
+    pub(crate) fn simulated(&self) -> Option<&dyn Environment> {
+        self.simulated.as_deref()
     }
 
     /// Resolves a host name to its IP addresses. Returns an empty list if the lookup fails.
     pub async fn addresses(&self, name: &str) -> Vec<IpAddr> {
-        self.resolver.addresses(name, 0).await.unwrap_or_default().iter().map(SocketAddr::ip).collect()
+        self.resolver.addresses(self, name, 0).await.unwrap_or_default().iter().map(SocketAddr::ip).collect()
     }
 
     /// Returns the first host name of an IP address, by reverse lookup.
@@ -118,12 +141,12 @@ impl Host {
 
     /// Returns all host names of an IP address, without trailing dots. Returns an empty list if the lookup fails.
     pub async fn names(&self, address: IpAddr) -> Vec<String> {
-        self.resolver.names(address).await.unwrap_or_default()
+        self.resolver.names(self, address).await.unwrap_or_default()
     }
 
     /// Returns the addresses of a TCP URL: at least one, IPv4 first.
     pub async fn resolve(&self, url: &Url) -> io::Result<Vec<SocketAddr>> {
-        self.resolver.addresses(url.host(), url.port()).await
+        self.resolver.addresses(self, url.host(), url.port()).await
     }
 
     /// Looks up `_SERVICE-ssl[-SUFFIX]._tcp.DOMAIN` for `https` URLs, and the same without `-ssl` for `http` URLs.
@@ -134,7 +157,7 @@ impl Host {
         domain: &str,
         suffix: Option<&str>,
     ) -> (Vec<(u16, Url)>, String) {
-        let ask = |is_tls| self.resolver.services((service, suffix), is_tls, domain);
+        let ask = |is_tls| self.resolver.services(self, (service, suffix), is_tls, domain);
         let (secure, plain) = tokio::join!(ask(true), ask(false));
         let (mut urls, mut failures) = (Vec::new(), String::new());
         for (is_tls, records) in [(true, secure), (false, plain)] {
@@ -154,48 +177,17 @@ impl Host {
         (urls, failures)
     }
 
-    /// Spawns a task that runs until it finishes or the returned handle is dropped.
-    pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> Task {
-        Task(tokio::spawn(future))
-    }
-
-    /// Spawns a task that runs until it finishes.
-    pub fn spawn_detached(&self, future: impl Future<Output = ()> + Send + 'static) {
-        drop(tokio::spawn(future));
-    }
-
-    /// Runs a blocking or CPU-heavy function on the runtime's blocking thread pool, and returns its result.
-    ///
-    /// # Panics
-    /// Panics if the function panics.
-    pub async fn spawn_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        match tokio::task::spawn_blocking(work).await {
-            Ok(value) => value,
-            Err(error) => std::panic::resume_unwind(error.into_panic()),
-        }
-    }
-
-    /// Blocks the calling thread for `duration`. Do not call it from an async task.
-    pub fn pause_thread(&self, duration: Duration) {
-        std::thread::sleep(duration);
-    }
-
-    /// Spawns a named OS thread.
-    pub fn thread<T: Send + 'static>(
-        &self,
-        name: &str,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> io::Result<std::thread::JoinHandle<T>> {
-        std::thread::Builder::new().name(name.into()).spawn(work)
-    }
-
     /// Binds a listener for a URL. A host name is resolved to one address, preferably IPv4. As in Go, a wildcard
     /// address listens on both IPv4 and IPv6.
     pub async fn listen(&self, url: &Url) -> io::Result<Listener> {
         if let Some(path) = url.socket() {
+            self.check_unix_sockets()?;
             return self.listen_on_socket(path).map(Listener::Socket);
         }
         let address = self.resolve(url).await?[0];
+        if let Some(environment) = &self.simulated {
+            return environment.listen(address).map(Listener::Simulated);
+        }
         if address.ip().is_unspecified()
             && let Ok(listener) = listen_everywhere(address.port())
         {
@@ -205,6 +197,11 @@ impl Host {
         // `bind` sets a backlog of 128, which clients overflow when they all reconnect at once.
         rustix::net::listen(&listener, WAITING_MAX.cast_signed())?;
         Ok(Listener::Network(listener))
+    }
+
+    fn check_unix_sockets(&self) -> io::Result<()> {
+        let unsupported = io::Error::new(io::ErrorKind::Unsupported, "Unix sockets are not simulated");
+        if self.simulated.is_some() { Err(unsupported) } else { Ok(()) }
     }
 
     /// Listens on a unix socket. What is left of an earlier one makes way.
@@ -224,6 +221,9 @@ impl Host {
 
     /// Returns the process's limit on open file descriptors.
     pub fn files_max(&self) -> usize {
+        if let Some(environment) = &self.simulated {
+            return environment.files_max();
+        }
         getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files.try_into().unwrap_or(usize::MAX))
     }
 
@@ -232,7 +232,11 @@ impl Host {
     pub async fn accept(&self, listener: &Listener) -> io::Result<(Stream, Option<SocketAddr>)> {
         let (stream, from) = match listener {
             Listener::Network(listener) => listener.accept().await?,
-            Listener::Socket(listener) => return Ok((Stream::Right(listener.accept().await?.0), None)),
+            Listener::Socket(listener) => return Ok((Stream::Right(Either::Left(listener.accept().await?.0)), None)),
+            Listener::Simulated(listener) => {
+                let (socket, from) = poll_fn(|context| listener.poll_accept(context, SILENCE)).await;
+                return Ok((Stream::Right(Either::Right(socket)), Some(from)));
+            }
         };
         stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&stream, true)?;
@@ -252,10 +256,11 @@ impl Host {
     /// seconds.
     pub async fn connect_within(&self, url: &Url, timeout: Duration, source: Option<IpAddr>) -> io::Result<Stream> {
         if let Some(path) = url.socket() {
-            return UnixStream::connect(path).await.map(Stream::Right);
+            self.check_unix_sockets()?;
+            return Ok(Stream::Right(Either::Left(UnixStream::connect(path).await?)));
         }
         let attempt = |address: SocketAddr| async move {
-            let connected = self.within(timeout, connect_to(address, source)).await;
+            let connected = self.within(timeout, self.connect_to(address, source)).await;
             let connected = connected.unwrap_or_else(|| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")));
             connected.map_err(|error| (error.kind(), format!("dial tcp {address}: {error}")))
         };
@@ -264,8 +269,9 @@ impl Host {
         loop {
             attempts.extend(untried.next().map(attempt));
             tokio::select! {
+                biased;
                 ended = attempts.next() => match ended {
-                    Some(Ok(stream)) => return Ok(Stream::Left(stream)),
+                    Some(Ok(stream)) => return Ok(stream),
                     Some(Err(failure)) => failures.push(failure),
                     None => break,
                 },
@@ -277,9 +283,15 @@ impl Host {
         let (kinds, texts): (Vec<io::ErrorKind>, Vec<String>) = failures.into_iter().unzip();
         Err(io::Error::new(kinds[0], texts.join("; ")))
     }
+
+    async fn connect_to(&self, address: SocketAddr, source: Option<IpAddr>) -> io::Result<Stream> {
+        let Some(environment) = &self.simulated else { return connect_tcp(address, source).await.map(Stream::Left) };
+        let socket = environment.connect(address, Duration::from_millis(USER_TIMEOUT_MS.into())).await?;
+        Ok(Stream::Right(Either::Right(socket)))
+    }
 }
 
-async fn connect_to(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+async fn connect_tcp(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4())
         && let Err(error) = socket.bind((source, 0).into())
@@ -290,7 +302,7 @@ async fn connect_to(address: SocketAddr, source: Option<IpAddr>) -> io::Result<T
     }
     let stream = socket.connect(address).await?;
     stream.set_nodelay(true)?;
-    sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX)?;
+    sockopt::set_tcp_user_timeout(&stream, USER_TIMEOUT_MS)?;
     Ok(stream)
 }
 

@@ -5,7 +5,9 @@
 //! released before the node has taken the item, even if its sender has disconnected. The node limits its own disk
 //! actions.
 
+use std::future::poll_fn;
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use detcd_core::Input;
@@ -105,6 +107,8 @@ struct State {
     items: Vec<Item>,
     /// Whether the taker waits, and has to be woken.
     asleep: bool,
+    /// The taker, if it is a task that waits in [`Inbox::filled`].
+    waker: Option<Waker>,
     closed: bool,
 }
 
@@ -124,8 +128,9 @@ impl Inbox {
             return;
         }
         state.items.push(item);
-        let was_asleep = std::mem::take(&mut state.asleep);
+        let (was_asleep, waker) = (std::mem::take(&mut state.asleep), state.waker.take());
         drop(state);
+        waker.into_iter().for_each(Waker::wake);
         if was_asleep {
             // Without the lock, for which the taker would have to wait again.
             self.wake.notify_one();
@@ -143,6 +148,16 @@ impl Inbox {
             state.asleep = false;
         }
         std::mem::swap(&mut state.items, into);
+    }
+
+    /// Waits until there is an item, without blocking the thread.
+    pub(crate) async fn filled(&self) {
+        poll_fn(|context| {
+            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            state.waker = state.items.is_empty().then(|| context.waker().clone());
+            if state.items.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
     }
 
     /// Closes the queue, dropping all queued and future items.

@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 pub(crate) mod dns;
 pub mod driver;
+pub mod environment;
 #[cfg(test)]
 pub(crate) mod fake_node;
 pub mod host;
@@ -10,3 +11,4 @@ pub mod inbox;
 pub(crate) mod real_backend;
 pub mod recording;
 pub(crate) mod require_leader;
+pub(crate) mod tasks;

@@ -1,15 +1,13 @@
 //! The I/O backend of a real member: a blocking node thread, disk worker threads and peer connections.
 
-use std::pin::pin;
-use std::sync::{Arc, mpsc};
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::types::{DiskOp, NodeId};
 use detcd_core::{DiskAction, Instant, NodeStatus, Note, StoreView};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::disk::Disk;
 use crate::observe::node::NodeObserver;
@@ -37,9 +35,9 @@ pub struct RealBackend {
     /// The number of steps since the oldest unflushed peer message, or `None` if everything is flushed.
     pub unsent: Option<u32>,
     /// The channel to the thread that computes hashes.
-    pub hashes: mpsc::Sender<HashWork>,
+    pub hashes: mpsc::UnboundedSender<HashWork>,
     /// The channel to the thread that drops large values.
-    pub garbage: mpsc::Sender<Garbage>,
+    pub garbage: mpsc::UnboundedSender<Garbage>,
     /// Turns steps into metrics and log lines.
     pub observer: NodeObserver,
 }
@@ -49,10 +47,16 @@ impl IoBackend for RealBackend {
         self.host.now()
     }
 
-    /// Blocks the thread, which has nothing else to do; so it is never pending.
     async fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) {
         self.flush();
-        self.inbox.take(timeout, into);
+        let Some(environment) = self.host.simulated() else { return self.inbox.take(timeout, into) };
+        self.host.within(timeout, self.inbox.filled()).await;
+        self.inbox.take(Duration::ZERO, into);
+        for item in into {
+            if let Item::Input { input, .. } = item {
+                environment.observe_input(input);
+            }
+        }
     }
 
     fn send(&mut self, to: NodeId, frame: Bytes) {
@@ -84,6 +88,9 @@ impl IoBackend for RealBackend {
     }
 
     fn observe(&mut self, step: &Step<'_>) {
+        if let Some(environment) = self.host.simulated() {
+            environment.observe_step(step);
+        }
         self.observer.observe(step);
     }
 
@@ -102,27 +109,19 @@ impl RealBackend {
     }
 }
 
-/// Runs the node on the current thread until it stops or halts, and sends the reason to `end`.
+/// Runs the node on a dedicated thread until it stops or halts, and sends the reason to `end`.
 ///
 /// A clean stop is reported after all disk actions have finished. A halt is reported before waiting for the disk,
 /// because a hung disk may be its cause.
-pub fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End>>) {
-    let how = at_once(driver.run());
+pub async fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End>>) {
+    let how = driver.run().await;
     let (backend, _node) = driver.into_parts();
     if how == End::Stopped {
-        backend.disk.close();
+        backend.disk.close(None).await;
         end.send_replace(Some(how));
     } else {
         end.send_replace(Some(how));
-        backend.disk.close_within(DISK_TIME_MAX);
-    }
-}
-
-/// The output of a future that is never pending.
-fn at_once<F: Future>(future: F) -> F::Output {
-    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(output) => output,
-        Poll::Pending => unreachable!("the loop only awaits its backend, and this backend blocks"),
+        backend.disk.close(Some(DISK_TIME_MAX)).await;
     }
 }
 
@@ -146,7 +145,7 @@ mod tests {
         let listing = dir.listing().expect("a listing");
         let (host, inbox) = (Host::start(), Arc::new(Inbox::default()));
         // The first action fails, and then the disk does not come back.
-        let (release, released) = mpsc::channel::<()>();
+        let (release, released) = std::sync::mpsc::channel::<()>();
         let released = Mutex::new(released);
         let done: Done = {
             let inbox = Arc::clone(&inbox);
@@ -156,8 +155,8 @@ mod tests {
             })
         };
         let disk = Disk::new(host.clone(), dir, done, Arc::new(|_, _| {}));
-        let (garbage, _garbage_of) = mpsc::channel();
-        let (hashes, _hashes_of) = mpsc::channel();
+        let (garbage, _garbage_of) = mpsc::unbounded_channel();
+        let (hashes, _hashes_of) = mpsc::unbounded_channel();
         let peers = Outboxes::default();
         let (end, ended) = watch::channel(None);
         let driver = Driver::open(
@@ -165,7 +164,7 @@ mod tests {
             listing,
             RealBackend { host, inbox, disk, peers, unsent: None, hashes, garbage, observer },
         );
-        let thread = std::thread::spawn(move || run(driver, &end));
+        let thread = std::thread::spawn(move || crate::runtime::tasks::block_on(run(driver, &end)));
         let begin = std::time::Instant::now();
         while ended.borrow().is_none() && begin.elapsed() < DISK_TIME_MAX * 4 / 5 {
             std::thread::sleep(Duration::from_millis(5));

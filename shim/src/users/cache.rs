@@ -1,6 +1,6 @@
 //! Caches the result of parsing a certificate or verifying a JWT, because clients send the same one with every request.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 
 /// How many are kept; then all are forgotten.
@@ -9,7 +9,7 @@ const KEPT_MAX: usize = 8_192;
 const BYTES_MAX: usize = 4 << 10;
 
 /// A bounded map from input bytes to the value computed from them. It is cleared when it is full.
-pub struct Cache<T>(RwLock<HashMap<Box<[u8]>, T>>);
+pub struct Cache<T>(RwLock<BTreeMap<Box<[u8]>, T>>);
 
 impl<T> Default for Cache<T> {
     fn default() -> Cache<T> {

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::cache::Cache;
 use crate::config::durations;
+use crate::disk::fs::fs;
 use crate::net::tls::PrivateKey;
 use crate::net::tls::pem::Pem;
 use crate::net::tls::x509::Certificate;
@@ -111,7 +112,7 @@ impl Jwt {
     /// Loads the key files named in `config`.
     pub fn load(host: Host, config: &JwtConfig) -> Result<Jwt, JwtError> {
         let (name, method) = config.method;
-        let read = |path: &PathBuf| std::fs::read(path).map_err(|why| JwtError(format!("{}: {why}", path.display())));
+        let read = |path: &PathBuf| fs().read(path).map_err(|why| JwtError(format!("{}: {why}", path.display())));
         let private = config.private.as_ref().map(read).transpose()?;
         let public = config.public.as_ref().map(read).transpose()?;
         let lacks = |option: &str| JwtError(format!("{option} must be the path of a key file for {name}"));

@@ -6,7 +6,7 @@
 //! A login from another address waits for only a few hashes, and so does one for another name, unless the flood uses
 //! many names. Unknown names do not share a queue, because the wait would reveal which names exist.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -35,7 +35,7 @@ impl From<String> for Password {
 }
 
 /// With whom one waits.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
     Name(Option<IpAddr>, String),
     Address(Option<IpAddr>),
@@ -59,7 +59,7 @@ pub struct Passwords {
     cost: u32,
     threads: usize,
     /// Each has as many permits as there are threads, and is held by all who belong to it.
-    queues: Mutex<HashMap<Queue, Arc<Semaphore>>>,
+    queues: Mutex<BTreeMap<Queue, Arc<Semaphore>>>,
 }
 
 impl Passwords {
@@ -74,7 +74,7 @@ impl Passwords {
             );
             cost = COST_USUAL;
         }
-        let threads = std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
+        let threads = host.worker_threads();
         Passwords { host, cost, threads, queues: Mutex::default() }
     }
 

@@ -1,4 +1,5 @@
 //! Integration tests of the `detcd` program: bad input, and running as a service.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run real processes")]
 
 mod as_a_service;
 mod bad_input;

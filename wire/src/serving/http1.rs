@@ -139,6 +139,7 @@ where
     let begun = Begun { server, preface, io: &mut io, stalled: None, is_flushing: false };
     let mut connection = builder.serve_connection(TokioIo::new(begun), answer);
     tokio::select! {
+        biased;
         served = &mut connection => served.map_err(io::Error::other)?,
         () = stopping => {
             Pin::new(&mut connection).graceful_shutdown();

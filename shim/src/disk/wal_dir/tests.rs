@@ -1,5 +1,8 @@
 //! Tests which pairs of a data directory and a WAL directory are accepted.
 
+use std::fs;
+use std::os::unix::fs::symlink;
+
 use super::*;
 use crate::disk::{DataDir, ReadOnlyDir};
 

@@ -54,7 +54,7 @@ async fn a_probe_that_would_take_http_2_is_answered_before_there_are_calls() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let (takes_calls, (_stop, stopping)) = (Arc::new(AtomicBool::new(false)), watch::channel(false));
-    let server = Server::new(Probed(Arc::clone(&takes_calls)), 1 << 10, Manners::default(), memory());
+    let server = Server::new(Probed(Arc::clone(&takes_calls)), 1 << 10, Manners::default(), memory(&Host::start()));
     let ports = vec![Port { listener: Listener::Network(listener), acceptor }];
     let _tasks = all(&host, ports, &[], server, connections(64).0, &stopping);
 

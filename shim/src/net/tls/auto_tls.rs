@@ -7,13 +7,15 @@ use std::path::Path;
 use rcgen::{CertificateParams, KeyPair};
 
 use crate::disk::durable;
+use crate::disk::fs::fs;
+use crate::runtime::host::wall_clock;
 
 /// How many days a year has here.
 const YEAR_DAYS: i64 = 365;
 
 /// Writes a self-signed certificate for `hosts`, valid for `years`, and its private key, unless both files exist.
 pub fn make(certificate: &Path, key: &Path, hosts: &[String], years: u32) -> io::Result<()> {
-    if !certificate.exists() || !key.exists() {
+    if !fs().exists(certificate) || !fs().exists(key) {
         generate(certificate, key, hosts, years)?;
     }
     durable::sync_ancestors(certificate)
@@ -21,11 +23,11 @@ pub fn make(certificate: &Path, key: &Path, hosts: &[String], years: u32) -> io:
 
 fn generate(certificate: &Path, key: &Path, hosts: &[String], years: u32) -> io::Result<()> {
     let mut wanted = CertificateParams::new(hosts).map_err(io::Error::other)?;
-    wanted.not_before = time::OffsetDateTime::now_utc();
+    wanted.not_before = time::OffsetDateTime::UNIX_EPOCH + wall_clock();
     wanted.not_after = wanted.not_before + time::Duration::days(YEAR_DAYS * i64::from(years));
     let pair = KeyPair::generate().map_err(io::Error::other)?;
     let made = wanted.self_signed(&pair).map_err(io::Error::other)?;
-    durable::create_dirs(key.parent().expect("a file is in a directory"))?;
+    fs().create_dir_all(key.parent().expect("a file is in a directory"))?;
     // The key first: a certificate without its key would be paired with the next key, if that start is interrupted too.
     durable::replace(key, pair.serialize_pem().as_bytes())?;
     durable::replace(certificate, made.pem().as_bytes())

@@ -1,7 +1,5 @@
 //! Tries certificate files offline, with the code that verifies connections. `detcd check-certs` prints the results.
 
-use rustls::pki_types::UnixTime;
-
 use super::files::Contents;
 use super::verifier::Verifier;
 use super::x509::der::timestamp;
@@ -27,14 +25,14 @@ impl Trial {
     /// description of the certificate, or the cause of its rejection.
     pub fn verify(&self, file: &FlagFile, role: Role, host: Option<&str>) -> Result<String, String> {
         let (leaf, chain) = file.chain(false).map_err(|error| error.what)?;
-        self.0.verify(role, &chain[0], &chain[1..], host, UnixTime::now()).map_err(|why| why.to_string())?;
+        self.0.verify(role, &chain[0], &chain[1..], host, super::files::now()).map_err(|why| why.to_string())?;
         Ok(describe(&leaf))
     }
 
     /// Checks only the validity period of the first certificate in `file`, for which the member has no CA.
     pub fn check_validity(file: &FlagFile) -> Result<String, String> {
         let (leaf, _) = file.chain(false).map_err(|error| error.what)?;
-        leaf.check_validity(UnixTime::now().as_secs().cast_signed()).map_err(|why| why.to_string())?;
+        leaf.check_validity(super::files::now().as_secs().cast_signed()).map_err(|why| why.to_string())?;
         Ok(describe(&leaf))
     }
 }

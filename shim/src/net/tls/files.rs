@@ -2,8 +2,6 @@
 //! decides when to reload them.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
@@ -11,16 +9,19 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::pem::{Block, Pem};
 use super::verifier::{TrustedCas, Verifier};
 use super::x509::{self, Certificate};
 use super::{FlagFile, Pair, PrivateKey, TlsConfig, TlsError};
+use crate::disk::fs::{Metadata, fs};
+use crate::runtime::host::wall_clock;
 
-/// The inode, size and ctime of each TLS file, used to detect changes.
+/// The metadata of each TLS file, used to detect changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileStamps(Vec<Option<(u64, u64, i64, i64)>>);
+pub struct FileStamps(Vec<Option<Metadata>>);
 
 impl FileStamps {
     /// Reads the current metadata of the files in `config`. A missing file has no stamp.
@@ -28,8 +29,7 @@ impl FileStamps {
         let pairs =
             config.identity.iter().chain(&config.client_identity).flat_map(|pair| [&pair.certificate, &pair.key]);
         let files = pairs.chain(&config.trusted_cas).chain(&config.revoked);
-        let stamp = |file: fs::Metadata| (file.ino(), file.len(), file.ctime(), file.ctime_nsec());
-        FileStamps(files.map(|file| fs::metadata(&file.path).map(stamp).ok()).collect())
+        FileStamps(files.map(|file| fs().metadata(&file.path).ok()).collect())
     }
 }
 
@@ -40,6 +40,21 @@ impl FileStamps {
 )]
 pub fn provider() -> CryptoProvider {
     ring::default_provider()
+}
+
+/// Returns the time at which certificates must be valid.
+pub fn now() -> UnixTime {
+    UnixTime::since_unix_epoch(wall_clock())
+}
+
+/// Gives rustls the environment's wall clock.
+#[derive(Debug)]
+struct WallClock;
+
+impl TimeProvider for WallClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(now())
+    }
 }
 
 /// The last successfully parsed contents of each TLS file.
@@ -101,7 +116,8 @@ impl Loaded {
         let versions = config.versions.all();
         let unfit = |why: rustls::Error| TlsError { flag: "cipher-suites", what: why.to_string() };
 
-        let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions);
+        let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(WallClock))
+            .with_protocol_versions(&versions);
         let client = client.map_err(unfit)?.dangerous().with_custom_certificate_verifier(verifier.clone());
         let mut client = match client_identity.or(identity.clone()) {
             Some(identity) => client.with_client_cert_resolver(identity),
@@ -109,7 +125,8 @@ impl Loaded {
         };
         client.resumption = Resumption::disabled();
 
-        let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(unfit)?;
+        let server = ServerConfig::builder_with_details(provider, Arc::new(WallClock));
+        let server = server.with_protocol_versions(&versions).map_err(unfit)?;
         let server = identity.map(|identity| {
             let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(identity);
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
@@ -129,7 +146,7 @@ impl Pair {
         if key.public != leaf.key {
             return Err(self.key.error(&format!("private key does not match the first certificate in {file}")));
         }
-        if let Err(error) = leaf.check_validity(UnixTime::now().as_secs().cast_signed()) {
+        if let Err(error) = leaf.check_validity(now().as_secs().cast_signed()) {
             crate::observe::log_rate_limit::limited!(
                 2,
                 warn,
@@ -148,7 +165,7 @@ impl FlagFile {
     }
 
     fn bytes(&self) -> Result<Vec<u8>, TlsError> {
-        fs::read(&self.path).map_err(|why| self.error(&why))
+        fs().read(&self.path).map_err(|why| self.error(&why))
     }
 
     /// Returns the PEM blocks that `is_wanted` selects, at least one. Damaged blocks are skipped, as in etcd. But a

@@ -26,6 +26,7 @@ pub use self::peers::{PeerCounters, PeerMetrics};
 pub use self::requests::{READ_ONLY_TXN, RequestMetrics};
 
 use crate::config::Config;
+use crate::disk::fs::fs;
 use crate::observe::version;
 use crate::runtime::calls::Calls;
 
@@ -166,8 +167,9 @@ impl Metrics {
             self::gauges(&registry, "etcd_server_healthcheck", "Whether a check last passed.", &["type", "name"]),
             counters(&registry, "etcd_server_healthchecks_total", "Results of checks.", &["type", "name", "status"]),
         );
-        // Nothing is counted where there is no /proc.
-        let _ = registry.register(Box::new(ProcessCollector::for_self()));
+        if fs().exists("/proc/self".as_ref()) {
+            let _ = registry.register(Box::new(ProcessCollector::for_self()));
+        }
         Metrics {
             disk: DiskMetrics::new(&registry),
             node: NodeMetrics::new(&registry),
@@ -227,7 +229,7 @@ impl Metrics {
             (&gauges.is_version_held, i64::from(gauges.holds_version && view.version() < CLUSTER_VERSION)),
             (&gauges.keys, number(view.key_count())),
             (&gauges.is_disk_full, i64::from(status.is_disk_full)),
-            (&gauges.files_used, std::fs::read_dir("/proc/self/fd").map_or(0, |files| number(files.count() as u64))),
+            (&gauges.files_used, fs().read_dir("/proc/self/fd".as_ref()).map_or(0, |files| number(files.len() as u64))),
             (&gauges.files_max, number(calls.host().files_max() as u64)),
         ] {
             gauge.set(value);

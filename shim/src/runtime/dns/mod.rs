@@ -10,15 +10,17 @@ mod system;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, io};
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 pub(crate) use self::system::System;
+use crate::runtime::host::Host;
 
 /// How long a caller waits for a lookup before it takes the previous answer.
 const FRESH_ANSWER_WAIT: Duration = Duration::from_millis(200);
@@ -30,7 +32,7 @@ const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A DNS SRV record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Srv {
+pub struct Srv {
     /// Lower values are preferred.
     pub priority: u16,
     /// The host name, without a trailing dot.
@@ -40,7 +42,7 @@ pub(crate) struct Srv {
 }
 
 /// The source of answers. Its calls block.
-pub(crate) trait NameService: Send + Sync + 'static {
+pub trait NameService: Send + Sync + 'static {
     /// Returns the addresses of a host, with port 0.
     fn addresses(&self, host: &str) -> io::Result<Vec<SocketAddr>>;
     /// Returns all host names of an address, without trailing dots.
@@ -69,12 +71,12 @@ impl Resolver {
     }
 
     /// Returns all addresses of a host name or IP address, at least one, IPv4 first.
-    pub(crate) async fn addresses(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn addresses(&self, own: &Host, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(address.to_canonical(), port)]);
         }
         let (service, name) = (Arc::clone(&self.service), host.to_string());
-        let mut addresses = self.addresses.get(host, move || service.addresses(&name)).await?;
+        let mut addresses = self.addresses.get(own, host, move || service.addresses(&name)).await?;
         if addresses.is_empty() {
             return Err(io::Error::other(format!("lookup {host}: no such host")));
         }
@@ -84,15 +86,16 @@ impl Resolver {
     }
 
     /// Returns all host names of an address.
-    pub(crate) async fn names(&self, address: IpAddr) -> io::Result<Vec<String>> {
+    pub(crate) async fn names(&self, own: &Host, address: IpAddr) -> io::Result<Vec<String>> {
         let service = Arc::clone(&self.service);
-        self.names.get(&address.to_string(), move || service.names(address)).await
+        self.names.get(own, &address.to_string(), move || service.names(address)).await
     }
 
     /// Returns the SRV records of etcd's `service` (`etcd-server` or `etcd-client`) in `domain`, in a fixed order.
     /// `suffix` is the value of `--discovery-srv-name`.
     pub(crate) async fn services(
         &self,
+        own: &Host,
         (service, suffix): (&str, Option<&str>),
         is_tls: bool,
         domain: &str,
@@ -100,7 +103,7 @@ impl Resolver {
         let (ssl, suffix) = (if is_tls { "-ssl" } else { "" }, suffix.map(|suffix| format!("-{suffix}")));
         let name = format!("_{service}{ssl}{}._tcp.{domain}", suffix.unwrap_or_default());
         let (source, asked) = (Arc::clone(&self.service), name.clone());
-        let mut records = self.services.get(&name, move || source.services(&asked)).await?;
+        let mut records = self.services.get(own, &name, move || source.services(&asked)).await?;
         records.sort();
         Ok(records)
     }
@@ -109,7 +112,7 @@ impl Resolver {
 type Answer<T> = Result<Vec<T>, String>;
 
 /// The running and recent lookups of one kind, by name.
-struct Lookups<T>(Arc<Mutex<HashMap<String, Lookup<T>>>>);
+struct Lookups<T>(Arc<Mutex<BTreeMap<String, Lookup<T>>>>);
 
 struct Lookup<T> {
     running: Option<watch::Receiver<Option<Answer<T>>>>,
@@ -124,18 +127,23 @@ impl<T: Clone + Send + Sync + 'static> Lookups<T> {
         Lookups(Arc::default())
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Lookup<T>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Lookup<T>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn get(&self, name: &str, ask: impl FnOnce() -> io::Result<Vec<T>> + Send + 'static) -> io::Result<Vec<T>> {
-        let (mut running, previous) = self.start_or_join(name, ask);
+    async fn get(
+        &self,
+        host: &Host,
+        name: &str,
+        ask: impl FnOnce() -> io::Result<Vec<T>> + Send + 'static,
+    ) -> io::Result<Vec<T>> {
+        let (mut running, previous) = self.start_or_join(host, name, ask);
         let fresh = async move {
             let answer = running.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone());
             answer.unwrap_or_else(|| Err("the lookup was aborted".into()))
         };
         let answer = match previous {
-            Some(previous) => tokio::time::timeout(FRESH_ANSWER_WAIT, fresh).await.unwrap_or(Ok(previous)),
+            Some(previous) => host.within(FRESH_ANSWER_WAIT, fresh).await.unwrap_or(Ok(previous)),
             None => fresh.await,
         };
         answer.map_err(|error| io::Error::other(format!("lookup {name}: {error}")))
@@ -144,6 +152,7 @@ impl<T: Clone + Send + Sync + 'static> Lookups<T> {
     /// Returns the running lookup of `name`, which it starts if there is none, and the previous answer.
     fn start_or_join(
         &self,
+        host: &Host,
         name: &str,
         ask: impl FnOnce() -> io::Result<Vec<T>> + Send + 'static,
     ) -> (watch::Receiver<Option<Answer<T>>>, Option<Vec<T>>) {
@@ -154,13 +163,13 @@ impl<T: Clone + Send + Sync + 'static> Lookups<T> {
         let previous = lookup.records.clone().filter(|_| lookup.ended_at.elapsed() < ANSWER_AGE_MAX);
         let running = lookup.running.get_or_insert_with(|| {
             let (done, running) = watch::channel(None);
-            let (lookups, name) = (Lookups(Arc::clone(&self.0)), name.to_string());
-            drop(tokio::task::spawn_blocking(move || {
+            let (lookups, name, own) = (Lookups(Arc::clone(&self.0)), name.to_string(), host.clone());
+            host.spawn_detached(async move {
                 let begun = Instant::now();
-                let answer = ask().map_err(|error| error.to_string());
+                let answer = own.spawn_blocking(ask).await.map_err(|error| error.to_string());
                 lookups.record(&name, &answer, begun.elapsed());
                 done.send_replace(Some(answer));
-            }));
+            });
             running
         });
         (running.clone(), previous)

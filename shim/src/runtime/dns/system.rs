@@ -1,5 +1,6 @@
 //! The operating system's name service. Addresses come from the C library. It has no portable call for SRV records and
 //! returns only one name of an address, so those are read from `/etc/hosts` or queried as Go's resolver does.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the real environment")]
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};

@@ -1,0 +1,104 @@
+//! The life of a server process, from its start to the signal or error that ends it.
+
+use detcd_core::HaltReason;
+
+use crate::config::Config;
+use crate::member::Member;
+use crate::observe::systemd;
+use crate::runtime::driver::End;
+use crate::runtime::host::Host;
+
+/// The message of the log line that says that the member is ready.
+pub const READY: &str = "ready to serve client requests";
+/// The message of the fatal log line before the node runs.
+pub const START_FAILED: &str = "failed to start";
+/// The message of the fatal log line once the node runs.
+pub const SERVER_ERROR: &str = "server error";
+
+/// The message and the error of a fatal log line.
+pub type Failure = (&'static str, String);
+
+/// A signal that shuts a member down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    /// SIGINT.
+    Interrupt,
+    /// SIGTERM.
+    Terminate,
+}
+
+/// Runs a member until a signal arrives, and returns that signal or a one-line error. Returns `Ok(None)` if the member
+/// was removed from its cluster, so that a supervisor which restarts failed services leaves it stopped.
+pub async fn run(
+    config: Config,
+    host: Host,
+    mut next_signal: impl AsyncFnMut() -> Signal,
+) -> Result<Option<Signal>, Failure> {
+    let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
+    // A join can wait long for its peers.
+    let member = tokio::select! {
+        biased;
+        started = Member::start(config, host.clone()) => started,
+        signal = next_signal() => return Ok(Some(signal)),
+    };
+    let member = member.map_err(|error| (START_FAILED, error.to_string()))?;
+    let lives = async {
+        member.ready().await?;
+        tracing::info!(urls = urls.join(","), "{READY}");
+        for url in &urls {
+            match url.starts_with("https:") || url.starts_with("unixs:") {
+                true => tracing::info!(address = url, "serving client traffic securely"),
+                false => {
+                    tracing::info!(address = url, "serving client traffic insecurely; this is strongly discouraged!")
+                }
+            }
+        }
+        systemd::ready();
+        tokio::select! {
+            biased;
+            end = member.ended() => Err(end),
+            () = systemd::watchdog(&host, &member) => unreachable!("it goes on for ever"),
+        }
+    };
+    let signal = tokio::select! {
+        biased;
+        end = lives => return exit_result(end).map(|()| None),
+        signal = next_signal() => signal,
+    };
+    let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };
+    tracing::info!(signal = name, "received signal; shutting down");
+    systemd::stopping();
+    tokio::select! {
+        biased;
+        end = member.stop() => match end {
+            Some(End::Stopped) => {
+                tracing::info!("closed etcd server");
+                Ok(Some(signal))
+            }
+            None => {
+                tracing::warn!("next-step" = "check whether the disk hangs", "timed out stopping the server; exiting");
+                Ok(Some(signal))
+            }
+            Some(end) => exit_result(Err(end)).map(|()| Some(signal)),
+        },
+        again = next_signal() => Ok(Some(again)),
+    }
+}
+
+/// Converts the node's exit reason to an error, unless the member was removed from the cluster.
+fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), Failure> {
+    let error = match end {
+        Ok(never) => match never {},
+        Err(End::Halted(reason @ HaltReason::Removed)) => {
+            tracing::warn!(error = "the member has been permanently removed from the cluster", "{SERVER_ERROR}");
+            tracing::warn!(%reason, "data-dir used by this member must be removed");
+            return Ok(());
+        }
+        Err(End::Halted(reason)) => reason.to_string(),
+        Err(End::Panicked) => {
+            "internal error (see the panic above); the member stopped to protect the cluster's data".into()
+        }
+        Err(End::Stopped) => "the member stopped unexpectedly".into(),
+    };
+    Err((SERVER_ERROR, error))
+}

@@ -1,0 +1,113 @@
+//! The seam between a member and its environment: clocks, entropy, tasks, sockets, name resolution and files.
+//!
+//! By default the environment is the operating system. A simulator runs a member unchanged in another one by calling
+//! [`enter`] around everything that it executes for that member. [`Host::start`](crate::host::Host::start) and
+//! [`fs`](crate::disk::fs::fs) then return the simulated environment. Timers are tokio's in both cases, so a simulator
+//! pauses tokio's clock.
+
+use std::cell::RefCell;
+use std::fmt::Debug;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use detcd_core::{Input, Instant, NodeConfig};
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use crate::disk::fs::{File, FileKind, FileSystem, LockMode, Metadata, OpenFile, OpenMode};
+pub use crate::runtime::dns::{NameService, Srv};
+use crate::runtime::driver::Step;
+
+/// What a simulator supplies to one process in place of the operating system.
+pub trait Environment: FileSystem + NameService + Debug {
+    /// Returns the time on the process's monotonic clock.
+    fn now(&self) -> Instant;
+
+    /// Returns how much of tokio's time passes while the process's clock advances by `duration`.
+    fn true_duration(&self, duration: Duration) -> Duration;
+
+    /// Returns the wall-clock time since the Unix epoch.
+    fn wall_clock(&self) -> Duration;
+
+    /// Fills `bytes` with random bytes.
+    fn fill_random(&self, bytes: &mut [u8]);
+
+    /// Returns the limit on open file descriptors.
+    fn files_max(&self) -> usize;
+
+    /// Runs a task until it finishes or the process ends. Threads are tasks, too.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Calls to the file system and the name service return at once. This waits for as long as those since the task
+    /// last yielded would have blocked a thread.
+    fn blocked(&self) -> BoxFuture<'static, ()>;
+
+    /// Binds a TCP listener.
+    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listen>>;
+
+    /// Opens a TCP connection that breaks if sent data stays unacknowledged for `user_timeout`.
+    fn connect(&self, address: SocketAddr, user_timeout: Duration) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
+
+    /// Changes the node's settings that have no flag, so that a short run reaches their limits.
+    fn tune(&self, config: &mut NodeConfig);
+
+    /// Returns the size in bytes of a memory budget whose usual size is `bytes`, for the same purpose.
+    fn budget(&self, bytes: usize) -> usize;
+
+    /// Observes an input that the node is about to process.
+    fn observe_input(&self, input: &Input);
+
+    /// Observes a step of the node, before its effects are dispatched.
+    fn observe_step(&self, step: &Step<'_>);
+}
+
+/// A simulated TCP listener.
+pub trait Listen: Debug + Send + Sync {
+    /// Returns the local address.
+    fn address(&self) -> SocketAddr;
+
+    /// Accepts a connection, and returns it with the remote address. It has TCP keepalive after `idle` of silence.
+    fn poll_accept(&self, context: &mut Context<'_>, idle: Duration) -> Poll<(Box<dyn Socket>, SocketAddr)>;
+}
+
+/// A simulated TCP connection. The methods are those of tokio's `TcpStream`.
+pub trait Socket: AsyncRead + AsyncWrite + Debug + Unpin + Send + Sync {
+    /// Polls whether a read would not block.
+    fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
+
+    /// Polls whether a write would not block.
+    fn poll_write_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
+
+    /// Reads without waiting.
+    fn try_read(&self, into: &mut [u8]) -> io::Result<usize>;
+
+    /// Writes without waiting.
+    fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize>;
+
+    /// Returns the next byte without consuming it, or `None` if there is none now.
+    fn peek(&self) -> Option<u8>;
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work` with `environment` in place of the operating system.
+pub fn enter<T>(environment: Arc<dyn Environment>, work: impl FnOnce() -> T) -> T {
+    struct Restore(Option<Arc<dyn Environment>>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            CURRENT.set(self.0.take());
+        }
+    }
+    let _restore = Restore(CURRENT.replace(Some(environment)));
+    work()
+}
+
+/// Returns the simulated environment of this thread, or `None` if it is the operating system.
+pub(crate) fn current() -> Option<Arc<dyn Environment>> {
+    CURRENT.with_borrow(Clone::clone)
+}
