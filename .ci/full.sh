@@ -37,6 +37,12 @@ section_catalogue() {
     done
 }
 
+# Whole servers in simulation, each seed twice to check determinism.
+section_servers() {
+    programs
+    target/debug/detcd-server-sim run server-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
+}
+
 # Kills, pauses and restarts for a minute under load; the simulator's checkers verify the history.
 section_real() {
     DETCD_REAL_CLUSTER=long integration real_cluster::

@@ -15,6 +15,7 @@ mod intervals;
 pub mod moments;
 pub mod origin;
 mod pair;
+pub mod program;
 pub mod replay;
 pub mod report;
 pub mod reseed;

@@ -1,29 +1,26 @@
-//! The `detcd-replay` program: replays, shrinks and inspects simulator runs and recordings of real members.
+//! The command dispatch of `detcd-replay`, which `detcd-server-replay` shares.
 
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
-use detcd_replay::args::{Cli, Command, RunSelector, ShrinkArgs};
-use detcd_replay::flight::{Flight, SHRUNK};
-use detcd_replay::origin::warn;
-use detcd_replay::replay::{Recorded, Replayed, other_build};
-use detcd_replay::{diff, explain, moments, report, reseed, trace, tui};
+use crate::args::{Cli, Command, RunSelector, ShrinkArgs};
+use crate::flight::{Flight, SHRUNK};
+use crate::origin::warn;
+use crate::replay::{Recorded, Replayed, other_build};
+use crate::{diff, explain, moments, report, reseed, trace, tui};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::{interrupt, trial};
 
-/// A simulated world makes and drops small things all the time; this allocator halves what that costs.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-fn main() -> ExitCode {
+/// Runs the subcommand on the process's command line.
+pub fn main() -> ExitCode {
     let cli: Cli = match usage::parse() {
         Ok(cli) => cli,
         Err(status) => return status,
     };
     // In a run, a panic is a verdict, and there may be thousands. `run` shows where one came from.
     // Where this crate's sources were at compile time depends on how it was built or installed.
-    let is_verdict = |file: &str| !file.starts_with(file!().trim_end_matches("main.rs"));
+    let is_verdict = |file: &str| !file.starts_with(file!().trim_end_matches("program.rs"));
     if !matches!(&cli.command, Command::Run(RunSelector { from: None, .. })) {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
@@ -112,7 +109,7 @@ fn shrink_recording(
 
 fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
     interrupt::catch();
-    let (shrunk, ending) = detcd_replay::shrink::shrink(args)?;
+    let (shrunk, ending) = crate::shrink::shrink(args)?;
     if args.json {
         print(&serde_json::to_string(&shrunk).expect("it is JSON"));
         return Ok(ExitCode::SUCCESS);

@@ -10,6 +10,7 @@ use detcd_core::digest::Digest;
 use detcd_sim::scenario::{Scenario, ScenarioError};
 
 use crate::coverage_marks;
+use crate::server_level::ServerLevel;
 use crate::usage::UsageError;
 
 /// A parsed scenario together with its TOML text, which is copied into failure files.
@@ -24,7 +25,7 @@ pub struct Source {
 impl Source {
     /// Returns whether this is a built-in scenario.
     pub fn is_of_catalogue(&self) -> bool {
-        self.must_fail() || EMBEDDED.iter().any(|(_, text)| *text == self.toml)
+        self.must_fail() || built_in().any(|(_, text)| *text == self.toml)
     }
 
     /// Returns a checksum of the TOML text.
@@ -86,12 +87,17 @@ embedded! {
     "swarm"
 }
 
+/// Returns the name and text of each built-in scenario that this program can run.
+fn built_in() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
+    EMBEDDED.iter().chain(ServerLevel::installed().map_or(&[][..], |level| level.catalogue))
+}
+
 /// Returns all built-in scenarios.
 ///
 /// # Errors
 /// Fails if a built-in scenario does not parse, which a test rules out.
 pub fn all() -> Result<Vec<Source>, UsageError> {
-    EMBEDDED.iter().map(|(name, text)| parse(&format!("{name}.toml"), text)).collect()
+    built_in().map(|(name, text)| parse(&format!("{name}.toml"), text)).collect()
 }
 
 /// Loads the scenarios in `wanted`, each given as a built-in name or a file path. Returns all built-in scenarios if
@@ -124,7 +130,7 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
     if argument == MUST_FAIL {
         return parse(argument, MUST_FAIL_TEXT);
     }
-    if let Some((name, text)) = EMBEDDED.iter().find(|(name, _)| *name == argument) {
+    if let Some((name, text)) = built_in().find(|(name, _)| *name == argument) {
         return parse(&format!("{name}.toml"), text);
     }
     if Path::new(argument).extension().is_some_and(|extension| extension == "toml") {
@@ -136,9 +142,21 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
         check_marks(argument, &source).map_err(UsageError)?;
         return Ok(source);
     }
-    let names: Vec<&str> = EMBEDDED.iter().map(|(name, _)| *name).collect();
+    let names: Vec<&str> = built_in().map(|(name, _)| *name).collect();
     let names = names.join(", ");
     Err(UsageError(format!("no scenario '{argument}' is built in; expected a .toml file or one of: {names}")))
+}
+
+/// Loads one scenario like [`one`], for a command that only the core level has.
+///
+/// # Errors
+/// Also fails if the scenario has a `[server]` section.
+pub fn one_of_core_level(argument: &str) -> Result<Source, UsageError> {
+    let source = one(argument)?;
+    match source.scenario.server {
+        Some(_) => Err(UsageError(format!("{argument}: this command does not support a `[server]` section"))),
+        None => Ok(source),
+    }
 }
 
 /// Prints the warnings about a user's scenario to stderr. A shrunk scenario only repeats those of its original.
@@ -165,6 +183,10 @@ fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
 /// Returns a one-line message with the file name, the line number and the allowed values.
 pub fn parse(file_name: &str, text: &str) -> Result<Source, UsageError> {
     let scenario = Scenario::parse(file_name, text).map_err(|error: ScenarioError| UsageError(error.to_string()))?;
+    if scenario.server.is_some() && ServerLevel::installed().is_none() {
+        let advice = "use detcd-server-sim or detcd-server-replay (`cargo server-sim`, `cargo server-replay`)";
+        return Err(UsageError(format!("{file_name}: the scenario has a `[server]` section; {advice}")));
+    }
     Ok(Source { scenario, toml: text.to_string() })
 }
 

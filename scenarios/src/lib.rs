@@ -19,6 +19,7 @@ pub mod coverage_marks;
 pub mod doc_tables;
 pub mod failure;
 pub mod interrupt;
+pub mod server_level;
 pub mod size;
 pub mod usage;
 pub mod zoo;

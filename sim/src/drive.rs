@@ -10,10 +10,11 @@ use crate::weather::{Domain, Position, Weather, below, nth, permille};
 
 /// A simulated disk together with its latency model and fault state.
 #[derive(Debug)]
-pub(in crate::world) struct Drive {
+pub struct Drive {
+    /// The files.
     pub disk: Disk,
     /// Follows the durable WAL, with the incarnation of the member for which it started.
-    pub wal: Option<(u32, WalReader)>,
+    pub(crate) wal: Option<(u32, WalReader)>,
     position: Position,
     /// So many times as long as usual takes what it does until then.
     slowness: u64,
@@ -24,23 +25,27 @@ pub(in crate::world) struct Drive {
     next_sync_until: u64,
     /// How many faults take its room.
     pub no_space: u32,
-    pub damages: Damages,
+    pub(crate) damages: Damages,
+    /// Its activity.
     pub met: Met,
 }
 
 /// Counters of disk activity, which show whether a disk fault had any effect.
 #[derive(Debug, Default)]
-pub(in crate::world) struct Met {
+pub struct Met {
+    /// All actions.
     pub actions: u64,
+    /// Fsyncs of files and directories.
     pub syncs: u64,
-    /// For want of room.
+    /// Allocations that failed for lack of space.
     pub refusals: u64,
+    /// I/O errors.
     pub errors: u64,
 }
 
 /// The corruption that was injected into a disk, and how the member reacted to it.
 #[derive(Debug, Default)]
-pub(in crate::world) struct Damages {
+pub(crate) struct Damages {
     /// The files that are damaged beyond what a crash does.
     pub files: Vec<FileName>,
     /// In which life of the member that happened the last time.

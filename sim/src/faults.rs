@@ -1,8 +1,10 @@
 //! Draws the fault schedule before a run starts: the kind, start, end and strength of each fault.
 
+pub mod partition;
 pub(crate) mod swarm;
 
-use crate::scenario::{Cue, FaultKind, FaultSpec};
+use crate::machine::MachineId;
+use crate::scenario::{Count, Cue, FaultKind, FaultSpec};
 use crate::weather::{Choice, Domain, Weather, below, nth};
 
 /// One scheduled fault of a run.
@@ -65,6 +67,15 @@ pub fn draw(weather: Weather, specs: &[FaultSpec], from: u64, until: u64) -> Vec
     }
     episodes.sort_by_key(|episode| (episode.start, episode.id));
     episodes
+}
+
+/// Draws the targets of a fault from the candidates `all`: one, or all of them in a random order.
+pub fn some_of(mut all: Vec<MachineId>, count: Count, draw: u64) -> Vec<MachineId> {
+    if count == Count::One {
+        return all.get(MachineId::drawn(draw, all.len()).place()).copied().into_iter().collect();
+    }
+    all.sort_by_key(|machine| nth(draw, machine.word()));
+    all
 }
 
 /// Returns the delay between the trigger of a fault (`after`) and its start.

@@ -12,10 +12,11 @@
 //! This crate uses no sockets, real files or gRPC, and contains neither the scenario catalogue nor a command line.
 
 pub mod check;
-mod clock;
+pub mod clock;
 pub mod contents;
 pub mod describe;
 pub mod disk;
+pub mod drive;
 pub mod facts;
 pub mod faults;
 pub mod history;
@@ -28,6 +29,7 @@ pub mod observe;
 mod options;
 pub mod plan;
 pub mod queue;
+pub mod record;
 pub mod report;
 pub mod run;
 pub mod scenario;

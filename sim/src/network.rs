@@ -42,7 +42,8 @@ impl LinkOdds {
 /// The state of all directed links between the machines.
 #[derive(Debug)]
 pub struct Network {
-    pub(crate) weather: Weather,
+    /// The source of all draws.
+    pub weather: Weather,
     odds: LinkOdds,
     machines: usize,
     /// For each link, how many faults cut it now.

@@ -16,12 +16,17 @@ use crate::report::{Parting, TraceLine};
 use crate::trail::DigestTrail;
 
 /// The callback that receives trace lines.
-pub(super) type Sink<'a> = &'a mut dyn FnMut(&TraceLine);
+pub type Sink<'a> = &'a mut dyn FnMut(&TraceLine);
 
-pub(super) struct Record<'a> {
+/// The digest and the trace of a run. [`crate::facts::KINDS`] lists the tags of events.
+pub struct Record<'a> {
+    /// The rolling digest.
     pub digest: Digest,
+    /// Samples of it.
     pub trail: DigestTrail,
+    /// The number of events so far.
     pub events: u64,
+    /// Where the run diverged from the expected digests.
     pub parting: Option<Parting>,
     expected: Option<DigestTrail>,
     sink: Option<Sink<'a>>,
@@ -38,6 +43,7 @@ pub(super) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
+    /// Creates an empty record. With a `sink`, the run is traced.
     pub fn new(options: &RunOptions, sink: Option<Sink<'a>>) -> Record<'a> {
         Record {
             digest: Digest::default(),

@@ -8,6 +8,7 @@ use crate::check::{Violation, ViolationKind};
 use crate::facts::Facts;
 use crate::machine::MachineId;
 use crate::options::Moment;
+use crate::scenario::Expect;
 use crate::trail::DigestTrail;
 
 /// Whether a run passed.
@@ -119,6 +120,21 @@ pub struct RunReport {
 }
 
 impl RunReport {
+    /// Returns the conditions of `expect` that this run did not meet.
+    pub fn shortfalls_of(&self, expect: &Expect) -> Vec<String> {
+        let wanted = [
+            ("acknowledged operations", self.ops, expect.ops),
+            ("faults", self.fault_count(), expect.faults),
+            ("kinds of faults", self.faults.len() as u64, expect.fault_kinds),
+            ("leader changes", self.leader_changes, expect.leader_changes),
+            ("simulated ms", self.sim_ms, expect.sim_ms),
+        ];
+        let short = wanted.into_iter().filter(|(_, reached, wanted)| reached < wanted);
+        let short = short.map(|(what, reached, wanted)| format!("{reached} of {wanted} {what}"));
+        let missed = expect.marks.iter().filter(|mark| !self.marks.contains_key(mark.as_str()));
+        short.chain(missed.map(|mark| format!("not the mark \"{mark}\""))).collect()
+    }
+
     /// Returns the total number of faults that had an effect.
     pub fn fault_count(&self) -> u64 {
         self.faults.values().sum()

@@ -8,6 +8,7 @@ pub use crate::options::{CrashPoint, Moment, RunOptions, Turn};
 use crate::report::{RunReport, TraceLine};
 use crate::scenario::Scenario;
 use crate::world::World;
+pub use crate::world::check_config;
 
 /// Runs `scenario` with `seed`, under all checkers.
 ///

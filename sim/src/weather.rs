@@ -29,6 +29,8 @@ pub enum Domain {
     Client = 9,
     /// The seeds of the nodes.
     Node = 10,
+    /// The server level: task scheduling, short I/O, and the entropy of processes.
+    Host = 11,
 }
 
 /// A parameter of the plan that is drawn from the seed. The discriminants are PRNG keys: changing one changes the run
@@ -62,6 +64,8 @@ pub enum Choice {
     Changes = 18,
     /// The users and roles, and the times at which they are edited.
     Users = 19,
+    /// The parameters of the server level.
+    Server = 29,
     /// Whether a swarm run uses authentication.
     SwarmUsers = 27,
     /// Whether a swarm run has membership changes.

@@ -16,7 +16,7 @@ mod tests;
 use std::fmt;
 use std::io::{self, Write};
 
-use detcd_core::api::Request;
+use detcd_core::api::{Request, Response};
 use detcd_sim::check::Witness;
 use detcd_sim::history::{HistoryEvent, Nanos};
 
@@ -100,6 +100,14 @@ impl std::error::Error for BadLine {}
 /// Returns whether the history format supports this request's RPC. The unsupported RPCs change no key and no lease.
 pub fn supports(request: &Request) -> bool {
     messages::CALLS.contains(&request.name())
+}
+
+/// Parses a response in the JSON of a history line, such as `{"put": {"header": {"revision": 2}}}`.
+///
+/// # Errors
+/// Returns the path and a description of the first invalid value.
+pub fn response_from_json(value: &serde_json::Value) -> Result<Response, String> {
+    messages::response_from_json(value).map_err(|error| error.to_string())
 }
 
 /// Writes a history, line by line.

@@ -28,8 +28,11 @@ struct Cli {
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     /// Scenario to simulate while searching
-    #[arg(long, value_name = "SCENARIO", default_value = "swarm")]
+    #[arg(long, value_name = "SCENARIO", default_value = "swarm", default_value_if("server", "true", "server-swarm"))]
     scenario: String,
+    /// Plant the bugs of server-sim/bugs, and search at the server level, by default with server-swarm
+    #[arg(long)]
+    server: bool,
     /// First seed of each search (default: random)
     #[arg(long, value_name = "N", conflicts_with = "resume")]
     seed: Option<u64>,
@@ -68,9 +71,12 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     let workspace = workspace()?;
     let plants = match &cli.patch {
         Some(patch) => vec![PlantedBug::undescribed(patch)?],
-        None => PlantedBug::all(&workspace.join("scenarios").join("bugs"), &cli.slugs)?,
+        None => {
+            PlantedBug::all(&workspace.join(if cli.server { "server-sim/bugs" } else { "scenarios/bugs" }), &cli.slugs)?
+        }
     };
     let tree = Tree::of(&workspace).map_err(UsageError)?;
+    let tree = if cli.server { tree.at_server_level() } else { tree };
     for plant in &plants {
         tree.patched(&plant.patch).map_err(|error| UsageError(format!("{}: {error}", plant.slug)))?;
     }

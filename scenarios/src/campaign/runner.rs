@@ -18,6 +18,7 @@ use crate::campaign::canary_checker::CanaryChecker;
 use crate::campaign::run_result::{RunResult, Verdict};
 use crate::catalogue::Source;
 use crate::failure::{Build, Ending, Failure};
+use crate::server_level::ServerLevel;
 
 /// The checker name that is reported when two runs of the same seed differ.
 pub const DETERMINISM: &str = "determinism";
@@ -109,7 +110,10 @@ pub fn simulate(source: &Source, seed: u64, options: &RunOptions) -> RunReport {
         if source.must_fail() {
             return run::run_observed(&source.scenario, seed, options, |config| Box::new(CanaryChecker::new(config)));
         }
-        run::run(&source.scenario, seed, options)
+        match ServerLevel::of(&source.scenario) {
+            Some(level) => (level.run)(&source.scenario, seed, options, None),
+            None => run::run(&source.scenario, seed, options),
+        }
     }));
     played.unwrap_or_else(|panic| report_of_panic(source, seed, &*panic))
 }
@@ -144,7 +148,10 @@ pub fn simulate_traced(
             let canary = |config: &CheckConfig| -> Box<dyn Checker> { Box::new(CanaryChecker::new(config)) };
             return run::run_observed_traced(&source.scenario, seed, options, canary, sink);
         }
-        run::run_traced(&source.scenario, seed, options, sink)
+        match ServerLevel::of(&source.scenario) {
+            Some(level) => (level.run)(&source.scenario, seed, options, Some(sink)),
+            None => run::run_traced(&source.scenario, seed, options, sink),
+        }
     }));
     played.unwrap_or_else(|panic| report_of_panic(source, seed, &*panic))
 }
@@ -171,7 +178,8 @@ pub fn describe(ending: &Ending) -> String {
 
 /// Returns the shell command that replays the failure file at `path`.
 pub fn replay_command(path: &str) -> String {
-    format!("detcd-replay run {}", quoted(path))
+    let program = if ServerLevel::installed().is_some() { "detcd-server-replay" } else { "detcd-replay" };
+    format!("{program} run {}", quoted(path))
 }
 
 /// Quotes `path` for a POSIX shell, if it contains special characters.

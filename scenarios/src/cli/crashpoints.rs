@@ -72,7 +72,7 @@ impl Sweep {
 /// Fails if the arguments are invalid, if the run fails even without a crash, or if the time window has no crash
 /// points. At most the baseline run has been executed then.
 pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
-    let source = catalogue::one(&args.scenario)?;
+    let source = catalogue::one_of_core_level(&args.scenario)?;
     catalogue::warn_about(&source);
     check_machine(args.node, &source)?;
     let base = run_baseline(&source, args)?;

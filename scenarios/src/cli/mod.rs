@@ -6,5 +6,6 @@ pub mod contract;
 pub mod crashpoints;
 pub mod export;
 pub mod merge;
+pub mod program;
 pub mod record;
 pub mod run;

@@ -117,7 +117,7 @@ pub fn record_cluster(args: &RecordArgs, to: impl Write) -> Result<u8, UsageErro
 }
 
 fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, UsageError> {
-    let source = catalogue::one(scenario)?;
+    let source = catalogue::one_of_core_level(scenario)?;
     let name = args.to.as_ref().map_or("standard output".to_string(), |path| path.display().to_string());
     let refused = |error: io::Error| UsageError(format!("{name}: {error}"));
     let to: Box<dyn Write> = match &args.to {

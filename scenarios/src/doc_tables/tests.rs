@@ -42,6 +42,7 @@ fn the_tables_are_those_of_the_code() {
     };
     for (heading, rows) in [
         ("## `[phases]`", rows(Phases::default().fields())),
+        ("## `[server]`", rows(detcd_sim::scenario::ServerSpec::default().fields())),
         ("## `[users]`", rows(UserSpec::default().fields())),
         ("## `[members]`", rows(MemberSpec::default().fields())),
         ("## `[network]`", rows(NetworkSpec::default().fields())),

@@ -153,7 +153,8 @@ mod tests {
     fn every_planted_bug_of_the_project_still_fits_the_tree() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let tree = Tree::of(&root).expect("raft-rs is where cargo put it");
-        for plant in PlantedBug::all(&root.join("scenarios/bugs"), &[]).expect("they are fine") {
+        let all = |directory| PlantedBug::all(&root.join(directory), &[]).expect("they are fine");
+        for plant in ["scenarios/bugs", "server-sim/bugs"].into_iter().flat_map(all) {
             let fits = tree.patched(&plant.patch);
             assert!(fits.is_ok(), "{}: {}", plant.slug, fits.expect_err("looked at"));
         }

@@ -28,6 +28,7 @@ pub struct Tree {
     library: PathBuf,
     /// Everything that is made, below `target/zoo`.
     home: PathBuf,
+    is_server_level: bool,
 }
 
 /// What is never copied.
@@ -49,7 +50,26 @@ impl Tree {
         let lock = original.join("Cargo.lock");
         let lock = fs::read_to_string(&lock).map_err(|error| format!("{}: {error}", lock.display()))?;
         let home = original.join("target").join("zoo");
-        Ok(Tree { original: original.to_path_buf(), library: raft_source::source(&lock)?, home })
+        Ok(Tree {
+            original: original.to_path_buf(),
+            library: raft_source::source(&lock)?,
+            home,
+            is_server_level: false,
+        })
+    }
+
+    /// Makes the copy build `detcd-server-sim` and `detcd-server-replay` instead.
+    #[must_use]
+    pub fn at_server_level(self) -> Tree {
+        Tree { is_server_level: true, ..self }
+    }
+
+    /// Returns the package and the name of the simulator and of the replay tool.
+    fn programs(&self) -> [(&'static str, &'static str); 2] {
+        match self.is_server_level {
+            true => [("detcd-server-sim", "detcd-server-sim"), ("detcd-server-sim", "detcd-server-replay")],
+            false => [("detcd-scenarios", "detcd-sim"), ("detcd-replay", "detcd-replay")],
+        }
     }
 
     /// Returns the directory for the failure files of the bug `slug`.
@@ -70,6 +90,7 @@ impl Tree {
         let mut digest = Digest::default();
         let files = files_below(&self.original).map_err(|error| format!("cannot read the workspace: {error}"))?;
         let counts = |name: &String| match name.split_once('/') {
+            Some(("shim" | "wire" | "server-sim", _)) => self.is_server_level && !name.starts_with("server-sim/bugs/"),
             Some((directory, _)) => BUILT_FROM.contains(&directory) && !name.starts_with("scenarios/bugs/"),
             None => !name.ends_with(".md"),
         };
@@ -126,8 +147,8 @@ impl Tree {
 
     fn compile(&self) -> Result<(), String> {
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.args(["build", "--quiet", "--profile", "zoo", "--package", "detcd-scenarios", "--bin", "detcd-sim"]);
-        cargo.args(["--package", "detcd-replay", "--bin", "detcd-replay", "--no-default-features"]);
+        cargo.args(["build", "--quiet", "--profile", "zoo", "--no-default-features"]);
+        cargo.args(self.programs().into_iter().flat_map(|(package, name)| ["--package", package, "--bin", name]));
         cargo.arg("--target-dir").arg(self.home.join("target")).current_dir(self.copy()).stdin(Stdio::null());
         // What cargo sets for `cargo zoo` itself would make the build believe that it is another package.
         for (name, _) in env::vars_os() {
@@ -155,7 +176,8 @@ impl Tree {
             fs::copy(built.join(&name), &kept)?;
             Ok(kept)
         };
-        let both = take("detcd-sim").and_then(|sim| Ok(Binaries { sim, replay: take("detcd-replay")? }));
+        let [(_, sim), (_, replay)] = self.programs();
+        let both = take(sim).and_then(|sim| Ok(Binaries { sim, replay: take(replay)? }));
         both.map_err(|error: io::Error| format!("cannot save the built programs: {error}"))
     }
 }

@@ -159,9 +159,9 @@ impl Disk {
         self.used_bytes() + size_bytes.saturating_sub(had_bytes) <= self.quota_bytes
     }
 
-    /// Makes the next write or fsync fail. `None` cancels a pending failure.
-    pub fn fail_next(&mut self, failing: Option<Failing>) {
-        self.failing = failing;
+    /// Makes the next write or fsync fail. `None` cancels a pending failure. Returns the one that was pending.
+    pub fn fail_next(&mut self, failing: Option<Failing>) -> Option<Failing> {
+        std::mem::replace(&mut self.failing, failing)
     }
 
     /// Starts an action. Reads see its effect immediately, but an fsync makes data durable only when [`Disk::complete`]
@@ -282,19 +282,19 @@ impl Disk {
     }
 
     /// Issues an action and completes it at once, on a disk that has space.
-    pub(crate) fn perform(&mut self, action: DiskAction) -> Result<DiskReply, DiskError> {
+    pub fn perform(&mut self, action: DiskAction) -> Result<DiskReply, DiskError> {
         let done = self.issue(action, true);
         done.durable.iter().for_each(|durable| self.complete(durable));
         done.reply
     }
 
     /// Returns the names of all files, in ascending order.
-    pub(crate) fn files(&self) -> impl Iterator<Item = &str> {
+    pub fn files(&self) -> impl Iterator<Item = &str> {
         self.names.keys().map(|name| &**name)
     }
 
     /// Returns the size of a file in bytes, if it exists.
-    pub(crate) fn size_of(&self, file: &str) -> Option<u64> {
+    pub fn size_of(&self, file: &str) -> Option<u64> {
         self.names.get(file).map(|inode| self.inodes[inode].live.len())
     }
 

@@ -12,7 +12,7 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     }
     let kinds = 3 + below(nth(draw, 0), 5);
     let mut specs = vec![certain_blow(nth(draw, 1), nodes)];
-    let mut pool = FaultKind::ALL.to_vec();
+    let mut pool: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_core_level()).collect();
     for n in 0..kinds {
         let pick = nth(draw, 10 + n);
         let kind = pool.swap_remove(usize::try_from(below(pick, pool.len() as u64)).expect("a short list"));
@@ -24,6 +24,18 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
         specs.extend(quorum_flip(nth(draw, 5), None));
     }
     specs
+}
+
+/// Draws the fault templates of a server-level run: some of any kind, and some that only this level has.
+pub(crate) fn of_server_level(draw: u64, nodes: u64) -> Vec<FaultSpec> {
+    let all: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_server_level()).collect();
+    let mut own: Vec<FaultKind> = all.iter().copied().filter(|kind| !kind.is_of_core_level()).collect();
+    own.extend([FaultKind::Restart, FaultKind::Restart, FaultKind::Crash]);
+    let drawn = (0..3 + below(nth(draw, 0), 4)).map(|n| {
+        let pick = nth(draw, 10 + n);
+        template(one_of(pick, if n % 2 == 0 { &own } else { &all }), nth(pick, 0))
+    });
+    drawn.chain([certain_blow(nth(draw, 1), nodes)]).collect()
 }
 
 /// Draws the fault templates of a run with many membership changes. Most of the faults aim at those changes.
@@ -161,6 +173,11 @@ pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
         FaultKind::ClockStep => (Span::fixed(0), Some(Span::new(1, 4_000))),
         FaultKind::Loss => (Span::new(200, 5_000), Some(Span::new(50, 600))),
         FaultKind::Delay => (Span::new(200, 5_000), Some(Span::new(10, 1_000))),
+        FaultKind::SlowDns => (Span::new(1_000, 15_000), Some(Span::new(100, 10_000))),
+        FaultKind::ConnectionReset
+        | FaultKind::ConnectionStall
+        | FaultKind::HalfClose
+        | FaultKind::ConnectionVanish => (Span::new(100, 8_000), Some(Span::new(200, 1_000))),
         FaultKind::PowerLoss => (Span::new(50, 2_000), None),
         FaultKind::Crash => (Span::new(10, 5_000), None),
         _ => (Span::new(100, 6_000), None),

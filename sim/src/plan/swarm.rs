@@ -14,7 +14,9 @@ impl Scenario {
         let weather = Weather::new(self.only.as_ref().map_or(seed, |only| only.seed));
         let nodes = self.nodes.pick(weather.choose(Choice::Members, []));
         let mut settled = Scenario { nodes: Span::fixed(nodes), swarm: false, ..self.clone() };
-        if self.swarm {
+        if self.swarm && self.server.is_some() {
+            settled.draw_server_sections(weather, nodes);
+        } else if self.swarm {
             settled.network.get_or_insert_with(|| swarm_network(weather));
             settled.disk.get_or_insert_with(|| swarm_disk(weather));
             settled.clock.get_or_insert_with(|| swarm_clock(weather));
@@ -26,6 +28,43 @@ impl Scenario {
             settled.users = settled.users.or_else(|| swarm_users(weather));
         }
         settled
+    }
+
+    /// Draws the omitted sections of a server-level run. TCP turns loss into delay for everything behind it, so the
+    /// network is milder and the timeouts are longer than at the core level.
+    fn draw_server_sections(&mut self, weather: Weather, nodes: u64) {
+        self.network.get_or_insert_with(|| NetworkSpec {
+            delay_spread_us: Span::new(50, 4_000),
+            tail_us: Span::new(1_000, 50_000),
+            loss_permille: Span::new(0, 10),
+            duplicate_permille: Span::fixed(0),
+            ..swarm_network(weather)
+        });
+        self.disk.get_or_insert_with(|| DiskSpec { damaged_members_max: None, ..swarm_disk(weather) });
+        self.clock.get_or_insert_with(|| swarm_clock(weather));
+        self.knobs.get_or_insert_with(|| {
+            let drawn = KnobSpec::of_swarm(weather);
+            KnobSpec {
+                heartbeat_interval_ms: Some(Span::new(50, 100)),
+                election_timeout_ms: Some(Span::new(500, 1_000)),
+                wal_segment_bytes: drawn.wal_segment_bytes.or(Some(Span::fixed(1 << 20))),
+                ..drawn
+            }
+        });
+        self.workload.get_or_insert_with(|| {
+            let mut drawn = swarm_workload(weather);
+            (drawn.short_deadlines_permille, drawn.startup_probes_permille, drawn.mix.admin) = (0, 0, 5);
+            drawn.ops_per_second = Span::new(50, 90);
+            drawn.locks = drawn.locks.map(|locks| LockSpec { pause_permille: 0, service_permille: 0, ..locks });
+            drawn
+        });
+        self.faults
+            .get_or_insert_with(|| swarm_faults::of_server_level(weather.choose(Choice::SwarmFaults, []), nodes));
+        self.members = self.members.take().or_else(|| {
+            swarm_members(weather).map(|drawn| MemberSpec { joins: Span::new(1, 4), size: Span::new(1, 5), ..drawn })
+        });
+        let users = UserSpec { edits_per_minute: Span::new(5, 40), ..UserSpec::default() };
+        self.users = self.users.take().or(permille(weather.choose(Choice::SwarmUsers, []), 300).then_some(users));
     }
 }
 

@@ -110,9 +110,36 @@ kinds! {
     Delay = "delay", strength 1..=60_000;
     /// Clients cannot reach the member.
     ClientCut = "client-cut";
+    /// Server level. Connections of the member are reset at a random byte: `strength` permille of those that are open,
+    /// and of those that are opened during the fault.
+    ConnectionReset = "connection-reset", strength 1..=1_000;
+    /// Server level. Like `connection-reset`, but one direction delivers nothing more until the fault ends.
+    ConnectionStall = "connection-stall", strength 1..=1_000;
+    /// Server level. Like `connection-reset`, but one direction ends with a FIN.
+    HalfClose = "half-close", strength 1..=1_000;
+    /// Server level. Like `connection-reset`, but all later packets are dropped, as if a NAT had lost its state.
+    ConnectionVanish = "connection-vanish", strength 1..=1_000;
+    /// Server level. The member's name lookups take `strength` ms.
+    SlowDns = "slow-dns", strength 1..=60_000;
+    /// Server level. The member's lookups of other members fail, or return the address of a wrong member.
+    WrongDns = "wrong-dns";
+    /// Server level. The member loses power, and restarts at a new IP address when the fault ends.
+    NewAddress = "new-address";
+    /// Server level. The member's certificate expires, and is renewed when the fault ends. It has no effect without TLS.
+    CertificateExpiry = "certificate-expiry";
 }
 
 impl FaultKind {
+    /// Returns whether the core level can inject this kind. It has no connections, names or certificates.
+    pub fn is_of_core_level(self) -> bool {
+        self < FaultKind::ConnectionReset
+    }
+
+    /// Returns whether the server level can inject this kind.
+    pub fn is_of_server_level(self) -> bool {
+        self.damage().is_none() && self != FaultKind::LateWakeups
+    }
+
     /// Returns how this kind corrupts the disk, beyond the loss of unsynced writes, or `None` if it does not.
     pub fn damage(self) -> Option<Damage> {
         match self {
@@ -216,7 +243,7 @@ impl FaultSpec {
     }
 
     /// Returns whether this fault affects the whole cluster rather than chosen members.
-    pub(crate) fn affects_all(&self) -> bool {
+    pub fn affects_all(&self) -> bool {
         match self.kind {
             FaultKind::Ring | FaultKind::PowerLoss => true,
             FaultKind::Loss | FaultKind::Delay => self.place == FaultTarget::default(),

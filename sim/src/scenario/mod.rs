@@ -8,6 +8,7 @@ mod knobs;
 mod only;
 mod place;
 mod section;
+mod server;
 mod span;
 mod warnings;
 
@@ -20,6 +21,7 @@ pub(crate) use knobs::has_alarms;
 pub use only::Only;
 pub use place::{After, Count, Cue, FaultTarget, Group};
 pub use section::Field;
+pub use server::ServerSpec;
 pub use span::Span;
 
 use std::collections::BTreeMap;
@@ -57,6 +59,9 @@ pub struct Scenario {
     /// The durations of the phases of a run.
     #[serde(default)]
     pub phases: Phases,
+    /// Selects the server level, and sets what only it has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server: Option<ServerSpec>,
     /// Membership changes during the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberSpec>,

@@ -8,6 +8,7 @@
 //! ```
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 use crate::machine::MachineId;
 
@@ -50,6 +51,28 @@ pub struct FaultTarget {
 }
 
 impl FaultTarget {
+    /// Returns whether `machine` is a candidate. `chosen` has the machines that each named fault chose last. `leader` by
+    /// itself means any machine while there is no leader.
+    pub fn matches(
+        &self,
+        machine: MachineId,
+        leader: Option<MachineId>,
+        racks: &BTreeMap<String, Vec<String>>,
+        chosen: &BTreeMap<String, Vec<MachineId>>,
+    ) -> bool {
+        let is_in = |group: &Group| match group {
+            Group::Any => true,
+            Group::Leader => leader.map_or(*self == FaultTarget::one_of(Group::Leader), |leader| leader == machine),
+            Group::Follower => leader != Some(machine),
+            Group::Machine(named) => *named == machine,
+            Group::Named(name) => match racks.get(name) {
+                Some(rack) => rack.iter().any(|word| word.parse() == Ok(machine)),
+                None => chosen.get(name).is_some_and(|chosen| chosen.contains(&machine)),
+            },
+        };
+        self.of.iter().any(is_in) && !self.but.iter().any(is_in)
+    }
+
     /// Returns the target that selects one random member of `group`.
     pub fn one_of(group: Group) -> FaultTarget {
         FaultTarget { count: Count::One, of: vec![group], but: Vec::new() }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op, response_op::Response as OpResponse};
 use detcd_core::types::Revision;
 
 use super::below_i64;
@@ -33,10 +35,59 @@ impl Seen {
     }
 
     /// Records the mod revision of a key, or `None` if the key was deleted.
-    pub(crate) fn key(&mut self, key: &[u8], modified: Option<Revision>) {
+    fn key(&mut self, key: &[u8], modified: Option<Revision>) {
         self.news.push((IndexKey::from(key), modified));
         if self.news.len() >= NEWS_MAX {
             self.in_order();
+        }
+    }
+
+    /// Records the revisions in the response to `request`.
+    pub fn learn(&mut self, request: &Request, response: &Response) {
+        match (request, response) {
+            (Request::Put(put), Response::Put(done)) => {
+                let revision = self.learn_header(done.header.as_ref());
+                self.key(&put.key, Some(revision));
+            }
+            (Request::DeleteRange(delete), Response::DeleteRange(done)) => {
+                self.learn_header(done.header.as_ref());
+                self.key(&delete.key, None);
+            }
+            (Request::Range(asked), Response::Range(found)) => {
+                self.learn_header(found.header.as_ref());
+                if asked.revision == 0 {
+                    self.learn_keys(found);
+                }
+            }
+            (Request::Txn(txn), Response::Txn(done)) => {
+                let revision = self.learn_header(done.header.as_ref());
+                let branch = if done.succeeded { &txn.success } else { &txn.failure };
+                for (asked, got) in branch.iter().zip(&done.responses) {
+                    match (&asked.request, &got.response) {
+                        (Some(Op::RequestPut(put)), Some(OpResponse::ResponsePut(_))) => {
+                            self.key(&put.key, Some(revision));
+                        }
+                        (Some(_), Some(OpResponse::ResponseRange(found))) => self.learn_keys(found),
+                        _ => {}
+                    }
+                }
+            }
+            (_, Response::Compact(done)) => {
+                self.learn_header(done.header.as_ref());
+            }
+            _ => {}
+        }
+    }
+
+    fn learn_header(&mut self, header: Option<&pb::ResponseHeader>) -> i64 {
+        let revision = header.map_or(0, |header| header.revision);
+        self.revision(revision);
+        revision
+    }
+
+    fn learn_keys(&mut self, found: &pb::RangeResponse) {
+        for kv in &found.kvs {
+            self.key(&kv.key, Some(kv.mod_revision));
         }
     }
 

@@ -29,8 +29,10 @@ pub fn root() -> Caller {
 /// The parameters of the authentication workload in a run.
 #[derive(Clone, Debug)]
 pub struct Users {
-    users: u64,
-    roles: u64,
+    /// The number of users other than root.
+    pub users: u64,
+    /// The number of roles other than root.
+    pub roles: u64,
     edits_per_minute: u64,
     logins_per_minute: u64,
     guests_permille: u64,

@@ -15,7 +15,6 @@ mod clients;
 mod cluster;
 mod configurations;
 mod coverage_marks;
-mod digest_and_trace;
 mod event;
 mod faults;
 mod liveness;
@@ -35,13 +34,13 @@ use crate::check::{self, CheckConfig, Checker, Violation, ViolationKind};
 use crate::machine::MachineId;
 use crate::options::{RunOptions, Turn};
 use crate::plan::Plan;
+use crate::record::{Record, Sink};
 use crate::report::{RunReport, Verdict};
 use crate::scenario::{Expect, FaultKind, Scenario};
 use crate::weather::Weather;
 use clients::{ClientSide, Clients};
 use cluster::Cluster;
 use configurations::Configurations;
-use digest_and_trace::{Record, Sink};
 use event::Event;
 use faults::crash_point::Sweep;
 use faults::nemesis::Nemesis;
@@ -270,13 +269,13 @@ impl<'a> World<'a> {
             fates: stats.fates.unwrap_or_default(),
             moments: self.sweep.map(Sweep::into_moments).unwrap_or_default(),
         };
-        report.shortfalls = shortfalls(&report, &self.expect);
+        report.shortfalls = report.shortfalls_of(&self.expect);
         report
     }
 }
 
 /// What the checkers have to know of the plan.
-fn check_config(plan: &Plan) -> CheckConfig {
+pub fn check_config(plan: &Plan) -> CheckConfig {
     let drift = plan.clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
     let skews = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockSkew);
     let skew = skews.map(|fault| fault.strength * 1_000).max().unwrap_or(0);
@@ -296,19 +295,4 @@ fn check_config(plan: &Plan) -> CheckConfig {
         settle: liveness::convergence::SETTLE_WITHIN_NS,
         ..CheckConfig::new(plan.nodes.count())
     }
-}
-
-/// What a run did not reach of what its scenario expects of one run.
-fn shortfalls(report: &RunReport, expect: &Expect) -> Vec<String> {
-    let wanted = [
-        ("acknowledged operations", report.ops, expect.ops),
-        ("faults", report.fault_count(), expect.faults),
-        ("kinds of faults", report.faults.len() as u64, expect.fault_kinds),
-        ("leader changes", report.leader_changes, expect.leader_changes),
-        ("simulated ms", report.sim_ms, expect.sim_ms),
-    ];
-    let short = wanted.into_iter().filter(|(_, reached, wanted)| reached < wanted);
-    let short = short.map(|(what, reached, wanted)| format!("{reached} of {wanted} {what}"));
-    let missed = expect.marks.iter().filter(|mark| !report.marks.contains_key(mark.as_str()));
-    short.chain(missed.map(|mark| format!("not the mark \"{mark}\""))).collect()
 }

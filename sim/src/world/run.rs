@@ -1,6 +1,5 @@
 //! The context that all parts of the kernel share: the plan, the PRNG, virtual time, the checkers and the statistics.
 
-use super::digest_and_trace::Record;
 use super::event::Event;
 use super::observers::Checkers;
 use super::reference_watcher::ReferenceWatcher;
@@ -12,6 +11,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{Observation, Observed};
 use crate::plan::Plan;
+use crate::record::Record;
 use crate::weather::{Domain, Weather};
 
 /// The state of a run that belongs to no machine or client.

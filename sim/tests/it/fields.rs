@@ -51,7 +51,7 @@ fn every_field_of_every_fault_kind_is_rejected_or_warned_about_or_changes_the_ru
     let fields: BTreeSet<&str> = listed.split('`').skip(3).step_by(2).collect();
     assert_eq!(fields, alternatives.iter().map(|(field, _)| *field).chain(["kind", "name"]).collect());
     let mut ignored = Vec::new();
-    for kind in FaultKind::ALL {
+    for kind in FaultKind::ALL.iter().filter(|kind| kind.is_of_core_level()) {
         let mut base = table(&format!("kind = '{}'\nat_ms = [20]", kind.name()));
         base.extend((!kind.is_instant()).then(|| ("duration_ms".into(), 100.into())));
         base.extend(kind.strengths().map(|_| ("strength".into(), 100.into())));

@@ -20,7 +20,7 @@ use crate::usage::UsageError;
 /// Fails if the scenario does not exist, or if the output cannot be written.
 pub fn contract(args: &ContractArgs, mut to: impl Write) -> Result<u8, UsageError> {
     let (table, scenario) =
-        (Table::built_in(), catalogue::one(&args.scenario).inspect(catalogue::warn_about)?.scenario);
+        (Table::built_in(), catalogue::one_of_core_level(&args.scenario).inspect(catalogue::warn_about)?.scenario);
     let (mut counts, mut operations, mut failures) = (Counts::default(), 0, Vec::new());
     for seed in 0..args.runs {
         let report = counts.add_run(&scenario, seed);

@@ -2,10 +2,7 @@
 
 use std::collections::VecDeque;
 
-use detcd_core::api::{Caller, Request, Response};
-use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::proto::etcdserverpb::request_op::Request as Op;
-use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
+use detcd_core::api::{Caller, Request};
 
 use crate::history::OpId;
 use crate::machine::MachineId;
@@ -94,54 +91,5 @@ impl Client {
     /// Whether it waits for nothing.
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.waiting.is_empty()
-    }
-
-    /// Remembers what later operations build on.
-    pub fn learn(&mut self, request: &Request, response: &Response) {
-        match (request, response) {
-            (Request::Put(put), Response::Put(done)) => {
-                let revision = self.learn_header(done.header.as_ref());
-                self.seen.key(&put.key, Some(revision));
-            }
-            (Request::DeleteRange(delete), Response::DeleteRange(done)) => {
-                self.learn_header(done.header.as_ref());
-                self.seen.key(&delete.key, None);
-            }
-            (Request::Range(asked), Response::Range(found)) => {
-                self.learn_header(found.header.as_ref());
-                if asked.revision == 0 {
-                    self.learn_keys(found);
-                }
-            }
-            (Request::Txn(txn), Response::Txn(done)) => {
-                let revision = self.learn_header(done.header.as_ref());
-                let branch = if done.succeeded { &txn.success } else { &txn.failure };
-                for (asked, got) in branch.iter().zip(&done.responses) {
-                    match (&asked.request, &got.response) {
-                        (Some(Op::RequestPut(put)), Some(OpResponse::ResponsePut(_))) => {
-                            self.seen.key(&put.key, Some(revision));
-                        }
-                        (Some(_), Some(OpResponse::ResponseRange(found))) => self.learn_keys(found),
-                        _ => {}
-                    }
-                }
-            }
-            (_, Response::Compact(done)) => {
-                self.learn_header(done.header.as_ref());
-            }
-            _ => {}
-        }
-    }
-
-    fn learn_header(&mut self, header: Option<&pb::ResponseHeader>) -> i64 {
-        let revision = header.map_or(0, |header| header.revision);
-        self.seen.revision(revision);
-        revision
-    }
-
-    fn learn_keys(&mut self, found: &pb::RangeResponse) {
-        for kv in &found.kvs {
-            self.seen.key(&kv.key, Some(kv.mod_revision));
-        }
     }
 }

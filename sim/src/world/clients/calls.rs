@@ -211,7 +211,7 @@ impl ClientSide<'_, '_> {
         self.run.record.number(open.op.0);
         let is_ok = match &outcome {
             Outcome::Ok(response) => {
-                state.learn(&open.request, response);
+                state.seen.learn(&open.request, response);
                 true
             }
             Outcome::Failed(_) | Outcome::Unknown => false,

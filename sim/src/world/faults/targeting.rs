@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use detcd_core::Phase;
 use detcd_core::types::{LogIndex, NodeId};
 
-use crate::faults::{Episode, delay_ns};
+use crate::faults::{Episode, delay_ns, some_of};
 use crate::machine::MachineId;
-use crate::scenario::{Count, Cue, FaultKind, FaultSpec, FaultTarget, Group};
+use crate::scenario::{Count, Cue, FaultKind, FaultSpec, FaultTarget};
 use crate::weather::nth;
 use crate::world::World;
 use crate::world::event::Event;
@@ -42,15 +42,6 @@ struct Round {
     owed: Option<LogIndex>,
 }
 
-/// All of them in some order, or one.
-fn some_of(mut all: Vec<MachineId>, count: Count, draw: u64) -> Vec<MachineId> {
-    if count == Count::One {
-        return all.get(MachineId::drawn(draw, all.len()).place()).copied().into_iter().collect();
-    }
-    all.sort_by_key(|machine| nth(draw, machine.word()));
-    all
-}
-
 impl World<'_> {
     pub(in crate::world) fn plan_fault(&mut self, index: usize) {
         let (fault, spec) = self.fault(index);
@@ -74,21 +65,10 @@ impl World<'_> {
         preferred.or_else(|| some_of(fitting, Count::One, nth(fault.draw, 0)).pop())
     }
 
-    /// Whom a place may mean now. `leader` by itself is anybody while there is none.
+    /// Returns the machines that `place` may mean now, except for `taken`.
     fn fitting(&self, place: &FaultTarget, taken: &[MachineId]) -> Vec<MachineId> {
-        let leader = self.cluster.leader();
-        let is_in = |machine: MachineId, group: &Group| match group {
-            Group::Any => true,
-            Group::Leader => leader.map_or(*place == FaultTarget::one_of(Group::Leader), |leader| leader == machine),
-            Group::Follower => leader != Some(machine),
-            Group::Machine(named) => *named == machine,
-            Group::Named(name) => match self.run.plan.racks.get(name) {
-                Some(rack) => rack.iter().any(|word| word.parse() == Ok(machine)),
-                None => self.nemesis.script.chosen.get(name).is_some_and(|chosen| chosen.contains(&machine)),
-            },
-        };
-        let is_among = |machine: MachineId, groups: &[Group]| groups.iter().any(|group| is_in(machine, group));
-        let fits = |one: &MachineId| is_among(*one, &place.of) && !is_among(*one, &place.but) && !taken.contains(one);
+        let (leader, racks, chosen) = (self.cluster.leader(), &self.run.plan.racks, &self.nemesis.script.chosen);
+        let fits = |one: &MachineId| place.matches(*one, leader, racks, chosen) && !taken.contains(one);
         self.cluster.machines().filter(fits).collect()
     }
 

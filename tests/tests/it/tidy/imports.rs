@@ -7,7 +7,7 @@ use crate::tidy::expect_none;
 use crate::tidy::source::{CRATES, Source, tree};
 
 /// For each crate, the crates of the workspace that it may use.
-const CRATES_MAY_USE: [(&str, &[&str]); 13] = [
+const CRATES_MAY_USE: [(&str, &[&str]); 14] = [
     ("core", &[]),
     ("sim", &["detcd-core"]),
     ("history", &["detcd-core", "detcd-sim"]),
@@ -15,6 +15,7 @@ const CRATES_MAY_USE: [(&str, &[&str]); 13] = [
     ("recording", &["detcd-core", "detcd-source-digest"]),
     ("replay", &["detcd-core", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
     ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),
+    ("server-sim", &["detcd", "detcd-core", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("wire", &[]),
     ("harness", &["detcd-core"]),
     ("load", &["detcd", "detcd-core", "detcd-harness"]),

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The folders of the workspace's crates.
-pub const CRATES: [&str; 13] = [
+pub const CRATES: [&str; 14] = [
     "core",
     "sim",
     "history",
     "scenarios",
+    "server-sim",
     "recording",
     "replay",
     "shim",

@@ -1,13 +1,12 @@
 //! One simulated machine: its clock, disk, member process, client connections and active faults.
 
 mod active_faults;
-mod disk;
 mod process;
 mod service;
 mod wakeups;
 
+use crate::drive::Drive;
 use active_faults::HostFaults;
-use disk::Drive;
 use process::Process;
 pub(in crate::world) use service::Caller;
 use service::Service;

@@ -1,0 +1,35 @@
+//! The command dispatch of `detcd-sim`, which `detcd-server-sim` shares.
+
+use std::io;
+use std::process::ExitCode;
+
+use super::args::{Cli, Command, RunArgs};
+use super::{check, contract, crashpoints, export, merge, record, run};
+use crate::interrupt::{self, EXIT_INTERRUPTED};
+use crate::usage;
+
+/// Runs the subcommand on the process's command line.
+pub fn main() -> ExitCode {
+    let cli: Cli = match usage::parse() {
+        Ok(cli) => cli,
+        Err(status) => return status,
+    };
+    // A panic is a verdict here, told in one line; `detcd-replay run` shows where it came from.
+    std::panic::set_hook(Box::new(|_| {}));
+    let done = match cli.command.unwrap_or_else(|| Command::Run(RunArgs::default())) {
+        Command::List => run::list(io::stdout().lock()).map(|()| 0),
+        Command::Check(args) => check::check(&args, io::stdout().lock()),
+        Command::Contract(args) => contract::contract(&args, io::stdout().lock()),
+        Command::Export(args) => export::export(&args, io::stdout().lock()).map(|()| 0),
+        Command::Record(args) => record::record(&args),
+        Command::CrashPoints(args) => crashpoints::crashpoints(&args),
+        Command::Merge(args) => merge::merge(&args, io::stdout().lock()),
+        Command::Run(args) => {
+            interrupt::catch();
+            // What was cut short has not passed.
+            run::run(&args)
+                .map(|status| if status == 0 && interrupt::is_requested() { EXIT_INTERRUPTED } else { status })
+        }
+    };
+    done.map_or_else(|error| usage::refuse::<Cli>(&error), ExitCode::from)
+}

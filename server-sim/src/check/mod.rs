@@ -1,0 +1,305 @@
+//! Passes the events of a run to the checkers, the digest and the trace.
+//!
+//! The clients' history goes to the checkers of `detcd-sim`. `readiness` is here, and `store` has what is checked
+//! against the history of the keys. The other checkers of this level are with their observers: `links`, `leaks` and
+//! `convergence` in `ending`, `no-halt` and `shutdown` in `cluster`, and the rest in `clients`.
+
+mod store;
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::Request;
+use detcd_core::types::{NodeId, Term};
+use detcd_core::{NodeStatus, Note, Role, StoreView};
+use detcd_history::format::{Header, Line, What};
+use detcd_history::streaming::StreamingChecker;
+use detcd_sim::check::Violation;
+use detcd_sim::faults::Episode;
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
+use detcd_sim::machine::{MachineId, PerMachine};
+use detcd_sim::members::Members;
+use detcd_sim::record::{Record, Sink};
+use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe};
+
+use self::store::Store;
+pub(crate) use self::store::restored_view;
+use crate::event::Event;
+use crate::flags::{ORIGINAL, peer_url};
+use crate::world::{MS, World};
+
+/// The tags of the kinds of events, from `detcd_sim::facts::KINDS`.
+const MESSAGE: u8 = 1;
+const STEP: u8 = 5;
+const START: u8 = 6;
+const CLIENT: u8 = 7;
+const WATCH: u8 = 11;
+const FAULT: u8 = 16;
+
+/// The operations and clients that stand for the work of a service are numbered from here on.
+const FIRST_DELEGATED: u32 = 1 << 31;
+
+pub(crate) struct Checkers<'a> {
+    record: Record<'a>,
+    /// `None` once the history has ended.
+    history: Option<StreamingChecker>,
+    store: Store,
+    members: PerMachine<Member>,
+    violation: Option<Violation>,
+    delegated: u32,
+    /// Log lines that go with the next event. They are not in the digest.
+    logged: Vec<String>,
+    newest_term: Term,
+    leader_changes: u64,
+    ops: u64,
+    messages: u64,
+    faults: BTreeMap<usize, &'static str>,
+    marks: BTreeMap<&'static str, u64>,
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    /// The ID in the header of the history. An added member gets its real ID only later.
+    alias: u64,
+    id: NodeId,
+    started_at: Nanos,
+    /// When another node last received a frame from this one.
+    heard_at: Option<Nanos>,
+    /// When it was last the only voter. `Nanos::MAX` while it is.
+    alone_until: Option<Nanos>,
+}
+
+/// Returns the ID of an initial member.
+pub(crate) fn founder_id(world: &World, machine: MachineId) -> u64 {
+    detcd::ids::member_id([peer_url(world, machine).as_str()], ORIGINAL).0
+}
+
+impl<'a> Checkers<'a> {
+    pub fn new(world: &World, options: &RunOptions, sink: Option<Sink<'a>>) -> Checkers<'a> {
+        let member = |machine| Member { alias: founder_id(world, machine), ..Member::default() };
+        let (members, config) =
+            (PerMachine::new(world.plan.nodes.count(), member), detcd_sim::run::check_config(&world.plan));
+        let header = Header {
+            clock_skew_ppm_max: config.clock_skew_ppm_max,
+            clock_steps: config.clock_steps,
+            has_users: world.plan.users.is_some(),
+            ..Header::of_real_cluster(members.iter().map(|member| member.alias).collect())
+        };
+        Checkers {
+            record: Record::new(options, sink),
+            history: Some(StreamingChecker::new(&header)),
+            store: Store::default(),
+            members,
+            violation: None,
+            delegated: FIRST_DELEGATED,
+            logged: Vec::new(),
+            newest_term: Term(0),
+            leader_changes: 0,
+            ops: 0,
+            messages: 0,
+            faults: BTreeMap::new(),
+            marks: BTreeMap::new(),
+        }
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.violation.is_some()
+    }
+
+    pub fn observe(&mut self, now: Nanos, event: Event) {
+        if self.has_failed() {
+            return;
+        }
+        if let Err(violation) = self.check(now, event) {
+            self.begin(now, CLIENT, None);
+            self.record.say(|| format!("VIOLATION: {}", violation.detail));
+            self.violation = Some(violation);
+        }
+        self.record.end(now);
+    }
+
+    fn begin(&mut self, now: Nanos, tag: u8, machine: Option<MachineId>) {
+        self.record.begin(now, tag, machine);
+        self.logged.drain(..).for_each(|line| self.record.say(|| line));
+    }
+
+    fn check(&mut self, now: Nanos, event: Event) -> Result<(), Violation> {
+        let violation = |checker| move |detail| Violation::safety(checker, now, detail);
+        match event {
+            Event::History(event) => self.client_event(now, event)?,
+            Event::Delegated(requests) => requests.into_iter().try_for_each(|it| self.delegate(now, it))?,
+            Event::Delivered { to, bytes } => {
+                self.begin(now, MESSAGE, to);
+                self.record.number(bytes as u64);
+                self.record
+                    .say(|| format!("{} {bytes} bytes", if to.is_some() { "receives" } else { "a client receives" }));
+            }
+            Event::Heard(machine) => (self.members[machine].heard_at, self.messages) = (Some(now), self.messages + 1),
+            Event::Stepped { machine, status, notes, view } => self.stepped(now, machine, &status, &notes, &view)?,
+            Event::Started(machine, arguments) => {
+                self.begin(now, START, Some(machine));
+                self.record.say(|| format!("starts: detcd {}", arguments.join(" ")));
+                self.members[machine].started_at = now;
+            }
+            Event::Ended(machine, cause) => {
+                self.begin(now, FAULT, Some(machine));
+                self.record.say(|| cause);
+                self.record.fact(|facts| facts.died.push(machine));
+                self.append(now, What::Died(self.members[machine].alias))?;
+            }
+            Event::Logged(machine, line) => self.logged.push(format!("{machine} logs: {line}")),
+            Event::Ready { machine, asked_at, claim } => {
+                let Member { started_at, heard_at, alone_until, .. } = self.members[machine];
+                if heard_at.max(alone_until) < Some(asked_at.unwrap_or(started_at)) {
+                    return Err(violation("readiness")(format!("{machine} {claim}, but no peer has heard from it")));
+                }
+            }
+            Event::Fault { index, fault, machine, is_active, cut } => {
+                self.begin(now, FAULT, machine);
+                self.fault(index, &fault, is_active, cut);
+            }
+            Event::Acquired(key) => self.store.check_owner(&key).map_err(violation("locks"))?,
+            Event::BackedUp { file, not_before } => {
+                self.store.check_backup(&file, not_before).map_err(violation("recovery"))?
+            }
+            Event::Recovered { revision, keys } => {
+                self.store.check_keys(revision, keys).map_err(violation("recovery"))?
+            }
+            Event::HistoryEnded => self.history.take().map_or(Ok(()), |mut history| history.end())?,
+            Event::Mark(mark) => *self.marks.entry(mark).or_default() += 1,
+            Event::Violation(kind, checker, detail) => return Err(Violation { kind, checker, at: now, detail }),
+        }
+        Ok(())
+    }
+
+    fn fault(&mut self, index: usize, fault: &Episode, is_active: bool, cut: Vec<(MachineId, MachineId)>) {
+        let Episode { id, kind, .. } = *fault;
+        self.faults.insert(index, kind.name());
+        self.record.number(id);
+        self.record.say(|| match is_active {
+            true => format!("FAULT {} (number {id}) for {} ms", kind.name(), (fault.end - fault.start) / MS),
+            false => format!("fault {} (number {id}) ends", kind.name()),
+        });
+        if !cut.is_empty() {
+            self.record.say(|| describe::cut(&cut));
+        }
+        self.record.fact(|facts| (facts.fault, facts.cut) = (Some((index, kind, is_active)), cut));
+    }
+
+    fn stepped(
+        &mut self,
+        now: Nanos,
+        machine: MachineId,
+        status: &NodeStatus,
+        notes: &[Note],
+        view: &StoreView,
+    ) -> Result<(), Violation> {
+        self.begin(now, STEP, Some(machine));
+        let member = &mut self.members[machine];
+        let is_alone =
+            view.members().all(|other| other.is_learner || other.id == status.member.0) && view.applied().0 > 0;
+        member.alone_until = if is_alone { Some(Nanos::MAX) } else { member.alone_until.map(|until| until.min(now)) };
+        member.id = status.member;
+        let names = Members::in_order(self.members.iter().map(|member| member.id));
+        self.record.status(status);
+        self.record.notes(notes, &names);
+        self.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
+        for note in notes {
+            if let Note::Mark(mark) = note {
+                *self.marks.entry(mark).or_default() += 1;
+            }
+        }
+        if status.role == Role::Leader && status.term > self.newest_term {
+            self.leader_changes += u64::from(std::mem::replace(&mut self.newest_term, status.term).0 > 0);
+        }
+        for (revision, events) in self.store.follow(view) {
+            self.record.say(|| format!("makes revision {revision}: {}", describe::events(&events)));
+            self.append(now, What::History(HistoryEvent::Revision { revision, events }))?;
+        }
+        for note in notes {
+            if let Note::Compacted { revision, .. } = *note
+                && revision > self.store.compacted
+            {
+                self.store.compacted = revision;
+                self.append(now, What::History(HistoryEvent::Compaction { revision }))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn client_event(&mut self, now: Nanos, mut event: HistoryEvent) -> Result<(), Violation> {
+        let is_call = matches!(event, HistoryEvent::Invoke { .. } | HistoryEvent::Return { .. });
+        self.begin(now, if is_call { CLIENT } else { WATCH }, None);
+        let (record, mut header) = (&mut self.record, None);
+        match &mut event {
+            HistoryEvent::Invoke { op, client, request } => {
+                record.request(request);
+                record.say(|| format!("c{} begins op {}: {}", client.0, op.0, describe::request(request)));
+            }
+            HistoryEvent::Return { op, outcome } => {
+                record.say(|| format!("op {} ends: {}", op.0, describe::outcome(outcome)));
+                if let Outcome::Ok(response) = outcome {
+                    record.answer(&Ok(response.clone()));
+                    (self.ops, header) = (self.ops + 1, response.header_mut().as_mut());
+                }
+            }
+            HistoryEvent::WatchOpen { watcher, client, .. } => {
+                record.say(|| format!("c{} opens watcher {}", client.0, watcher.0))
+            }
+            HistoryEvent::WatchReceive { watcher, response } => {
+                record.message(response);
+                record.say(|| format!("watcher {} receives {}", watcher.0, describe::watched(response)));
+                header = response.header.as_mut();
+            }
+            HistoryEvent::WatchEnd { watcher } => record.say(|| format!("watcher {} ends", watcher.0)),
+            HistoryEvent::Revision { .. } | HistoryEvent::Compaction { .. } => unreachable!("no client reports these"),
+        }
+        if let Some(header) = header {
+            let member = self.members.iter().find(|member| member.id.0 == header.member_id);
+            header.member_id = member.map_or(header.member_id, |member| member.alias);
+        }
+        self.append(now, What::History(event))
+    }
+
+    /// Adds a request that a service may make to the history, as one whose outcome is unknown.
+    fn delegate(&mut self, now: Nanos, request: Request) -> Result<(), Violation> {
+        self.delegated += 1;
+        let (op, client) = (OpId(u64::from(self.delegated) << 20), ClientId(self.delegated));
+        self.client_event(now, HistoryEvent::Invoke { op, client, request })?;
+        self.client_event(now, HistoryEvent::Return { op, outcome: Outcome::Unknown })
+    }
+
+    fn append(&mut self, at: Nanos, what: What) -> Result<(), Violation> {
+        let Some(history) = &mut self.history else { return Ok(()) };
+        if let What::History(event) = &what {
+            self.record.fact(|facts| facts.history.push(event.clone()));
+        }
+        history.take(&Line { at, what })
+    }
+
+    pub fn report(self, scenario: &Scenario, seed: u64, world: &World) -> RunReport {
+        let mut faults = BTreeMap::new();
+        self.faults.into_values().for_each(|kind| *faults.entry(kind).or_default() += 1);
+        let mut report = RunReport {
+            scenario: scenario.name.clone(),
+            seed,
+            digest: self.record.digest,
+            trail: self.record.trail,
+            events: self.record.events,
+            sim_ms: world.now() / MS,
+            ops: self.ops,
+            ops_planned: world.plan.ops.len() as u64,
+            faults,
+            leader_changes: self.leader_changes,
+            messages: self.messages,
+            marks: self.marks,
+            shortfalls: Vec::new(),
+            entitled: None,
+            verdict: self.violation.map_or(Verdict::Ok, Verdict::Broken),
+            parting: self.record.parting,
+            fates: BTreeMap::new(),
+            moments: Vec::new(),
+        };
+        report.shortfalls = report.shortfalls_of(&scenario.expect);
+        report
+    }
+}

@@ -1,0 +1,111 @@
+//! Connects clients to members, over simulated TCP, TLS and hyper.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_core::api::Status;
+use detcd_sim::history::ClientId;
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{below, nth, permille};
+use etcd_client::{Channel, Client, ConnectOptions};
+use http::{Request, Uri};
+use hyper::client::conn::http2;
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::either::Either;
+use tonic::body::Body;
+use tower::util::BoxCloneSyncService;
+
+use super::{Clients, errors, users};
+use crate::host::executor::spawn;
+use crate::host::socket::{self, TcpStream};
+use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
+use crate::world::{MS, host_name, within};
+
+pub(super) type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
+/// One HTTP/2 connection to a member. To the checkers, each connection is a client of its own.
+pub(crate) struct Connection {
+    pub(super) client: Client,
+    pub(super) http: http2::SendRequest<Body>,
+    pub(super) machine: MachineId,
+    pub(super) id: ClientId,
+}
+
+#[derive(Clone)]
+struct Spawner;
+
+impl<F: Future<Output = ()> + 'static> hyper::rt::Executor<F> for Spawner {
+    fn execute(&self, future: F) {
+        spawn(future);
+    }
+}
+
+impl Clients {
+    /// Connects to a member, as root if the run has users. `draw` chooses the options of the client.
+    pub async fn connect(&self, machine: MachineId, draw: u64) -> Option<Connection> {
+        let mut connection = self.connect_anonymously(machine, draw, &self.tls).await?;
+        if self.world().plan.users.is_some() {
+            let login = within(self.timeout(), connection.client.update_user(Some(users::root()))).await?;
+            login
+                .or_else(|error| (errors::status_of(&error) == Some(Status::AuthNotEnabled)).then_some(()).ok_or(()))
+                .ok()?;
+        }
+        Some(connection)
+    }
+
+    pub(super) async fn connect_anonymously(
+        &self,
+        machine: MachineId,
+        draw: u64,
+        tls: &ClientConfig,
+    ) -> Option<Connection> {
+        let transport = self.open(machine, tls, b"h2").await?;
+        let mut builder = http2::Builder::new(Spawner);
+        // h2 would forget reset streams by the real clock.
+        builder.reset_stream_duration(Duration::from_secs(1 << 30)).max_send_buf_size(16 << 10);
+        if draw > 0 && permille(nth(draw, 0), 500) {
+            builder.initial_stream_window_size(256u32 << below(nth(draw, 1), 6));
+        }
+        let (http, driver) = within(self.timeout(), builder.handshake(TokioIo::new(transport))).await?.ok()?;
+        spawn(async move { drop(driver.await) });
+        let (sender, origin) = (http.clone(), self.origin(machine));
+        let timeout = (draw > 0 && permille(nth(draw, 2), 500)).then(|| format!("{}m", self.timeout() / MS * 3 / 4));
+        let service = tower::service_fn(move |mut request: Request<Body>| {
+            let path = request.uri().path().to_string();
+            *request.uri_mut() = format!("{origin}{path}").parse::<Uri>().expect("a URL and a path");
+            if let Some(timeout) = timeout.as_ref().filter(|_| path.starts_with("/etcdserverpb.KV/")) {
+                request.headers_mut().insert("grpc-timeout", timeout.parse().expect("digits and a letter"));
+            }
+            let response = sender.clone().send_request(request);
+            async move { Ok::<_, tower::BoxError>(response.await?.map(Body::new)) }
+        });
+        let options = ConnectOptions::new().with_require_leader(draw > 0 && permille(nth(draw, 3), 300));
+        let client = Client::from_channel(Channel::Custom(BoxCloneSyncService::new(service)), Some(options)).await;
+        Some(Connection { client: client.ok()?, http, machine, id: ClientId(self.new_number()) })
+    }
+
+    pub(super) fn origin(&self, machine: MachineId) -> String {
+        format!("{}://{}:{CLIENT_PORT}", self.world().settings.scheme(), host_name(machine))
+    }
+
+    pub(super) async fn open_tcp(&self, machine: MachineId, port: u16) -> Option<TcpStream> {
+        let address = SocketAddr::new(self.world().lock().tcp.address_of(Some(machine)), port);
+        within(self.timeout(), socket::connect(Arc::clone(self.world()), None, address, RETRIES_TIMEOUT)).await?.ok()
+    }
+
+    /// Opens a connection to the client port, with TLS if the run has it.
+    pub(super) async fn open(&self, machine: MachineId, tls: &ClientConfig, protocol: &[u8]) -> Option<Transport> {
+        let stream = self.open_tcp(machine, CLIENT_PORT).await?;
+        if !self.world().settings.has_tls {
+            return Some(Either::Left(stream));
+        }
+        let mut config = tls.clone();
+        config.alpn_protocols = vec![protocol.to_vec()];
+        let name = host_name(machine).try_into().expect("a host name");
+        let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
+        Some(Either::Right(Box::new(within(self.timeout(), handshake).await?.ok()?)))
+    }
+}

@@ -1,0 +1,65 @@
+//! Sessions that contend through the Lock and Election services.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_sim::history::{Nanos, Outcome};
+use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::workload::{PlannedOp, locks, padded};
+use etcd_client::{Client, LockOptions, ProclaimOptions, ResignOptions};
+
+use super::Clients;
+use crate::event::Event;
+use crate::world::{MS, sleep, within};
+
+/// Keeps a lease alive until the virtual time `until`, and acquires one lock or wins one election with it.
+pub(super) async fn session(clients: Rc<Clients>, op: PlannedOp, until: Nanos) {
+    let (lease, grant) = locks::grant(op.draw);
+    let Some(mut keeper) = clients.connect(clients.member(nth(op.draw, 900)), 0).await else { return };
+    let Outcome::Ok(_) = clients.call(&mut keeper, clients.new_op(), grant).await else { return };
+    let keep_alive = async {
+        let renewal = Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: lease });
+        while let Outcome::Ok(_) = clients.call(&mut keeper, clients.new_op(), renewal.clone()).await
+            && clients.world().now() < until
+        {
+            sleep(400 * MS).await;
+        }
+    };
+    let contend = async {
+        let client = clients.connect(clients.member(nth(op.draw, 901)), nth(op.draw, 902)).await?.client;
+        within(until.saturating_sub(clients.world().now()), contend(&clients, client, &op, lease)).await?
+    };
+    futures_util::future::join(keep_alive, contend).await;
+}
+
+async fn contend(clients: &Clients, mut client: Client, op: &PlannedOp, lease: i64) -> Option<()> {
+    let (world, locks) = (clients.world(), &clients.world().plan.workload.locks);
+    // It sorts before the keys that the workload deletes.
+    let name = format!("a-lock-{}", below(nth(op.draw, 903), locks.locks));
+    let key = Bytes::from(format!("{name}/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs()));
+    let put = |value| Request::Put(pb::PutRequest { key: key.clone(), value, lease, ..Default::default() });
+    let delete = Request::DeleteRange(pb::DeleteRangeRequest { key: key.clone(), ..Default::default() });
+    let hold_ns = below(nth(op.draw, 904), locks.hold_ns);
+    if permille(nth(op.draw, 905), 500) {
+        world.emit(Event::Delegated(vec![put(Bytes::new()), delete]));
+        let locked = client.lock(name, Some(LockOptions::new().with_lease(lease))).await.ok()?;
+        world.emit(Event::Acquired(Bytes::copy_from_slice(locked.key())));
+        world.mark("server: a lock was acquired");
+        sleep(hold_ns).await;
+        return client.unlock(locked.key()).await.ok().map(drop);
+    }
+    let [first, second] = [0, 1].map(|place| padded(op.id, place, 0));
+    world.emit(Event::Delegated(vec![put(first.clone()), put(second.clone()), delete]));
+    let mut leaders = client.observe(name.clone()).await.ok()?;
+    let leader = client.campaign(name.clone(), first, lease).await.ok()?.take_leader()?;
+    world.emit(Event::Acquired(Bytes::copy_from_slice(leader.key())));
+    client.proclaim(second, Some(ProclaimOptions::new().with_leader(leader.clone()))).await.ok()?;
+    client.leader(name).await.ok()?;
+    if leaders.message().await.ok()?.is_none() {
+        clients.incomplete("an Observe stream ended with OK".into());
+    }
+    sleep(hold_ns).await;
+    client.resign(Some(ResignOptions::new().with_leader(leader))).await.ok().map(drop)
+}

@@ -1,0 +1,222 @@
+//! Translates between the messages of the workload and the API of `etcd-client`.
+
+use bytes::Bytes;
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb::compare::TargetUnion;
+use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op, response_op::Response as OpResponse};
+use detcd_core::proto::mvccpb;
+use etcd_client as etcd;
+use etcd_client::{Client, Error};
+
+/// Applies `with` to `options` if `is_set`.
+fn when<T>(options: T, is_set: bool, with: impl FnOnce(T) -> T) -> T {
+    if is_set { with(options) } else { options }
+}
+
+/// Makes a unary call.
+pub(super) async fn send(client: &mut Client, request: Request) -> Result<Response, Error> {
+    Ok(match request {
+        Request::Range(it) => Response::Range(range(&client.get(it.key.clone(), Some(get_options(&it))).await?)),
+        Request::Put(it) => Response::Put(put(&client.put(it.key.clone(), it.value.clone(), put_options(&it)).await?)),
+        Request::DeleteRange(it) => {
+            Response::DeleteRange(delete(&client.delete(it.key.clone(), delete_options(&it)).await?))
+        }
+        Request::Txn(it) => Response::Txn(txn(&client.txn(transaction(&it)).await?)),
+        Request::Compact(it) => {
+            let options = when(etcd::CompactionOptions::new(), it.physical, etcd::CompactionOptions::with_physical);
+            let done = client.compact(it.revision, Some(options)).await?;
+            Response::Compact(pb::CompactionResponse { header: header(done.header()) })
+        }
+        Request::HashKv(it) => {
+            let done = client.hash_kv(it.revision).await?;
+            let (hash, compact_revision, hash_revision) = (done.hash(), done.compact_version(), done.hash_revision());
+            Response::HashKv(pb::HashKvResponse {
+                header: header(done.header()),
+                hash,
+                compact_revision,
+                hash_revision,
+            })
+        }
+        Request::Alarm(it) => {
+            let mut options = etcd::AlarmOptions::new();
+            options.with_member(it.member_id);
+            let (action, kind) = (it.action.try_into().expect("an action"), it.alarm.try_into().expect("an alarm"));
+            let done = client.alarm(action, kind, Some(options)).await?;
+            let alarm =
+                |it: &etcd::AlarmMember| pb::AlarmMember { member_id: it.member_id(), alarm: it.alarm().into() };
+            let alarms = done.alarms().iter().map(alarm).collect();
+            Response::Alarm(pb::AlarmResponse { header: header(done.header()), alarms })
+        }
+        other => send_about_lease(client, other).await?,
+    })
+}
+
+async fn send_about_lease(client: &mut Client, request: Request) -> Result<Response, Error> {
+    Ok(match request {
+        Request::LeaseGrant(it) => {
+            let done = client.lease_grant(it.ttl, Some(etcd::LeaseGrantOptions::new().with_id(it.id))).await?;
+            let (id, ttl, error) = (done.id(), done.ttl(), done.error().into());
+            Response::LeaseGrant(pb::LeaseGrantResponse { header: header(done.header()), id, ttl, error })
+        }
+        Request::LeaseRevoke(it) => Response::LeaseRevoke(pb::LeaseRevokeResponse {
+            header: header(client.lease_revoke(it.id).await?.header()),
+        }),
+        // The library hides the response to the first renewal of a stream, so this renews twice.
+        Request::LeaseKeepAlive(it) => {
+            let (mut keeper, mut responses) = client.lease_keep_alive(it.id).await?;
+            keeper.keep_alive().await?;
+            let done = responses.message().await?.ok_or(Error::Internal("the stream has ended".into()))?;
+            let (id, ttl) = (done.id(), done.ttl());
+            Response::LeaseKeepAlive(pb::LeaseKeepAliveResponse { header: header(done.header()), id, ttl })
+        }
+        Request::LeaseTimeToLive(it) => {
+            let options = when(etcd::LeaseTimeToLiveOptions::new(), it.keys, etcd::LeaseTimeToLiveOptions::with_keys);
+            let done = client.lease_time_to_live(it.id, Some(options)).await?;
+            let (id, ttl, granted_ttl) = (done.id(), done.ttl(), done.granted_ttl());
+            let keys = done.keys().iter().map(|key| Bytes::copy_from_slice(key)).collect();
+            Response::LeaseTimeToLive(pb::LeaseTimeToLiveResponse {
+                header: header(done.header()),
+                id,
+                ttl,
+                granted_ttl,
+                keys,
+            })
+        }
+        Request::LeaseLeases(_) => {
+            let done = client.leases().await?;
+            let leases = done.leases().iter().map(|lease| pb::LeaseStatus { id: lease.id() }).collect();
+            Response::LeaseLeases(pb::LeaseLeasesResponse { header: header(done.header()), leases })
+        }
+        other => unreachable!("the workload has no {}", other.name()),
+    })
+}
+
+pub(super) fn get_options(it: &pb::RangeRequest) -> etcd::GetOptions {
+    let options = etcd::GetOptions::new()
+        .with_range(it.range_end.clone())
+        .with_limit(it.limit)
+        .with_revision(it.revision)
+        .with_min_mod_revision(it.min_mod_revision)
+        .with_max_mod_revision(it.max_mod_revision)
+        .with_min_create_revision(it.min_create_revision)
+        .with_max_create_revision(it.max_create_revision)
+        .with_sort(it.sort_target.try_into().expect("a target"), it.sort_order.try_into().expect("an order"));
+    let options = when(options, it.serializable, etcd::GetOptions::with_serializable);
+    when(
+        when(options, it.keys_only, etcd::GetOptions::with_keys_only),
+        it.count_only,
+        etcd::GetOptions::with_count_only,
+    )
+}
+
+fn put_options(it: &pb::PutRequest) -> Option<etcd::PutOptions> {
+    let options = when(etcd::PutOptions::new().with_lease(it.lease), it.prev_kv, etcd::PutOptions::with_prev_key);
+    let options = when(options, it.ignore_value, etcd::PutOptions::with_ignore_value);
+    Some(when(options, it.ignore_lease, etcd::PutOptions::with_ignore_lease))
+}
+
+fn delete_options(it: &pb::DeleteRangeRequest) -> Option<etcd::DeleteOptions> {
+    Some(when(
+        etcd::DeleteOptions::new().with_range(it.range_end.clone()),
+        it.prev_kv,
+        etcd::DeleteOptions::with_prev_key,
+    ))
+}
+
+pub(super) fn watch_options(it: &pb::WatchCreateRequest) -> etcd::WatchOptions {
+    let filter =
+        |filter: &i32| if *filter == 0 { etcd::WatchFilterType::NoPut } else { etcd::WatchFilterType::NoDelete };
+    let options = etcd::WatchOptions::new()
+        .with_range(it.range_end.clone())
+        .with_start_revision(it.start_revision)
+        .with_filters(it.filters.iter().map(filter).collect::<Vec<_>>());
+    let options = when(options, it.progress_notify, etcd::WatchOptions::with_progress_notify);
+    when(options, it.prev_kv, etcd::WatchOptions::with_prev_key)
+}
+
+fn transaction(it: &pb::TxnRequest) -> etcd::Txn {
+    let compare = |it: &pb::Compare| {
+        let (key, op) = (it.key.clone(), it.result.try_into().expect("a comparison"));
+        let compare = match it.target_union.clone().expect("the workload sets an operand") {
+            TargetUnion::Version(version) => etcd::Compare::version(key, op, version),
+            TargetUnion::CreateRevision(revision) => etcd::Compare::create_revision(key, op, revision),
+            TargetUnion::ModRevision(revision) => etcd::Compare::mod_revision(key, op, revision),
+            TargetUnion::Value(value) => etcd::Compare::value(key, op, value),
+            TargetUnion::Lease(lease) => etcd::Compare::lease(key, op, lease),
+        };
+        compare.with_range(it.range_end.clone())
+    };
+    let op = |op: &pb::RequestOp| match op.request.as_ref().expect("the workload sets a request") {
+        Op::RequestRange(it) => etcd::TxnOp::get(it.key.clone(), Some(get_options(it))),
+        Op::RequestPut(it) => etcd::TxnOp::put(it.key.clone(), it.value.clone(), put_options(it)),
+        Op::RequestDeleteRange(it) => etcd::TxnOp::delete(it.key.clone(), delete_options(it)),
+        Op::RequestTxn(it) => etcd::TxnOp::txn(transaction(it)),
+    };
+    etcd::Txn::new()
+        .when(it.compare.iter().map(compare).collect::<Vec<_>>())
+        .and_then(it.success.iter().map(op).collect::<Vec<_>>())
+        .or_else(it.failure.iter().map(op).collect::<Vec<_>>())
+}
+
+fn header(header: Option<&etcd::ResponseHeader>) -> Option<pb::ResponseHeader> {
+    header.map(|it| pb::ResponseHeader {
+        cluster_id: it.cluster_id(),
+        member_id: it.member_id(),
+        revision: it.revision(),
+        raft_term: it.raft_term(),
+    })
+}
+
+fn key_value(it: &etcd::KeyValue) -> mvccpb::KeyValue {
+    mvccpb::KeyValue {
+        key: Bytes::copy_from_slice(it.key()),
+        value: Bytes::copy_from_slice(it.value()),
+        create_revision: it.create_revision(),
+        mod_revision: it.mod_revision(),
+        version: it.version(),
+        lease: it.lease(),
+    }
+}
+
+pub(super) fn range(it: &etcd::GetResponse) -> pb::RangeResponse {
+    let kvs = it.kvs().iter().map(key_value).collect();
+    pb::RangeResponse { header: header(it.header()), kvs, more: it.more(), count: it.count() }
+}
+
+fn put(it: &etcd::PutResponse) -> pb::PutResponse {
+    pb::PutResponse { header: header(it.header()), prev_kv: it.prev_key().map(key_value) }
+}
+
+fn delete(it: &etcd::DeleteResponse) -> pb::DeleteRangeResponse {
+    let prev_kvs = it.prev_kvs().iter().map(key_value).collect();
+    pb::DeleteRangeResponse { header: header(it.header()), deleted: it.deleted(), prev_kvs }
+}
+
+fn txn(it: &etcd::TxnResponse) -> pb::TxnResponse {
+    let response = |response| match response {
+        etcd::TxnOpResponse::Get(it) => OpResponse::ResponseRange(range(&it)),
+        etcd::TxnOpResponse::Put(it) => OpResponse::ResponsePut(put(&it)),
+        etcd::TxnOpResponse::Delete(it) => OpResponse::ResponseDeleteRange(delete(&it)),
+        etcd::TxnOpResponse::Txn(it) => OpResponse::ResponseTxn(txn(&it)),
+    };
+    let responses = it.op_responses().into_iter().map(|it| pb::ResponseOp { response: Some(response(it)) }).collect();
+    pb::TxnResponse { header: header(it.header()), succeeded: it.succeeded(), responses }
+}
+
+pub(super) fn watched(it: &etcd::WatchResponse) -> pb::WatchResponse {
+    let event = |it: &etcd::Event| mvccpb::Event {
+        r#type: it.event_type().into(),
+        kv: it.kv().map(key_value),
+        prev_kv: it.prev_kv().map(key_value),
+    };
+    pb::WatchResponse {
+        header: header(it.header()),
+        watch_id: it.watch_id(),
+        created: it.created(),
+        canceled: it.canceled(),
+        compact_revision: it.compact_revision(),
+        cancel_reason: it.cancel_reason().into(),
+        events: it.events().iter().map(event).collect(),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,224 @@
+//! The clients. They execute the operations of the plan, mostly with the `etcd-client` crate, and record what they see.
+
+mod connection;
+mod errors;
+mod gateway;
+mod locks;
+mod messages;
+mod misbehaving;
+mod operator;
+pub(crate) mod probes;
+mod streams;
+mod users;
+mod watch;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use detcd_core::api::{Request, Response, read_stream};
+use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
+
+pub(crate) use self::connection::Connection;
+use crate::check::founder_id;
+use crate::cluster::Cluster;
+use crate::event::Event;
+use crate::host::executor::spawn;
+use crate::world::{MS, SECOND, World, sleep, within};
+
+/// Operations that are not in the plan are numbered from here on.
+const FIRST_UNPLANNED: u64 = 1 << 45;
+/// How long the end of a run waits for operations in flight. A slow reader may pause for over a minute.
+const FINISH_TIME_MAX: Nanos = 100 * SECOND;
+
+pub(crate) struct Clients {
+    pub cluster: Rc<Cluster>,
+    /// The file of the last complete backup.
+    pub last_backup: RefCell<Option<Arc<[u8]>>>,
+    tls: rustls::ClientConfig,
+    /// What each client of the plan has seen.
+    seen: Vec<RefCell<Seen>>,
+    /// The last number that was given to an operation, connection or watcher.
+    number: Cell<u32>,
+    /// How many tasks the end of the run has to wait for.
+    busy: Cell<u32>,
+    has_finished: Cell<bool>,
+}
+
+/// Starts all operations of the plan.
+pub(crate) fn start(clients: &Rc<Clients>) {
+    let world = clients.world();
+    if world.plan.users.is_some() {
+        spawn(users::enable_auth(Rc::clone(clients)));
+    }
+    spawn(operator::change_members(Rc::clone(clients)));
+    for client in 0..world.plan.workload.clients {
+        clients.spawn_awaited(Rc::clone(clients).work(client));
+    }
+    let clients = Rc::clone(clients);
+    spawn(async move {
+        for op in clients.world().plan.ops.iter().filter(|op| !is_call(op)) {
+            clients.world().sleep_until(op.at).await;
+            let (own, op) = (Rc::clone(&clients), op.clone());
+            match op.kind {
+                OpKind::Watch { until } => spawn(watch::run(own, op, until)),
+                OpKind::LockSession { until } => clients.spawn_awaited(locks::session(own, op, until)),
+                OpKind::EditUsers => clients.spawn_awaited(users::edit(own, op.draw)),
+                OpKind::LogIn => clients.spawn_awaited(users::visit(own, op.draw)),
+                OpKind::Admin | OpKind::MemberList => clients.spawn_awaited(admin(own, op.draw)),
+                _ => {}
+            }
+        }
+    });
+}
+
+/// Returns whether an operation is one call, which its client makes after its earlier ones.
+fn is_call(op: &PlannedOp) -> bool {
+    use OpKind::{Admin, ChangeMembers, EditUsers, LockSession, LogIn, MemberList, Watch};
+    !matches!(op.kind, Watch { .. } | LockSession { .. } | ChangeMembers | Admin | EditUsers | LogIn | MemberList)
+}
+
+/// At this level, the `admin` operations of the mix are what operators, monitors and broken clients do.
+async fn admin(clients: Rc<Clients>, draw: u64) {
+    let machine = clients.member(nth(draw, 0));
+    match below(nth(draw, 1), 100) {
+        0..12 => streams::backup(&clients, machine, draw).await,
+        12..30 => operator::maintain(&clients, machine, draw).await,
+        30..75 => probes::probe(&clients, machine, draw).await,
+        _ => misbehaving::run(&clients, machine, draw).await,
+    };
+}
+
+impl Clients {
+    pub fn new(cluster: &Rc<Cluster>) -> Rc<Clients> {
+        let identity = cluster.ca.issue(50, Vec::new(), crate::pki::FOREVER);
+        Rc::new(Clients {
+            cluster: Rc::clone(cluster),
+            last_backup: RefCell::default(),
+            tls: cluster.ca.client_config(&cluster.world, Some(identity)),
+            seen: vec![RefCell::default(); cluster.world.plan.workload.clients as usize],
+            number: Cell::default(),
+            busy: Cell::default(),
+            has_finished: Cell::default(),
+        })
+    }
+
+    pub fn world(&self) -> &Arc<World> {
+        &self.cluster.world
+    }
+
+    pub fn new_op(&self) -> OpId {
+        OpId(FIRST_UNPLANNED + u64::from(self.new_number()))
+    }
+
+    pub fn may_have_alarms(&self) -> bool {
+        self.world().plan.has_quota() || self.world().plan.workload.mix.alarm > 0
+    }
+
+    /// Waits for the operations in flight. Afterwards, no client of the plan connects any more.
+    pub async fn finish(&self) {
+        self.world().wait_until(self.world().now() + FINISH_TIME_MAX, || self.busy.get() == 0).await;
+        self.has_finished.set(true);
+    }
+
+    /// Makes a call with `etcd-client`, and records it in the history.
+    pub async fn call(&self, connection: &mut Connection, op: OpId, request: Request) -> Outcome {
+        self.record(HistoryEvent::Invoke { op, client: connection.id, request: request.clone() });
+        let result = within(self.timeout(), messages::send(&mut connection.client, request)).await;
+        self.returned(op, result.map_or(Outcome::Unknown, |result| self.outcome(result)))
+    }
+
+    fn new_number(&self) -> u32 {
+        self.number.update(|number| number + 1);
+        self.number.get()
+    }
+
+    fn timeout(&self) -> Nanos {
+        self.world().plan.workload.timeout_ns
+    }
+
+    /// Draws a current member.
+    fn member(&self, draw: u64) -> MachineId {
+        let members = self.world().members();
+        members[below(draw, members.len() as u64) as usize]
+    }
+
+    fn record(&self, event: HistoryEvent) {
+        self.world().emit(Event::History(event));
+    }
+
+    fn returned(&self, op: OpId, outcome: Outcome) -> Outcome {
+        self.record(HistoryEvent::Return { op, outcome: outcome.clone() });
+        outcome
+    }
+
+    fn spawn_awaited(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+        self.busy.update(|busy| busy + 1);
+        let clients = Rc::clone(self);
+        spawn(async move {
+            task.await;
+            clients.busy.update(|busy| busy - 1);
+        });
+    }
+
+    /// Makes the calls of one client, one after the other. It turns to another member after an error.
+    async fn work(self: Rc<Self>, client: u32) {
+        let (world, mut current) = (self.world(), None);
+        for op in world.plan.ops.iter().filter(|op| op.client == client && is_call(op)) {
+            world.sleep_until(op.at).await;
+            if world.now() > world.plan.heal_at + SECOND {
+                return;
+            }
+            let seen = &self.seen[client as usize];
+            let mut request = workload::request(op, &world.plan.workload, &mut seen.borrow_mut());
+            if let Request::Alarm(alarm) = &mut request {
+                alarm.member_id = founder_id(world, MachineId::at(alarm.member_id as usize - 1));
+            }
+            if current.is_none() {
+                current = self.connect(self.member(nth(op.draw, 900)), nth(op.draw, 901)).await;
+            }
+            let Some(connection) = &mut current else {
+                sleep(20 * MS).await;
+                continue;
+            };
+            match self.dispatch(connection, op, request.clone()).await {
+                Some(Outcome::Ok(response)) => self.learn(client, &request, &response),
+                Some(Outcome::Failed(status)) if !errors::calls_for_another_member(status) => {}
+                Some(_) => current = None,
+                None => {}
+            }
+        }
+    }
+
+    fn learn(&self, client: u32, request: &Request, response: &Response) {
+        self.seen[client as usize].borrow_mut().learn(request, response);
+    }
+
+    /// Makes a call in one of the possible ways. Returns `None` if it goes on in the background, or was not made.
+    async fn dispatch(
+        self: &Rc<Self>,
+        connection: &mut Connection,
+        op: &PlannedOp,
+        request: Request,
+    ) -> Option<Outcome> {
+        let (spec, id, draw) = (&self.world().settings.spec, OpId(op.id), nth(op.draw, 902));
+        match request {
+            Request::Range(range)
+                if !range.range_end.is_empty()
+                    && read_stream::unsupported(&range).is_none()
+                    && permille(draw, spec.range_stream_permille.into()) =>
+            {
+                let (clients, machine) = (Rc::clone(self), connection.machine);
+                self.spawn_awaited(async move { _ = streams::range(&clients, machine, id, range, nth(draw, 0)).await });
+                None
+            }
+            _ if permille(nth(draw, 1), spec.gateway_permille.into()) && gateway::path(&request).is_some() => {
+                gateway::call(self, connection, id, request, nth(draw, 2)).await
+            }
+            _ => Some(self.call(connection, id, request).await),
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Range streams and backups, which clients may read slowly. The `streams` checker: one that ends with OK is complete.
+
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_sim::check::ViolationKind;
+use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{below, nth, permille};
+use sha2::{Digest as _, Sha256};
+
+use super::{Clients, messages};
+use crate::event::Event;
+use crate::world::{MS, SECOND, sleep, within};
+
+impl Clients {
+    /// Waits as long as a reader pauses before message number `n`. The long pauses exceed the server's timeouts.
+    async fn pause_reading(&self, draw: u64, n: u64) {
+        if permille(nth(draw, 10), self.world().settings.spec.slow_readers_permille.into()) {
+            let long = [SECOND, 3 * SECOND, 9 * SECOND, 9 * SECOND][below(nth(draw, 11), 4) as usize];
+            let long: Nanos = if permille(nth(draw, 13), 10) { 70 * SECOND } else { long };
+            sleep(if n == below(nth(draw, 12), 2) { long } else { below(nth(draw, 20 + n), 50 * MS) }).await;
+        }
+    }
+
+    pub(super) fn incomplete(&self, detail: String) {
+        self.world().fail(ViolationKind::Safety, "streams", detail);
+    }
+}
+
+/// Reads a range with `RangeStream`. The history has it as one `Range`.
+pub(super) async fn range(
+    clients: &Clients,
+    machine: MachineId,
+    op: OpId,
+    request: pb::RangeRequest,
+    draw: u64,
+) -> Option<()> {
+    let connection = clients.connect(machine, draw).await?;
+    clients.record(HistoryEvent::Invoke { op, client: connection.id, request: Request::Range(request.clone()) });
+    let read = async {
+        let (mut kv, options) = (connection.client.kv_client(), Some(messages::get_options(&request)));
+        let mut chunks = match within(clients.timeout(), kv.get_stream(request.key.clone(), options)).await? {
+            Ok(chunks) => chunks,
+            Err(error) => return Some(clients.outcome_of_error(&error)),
+        };
+        let mut whole = pb::RangeResponse::default();
+        for n in 0.. {
+            clients.pause_reading(draw, n).await;
+            match within(clients.timeout(), chunks.message()).await? {
+                Ok(Some(chunk)) => {
+                    let chunk = messages::range(&chunk);
+                    whole = pb::RangeResponse { kvs: [whole.kvs, chunk.kvs].concat(), ..chunk };
+                }
+                Ok(None) => break,
+                // Also a compaction, which the range need not have met when it began.
+                Err(_) => return None,
+            }
+        }
+        if whole.header.is_none() {
+            clients.incomplete(format!("a range stream of {machine} ended with OK before its last chunk"));
+        }
+        clients.world().mark("server: a range stream was complete");
+        Some(Outcome::Ok(Response::Range(whole)))
+    };
+    clients.returned(op, read.await.unwrap_or(Outcome::Unknown));
+    Some(())
+}
+
+/// Takes a backup, and checks it as `etcdctl snapshot save` does.
+pub(super) async fn backup(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+    let mut client = clients.connect(machine, draw).await?.client;
+    let local = Some(etcd_client::GetOptions::new().with_serializable());
+    let not_before = within(clients.timeout(), client.get("probe", local)).await?.ok()?.header()?.revision();
+    let (mut blobs, mut file) = (within(clients.timeout(), client.snapshot()).await?.ok()?, Vec::new());
+    for n in 0.. {
+        clients.pause_reading(draw, n).await;
+        let Some(blob) = within(clients.timeout(), blobs.message()).await?.ok()? else { break };
+        file.extend_from_slice(blob.blob());
+    }
+    let (database, checksum) = file.split_at(file.len().saturating_sub(32));
+    if Sha256::digest(database)[..] != *checksum {
+        clients.incomplete(format!("a backup of {machine} ended with OK, but without its checksum"));
+    }
+    clients.world().mark("server: a backup was complete");
+    let file = clients.last_backup.borrow_mut().insert(file.into()).clone();
+    clients.world().emit(Event::BackedUp { file, not_before });
+    Some(())
+}

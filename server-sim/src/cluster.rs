@@ -1,0 +1,181 @@
+//! Starts the members' processes and restarts them, as a service manager would. It also checks how they exit.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use detcd::config::Config;
+use detcd::flags::{Command, parse};
+use detcd::host::Host;
+use detcd::process::Signal;
+use detcd_core::time::nanos;
+use detcd_sim::check::ViolationKind;
+use detcd_sim::history::Nanos;
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{Domain, below, nth, permille};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::event::Event;
+use crate::flags::{self, ORIGINAL};
+use crate::host::executor::{spawn, spawn_in};
+use crate::host::process::{Death, Process};
+use crate::host::volume::Interrupt;
+use crate::pki::{self, Authority, FOREVER};
+use crate::world::{MS, SECOND, World, host_name, sleep, within};
+
+/// How long a shutdown may take, besides two election timeouts. It drains its connections twice for a second.
+const SHUTDOWN_TIME_MAX: Nanos = 6 * SECOND;
+
+pub(crate) struct Cluster {
+    pub world: Arc<World>,
+    pub ca: Authority,
+    /// Whether members that exit are restarted.
+    pub is_supervised: Cell<bool>,
+}
+
+/// How a process ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Killed,
+    Signalled,
+    /// A command has finished, or the member has been removed.
+    Success,
+    Failure(String),
+}
+
+impl Cluster {
+    /// Provisions all machines, and starts a member on each as soon as the cluster lists it.
+    pub fn start(world: &Arc<World>) -> Rc<Cluster> {
+        let cluster =
+            Rc::new(Cluster { world: Arc::clone(world), ca: Authority::new(100), is_supervised: true.into() });
+        for machine in world.plan.nodes.machines() {
+            if world.settings.has_jwt {
+                world.lock().machines[machine].volume.provision("jwt.key", pki::key(101).serialize_pem().as_bytes());
+            }
+            if world.settings.has_tls {
+                world.lock().machines[machine].volume.provision("ca.crt", cluster.ca.pem().as_bytes());
+                world.lock().machines[machine].volume.provision("ca.crl", cluster.ca.crl_pem().as_bytes());
+                cluster.certify(machine, FOREVER);
+            }
+            spawn(Rc::clone(&cluster).supervise(machine));
+        }
+        cluster
+    }
+
+    /// Gives a machine a certificate that is valid until the virtual time `until`.
+    pub fn certify(&self, machine: MachineId, until: Nanos) {
+        let identity = self.ca.issue(machine.number() as u8, vec![host_name(machine)], until);
+        let volume = &mut self.world.lock().machines[machine].volume;
+        volume.provision("own.key", identity.key.serialize_pem().as_bytes());
+        volume.provision("own.crt", identity.certificate.pem().as_bytes());
+    }
+
+    async fn supervise(self: Rc<Self>, machine: MachineId) {
+        let world = &self.world;
+        let is_founder = machine.place() < world.plan.founders;
+        world.wait_until(Nanos::MAX, || is_founder || world.members().contains(&machine)).await;
+        loop {
+            world.wait_until(Nanos::MAX, || world.lock().machines[machine].downs == 0).await;
+            if !self.is_supervised.get() {
+                return;
+            }
+            let (errors_before, began) = (self.disk_errors(machine), world.now());
+            self.maybe_interrupt_start(machine);
+            let exit = run_process(world, machine, self.command_line(machine, is_founder)).await;
+            let is_removed = || !world.members().contains(&machine);
+            match exit {
+                Exit::Killed | Exit::Signalled => {}
+                Exit::Success if is_removed() => return world.mark("server: a removed member exited"),
+                Exit::Failure(_) if self.disk_errors(machine) > errors_before => world.mark("server: disk error"),
+                // A join fails if no peer answers, or if none has applied the addition yet.
+                Exit::Failure(error) if !is_founder && is_failed_join(&error) => {
+                    if is_removed() {
+                        return;
+                    }
+                }
+                Exit::Failure(error) if error.contains("--discovery-srv") && began < world.plan.heal_at => {}
+                Exit::Success | Exit::Failure(_) => {
+                    return world.fail(ViolationKind::Crash, "no-halt", format!("{machine} exited: {exit:?}"));
+                }
+            }
+            sleep(200 * MS).await;
+        }
+    }
+
+    fn disk_errors(&self, machine: MachineId) -> u64 {
+        let met = &self.world.lock().machines[machine].volume.drive.met;
+        met.errors + met.refusals
+    }
+
+    fn command_line(&self, machine: MachineId, is_founder: bool) -> Vec<String> {
+        let world = &self.world;
+        let mut members = if is_founder { MachineId::first(world.plan.founders).collect() } else { world.members() };
+        members.extend((!members.contains(&machine)).then_some(machine));
+        let state = format!("--initial-cluster-state={}", if is_founder { "new" } else { "existing" });
+        [flags::identity(world, machine, ORIGINAL, &members), flags::server(world, machine), vec![state]].concat()
+    }
+
+    fn maybe_interrupt_start(&self, machine: MachineId) {
+        let (world, state) = (&self.world, &mut *self.world.lock());
+        let draw = state.draws.weather.draw(Domain::Crash, &[machine.word(), world.now(), 2]);
+        if world.now() < world.plan.heal_at && permille(draw, world.settings.spec.interrupted_starts_permille.into()) {
+            let how = [Interrupt::Kill, Interrupt::PowerLoss, Interrupt::Sigterm][below(nth(draw, 0), 3) as usize];
+            state.machines[machine].volume.interrupt = Some((below(nth(draw, 1), 30), how));
+        }
+    }
+}
+
+fn is_failed_join(error: &str) -> bool {
+    ["cannot reach any member", "no member has peer URLs"].iter().any(|words| error.contains(words))
+}
+
+/// Runs `detcd` with `arguments` on a machine, until it ends.
+pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, arguments: Vec<String>) -> Exit {
+    let process = Process::start(world, machine);
+    world.emit(Event::Started(machine, arguments.clone()));
+    let ((signals, mut received), (exited, mut exit)) = (mpsc::unbounded_channel(), oneshot::channel());
+    world.lock().machines[machine].signals = Some(signals);
+    let signalled_at = Rc::new(Cell::new(None));
+    let (own, own_signalled_at) = (Arc::clone(&process), Rc::clone(&signalled_at));
+    let life = async move {
+        let next_signal = async || {
+            received.recv().await;
+            own_signalled_at.set(own_signalled_at.get().or(Some(own.world.now())));
+            Signal::Terminate
+        };
+        let exit = main(arguments, next_signal).await.unwrap_or_else(Exit::Failure);
+        if own.is_alive() {
+            Process::kill(&own.world, machine, Death::Exit, &format!("exited: {exit:?}"));
+            drop(exited.send(exit));
+        }
+    };
+    spawn_in(process, Box::pin(life));
+    let limit = SHUTDOWN_TIME_MAX + 2 * nanos(world.plan.nodes[machine].election_timeout);
+    loop {
+        if let Some(exit) = within(SECOND, &mut exit).await {
+            return exit.unwrap_or(Exit::Killed);
+        }
+        let slowed_until = world.lock().machines[machine].slowed_until;
+        if signalled_at.get().is_some_and(|at| world.now() > at.max(slowed_until) + limit) {
+            let detail = format!("{machine} still runs {} s after SIGTERM", limit / SECOND);
+            world.fail(ViolationKind::Liveness, "shutdown", detail);
+        }
+    }
+}
+
+/// The server's `main`, without its runtime, log outputs and signal handlers.
+async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) -> Result<Exit, String> {
+    match parse(arguments, []).map_err(|error| error.to_string())? {
+        Command::Run(given) => {
+            let config = Config::new(&given).map_err(|error| error.to_string())?;
+            let signal = detcd::process::run(config, Host::start(), next_signal).await.map_err(|(_, error)| error)?;
+            Ok(signal.map_or(Exit::Success, |_| Exit::Signalled))
+        }
+        Command::Restore(arguments) => detcd::restore::restore(&arguments).map(|_| Exit::Success),
+        Command::Verify(arguments) => {
+            let found = detcd::verify::verify(&arguments)?;
+            if found.is_undamaged { Ok(Exit::Success) } else { Err(found.text) }
+        }
+        _ => unreachable!("the simulator runs no other command"),
+    }
+}

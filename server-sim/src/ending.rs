@@ -1,0 +1,124 @@
+//! The checks after the faults have ended: `convergence`, `links` and `leaks`.
+
+use std::rc::Rc;
+
+use detcd_core::api::{Request, Status};
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_sim::check::ViolationKind;
+use detcd_sim::history::Outcome;
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{nth, permille};
+use detcd_sim::workload;
+
+use crate::clients::{Clients, probes};
+use crate::host::tcp::{Connection, EndState, PEER_PORT};
+use crate::world::{MS, SECOND, World, machine_of, sleep};
+
+/// How long after convergence a member may take to replace a dead peer connection. It should notice one in 5 s, and a
+/// slow lookup or a dial of a dead address may still be under way.
+const RELINK_TIME_MAX: u64 = 30 * SECOND;
+/// How long a member may take to notice that a client has vanished: two periods of TCP keepalive, and its own timeouts.
+const RELEASE_TIME_MAX: u64 = 100 * SECOND;
+/// The gauges that must be 0 without clients.
+const IDLE_GAUGES: [&str; 3] =
+    ["etcd_server_proposals_pending", "etcd_debugging_mvcc_watch_stream_total", "etcd_debugging_mvcc_watcher_total"];
+
+/// Waits until every member has logged that it is ready, and every voter has served a write and a read.
+pub(crate) async fn converge(clients: &Rc<Clients>) {
+    let world = clients.world();
+    world.lock().machines.iter_mut().for_each(|machine| machine.volume.interrupt = None);
+    while let Err(obstacle) = probe_all(clients).await {
+        if world.now() > world.plan.heal_at + world.plan.converge_within_ns {
+            return world.fail(ViolationKind::Liveness, "convergence", obstacle);
+        }
+        sleep(200 * MS).await;
+    }
+}
+
+/// Returns the machines of the voters.
+pub(crate) fn voters(world: &World) -> Vec<MachineId> {
+    world.lock().roster.1.iter().filter(|member| !member.is_learner).filter_map(machine_of).collect()
+}
+
+async fn probe_all(clients: &Rc<Clients>) -> Result<(), String> {
+    let world = clients.world();
+    let members = world.members();
+    if let Some(machine) = members.iter().find(|machine| !world.lock().machines[**machine].is_ready) {
+        return Err(format!("{machine} has not logged that it is ready"));
+    }
+    for machine in voters(world) {
+        let mut connection = clients.connect(machine, 0).await.ok_or(format!("{machine} accepts no client"))?;
+        let everything = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        for request in [workload::probe_put(clients.new_op().0), Request::Range(everything)] {
+            let name = request.name();
+            match clients.call(&mut connection, clients.new_op(), request).await {
+                Outcome::Ok(_) => {}
+                // The workload may have left an alarm.
+                Outcome::Failed(Status::NoSpace | Status::Corrupt) if clients.may_have_alarms() => break,
+                other => return Err(format!("{machine} serves no {name}: {}", detcd_sim::describe::outcome(&other))),
+            }
+        }
+    }
+    if members == world.members() { Ok(()) } else { Err("the members still change".into()) }
+}
+
+/// Checks that each member has a live connection to every peer that it can dial, and no dead one.
+pub(crate) async fn check_links(world: &World) {
+    if !world.wait_until(world.now() + RELINK_TIME_MAX, || broken_link(world).is_none()).await {
+        world.fail(ViolationKind::Liveness, "links", broken_link(world).expect("there was one just now"));
+    }
+}
+
+fn broken_link(world: &World) -> Option<String> {
+    let (members, tcp) = (world.members(), &world.lock().tcp);
+    let pairs = members.iter().flat_map(|from| members.iter().map(move |to| (*from, *to)));
+    pairs.filter(|(from, to)| from != to && tcp.is_routed(Some(*from), *to)).find_map(|(from, to)| {
+        let is_theirs =
+            |it: &&Connection| it.port == PEER_PORT && it.ends.each_ref().map(|end| end.site) == [Some(from), Some(to)];
+        let is_live =
+            |it: &Connection| tcp.carries(it) && it.ends.iter().all(|end| end.state == EndState::Open && !end.has_eof);
+        let held: Vec<&Connection> =
+            tcp.connections.values().filter(is_theirs).filter(|it| it.ends[0].is_held()).collect();
+        match held.iter().filter(|connection| is_live(connection)).count() {
+            live if live < held.len() => Some(format!("{from} keeps a dead connection to {to}")),
+            0 => Some(format!("{from} has no connection to {to}")),
+            _ => None,
+        }
+    })
+}
+
+/// Disconnects all clients, and checks that the members release what they had for them.
+pub(crate) async fn check_leaks(clients: &Rc<Clients>) {
+    let world = clients.world();
+    world.lock().tcp.close_clients(permille(nth(world.settings.draw, 0), 200), world.now());
+    let deadline = world.now() + RELEASE_TIME_MAX;
+    while let Some(leak) = find_leak(clients).await {
+        if world.now() > deadline {
+            return world.fail(ViolationKind::Liveness, "leaks", leak);
+        }
+        sleep(SECOND).await;
+    }
+}
+
+async fn find_leak(clients: &Rc<Clients>) -> Option<String> {
+    let world = clients.world();
+    for machine in world.members() {
+        let owner = world.lock().machines[machine].process;
+        let is_leaked =
+            |it: &&Connection| it.ends[0].site.is_none() && it.ends[1].site == Some(machine) && it.ends[1].is_held();
+        let sockets = world.lock().tcp.connections.values().filter(is_leaked).count();
+        let tasks = owner.and_then(|owner| world.scheduler.lock().client_tasks.get(&owner).copied()).unwrap_or(0);
+        if sockets + tasks > 0 {
+            return Some(format!("{machine} has {sockets} sockets and {tasks} tasks for clients that are gone"));
+        }
+    }
+    for machine in world.members() {
+        let Some((_, metrics)) = probes::get(clients, machine, "/metrics").await else {
+            return Some(format!("{machine} does not answer /metrics"));
+        };
+        if let Some(gauge) = IDLE_GAUGES.iter().find(|gauge| !metrics.contains(&format!("\n{gauge} 0\n"))) {
+            return Some(format!("{gauge} of {machine} is not 0 without clients"));
+        }
+    }
+    None
+}

@@ -1,0 +1,56 @@
+//! The events of a run, which hosts, clients and the nemesis report to the checkers and the trace.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use detcd_core::api::Request;
+use detcd_core::proto::mvccpb;
+use detcd_core::types::Revision;
+use detcd_core::{NodeStatus, Note, StoreView};
+use detcd_sim::check::ViolationKind;
+use detcd_sim::faults::Episode;
+use detcd_sim::history::{HistoryEvent, Nanos};
+use detcd_sim::machine::MachineId;
+
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// A client sent or received something.
+    History(HistoryEvent),
+    /// A service may execute these requests for a client, at most once each and at any later time.
+    Delegated(Vec<Request>),
+    /// TCP delivered bytes to a machine, or to the clients. Their values are not in the digest, because TLS key
+    /// exchange draws real entropy.
+    Delivered { to: Option<MachineId>, bytes: usize },
+    /// A node received a frame from the member on this machine.
+    Heard(MachineId),
+    /// A node took a step.
+    Stepped { machine: MachineId, status: NodeStatus, notes: Vec<Note>, view: StoreView },
+    /// A server process started with these arguments.
+    Started(MachineId, Vec<String>),
+    /// A server process ended, in this way.
+    Ended(MachineId, String),
+    /// A member logged a line. It is only formatted in a traced run.
+    Logged(MachineId, String),
+    /// A member claimed to be ready, in its log or in answer to a probe that was sent at `asked_at`.
+    Ready { machine: MachineId, asked_at: Option<Nanos>, claim: &'static str },
+    /// A fault started or ended.
+    Fault {
+        index: usize,
+        fault: Episode,
+        machine: Option<MachineId>,
+        is_active: bool,
+        cut: Vec<(MachineId, MachineId)>,
+    },
+    /// `Lock` or `Campaign` returned this key to its client.
+    Acquired(Bytes),
+    /// A backup stream ended with OK. The client had seen `not_before` on the same member.
+    BackedUp { file: Arc<[u8]>, not_before: Revision },
+    /// A recovered cluster has these keys at this revision.
+    Recovered { revision: Revision, keys: Vec<mvccpb::KeyValue> },
+    /// The clients' history is complete. Later steps belong to a recovered cluster.
+    HistoryEnded,
+    /// The run reached a situation that is worth counting.
+    Mark(&'static str),
+    /// A violation that its observer could establish by itself.
+    Violation(ViolationKind, &'static str, String),
+}

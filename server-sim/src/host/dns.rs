@@ -1,0 +1,56 @@
+//! The simulated DNS zone `sim`, with a name for each machine and SRV records for the initial members.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use detcd::environment::{NameService, Srv};
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{nth, permille};
+
+use super::process::Process;
+use super::tcp::PEER_PORT;
+use crate::world::host_name;
+
+/// An address at which nothing answers.
+const DEAD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 9, 9, 9);
+
+impl Process {
+    /// Charges the time of a lookup. Returns the draw of an active `wrong-dns` fault.
+    fn look_up(&self) -> Option<u64> {
+        self.on_machine(|machine| {
+            machine.volume.block(machine.dns_delays.iter().sum());
+            machine.dns_errors.first().copied()
+        })?
+    }
+}
+
+impl NameService for Process {
+    fn addresses(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
+        let (error, count) = (self.look_up(), self.world.plan.nodes.count());
+        let Some(named) = MachineId::first(count).find(|machine| host_name(*machine) == host) else {
+            return Ok(Vec::new());
+        };
+        let machine = match error.filter(|_| named != self.owner.machine) {
+            Some(draw) if permille(nth(draw, 1), 500) => return Err(io::Error::other("server failure")),
+            Some(_) => named.behind(1, count),
+            None => named,
+        };
+        let dead = self.world.settings.has_dead_addresses.then(|| IpAddr::from(DEAD_ADDRESS));
+        let dead = dead.filter(|_| named != self.owner.machine && !self.world.settings.has_discovery);
+        let addresses = dead.into_iter().chain([self.world.lock().tcp.address_of(Some(machine))]);
+        Ok(addresses.map(|address| SocketAddr::new(address, 0)).collect())
+    }
+
+    fn names(&self, address: IpAddr) -> io::Result<Vec<String>> {
+        self.look_up();
+        Ok(self.world.lock().tcp.machine_at(address).map(host_name).into_iter().collect())
+    }
+
+    fn services(&self, name: &str) -> io::Result<Vec<Srv>> {
+        self.look_up();
+        let ssl = if self.world.settings.has_tls { "-ssl" } else { "" };
+        let record = |machine| Srv { priority: 0, target: host_name(machine), port: PEER_PORT };
+        let count = if name == format!("_etcd-server{ssl}._tcp.sim") { self.world.plan.founders } else { 0 };
+        Ok(MachineId::first(count).map(record).collect())
+    }
+}

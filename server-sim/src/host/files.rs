@@ -1,0 +1,246 @@
+//! The file system calls of a process, as actions on its machine's volume.
+
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use detcd::environment::{File, FileKind, FileSystem, LockMode, Metadata, OpenFile, OpenMode};
+use detcd_core::{DiskAction, DiskReply};
+
+use super::process::{Death, Process};
+use super::volume::{DIR, Handle, Interrupt, LINK, Volume, parent};
+
+impl Process {
+    /// Calls `work` with the volume. All calls of a dead process fail.
+    fn on_volume<T>(&self, work: impl FnOnce(&mut Volume) -> io::Result<T>) -> io::Result<T> {
+        self.on_machine(|machine| work(&mut machine.volume)).unwrap_or_else(|| Err(ErrorKind::Interrupted.into()))
+    }
+
+    fn resolve(&self, path: &Path, follows: bool) -> io::Result<String> {
+        self.on_volume(|volume| volume.resolve(path, follows))
+    }
+
+    fn issue(&self, action: DiskAction) -> io::Result<DiskReply> {
+        if !matches!(action, DiskAction::Read { .. }) {
+            self.interrupt_if_due();
+        }
+        let (now, weather) = (self.world.now(), self.world.lock().draws.weather);
+        self.on_volume(|volume| volume.issue(action, now, weather))
+    }
+
+    fn interrupt_if_due(&self) {
+        let due = self.on_machine(|machine| {
+            let (changes_left, _) = machine.volume.interrupt.as_mut()?;
+            *changes_left = changes_left.saturating_sub(1);
+            let (_, interrupt) = machine.volume.interrupt.take_if(|(changes_left, _)| *changes_left == 0)?;
+            Some((interrupt, machine.signals.clone()))
+        });
+        let kill = |death, cause| Process::kill(&self.world, self.owner.machine, death, cause);
+        match due.flatten() {
+            Some((Interrupt::Kill, _)) => kill(Death::Exit, "killed between two file system calls"),
+            Some((Interrupt::PowerLoss, _)) => kill(Death::PowerLoss, "lost power between two file system calls"),
+            Some((Interrupt::Sigterm, Some(signals))) => _ = signals.send(()),
+            Some((Interrupt::Sigterm, None)) | None => {}
+        }
+    }
+
+    fn create(&self, name: &str) -> io::Result<()> {
+        self.issue(DiskAction::Allocate { file: name.into(), size_bytes: 0 }).map(drop)
+    }
+
+    fn unlink(&self, name: &str) -> io::Result<()> {
+        self.on_volume(|volume| volume.drive.disk.size_of(name).ok_or(ErrorKind::NotFound.into()))?;
+        self.issue(DiskAction::Remove { file: name.into() })?;
+        self.rename_handles(name, None)
+    }
+
+    fn rename_handles(&self, from: &str, to: Option<&str>) -> io::Result<()> {
+        self.on_volume(|volume| {
+            let open = volume.handles.values_mut().filter(|handle| handle.name.as_deref() == Some(from));
+            open.for_each(|handle| handle.name = to.map(String::from));
+            Ok(())
+        })
+    }
+}
+
+impl FileSystem for Process {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
+        let name = self.resolve(path, true)?;
+        match (self.on_volume(|volume| Ok(volume.kind(&name)))?, mode) {
+            (None, OpenMode::Read | OpenMode::Write) => return Err(ErrorKind::NotFound.into()),
+            (None, _) => self.create(&name)?,
+            (Some(_), OpenMode::CreateNew) => return Err(ErrorKind::AlreadyExists.into()),
+            // The disk cannot shorten a file.
+            (Some(_), OpenMode::Truncate) => self.unlink(&name).and_then(|()| self.create(&name))?,
+            (Some(_), _) => {}
+        }
+        let number = self.on_volume(|volume| {
+            let number = volume.handles.last_key_value().map_or(0, |(number, _)| number + 1);
+            volume.handles.insert(number, Handle { name: Some(name), lock: None });
+            Ok(number)
+        })?;
+        Ok(Box::new(Opened { process: self.arc(), number }))
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let name = self.resolve(path, true)?;
+        self.on_volume(|volume| volume.contents(&name).map(Vec::from).ok_or(ErrorKind::NotFound.into()))
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        let name = self.resolve(path, true)?;
+        self.on_volume(|volume| volume.metadata(&name))
+    }
+
+    fn read_dir(&self, path: &Path) -> io::Result<Vec<io::Result<OsString>>> {
+        let dir = self.resolve(path, true)?;
+        let names = self.on_volume(|volume| volume.metadata(&dir).map(|_| volume.names()))?;
+        let entry = |name: &String| Some(name.split('\0').next()?.rsplit('/').next()?.into());
+        Ok(names.iter().filter(|name| parent(name) == dir).filter_map(entry).map(Ok).collect())
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        if self.is_dir(path) {
+            return Ok(());
+        }
+        path.parent().map_or(Ok(()), |parent| self.create_dir_all(parent))?;
+        if self.exists(path) || self.is_symlink(path) {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        self.create(&(self.resolve(path, false)? + DIR))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (from, to) = (self.resolve(from, false)?, self.resolve(to, false)?);
+        self.issue(DiskAction::Rename { from: from.as_str().into(), to: to.as_str().into() })?;
+        self.rename_handles(&to, None)?;
+        self.rename_handles(&from, Some(&to))
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.unlink(&(self.resolve(path, false)? + if self.is_symlink(path) { LINK } else { "" }))
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        if !self.read_dir(path)?.is_empty() {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.unlink(&(self.resolve(path, false)? + DIR))
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        for entry in self.read_dir(path)?.into_iter().flatten().map(|name| path.join(name)) {
+            let is_dir = self.is_dir(&entry) && !self.is_symlink(&entry);
+            if is_dir { self.remove_dir_all(&entry) } else { self.remove_file(&entry) }?;
+        }
+        self.remove_dir(path)
+    }
+
+    fn symlink(&self, target: &Path, link: &Path) -> io::Result<()> {
+        let name = self.resolve(link, false)? + LINK;
+        self.create(&name)?;
+        // The target is part of the directory entry, so it needs no fsync of its own.
+        let bytes = Bytes::from(target.display().to_string());
+        self.on_volume(|volume| {
+            volume.durably(DiskAction::Append { file: name.as_str().into(), offset: 0, bytes });
+            volume.durably(DiskAction::Sync { file: name.as_str().into() });
+            Ok(())
+        })
+    }
+
+    fn read_link(&self, link: &Path) -> io::Result<PathBuf> {
+        let name = self.resolve(link, false)?;
+        self.on_volume(|volume| volume.link_target(&name).ok_or(ErrorKind::InvalidInput.into()))
+    }
+
+    fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        self.metadata(path)?;
+        Ok(Path::new("/").join(self.resolve(path, true)?))
+    }
+
+    fn check_writable(&self, dir: &Path) -> io::Result<()> {
+        self.metadata(dir).map(drop)
+    }
+}
+
+#[derive(Debug)]
+struct Opened {
+    process: Arc<Process>,
+    number: u64,
+}
+
+impl Opened {
+    /// The disk drops a file when it is unlinked, so later calls on it fail.
+    fn name(&self) -> io::Result<String> {
+        self.process.on_volume(|volume| volume.handles[&self.number].name.clone().ok_or(ErrorKind::NotFound.into()))
+    }
+
+    fn set_lock(&self, lock: Option<LockMode>) -> io::Result<()> {
+        let name = self.name()?;
+        self.process.on_volume(|volume| {
+            let is_other =
+                |(number, handle): &(&u64, &Handle)| **number != self.number && handle.name == Some(name.clone());
+            let mut held = volume.handles.iter().filter(is_other).filter_map(|(_, handle)| handle.lock.zip(lock));
+            if held.any(|modes| modes != (LockMode::Shared, LockMode::Shared)) {
+                return Err(ErrorKind::WouldBlock.into());
+            }
+            volume.handles.entry(self.number).and_modify(|handle| handle.lock = lock);
+            Ok(())
+        })
+    }
+}
+
+impl OpenFile for Opened {
+    fn metadata(&self) -> io::Result<Metadata> {
+        let name = self.name()?;
+        self.process.on_volume(|volume| volume.metadata(&name))
+    }
+
+    fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+        match self.process.issue(DiskAction::Read { file: self.name()?.into(), offset, len: into.len() as u64 })? {
+            DiskReply::Data(bytes) if bytes.len() == into.len() => into.copy_from_slice(&bytes),
+            _ => return Err(ErrorKind::UnexpectedEof.into()),
+        }
+        Ok(())
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let bytes = Bytes::copy_from_slice(bytes);
+        self.process.issue(DiskAction::Append { file: self.name()?.into(), offset, bytes }).map(drop)
+    }
+
+    fn grow(&self, _: u64, to: u64) -> io::Result<()> {
+        self.process.issue(DiskAction::Allocate { file: self.name()?.into(), size_bytes: to }).map(drop)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        if self.metadata()?.len == len { Ok(()) } else { Err(ErrorKind::Unsupported.into()) }
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let name = self.name()?.into();
+        let is_dir = self.metadata()?.kind == FileKind::Dir;
+        self.process.issue(if is_dir { DiskAction::SyncDir { dir: name } } else { DiskAction::Sync { file: name } })?;
+        Ok(())
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+
+    fn try_lock(&self, mode: LockMode) -> io::Result<()> {
+        self.set_lock(Some(mode))
+    }
+
+    fn unlock(&self) -> io::Result<()> {
+        self.set_lock(None)
+    }
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        self.process.on_machine(|machine| machine.volume.handles.remove(&self.number));
+    }
+}

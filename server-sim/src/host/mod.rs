@@ -1,0 +1,9 @@
+//! The simulated hosts: what a process has in place of an operating system.
+
+pub(crate) mod dns;
+pub(crate) mod executor;
+pub(crate) mod files;
+pub(crate) mod process;
+pub(crate) mod socket;
+pub(crate) mod tcp;
+pub(crate) mod volume;

@@ -1,0 +1,208 @@
+//! A simulated process, which is the [`Environment`] of the server code that runs in it.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::sync::{Arc, Once, Weak};
+use std::time::Duration;
+use std::{fmt, io};
+
+use detcd::driver::Step;
+use detcd::environment::{self, Environment, Listen, Socket};
+use detcd_core::time::nanos;
+use detcd_core::{Input, Instant, NodeConfig};
+use detcd_sim::check::ViolationKind;
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{Domain, below, nth, permille};
+use futures_util::future::BoxFuture;
+
+use super::executor::{self, Owner};
+use super::socket::{self, Listener};
+use crate::event::Event;
+use crate::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
+
+pub(crate) struct Process {
+    pub world: Arc<World>,
+    pub owner: Owner,
+    this: Weak<Process>,
+}
+
+/// How a process dies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Death {
+    /// The kernel closes its sockets and keeps the page cache.
+    Exit,
+    /// Its connections vanish, and unsynced writes may be lost.
+    PowerLoss,
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<Process>>> = const { RefCell::new(None) };
+}
+
+impl Process {
+    /// Creates a process on a machine that has none.
+    pub fn start(world: &Arc<World>, machine: MachineId) -> Arc<Process> {
+        let state = &mut *world.lock();
+        let host = &mut state.machines[machine];
+        host.boots += 1;
+        let owner = Owner { machine, boot: host.boots };
+        assert!(host.process.replace(owner).is_none(), "{machine} already runs a process");
+        state.tcp.power_on(machine);
+        Arc::new_cyclic(|this| Process { world: Arc::clone(world), owner, this: this.clone() })
+    }
+
+    /// Ends the process on `machine`, if there is one. Its tasks are dropped when the running task yields.
+    pub fn kill(world: &World, machine: MachineId, death: Death, cause: &str) {
+        let (now, state) = (world.now(), &mut *world.lock());
+        let host = &mut state.machines[machine];
+        let draw = state.draws.weather.draw(Domain::Crash, &[machine.word(), now]);
+        host.volume.release((death == Death::PowerLoss).then_some(draw));
+        state.tcp.close_all(machine, death, now);
+        let Some(owner) = host.process.take() else { return };
+        (host.status, host.is_ready) = (None, false);
+        world.scheduler.lock().killed.push(owner);
+        world.emit(Event::Ended(machine, cause.into()));
+    }
+
+    /// Returns the process whose code is running.
+    pub fn current() -> Option<Arc<Process>> {
+        CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
+    }
+
+    /// Runs server code in this process.
+    pub fn enter<T>(self: &Arc<Process>, work: impl FnOnce() -> T) -> T {
+        report_panics();
+        let outer = CURRENT.replace(Some(Arc::clone(self)));
+        let result = environment::enter(Arc::clone(self) as Arc<dyn Environment>, work);
+        CURRENT.set(outer);
+        self.on_machine(|machine| machine.volume.return_from_call());
+        result
+    }
+
+    pub fn arc(&self) -> Arc<Process> {
+        self.this.upgrade().expect("a process is in an Arc")
+    }
+
+    /// Calls `work` with the machine, unless the process is dead.
+    pub fn on_machine<T>(&self, work: impl FnOnce(&mut Machine) -> T) -> Option<T> {
+        let machine = &mut self.world.lock().machines[self.owner.machine];
+        (machine.process == Some(self.owner)).then(|| work(machine))
+    }
+
+    pub fn is_alive(&self) -> bool {
+        self.on_machine(|_| ()).is_some()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.on_machine(|machine| machine.pauses > 0) == Some(true)
+    }
+}
+
+/// Makes every panic of a server a violation, even one that the server catches.
+fn report_panics() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let previous = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if let Some(process) = Process::current() {
+                let detail = format!("{} panicked: {}", process.owner.machine, panic.payload_as_str().unwrap_or("?"));
+                process.world.fail(ViolationKind::Crash, "no-panic", detail);
+            }
+            previous(panic);
+        }));
+    });
+}
+
+impl fmt::Debug for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.owner.fmt(f)
+    }
+}
+
+impl Environment for Process {
+    fn now(&self) -> Instant {
+        self.world.lock().machines[self.owner.machine].clock.local(self.world.now())
+    }
+
+    fn true_duration(&self, duration: Duration) -> Duration {
+        let (clock, now) = (self.world.lock().machines[self.owner.machine].clock, self.world.now());
+        Duration::from_nanos(clock.when(clock.local(now) + duration).saturating_sub(now))
+    }
+
+    fn wall_clock(&self) -> Duration {
+        EPOCH + Duration::from_nanos(self.world.now())
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        let draw = self.world.draw(Stream::Entropy);
+        (0..).zip(bytes).for_each(|(n, byte)| *byte = nth(draw, n) as u8);
+    }
+
+    fn files_max(&self) -> usize {
+        4_096
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        executor::spawn_in(self.arc(), task);
+    }
+
+    fn blocked(&self) -> BoxFuture<'static, ()> {
+        let (draw, process) = (self.world.draw(Stream::Blocking), self.arc());
+        let call = self.on_machine(|machine| machine.volume.take_call()).unwrap_or_default();
+        // Without a system call, the thread has computed something.
+        let computing_ns = if permille(draw, 200) { below(nth(draw, 0), 5 * MS) } else { 0 };
+        Box::pin(async move {
+            sleep(if call.takes_ns > 0 { call.takes_ns } else { computing_ns }).await;
+            let stalls = || process.on_machine(|machine| machine.volume.drive.stalls(process.world.now())).flatten();
+            while let Some(until) = stalls().filter(|_| call.uses_disk) {
+                process.world.sleep_until(until).await;
+            }
+            process.on_machine(|machine| machine.volume.complete(call.fsync));
+        })
+    }
+
+    fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listen>> {
+        Ok(Box::new(Listener::bind(self.arc(), address.port())?))
+    }
+
+    fn connect(&self, address: SocketAddr, user_timeout: Duration) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+        let (world, owner) = (Arc::clone(&self.world), self.owner);
+        Box::pin(async move {
+            Ok(Box::new(socket::connect(world, Some(owner), address, nanos(user_timeout)).await?) as Box<dyn Socket>)
+        })
+    }
+
+    fn tune(&self, config: &mut NodeConfig) {
+        let planned = &self.world.plan.nodes[self.owner.machine];
+        macro_rules! copy {
+            ($($field:ident)+) => { $(config.$field = planned.$field;)+ };
+        }
+        copy!(wal_segment_bytes wal_writes_in_flight_max wal_write_bytes_max wal_mark_interval_bytes wal_terms_ahead);
+        copy!(log_bytes_max checkpoint_growth_percent checkpoint_chunk_bytes append_bytes_max appends_in_flight_max);
+        copy!(forwards_in_flight_max calls_waiting_max apply_lag_max uncommitted_bytes_max scan_keys_max healthy_after);
+        copy!(lease_checkpoint_interval auto_compaction watch_batch_bytes watch_fragment_bytes watch_slice_events);
+    }
+
+    fn budget(&self, bytes: usize) -> usize {
+        bytes.min(self.world.settings.memory_budget_bytes)
+    }
+
+    fn observe_input(&self, input: &Input) {
+        let Input::Peer { from, .. } = input else { return };
+        let state = self.world.lock();
+        let sender = state.machines.by_machine().find(|(_, it)| it.status.is_some_and(|status| status.member == *from));
+        sender.into_iter().for_each(|(machine, _)| self.world.emit(Event::Heard(machine)));
+    }
+
+    fn observe_step(&self, Step { status, view, outputs, .. }: &Step<'_>) {
+        let Some(previous) = self.on_machine(|machine| machine.status.replace(**status)) else { return };
+        let roster = &mut self.world.lock().roster;
+        if previous.is_none_or(|previous| previous.members != status.members) && view.applied() > roster.0 {
+            *roster = (view.applied(), view.members().filter(|it| machine_of(it).is_some()).cloned().collect());
+        }
+        if previous != Some(**status) || !outputs.notes.is_empty() {
+            let (machine, notes) = (self.owner.machine, outputs.notes.clone());
+            self.world.emit(Event::Stepped { machine, status: **status, notes, view: (*view).clone() });
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! A machine's file system, on the simulator's disk.
+//!
+//! The disk only has files. A directory or symlink is therefore a file whose name has a suffix, so that its name, like
+//! any other, is durable only after an fsync of its parent.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Component, Path, PathBuf};
+
+use bytes::Bytes;
+use detcd::environment::{FileKind, LockMode, Metadata};
+use detcd_core::digest::Digest;
+use detcd_core::{DiskAction, DiskError, DiskReply};
+use detcd_sim::disk::Durable;
+use detcd_sim::drive::Drive;
+use detcd_sim::history::Nanos;
+use detcd_sim::machine::MachineId;
+use detcd_sim::plan::DiskOdds;
+use detcd_sim::weather::Weather;
+
+pub(super) const DIR: &str = "\0dir";
+pub(super) const LINK: &str = "\0link";
+
+pub(crate) struct Volume {
+    pub drive: Drive,
+    machine: MachineId,
+    odds: DiskOdds,
+    /// The open files of the running process.
+    pub(super) handles: BTreeMap<u64, Handle>,
+    /// The number of times that each provisioned file has been replaced.
+    versions: BTreeMap<String, i128>,
+    call: Call,
+    /// The number of changes after which the process is interrupted, and how.
+    pub interrupt: Option<(u64, Interrupt)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Interrupt {
+    Kill,
+    PowerLoss,
+    Sigterm,
+}
+
+pub(super) struct Handle {
+    /// `None` once the file has been unlinked.
+    pub name: Option<String>,
+    pub lock: Option<LockMode>,
+}
+
+/// The blocking calls that the running task has made since it last yielded.
+#[derive(Debug, Default)]
+pub(crate) struct Call {
+    pub takes_ns: Nanos,
+    pub uses_disk: bool,
+    /// The last call, if it is an fsync. It takes effect when it returns.
+    pub fsync: Option<Durable>,
+}
+
+impl Volume {
+    pub fn new(machine: MachineId, odds: DiskOdds) -> Volume {
+        let (drive, handles, versions, call) = Default::default();
+        Volume { drive, machine, odds, handles, versions, call, interrupt: None }
+    }
+
+    /// Issues an action, and adds its latency to the running task's call.
+    pub(super) fn issue(&mut self, action: DiskAction, now: Nanos, weather: Weather) -> io::Result<DiskReply> {
+        let earlier = self.call.fsync.take();
+        self.complete(earlier);
+        let (done, takes_ns) = self.drive.issue(self.machine, action, now, &self.odds, weather);
+        self.call = Call { takes_ns: self.call.takes_ns + takes_ns, uses_disk: true, fsync: done.durable };
+        done.reply.map_err(|error| match error {
+            DiskError::NoSpace => ErrorKind::StorageFull.into(),
+            other => io::Error::other(format!("{other:?}")),
+        })
+    }
+
+    pub fn block(&mut self, duration: Nanos) {
+        self.call.takes_ns += duration;
+    }
+
+    pub fn take_call(&mut self) -> Call {
+        std::mem::take(&mut self.call)
+    }
+
+    pub fn complete(&mut self, fsync: Option<Durable>) {
+        fsync.iter().for_each(|durable| self.drive.disk.complete(durable));
+    }
+
+    /// Completes the calls for which the task has not waited. They take no time.
+    pub fn return_from_call(&mut self) {
+        let call = self.take_call();
+        self.complete(call.fsync);
+    }
+
+    /// Closes all files, and with a draw, simulates a power loss.
+    pub fn release(&mut self, power_loss: Option<u64>) {
+        self.return_from_call();
+        (self.handles, self.interrupt) = (BTreeMap::new(), None);
+        let Some(draw) = power_loss else { return };
+        self.drive.disk.crash(self.odds.crash, draw);
+        let is_orphan = |volume: &Volume, name: &str| volume.kind(parent(name)).is_none();
+        while let Some(orphan) = self.names().into_iter().find(|name| is_orphan(self, name)) {
+            self.durably(DiskAction::Remove { file: orphan.as_str().into() });
+            self.durably(DiskAction::SyncDir { dir: parent(&orphan).into() });
+        }
+    }
+
+    /// Performs an action at once, whatever faults are active.
+    pub(super) fn durably(&mut self, action: DiskAction) -> DiskReply {
+        let failing = self.drive.disk.fail_next(None);
+        let reply = self.drive.disk.perform(action).expect("the file exists");
+        self.drive.disk.fail_next(failing);
+        reply
+    }
+
+    /// Durably creates or replaces a file in the root directory, as an operator would.
+    pub fn provision(&mut self, name: &str, contents: &[u8]) {
+        *self.versions.entry(name.into()).or_default() += 1;
+        self.durably(DiskAction::Remove { file: name.into() });
+        self.durably(DiskAction::Allocate { file: name.into(), size_bytes: 0 });
+        self.durably(DiskAction::Append { file: name.into(), offset: 0, bytes: Bytes::copy_from_slice(contents) });
+        self.durably(DiskAction::Sync { file: name.into() });
+        self.durably(DiskAction::SyncDir { dir: "".into() });
+    }
+
+    /// Returns the contents of a file, if it exists.
+    pub fn contents(&mut self, name: &str) -> Option<Bytes> {
+        let len = self.drive.disk.size_of(name)?;
+        match self.durably(DiskAction::Read { file: name.into(), offset: 0, len }) {
+            DiskReply::Data(bytes) => Some(bytes),
+            DiskReply::Done => None,
+        }
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        self.drive.disk.files().map(String::from).collect()
+    }
+
+    pub(super) fn kind(&self, name: &str) -> Option<FileKind> {
+        let exists = |name: &str| self.drive.disk.size_of(name).is_some();
+        let is_dir = || name.is_empty() || exists(&format!("{name}{DIR}"));
+        if exists(name) { Some(FileKind::File) } else { is_dir().then_some(FileKind::Dir) }
+    }
+
+    /// Each directory in the root is a file system of its own.
+    pub(super) fn metadata(&self, name: &str) -> io::Result<Metadata> {
+        let number = |text: &str| Digest::of(text.as_bytes()).0 as u64;
+        Ok(Metadata {
+            kind: self.kind(name).ok_or(ErrorKind::NotFound)?,
+            len: self.drive.disk.size_of(name).unwrap_or(0),
+            device: number(name.split('/').next().unwrap_or_default()),
+            inode: number(name),
+            links: 1,
+            changed_ns: self.versions.get(name).copied().unwrap_or(0),
+        })
+    }
+
+    pub(super) fn link_target(&mut self, name: &str) -> Option<PathBuf> {
+        self.contents(&format!("{name}{LINK}")).map(|target| String::from_utf8_lossy(&target).into_owned().into())
+    }
+
+    /// Returns the name on the disk of `path`, whose parents must exist. Follows a final symlink only if `follows`.
+    pub(super) fn resolve(&mut self, path: &Path, follows: bool) -> io::Result<String> {
+        let (mut name, mut components) = (String::new(), path.components().peekable());
+        while let Some(component) = components.next() {
+            if self.kind(&name) != Some(FileKind::Dir) {
+                return Err(ErrorKind::NotFound.into());
+            }
+            match component {
+                Component::Normal(part) if name.is_empty() => name = part.to_string_lossy().into_owned(),
+                Component::Normal(part) => name = format!("{name}/{}", part.display()),
+                Component::ParentDir => name = parent(&name).into(),
+                _ => {}
+            }
+            if let Some(target) = self.link_target(&name).filter(|_| follows || components.peek().is_some()) {
+                name = self.resolve(&Path::new(parent(&name)).join(target), true)?;
+            }
+        }
+        Ok(name)
+    }
+}
+
+pub(super) fn parent(name: &str) -> &str {
+    name.rsplit_once('/').map_or("", |(dir, _)| dir)
+}

@@ -1,0 +1,31 @@
+//! The server level of the detcd simulator. It runs whole members, from their flags to their HTTP/2 frames and TLS
+//! records, with real `etcd-client` clients, on one thread and in virtual time. A run is a function of its scenario
+//! and seed.
+//!
+//! The server is the code of the `detcd` crate, unchanged, in a simulated [`detcd::environment::Environment`]. The
+//! scenario format, the plan, the disks, the network and the checkers of client histories are those of `detcd-sim`.
+//! [`run()`] runs one seed. The programs `detcd-server-sim` and `detcd-server-replay` are `detcd-sim` and
+//! `detcd-replay` with this [`LEVEL`] installed.
+
+mod check;
+mod clients;
+mod cluster;
+mod disaster;
+mod ending;
+mod event;
+mod flags;
+mod host;
+mod logs;
+mod nemesis;
+mod pki;
+mod run;
+mod settings;
+mod world;
+
+use detcd_scenarios::server_level::ServerLevel;
+
+pub use run::run;
+
+/// This level and its built-in scenarios, for the tools of `detcd-scenarios` and `detcd-replay`.
+pub const LEVEL: ServerLevel =
+    ServerLevel { catalogue: &[("server-swarm", include_str!("../catalogue/server-swarm.toml"))], run };

@@ -1,0 +1,199 @@
+//! The nemesis of the server level: one task for each planned fault, which applies it and reverts it.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use detcd_sim::disk::Failing;
+use detcd_sim::faults::partition::{flap_ns, links_to_cut};
+use detcd_sim::faults::{Episode, some_of};
+use detcd_sim::machine::MachineId;
+use detcd_sim::network::Impairment;
+use detcd_sim::scenario::FaultKind;
+use detcd_sim::weather::{below, nth, permille};
+
+use crate::cluster::Cluster;
+use crate::event::Event;
+use crate::host::executor::spawn;
+use crate::host::process::{Death, Process};
+use crate::host::volume::Interrupt;
+use crate::pki::FOREVER;
+use crate::world::{MS, SECOND, State, World};
+
+/// Schedules all faults of the plan.
+pub(crate) fn start(cluster: &Rc<Cluster>) {
+    for (index, fault) in cluster.world.plan.faults.iter().copied().enumerate() {
+        let cluster = Rc::clone(cluster);
+        spawn(async move {
+            let world = &cluster.world;
+            world.sleep_until(fault.start).await;
+            for machine in targets(world, &fault) {
+                spawn(Strike { cluster: Rc::clone(&cluster), index, fault, machine }.run());
+            }
+        });
+    }
+}
+
+fn targets(world: &World, fault: &Episode) -> Vec<MachineId> {
+    let (place, leader) = (&world.plan.templates[fault.list()].place, world.leader());
+    if fault.kind == FaultKind::PowerLoss {
+        return world.plan.nodes.machines().collect();
+    }
+    let mut members = world.members();
+    members.retain(|machine| place.matches(*machine, leader, &world.plan.racks, &BTreeMap::new()));
+    members.retain(|_| fault.kind != FaultKind::CertificateExpiry || world.settings.has_tls);
+    some_of(members, place.count, nth(fault.draw, 0))
+}
+
+/// A fault on one machine.
+struct Strike {
+    cluster: Rc<Cluster>,
+    index: usize,
+    fault: Episode,
+    machine: MachineId,
+}
+
+impl Strike {
+    async fn run(self) {
+        let Strike { fault, machine, .. } = self;
+        let world = &self.cluster.world;
+        if fault.kind.cuts_links() {
+            return self.partition().await;
+        }
+        self.report(true, Vec::new());
+        match fault.kind {
+            FaultKind::Crash | FaultKind::PowerLoss | FaultKind::NewAddress => self.crash().await,
+            FaultKind::CertificateExpiry => self.cluster.certify(machine, world.now()),
+            _ => self.apply(&mut world.lock()),
+        }
+        world.sleep_until(fault.end).await;
+        match fault.kind {
+            FaultKind::CertificateExpiry => self.cluster.certify(machine, FOREVER),
+            _ => self.revert(&mut world.lock()),
+        }
+        world.scheduler.resume();
+        self.report(false, Vec::new());
+    }
+
+    fn report(&self, is_active: bool, cut: Vec<(MachineId, MachineId)>) {
+        let Strike { index, fault, machine, .. } = *self;
+        self.cluster.world.emit(Event::Fault {
+            index,
+            fault,
+            machine: self.target().and(Some(machine)),
+            is_active,
+            cut,
+        });
+    }
+
+    /// Returns the machine, or `None` if the fault affects the whole cluster.
+    fn target(&self) -> Option<MachineId> {
+        Some(self.machine).filter(|_| !self.cluster.world.plan.templates[self.fault.list()].affects_all())
+    }
+
+    async fn partition(&self) {
+        let (world, fault) = (&self.cluster.world, &self.fault);
+        let links = links_to_cut(world.plan.nodes.count(), self.machine, fault);
+        let flip =
+            |flips| if fault.flap_ns > 0 { fault.end.min(world.now() + flap_ns(fault, flips)) } else { fault.end };
+        for flips in (0..).step_by(2).take_while(|_| !links.is_empty() && world.now() < fault.end) {
+            links.iter().for_each(|(from, to)| world.lock().tcp.network.cut(*from, *to));
+            self.report(true, links.clone());
+            world.sleep_until(flip(flips)).await;
+            links.iter().for_each(|(from, to)| world.lock().tcp.network.mend(*from, *to));
+            self.report(false, Vec::new());
+            world.sleep_until(flip(flips + 1)).await;
+        }
+    }
+
+    /// A crash whose time is not fixed waits up to a second for a moment between two changes to the disk.
+    async fn crash(&self) {
+        let Strike { fault, machine, .. } = *self;
+        let world = &self.cluster.world;
+        let loses_power = fault.kind != FaultKind::Crash || permille(nth(fault.draw, 1), 750);
+        world.lock().machines[machine].downs += 1;
+        if fault.kind == FaultKind::Crash && !fault.is_timed {
+            let how = if loses_power { Interrupt::PowerLoss } else { Interrupt::Kill };
+            world.lock().machines[machine].volume.interrupt = Some((below(nth(fault.draw, 2), 30), how));
+            let deadline = fault.end.min(world.now() + SECOND);
+            world.wait_until(deadline, || world.lock().machines[machine].process.is_none()).await;
+        }
+        match loses_power {
+            true => Process::kill(world, machine, Death::PowerLoss, "lost power"),
+            false => Process::kill(world, machine, Death::Exit, "killed"),
+        }
+        let interface = &mut world.lock().tcp.hosts[machine];
+        interface.moves = interface.moves.wrapping_add((fault.kind == FaultKind::NewAddress).into());
+    }
+
+    fn apply(&self, state: &mut State) {
+        use FaultKind::{ClockSkew, DiskStall, NoSpace, Pause, SlowDisk, SyncStall};
+        let (fault, now) = (self.fault, self.cluster.world.now());
+        let (host, heads) = (&mut state.machines[self.machine], permille(nth(fault.draw, 1), 500));
+        if matches!(fault.kind, DiskStall | NoSpace | Pause | SlowDisk | SyncStall) {
+            host.slowed_until = host.slowed_until.max(fault.end);
+        }
+        let drive = &mut host.volume.drive;
+        match fault.kind {
+            FaultKind::Restart => {
+                host.downs += 1;
+                host.signals.iter().for_each(|signals| _ = signals.send(()));
+            }
+            Pause => host.pauses += 1,
+            SlowDisk => drive.slow_down(fault.strength, fault.end),
+            DiskStall => drive.stall(fault.end),
+            SyncStall => drive.hold_next_sync(fault.end),
+            NoSpace => {
+                drive.no_space += 1;
+                drive.disk.fill(heads);
+            }
+            FaultKind::WriteError | FaultKind::SyncError => {
+                drive.disk.fail_next(Some(Failing { is_sync: fault.kind == FaultKind::SyncError, reverts: heads }));
+            }
+            ClockSkew if heads => host.clock.set_rate(now, 1_000_000 + fault.strength * 1_000),
+            ClockSkew => host.clock.set_rate(now, 1_000_000 - fault.strength * 1_000),
+            FaultKind::ClockStep => host.clock.step(now, fault.strength * MS),
+            FaultKind::Loss => self.impair(state, Some(Impairment { loss_permille: fault.strength, delay_ns: 0 })),
+            FaultKind::Delay => {
+                self.impair(state, Some(Impairment { loss_permille: 0, delay_ns: fault.strength * MS }))
+            }
+            FaultKind::ClientCut => state.tcp.hosts[self.machine].client_cuts += 1,
+            FaultKind::SlowDns => host.dns_delays.push(fault.strength * MS),
+            FaultKind::WrongDns => host.dns_errors.push(fault.draw),
+            FaultKind::ConnectionReset
+            | FaultKind::ConnectionStall
+            | FaultKind::HalfClose
+            | FaultKind::ConnectionVanish => state.tcp.add_trap(self.machine, fault),
+            kind => unreachable!("the server level does not support {}", kind.name()),
+        }
+    }
+
+    fn revert(&self, state: &mut State) {
+        let (fault, world) = (self.fault, &self.cluster.world);
+        let host = &mut state.machines[self.machine];
+        let remove = |list: &mut Vec<u64>, value| list.iter().position(|it| *it == value).map(|at| list.remove(at));
+        match fault.kind {
+            FaultKind::Crash | FaultKind::PowerLoss | FaultKind::NewAddress | FaultKind::Restart => host.downs -= 1,
+            FaultKind::Pause => host.pauses -= 1,
+            FaultKind::SlowDisk => host.volume.drive.speed_up(world.now()),
+            FaultKind::SyncStall => host.volume.drive.hold_next_sync(0),
+            FaultKind::NoSpace => host.volume.drive.no_space -= 1,
+            FaultKind::WriteError | FaultKind::SyncError => _ = host.volume.drive.disk.fail_next(None),
+            FaultKind::ClockSkew => host.clock.set_rate(world.now(), world.plan.clock_ppm[self.machine]),
+            FaultKind::Loss | FaultKind::Delay => self.impair(state, None),
+            FaultKind::ClientCut => state.tcp.hosts[self.machine].client_cuts -= 1,
+            FaultKind::SlowDns => _ = remove(&mut host.dns_delays, fault.strength * MS),
+            FaultKind::WrongDns => _ = remove(&mut host.dns_errors, fault.draw),
+            _ => state.tcp.remove_trap(fault.id),
+        }
+    }
+
+    /// Sets or removes this fault's share of the loss and delay.
+    fn impair(&self, state: &mut State, impairment: Option<Impairment>) {
+        let key = (self.fault.id, self.target());
+        match impairment {
+            Some(impairment) => state.impairments.insert(key, impairment),
+            None => state.impairments.remove(&key),
+        };
+        state.tcp.network.impair(state.impairments.iter().map(|((_, machine), impairment)| (*machine, *impairment)));
+    }
+}

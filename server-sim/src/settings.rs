@@ -1,0 +1,52 @@
+//! The parameters of the server level, which the seed draws before the run.
+
+use detcd_sim::Scenario;
+use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::{ServerSpec, Span};
+use detcd_sim::weather::{Choice, Weather, nth, permille};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub spec: ServerSpec,
+    pub has_tls: bool,
+    pub has_jwt: bool,
+    pub has_discovery: bool,
+    pub has_dead_addresses: bool,
+    pub has_firewall: bool,
+    pub has_disaster: bool,
+    pub short_io_permille: u64,
+    pub socket_buffer_bytes: usize,
+    pub memory_budget_bytes: usize,
+    /// The source of all remaining choices that must not change when a run is shrunk.
+    pub draw: u64,
+}
+
+impl Settings {
+    pub fn draw(scenario: &Scenario, seed: u64) -> Settings {
+        let weather = Weather::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
+        let (spec, draw) = (scenario.server.clone().unwrap_or_default(), weather.choose(Choice::Server, []));
+        let has = |number, odds: u32| permille(nth(draw, number), odds.into());
+        let pick = |number, span: Span| span.pick(nth(draw, number));
+        Settings {
+            has_tls: has(0, spec.tls_permille),
+            has_jwt: has(1, spec.jwt_permille),
+            has_discovery: has(2, spec.discovery_permille),
+            has_dead_addresses: has(3, spec.dead_address_permille),
+            has_firewall: has(4, spec.firewall_permille),
+            has_disaster: has(5, spec.disaster_permille),
+            short_io_permille: pick(6, spec.short_io_permille),
+            socket_buffer_bytes: pick(7, spec.socket_buffer_bytes) as usize,
+            memory_budget_bytes: pick(8, spec.memory_budget_bytes) as usize,
+            draw: nth(draw, 9),
+            spec,
+        }
+    }
+
+    pub fn has_wal_dir(&self, machine: MachineId) -> bool {
+        permille(nth(self.draw, 100 + machine.word()), self.spec.wal_dir_permille.into())
+    }
+
+    pub fn scheme(&self) -> &'static str {
+        if self.has_tls { "https" } else { "http" }
+    }
+}

@@ -1,0 +1,201 @@
+//! The state that all tasks of a run share. Everything runs on one thread; the lock only satisfies the `Send` bounds of
+//! the server.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::LogIndex;
+use detcd_core::{NodeStatus, Role};
+use detcd_sim::check::ViolationKind;
+use detcd_sim::clock::Clock;
+use detcd_sim::history::Nanos;
+use detcd_sim::machine::{MachineId, PerMachine};
+use detcd_sim::network::Impairment;
+use detcd_sim::plan::Plan;
+use detcd_sim::weather::{Domain, Position, Weather};
+
+use crate::event::Event;
+use crate::host::executor::{Owner, Scheduler};
+use crate::host::tcp::Tcp;
+use crate::host::volume::Volume;
+use crate::settings::Settings;
+
+pub(crate) const MS: u64 = 1_000_000;
+pub(crate) const SECOND: u64 = 1_000 * MS;
+/// The wall-clock time at which every run begins: 2030-01-01.
+pub(crate) const EPOCH: Duration = Duration::from_secs(1_893_456_000);
+
+/// Independent streams of draws.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stream {
+    Scheduling,
+    Socket,
+    Entropy,
+    Blocking,
+}
+
+pub(crate) struct World {
+    pub plan: Plan,
+    pub settings: Settings,
+    pub scheduler: Scheduler,
+    began: tokio::time::Instant,
+    state: Mutex<State>,
+    events: Mutex<Vec<Event>>,
+}
+
+pub(crate) struct State {
+    pub draws: Draws,
+    pub machines: PerMachine<Machine>,
+    pub tcp: Tcp,
+    /// The active `loss` and `delay` faults, by ID and target.
+    pub impairments: BTreeMap<(u64, Option<MachineId>), Impairment>,
+    /// The newest member list that any node has applied, with its index. Only the operator uses it.
+    pub roster: (LogIndex, Vec<pb::Member>),
+}
+
+pub(crate) struct Draws {
+    pub weather: Weather,
+    positions: BTreeMap<Stream, Position>,
+}
+
+pub(crate) struct Machine {
+    pub volume: Volume,
+    pub clock: Clock,
+    /// The running process.
+    pub process: Option<Owner>,
+    /// How many processes have been started.
+    pub boots: u32,
+    /// The status of the running node.
+    pub status: Option<NodeStatus>,
+    /// How many faults keep the member down, and how many pause it.
+    pub downs: u32,
+    pub pauses: u32,
+    /// The end of the last fault that may delay the member's disk or threads.
+    pub slowed_until: Nanos,
+    /// The time that each active `slow-dns` fault adds to a lookup, and the draw of each `wrong-dns` fault.
+    pub dns_delays: Vec<Nanos>,
+    pub dns_errors: Vec<u64>,
+    /// Whether the member's process has logged that it is ready.
+    pub is_ready: bool,
+    /// The running process exits upon a message here.
+    pub signals: Option<tokio::sync::mpsc::UnboundedSender<()>>,
+}
+
+impl Draws {
+    /// Returns the next draw of `stream` in the millisecond of `now`.
+    pub fn next(&mut self, stream: Stream, now: Nanos) -> u64 {
+        let position = self.positions.entry(stream).or_default().next(now / MS);
+        self.weather.draw(Domain::Host, &[stream as u64, now / MS, position])
+    }
+}
+
+impl World {
+    pub fn new(plan: Plan, settings: Settings, weather: Weather) -> Arc<World> {
+        let machine = |id: MachineId| Machine {
+            volume: Volume::new(id, plan.disk),
+            clock: Clock::new(0, 0, plan.clock_ppm[id]),
+            process: None,
+            boots: 0,
+            status: None,
+            downs: 0,
+            pauses: 0,
+            slowed_until: 0,
+            dns_delays: Vec::new(),
+            dns_errors: Vec::new(),
+            is_ready: false,
+            signals: None,
+        };
+        let state = State {
+            draws: Draws { weather, positions: BTreeMap::new() },
+            machines: PerMachine::new(plan.nodes.count(), machine),
+            tcp: Tcp::new(&plan, &settings, weather),
+            impairments: BTreeMap::new(),
+            roster: Default::default(),
+        };
+        let (scheduler, began) = (Scheduler::default(), tokio::time::Instant::now());
+        Arc::new(World { plan, settings, scheduler, began, state: Mutex::new(state), events: Mutex::default() })
+    }
+
+    pub fn now(&self) -> Nanos {
+        detcd_core::time::nanos(self.began.elapsed())
+    }
+
+    pub fn sleep_until(&self, at: Nanos) -> tokio::time::Sleep {
+        tokio::time::sleep_until(self.began + Duration::from_nanos(at))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn draw(&self, stream: Stream) -> u64 {
+        self.lock().draws.next(stream, self.now())
+    }
+
+    pub fn emit(&self, event: Event) {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+    }
+
+    pub fn take_events(&self) -> Vec<Event> {
+        std::mem::take(&mut self.events.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub fn mark(&self, mark: &'static str) {
+        self.emit(Event::Mark(mark));
+    }
+
+    pub fn fail(&self, kind: ViolationKind, checker: &'static str, detail: String) {
+        self.emit(Event::Violation(kind, checker, detail));
+    }
+
+    /// Returns the machines of the members in the roster, or of the initial members while there is none.
+    pub fn members(&self) -> Vec<MachineId> {
+        let mut listed: Vec<MachineId> = self.lock().roster.1.iter().filter_map(machine_of).collect();
+        listed.sort();
+        if listed.is_empty() { MachineId::first(self.plan.founders).collect() } else { listed }
+    }
+
+    /// Returns the machine whose node leads in the highest term.
+    pub fn leader(&self) -> Option<MachineId> {
+        let state = self.lock();
+        let running = state.machines.by_machine().filter_map(|(id, machine)| Some((id, machine.status?)));
+        running.filter(|(_, status)| status.role == Role::Leader).max_by_key(|(_, status)| status.term).map(|it| it.0)
+    }
+
+    /// Waits until `holds` is true, but at most until `deadline`. Returns whether it became true.
+    pub async fn wait_until(&self, deadline: Nanos, holds: impl Fn() -> bool) -> bool {
+        while !holds() {
+            if self.now() >= deadline {
+                return false;
+            }
+            sleep(20 * MS).await;
+        }
+        true
+    }
+}
+
+pub(crate) fn sleep(duration: Nanos) -> tokio::time::Sleep {
+    tokio::time::sleep(Duration::from_nanos(duration))
+}
+
+/// Runs a future with a timeout, and returns `None` if it times out.
+pub(crate) async fn within<F: Future>(limit: Nanos, future: F) -> Option<F::Output> {
+    tokio::time::timeout(Duration::from_nanos(limit), future).await.ok()
+}
+
+pub(crate) fn host_name(machine: MachineId) -> String {
+    format!("{machine}.sim")
+}
+
+/// Returns the machine that a member's peer URL names.
+pub(crate) fn machine_of(member: &pb::Member) -> Option<MachineId> {
+    member.peer_ur_ls.first()?.split_once("://")?.1.split_once('.')?.0.parse().ok()
+}
+
+/// Returns the address of a machine after it has moved `moves` times.
+pub(crate) fn address(machine: MachineId, moves: u8) -> IpAddr {
+    Ipv4Addr::new(10, 0, moves, machine.number() as u8).into()
+}

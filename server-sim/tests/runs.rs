@@ -1,0 +1,56 @@
+//! Runs whole servers on a few seeds.
+
+use detcd_sim::scenario::FaultKind;
+use detcd_sim::{RunOptions, RunReport, Scenario, Verdict};
+
+/// A short run with everything that has a probability switched on.
+fn scenario(faults: &str) -> Scenario {
+    let text = format!(
+        "name = 'short'\nwhy = ''\nnodes = 3\nfaults = [{faults}]\n\
+         [server]\ntls_permille = 1000\njwt_permille = 1000\ndisaster_permille = 1000\ngateway_permille = 200\n\
+         slow_readers_permille = 0\n\
+         [phases]\nfaults_ms = 3000\n[users]\nedits_per_minute = 0\n[knobs]\nwal_segment_bytes = 65536\n\
+         [workload]\nclients = 3\nops_per_second = 30\nmix = {{ admin = 10 }}\n"
+    );
+    Scenario::parse("short.toml", &text).expect("a valid scenario")
+}
+
+fn passing(scenario: &Scenario, seed: u64) -> RunReport {
+    let report = detcd_server_sim::run(scenario, seed, &RunOptions::default(), None);
+    assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
+    report
+}
+
+#[test]
+fn a_seed_has_the_same_digest_with_and_without_a_trace() {
+    let scenario = scenario("{ kind = 'restart', place = 'leader', at_ms = [500], duration_ms = 500 }");
+    let (first, mut text) = (passing(&scenario, 1), String::new());
+    let second = detcd_server_sim::run(&scenario, 1, &RunOptions::default(), Some(&mut |line| text += &line.text));
+    assert_eq!((first.digest, first.events), (second.digest, second.events));
+    assert!(first.ops > 20 && first.marks.contains_key("server: auth was enabled"), "{first:?}");
+    assert!(text.contains("logs: INFO ready to serve client requests") && text.contains("exited: Signalled"));
+}
+
+#[test]
+fn a_cluster_survives_every_kind_of_fault_of_this_level() {
+    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_server_level()).collect();
+    let fault = |(n, kind): (usize, &FaultKind)| {
+        let duration = if kind.is_instant() { "" } else { ", duration_ms = 300" };
+        let strength = if kind.strengths().is_some() { ", strength = 300" } else { "" };
+        format!("{{ kind = '{}', at_ms = [{}]{duration}{strength} }}", kind.name(), n * 100)
+    };
+    let report = passing(&scenario(&kinds.iter().enumerate().map(fault).collect::<Vec<_>>().join(", ")), 2);
+    // Three members in a ring all reach each other, and a bridge may cut nothing.
+    assert!(report.faults.len() >= kinds.len() - 2, "{:?}", report.faults);
+}
+
+#[test]
+fn each_level_rejects_what_it_cannot_do() {
+    let error = |rest: &str| {
+        Scenario::parse("x.toml", &format!("name = 'x'\nwhy = ''\nnodes = 3\n{rest}")).expect_err(rest).to_string()
+    };
+    let fault = |kind| format!("[[faults]]\nkind = '{kind}'\nat_ms = [1]\nduration_ms = 1\n");
+    assert!(error(&fault("wrong-dns")).contains("requires a `[server]` section"));
+    assert!(error(&format!("[server]\n{}", fault("wipe"))).contains("fault `wipe` is not supported"));
+    assert!(error("[server]\n[members]\nold_members = 1").contains("`old_members` is not supported"));
+}

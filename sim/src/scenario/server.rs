@@ -1,0 +1,106 @@
+//! The `[server]` section, which selects the server level, and what each level cannot do.
+
+use serde::{Deserialize, Serialize};
+
+use super::bounds::{Broken, GIB};
+use super::section::{check, section};
+use super::{Count, Field, LockSpec, MemberSpec, Scenario, Span, UserSpec};
+
+section! {
+    /// The `[server]` section. With it, whole servers run instead of cores, and `detcd-server-sim` runs the scenario.
+    pub struct ServerSpec {
+        /// Out of 1,000 runs, how many use mutual TLS for clients and peers.
+        tls_permille: u32 = 350, 0..=1_000;
+        /// Out of 1,000 runs with users, how many use JWTs instead of simple tokens.
+        jwt_permille: u32 = 500, 0..=1_000;
+        /// Out of 1,000 runs, how many find the initial members in DNS SRV records.
+        discovery_permille: u32 = 150, 0..=1_000;
+        /// Out of 1,000 runs, in how many the first address of each name is dead.
+        dead_address_permille: u32 = 200, 0..=1_000;
+        /// Out of 1,000 runs, in how many `m1` can accept peer connections, but never dial one.
+        firewall_permille: u32 = 150, 0..=1_000;
+        /// Out of 1,000 members, how many have a `--wal-dir` on another file system.
+        wal_dir_permille: u32 = 200, 0..=1_000;
+        /// Out of 1,000 starts of a member, how many end in a crash or a SIGTERM before it has loaded its data.
+        interrupted_starts_permille: u32 = 150, 0..=900;
+        /// Out of 1,000 socket reads and writes, how many transfer only a part of what is possible.
+        short_io_permille: Span = Span::new(0, 200), 0..=1_000;
+        /// The size of the socket buffers of each direction of a connection.
+        socket_buffer_bytes: Span = Span::new(8 << 10, 256 << 10), 1 << 10..=GIB;
+        /// The memory budget that the client connections of a member share.
+        memory_budget_bytes: Span = Span::new(1 << 20, 4 << 20), 1 << 20..=GIB;
+        /// Out of 1,000 calls, how many go through the JSON gateway.
+        gateway_permille: u32 = 50, 0..=1_000;
+        /// Out of 1,000 reads of several keys, how many use `RangeStream`.
+        range_stream_permille: u32 = 200, 0..=1_000;
+        /// Out of 1,000 range streams and backups, how many are read slowly or with a long pause.
+        slow_readers_permille: u32 = 300, 0..=1_000;
+        /// Out of 1,000 runs, how many end with the loss of the cluster. It is then recovered from a backup, from
+        /// `verify --save`, or with `--force-new-cluster`.
+        disaster_permille: u32 = 500, 0..=1_000;
+    }
+}
+
+impl Scenario {
+    /// Rejects what the scenario's level cannot do.
+    pub(super) fn check_level(&self) -> Result<(), Broken> {
+        let mut faults = self.faults.iter().flatten();
+        let Some(server) = &self.server else {
+            let unfit = faults.find(|fault| !fault.kind.is_of_core_level()).map(|fault| fault.kind.name());
+            return unfit.map_or(Ok(()), |name| Err(("kind", format!("fault `{name}` requires a `[server]` section"))));
+        };
+        check(server.fields())?;
+        let unsupported =
+            |field, what: &str| Err((field, format!("{what} is not supported with a `[server]` section")));
+        for fault in faults {
+            if !fault.kind.is_of_server_level() {
+                return unsupported("kind", &format!("fault `{}`", fault.kind.name()));
+            }
+            let fields = [
+                ("to", fault.to.is_some()),
+                ("via", fault.via.is_some()),
+                ("name", fault.name.is_some()),
+                ("when", fault.when.is_some()),
+            ];
+            if let Some((field, _)) = fields.into_iter().find(|(_, is_set)| *is_set) {
+                return unsupported(field, &format!("`{field}`"));
+            }
+            if fault.place.count == Count::Each || fault.names_sides() {
+                return unsupported("place", "this `place`");
+            }
+        }
+        let workload = self.workload.clone().unwrap_or_default();
+        let sections = [
+            self.phases.fields(),
+            self.members.clone().unwrap_or_default().fields(),
+            self.users.clone().unwrap_or_default().fields(),
+            self.network.clone().unwrap_or_default().fields(),
+            self.disk.clone().unwrap_or_default().fields(),
+            workload.fields(),
+            workload.locks.unwrap_or_default().fields(),
+        ];
+        let defaults = [MemberSpec::default().fields(), UserSpec::default().fields(), LockSpec::default().fields()];
+        let is_unset = |field: &Field| field.span.is_none_or(|span| span.max == 0) || defaults.concat().contains(field);
+        match sections.concat().iter().find(|field| CORE_ONLY.contains(&field.name) && !is_unset(field)) {
+            Some(field) => unsupported(field.name, &format!("`{}`", field.name)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The fields that only the core level implements.
+const CORE_ONLY: [&str; 13] = [
+    "minority_left_behind_permille",
+    "late_start_ms",
+    "old_members",
+    "old_version",
+    "upgrade_after_ms",
+    "hold_permille",
+    "guests_permille",
+    "duplicate_permille",
+    "damaged_members_max",
+    "short_deadlines_permille",
+    "startup_probes_permille",
+    "pause_permille",
+    "service_permille",
+];
