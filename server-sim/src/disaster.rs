@@ -68,7 +68,7 @@ async fn command(world: &Arc<World>, machine: MachineId, arguments: Vec<String>)
 
 async fn save(world: &Arc<World>, machine: MachineId) -> Result<Vec<u8>, String> {
     let mut arguments = vec!["verify".into(), format!("/data/{ORIGINAL}"), "--save=/saved.db".into()];
-    arguments.extend((world.settings.draw % 2 == 0).then(|| "--write-out=json".into()));
+    arguments.extend(world.settings.draw.is_multiple_of(2).then(|| "--write-out=json".into()));
     command(world, machine, arguments).await?;
     world.mark("server: saved a stopped member");
     let saved = world.lock().machines[machine].volume.contents("saved.db");

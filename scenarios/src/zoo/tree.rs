@@ -267,8 +267,12 @@ mod tests {
     }
 
     fn tree(directory: &Path) -> Tree {
-        let tree =
-            Tree { original: directory.join("ws"), library: directory.join("lib"), home: directory.join("home") };
+        let tree = Tree {
+            is_server_level: false,
+            original: directory.join("ws"),
+            library: directory.join("lib"),
+            home: directory.join("home"),
+        };
         write(
             &tree.original,
             &[("Cargo.toml", "[workspace]\n"), ("core/a.rs", "one\ntwo\nthree\n"), ("README.md", "")],

@@ -40,14 +40,14 @@ pub(super) async fn enable_auth(clients: Rc<Clients>) {
 async fn set_up(client: &mut Client, step: u32) -> Result<bool, Error> {
     let (root, password) = root();
     match step {
-        0 => drop(client.user_add(root, password, None).await?),
-        1 => drop(client.role_add(root).await?),
-        2 => drop(client.user_grant_role(&root, &root).await?),
-        3 => drop(client.user_add(GUEST, GUEST, None).await?),
-        4 => drop(client.role_add(GUEST).await?),
-        5 => drop(client.role_grant_permission(GUEST, Permission::read(GUEST).with_prefix()).await?),
-        6 => drop(client.user_grant_role(GUEST, GUEST).await?),
-        7 => drop(client.auth_enable().await?),
+        0 => _ = client.user_add(root, password, None).await?,
+        1 => _ = client.role_add(root).await?,
+        2 => _ = client.user_grant_role(&root, &root).await?,
+        3 => _ = client.user_add(GUEST, GUEST, None).await?,
+        4 => _ = client.role_add(GUEST).await?,
+        5 => _ = client.role_grant_permission(GUEST, Permission::read(GUEST).with_prefix()).await?,
+        6 => _ = client.user_grant_role(GUEST, GUEST).await?,
+        7 => _ = client.auth_enable().await?,
         _ => return Ok(false),
     }
     Ok(true)

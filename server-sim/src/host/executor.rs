@@ -25,6 +25,7 @@ pub(crate) struct Owner {
 }
 
 type TaskId = u64;
+type Spawned = (Option<Arc<Process>>, LocalBoxFuture<'static, ()>);
 
 struct Task {
     future: LocalBoxFuture<'static, ()>,
@@ -47,7 +48,7 @@ pub(crate) enum Lineage {
 
 thread_local! {
     /// The tasks that were spawned during the current poll.
-    static SPAWNED: RefCell<Vec<(Option<Arc<Process>>, LocalBoxFuture<'static, ()>)>> = const { RefCell::new(Vec::new()) };
+    static SPAWNED: RefCell<Vec<Spawned>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Spawns a task of a client or of the simulator.
