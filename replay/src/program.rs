@@ -9,6 +9,7 @@ use crate::flight::{Flight, SHRUNK};
 use crate::origin::warn;
 use crate::replay::{Recorded, Replayed, other_build};
 use crate::{diff, explain, moments, report, reseed, trace, tui};
+use detcd_scenarios::server_level::program_prefix;
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::{interrupt, trial};
 
@@ -122,7 +123,9 @@ fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
     print(&format!("before: {}\nafter:  {}\n{} runs; {end}", shrunk.before, shrunk.after, shrunk.runs));
     print(&format!("{}\n  replay: {}", trial::said(&ending), trial::replay_command(&shrunk.repro)));
     match &shrunk.scenario {
-        Some(path) => print(&format!("  as a test: detcd-sim run {} --seed {}", trial::quoted(path), shrunk.seed)),
+        Some(path) => {
+            print(&format!("  as a test: {}-sim run {} --seed {}", program_prefix(), trial::quoted(path), shrunk.seed))
+        }
         None => print("  no scenario was written: the failure needs a crash point, which a scenario cannot express"),
     }
     Ok(ExitCode::SUCCESS)

@@ -32,3 +32,8 @@ impl ServerLevel {
         scenario.server.as_ref().map(|_| ServerLevel::installed().expect("the scenario was checked when it was parsed"))
     }
 }
+
+/// Returns what precedes `-sim` and `-replay` in the names of the programs that have this process's levels.
+pub fn program_prefix() -> &'static str {
+    if ServerLevel::installed().is_some() { "detcd-server" } else { "detcd" }
+}

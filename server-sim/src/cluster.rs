@@ -21,7 +21,7 @@ use crate::host::executor::{spawn, spawn_in};
 use crate::host::process::{Death, Process};
 use crate::host::volume::Interrupt;
 use crate::pki::{self, Authority, FOREVER};
-use crate::world::{MS, SECOND, World, host_name, sleep, within};
+use crate::world::{MS, Machine, SECOND, World, host_name, sleep, within};
 
 /// How long a shutdown may take, besides two election timeouts. It drains its connections twice for a second.
 const SHUTDOWN_TIME_MAX: Nanos = 6 * SECOND;
@@ -79,14 +79,14 @@ impl Cluster {
             if !self.is_supervised.get() {
                 return;
             }
-            let (errors_before, began) = (self.disk_errors(machine), world.now());
+            let began = world.now();
             self.maybe_interrupt_start(machine);
             let exit = run_process(world, machine, self.command_line(machine, is_founder)).await;
             let is_removed = || !world.members().contains(&machine);
             match exit {
                 Exit::Killed | Exit::Signalled => {}
                 Exit::Success if is_removed() => return world.mark("server: a removed member exited"),
-                Exit::Failure(_) if self.disk_errors(machine) > errors_before => world.mark("server: disk error"),
+                Exit::Failure(_) if self.has_disk_failed(machine, began) => world.mark("server: disk error"),
                 // A join fails if no peer answers, or if none has applied the addition yet.
                 Exit::Failure(error) if !is_founder && is_failed_join(&error) => {
                     if is_removed() {
@@ -102,9 +102,11 @@ impl Cluster {
         }
     }
 
-    fn disk_errors(&self, machine: MachineId) -> u64 {
-        let met = &self.world.lock().machines[machine].volume.drive.met;
-        met.errors + met.refusals
+    /// Returns whether a disk action has failed since `began`, recently enough to explain an exit now.
+    fn has_disk_failed(&self, machine: MachineId, began: Nanos) -> bool {
+        let host = &self.world.lock().machines[machine];
+        let is_recent = |at: Nanos| self.world.now() <= at.max(host.slowed_until) + SHUTDOWN_TIME_MAX;
+        host.volume.failed_at.is_some_and(|at| at >= began && is_recent(at))
     }
 
     fn command_line(&self, machine: MachineId, is_founder: bool) -> Vec<String> {
@@ -135,12 +137,11 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
     world.emit(Event::Started(machine, arguments.clone()));
     let ((signals, mut received), (exited, mut exit)) = (mpsc::unbounded_channel(), oneshot::channel());
     world.lock().machines[machine].signals = Some(signals);
-    let signalled_at = Rc::new(Cell::new(None));
-    let (own, own_signalled_at) = (Arc::clone(&process), Rc::clone(&signalled_at));
+    world.lock().machines[machine].signalled_at = None;
+    let own = Arc::clone(&process);
     let life = async move {
         let next_signal = async || {
             received.recv().await;
-            own_signalled_at.set(own_signalled_at.get().or(Some(own.world.now())));
             Signal::Terminate
         };
         let exit = main(arguments, next_signal).await.unwrap_or_else(Exit::Failure);
@@ -155,8 +156,8 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
         if let Some(exit) = within(SECOND, &mut exit).await {
             return exit.unwrap_or(Exit::Killed);
         }
-        let slowed_until = world.lock().machines[machine].slowed_until;
-        if signalled_at.get().is_some_and(|at| world.now() > at.max(slowed_until) + limit) {
+        let Machine { slowed_until, signalled_at, .. } = world.lock().machines[machine];
+        if signalled_at.is_some_and(|at| world.now() > at.max(slowed_until) + limit) {
             let detail = format!("{machine} still runs {} s after SIGTERM", limit / SECOND);
             world.fail(ViolationKind::Liveness, "shutdown", detail);
         }

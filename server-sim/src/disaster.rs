@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use detcd_core::api::{Request, Response, Status};
+use detcd_core::config::AutoCompaction;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
@@ -38,21 +39,23 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     world.plan.nodes.machines().for_each(|machine| Process::kill(world, machine, Death::PowerLoss, "lost power"));
     let recovered = match (below(nth(draw, 0), 3), clients.last_backup.take()) {
         (0, Some(file)) => match restored_view(&file) {
-            Ok(view) => restore(world, &file).await.map(|machine| (machine, view.revision())),
+            Ok(view) => restore(world, &file).await.map(|members| (members, view.revision())),
             Err(error) => Err(error),
         },
         (1, _) => {
             let flags = flags::identity(world, survivor, ORIGINAL, &[survivor]);
             serve(world, survivor, [flags, vec!["--force-new-cluster".into()]].concat());
             world.mark("server: forced a new cluster");
-            Ok((survivor, served))
+            Ok((vec![survivor], served))
         }
         _ => async { Ok((restore(world, &save(world, survivor).await?).await?, served)) }.await,
     };
     match recovered {
-        Ok((machine, revision)) => {
-            let keys = read_all(clients, machine, revision).await.map(|response| response.kvs);
-            keys.into_iter().for_each(|keys| world.emit(Event::Recovered { revision, keys }));
+        Ok((members, revision)) => {
+            for machine in members {
+                let keys = read_all(clients, machine, revision).await.map(|response| response.kvs);
+                keys.into_iter().for_each(|keys| world.emit(Event::Recovered { revision, keys }));
+            }
         }
         Err(error) => world.fail(ViolationKind::Safety, "recovery", error),
     }
@@ -75,8 +78,8 @@ async fn save(world: &Arc<World>, machine: MachineId) -> Result<Vec<u8>, String>
     saved.map(Vec::from).ok_or("a power loss took the file of `verify --save`".into())
 }
 
-/// Restores a backup on the machines of the initial members, and starts them. Returns one of them.
-async fn restore(world: &Arc<World>, file: &[u8]) -> Result<MachineId, String> {
+/// Restores a backup on the machines of the initial members, and starts them.
+async fn restore(world: &Arc<World>, file: &[u8]) -> Result<Vec<MachineId>, String> {
     let members: Vec<MachineId> = MachineId::first(world.plan.founders).collect();
     for machine in members.iter().copied() {
         world.lock().machines[machine].volume.provision(BACKUP, file);
@@ -85,7 +88,7 @@ async fn restore(world: &Arc<World>, file: &[u8]) -> Result<MachineId, String> {
         serve(world, machine, identity);
     }
     world.mark("server: restored a cluster");
-    Ok(members[0])
+    Ok(members)
 }
 
 fn serve(world: &Arc<World>, machine: MachineId, identity: Vec<String>) {
@@ -101,12 +104,13 @@ async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision)
     let world = clients.world();
     let deadline = world.now() + world.plan.converge_within_ns;
     let request = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
+    let compacts_itself = world.plan.nodes.iter().any(|node| node.auto_compaction != AutoCompaction::Off);
     let mut obstacle = "it accepts no client".to_string();
     while world.now() < deadline {
         if let Some(mut connection) = clients.connect(machine, 0).await {
             match clients.call(&mut connection, clients.new_op(), Request::Range(request.clone())).await {
                 Outcome::Ok(Response::Range(response)) => return Some(response),
-                Outcome::Failed(Status::Compacted) => return None,
+                Outcome::Failed(Status::Compacted) if compacts_itself => return None,
                 Outcome::Failed(Status::Corrupt) if clients.may_have_alarms() => return None,
                 other => obstacle = detcd_sim::describe::outcome(&other),
             }

@@ -136,7 +136,7 @@ impl Strike {
         match fault.kind {
             FaultKind::Restart => {
                 host.downs += 1;
-                host.signals.iter().for_each(|signals| _ = signals.send(()));
+                host.terminate(now);
             }
             Pause => host.pauses += 1,
             SlowDisk => drive.slow_down(fault.strength, fault.end),

@@ -82,6 +82,16 @@ pub(crate) struct Machine {
     pub is_ready: bool,
     /// The running process exits upon a message here.
     pub signals: Option<tokio::sync::mpsc::UnboundedSender<()>>,
+    /// When the running process was first sent a signal.
+    pub signalled_at: Option<Nanos>,
+}
+
+impl Machine {
+    /// Sends SIGTERM to the running process, if there is one.
+    pub fn terminate(&mut self, now: Nanos) {
+        self.signals.iter().for_each(|signals| _ = signals.send(()));
+        self.signalled_at.get_or_insert(now);
+    }
 }
 
 impl Draws {
@@ -107,6 +117,7 @@ impl World {
             dns_errors: Vec::new(),
             is_ready: false,
             signals: None,
+            signalled_at: None,
         };
         let state = State {
             draws: Draws { weather, positions: BTreeMap::new() },

@@ -166,8 +166,7 @@ impl Member {
             log_changes(Arc::clone(&published), metrics.clone(), config.holds_version),
         )));
 
-        let calls = Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max);
-        let calls = Arc::new(calls);
+        let calls = Arc::new(Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max));
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
         let (election_timeout, chunk_bytes) = (config.election_timeout, config.request_bytes_max);

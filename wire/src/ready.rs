@@ -28,8 +28,8 @@ impl Ready {
         self.task.register(task);
     }
 
-    /// Appends the ready calls to `into`, oldest stream first. tokio's `watch` channels wake their receivers in a random
-    /// order, which a simulation could not repeat.
+    /// Appends the ready calls to `into`, oldest stream first. tokio's `watch` channels wake their receivers in a
+    /// random order, which a simulation could not repeat.
     pub(crate) fn take(&self, into: &mut Vec<Arc<CallWaker>>) {
         let earlier = into.len();
         into.append(&mut self.call_wakers.lock().unwrap_or_else(PoisonError::into_inner));

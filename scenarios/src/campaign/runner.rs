@@ -18,7 +18,7 @@ use crate::campaign::canary_checker::CanaryChecker;
 use crate::campaign::run_result::{RunResult, Verdict};
 use crate::catalogue::Source;
 use crate::failure::{Build, Ending, Failure};
-use crate::server_level::ServerLevel;
+use crate::server_level::{ServerLevel, program_prefix};
 
 /// The checker name that is reported when two runs of the same seed differ.
 pub const DETERMINISM: &str = "determinism";
@@ -178,8 +178,7 @@ pub fn describe(ending: &Ending) -> String {
 
 /// Returns the shell command that replays the failure file at `path`.
 pub fn replay_command(path: &str) -> String {
-    let program = if ServerLevel::installed().is_some() { "detcd-server-replay" } else { "detcd-replay" };
-    format!("{program} run {}", quoted(path))
+    format!("{}-replay run {}", program_prefix(), quoted(path))
 }
 
 /// Quotes `path` for a POSIX shell, if it contains special characters.

@@ -72,6 +72,9 @@ impl Store {
         if revision < not_before {
             return Err(format!("a backup has revision {revision}, but its member had served {not_before}"));
         }
+        if revision > self.revision() {
+            return Err(format!("a backup has revision {revision}, which no member has reached"));
+        }
         if view.key_count() > expected.len() as u64 {
             return Err(format!("a backup has keys that revision {revision} did not have"));
         }

@@ -1,4 +1,4 @@
-//! What an error tells a client. It goes by the gRPC code, as real clients do: with most codes, nothing was done.
+//! What an error tells a client. Most messages and codes promise that nothing was done.
 
 use std::error::Error as _;
 

@@ -57,9 +57,11 @@ async fn contend(clients: &Clients, mut client: Client, op: &PlannedOp, lease: i
     world.emit(Event::Acquired(Bytes::copy_from_slice(leader.key())));
     client.proclaim(second, Some(ProclaimOptions::new().with_leader(leader.clone()))).await.ok()?;
     client.leader(name).await.ok()?;
-    if leaders.message().await.ok()?.is_none() {
+    let follow = async {
+        while leaders.message().await.ok()?.is_some() {}
         clients.incomplete("an Observe stream ended with OK".into());
-    }
-    sleep(hold_ns).await;
+        Some(())
+    };
+    within(hold_ns, follow).await;
     client.resign(Some(ResignOptions::new().with_leader(leader))).await.ok().map(drop)
 }

@@ -34,15 +34,14 @@ impl Process {
         let due = self.on_machine(|machine| {
             let (changes_left, _) = machine.volume.interrupt.as_mut()?;
             *changes_left = changes_left.saturating_sub(1);
-            let (_, interrupt) = machine.volume.interrupt.take_if(|(changes_left, _)| *changes_left == 0)?;
-            Some((interrupt, machine.signals.clone()))
+            machine.volume.interrupt.take_if(|(changes_left, _)| *changes_left == 0)
         });
         let kill = |death, cause| Process::kill(&self.world, self.owner.machine, death, cause);
         match due.flatten() {
-            Some((Interrupt::Kill, _)) => kill(Death::Exit, "killed between two file system calls"),
-            Some((Interrupt::PowerLoss, _)) => kill(Death::PowerLoss, "lost power between two file system calls"),
-            Some((Interrupt::Sigterm, Some(signals))) => _ = signals.send(()),
-            Some((Interrupt::Sigterm, None)) | None => {}
+            Some((_, Interrupt::Kill)) => kill(Death::Exit, "killed between two file system calls"),
+            Some((_, Interrupt::PowerLoss)) => kill(Death::PowerLoss, "lost power between two file system calls"),
+            Some((_, Interrupt::Sigterm)) => _ = self.on_machine(|machine| machine.terminate(self.world.now())),
+            None => {}
         }
     }
 

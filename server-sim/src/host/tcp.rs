@@ -434,6 +434,8 @@ impl Connection {
                     return (sender.unacknowledged.front().map(|_| now + RTO), true);
                 }
                 (Payload::Fin, _) => receiver.has_eof = true,
+                // Retransmissions have delayed it beyond the end of its fault.
+                (Payload::Trap(fault), _) if fault.end < now => {}
                 (Payload::Trap(fault), _) => match fault.kind {
                     FaultKind::ConnectionStall => sender.stalled_until = fault.end,
                     FaultKind::HalfClose => receiver.has_eof = true,

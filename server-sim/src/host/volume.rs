@@ -30,6 +30,8 @@ pub(crate) struct Volume {
     /// The number of times that each provisioned file has been replaced.
     versions: BTreeMap<String, i128>,
     call: Call,
+    /// When an action last failed.
+    pub failed_at: Option<Nanos>,
     /// The number of changes after which the process is interrupted, and how.
     pub interrupt: Option<(u64, Interrupt)>,
 }
@@ -59,7 +61,7 @@ pub(crate) struct Call {
 impl Volume {
     pub fn new(machine: MachineId, odds: DiskOdds) -> Volume {
         let (drive, handles, versions, call) = Default::default();
-        Volume { drive, machine, odds, handles, versions, call, interrupt: None }
+        Volume { drive, machine, odds, handles, versions, call, failed_at: None, interrupt: None }
     }
 
     /// Issues an action, and adds its latency to the running task's call.
@@ -68,6 +70,7 @@ impl Volume {
         self.complete(earlier);
         let (done, takes_ns) = self.drive.issue(self.machine, action, now, &self.odds, weather);
         self.call = Call { takes_ns: self.call.takes_ns + takes_ns, uses_disk: true, fsync: done.durable };
+        self.failed_at = done.reply.is_err().then_some(now).or(self.failed_at);
         done.reply.map_err(|error| match error {
             DiskError::NoSpace => ErrorKind::StorageFull.into(),
             other => io::Error::other(format!("{other:?}")),

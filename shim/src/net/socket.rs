@@ -84,7 +84,9 @@ impl Read for Shared<'_> {
 
 impl Write for Shared<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        of_either!(self.0, stream => stream.try_write(bytes), simulated => stream.try_write_vectored(&[IoSlice::new(bytes)]))
+        of_either!(self.0, stream => stream.try_write(bytes), simulated => {
+            stream.try_write_vectored(&[IoSlice::new(bytes)])
+        })
     }
 
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {

@@ -125,7 +125,7 @@ kinds! {
     WrongDns = "wrong-dns";
     /// Server level. The member loses power, and restarts at a new IP address when the fault ends.
     NewAddress = "new-address";
-    /// Server level. The member's certificate expires, and is renewed when the fault ends. It has no effect without TLS.
+    /// Server level. The member's certificate expires, and is renewed when the fault ends. It needs TLS.
     CertificateExpiry = "certificate-expiry";
 }
 

@@ -51,8 +51,8 @@ pub struct FaultTarget {
 }
 
 impl FaultTarget {
-    /// Returns whether `machine` is a candidate. `chosen` has the machines that each named fault chose last. `leader` by
-    /// itself means any machine while there is no leader.
+    /// Returns whether `machine` is a candidate. `chosen` has the machines that each named fault chose last. `leader`
+    /// by itself means any machine while there is no leader.
     pub fn matches(
         &self,
         machine: MachineId,

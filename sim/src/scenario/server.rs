@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bounds::{Broken, GIB};
+use super::bounds::Broken;
 use super::section::{check, section};
 use super::{Count, Field, LockSpec, MemberSpec, Scenario, Span, UserSpec};
 
@@ -26,9 +26,9 @@ section! {
         /// Out of 1,000 socket reads and writes, how many transfer only a part of what is possible.
         short_io_permille: Span = Span::new(0, 200), 0..=1_000;
         /// The size of the socket buffers of each direction of a connection.
-        socket_buffer_bytes: Span = Span::new(8 << 10, 256 << 10), 1 << 10..=GIB;
+        socket_buffer_bytes: Span = Span::new(8 << 10, 256 << 10), 1 << 10..=1 << 20;
         /// The memory budget that the client connections of a member share.
-        memory_budget_bytes: Span = Span::new(1 << 20, 4 << 20), 1 << 20..=GIB;
+        memory_budget_bytes: Span = Span::new(1 << 20, 4 << 20), 1 << 20..=8 << 20;
         /// Out of 1,000 calls, how many go through the JSON gateway.
         gateway_permille: u32 = 50, 0..=1_000;
         /// Out of 1,000 reads of several keys, how many use `RangeStream`.
