@@ -23,7 +23,8 @@ use crate::world::{SECOND, sleep, within};
 
 /// A client's first bytes, of which it sends only a part, or which make no sense.
 const OPENINGS: [&[u8]; 6] = [
-    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x08\x06\0\0\0\0\0pingping\0\0\x40\x01\x04\0\0\0\x01\x83\x86",
+    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x08\x06\0\0\0\0\0pingping\
+      \0\0\x40\x01\x04\0\0\0\x01\x83\x86",
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x04\0\0\0\0\0\x05data",
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x03\x01\x05\0\0\0\x01\xff\xff\xff",
     b"POST /v3/kv/range HTTP/1.1\r\nHost: m\r\nContent-Length: 100\r\n\r\n{\"key\":",
