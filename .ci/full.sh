@@ -1,7 +1,7 @@
 # The sections that only `.ci/run full` runs. Sourced by .ci/run.
 
 # The last released main, from which `upgrade` starts, and the last one with an older cluster version.
-released=404a566028d6cb6fc24a8fc3fc486540e1240f4b
+released=$(cat mixed/previous)
 older=7734d587b4784d24a1f6df5f57977fe5b81a3820
 
 # Two planted bugs are found and shrunk, and the report of one is checked in a browser.
@@ -41,6 +41,24 @@ section_catalogue() {
 section_servers() {
     programs
     target/debug/detcd-server-sim run server-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
+}
+
+# The previous release's core beside the current one, and the incompatibilities that are planted between them.
+section_mixed() {
+    local out=target/ci/mixed bug status
+    rm -rf $out
+    mixed/run cargo fmt --check
+    mixed/run sim run mixed-swarm --seeds 0..100 --campaign $out/campaign \
+        --at-least "mark:releases: a held upgrade was rolled back=1" \
+        --at-least "mark:releases: a finalized upgrade was rolled back=1"
+    mixed/run sim run mixed-swarm --seeds 0..4 --verify-determinism --out $out
+    for bug in mixed/bugs/*.patch; do
+        heading "mixed: $bug"
+        bug=$(basename "$bug" .patch) status=0
+        mixed/run --bug "$bug" sim run mixed-swarm --seeds 0..10 --out "$out/$bug" >$out/log || status=$?
+        compgen -G "$out/$bug/*.json" || { cat $out/log; echo "not found; exit status $status"; return 1; }
+    done
+    mixed/run cargo clippy --no-deps -- -D warnings
 }
 
 # Kills, pauses and restarts for a minute under load; the simulator's checkers verify the history.

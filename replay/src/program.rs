@@ -9,7 +9,7 @@ use crate::flight::{Flight, SHRUNK};
 use crate::origin::warn;
 use crate::replay::{Recorded, Replayed, other_build};
 use crate::{diff, explain, moments, report, reseed, trace, tui};
-use detcd_scenarios::server_level::program_prefix;
+use detcd_scenarios::extension::program_prefix;
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::{interrupt, trial};
 

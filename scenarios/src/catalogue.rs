@@ -10,7 +10,7 @@ use detcd_core::digest::Digest;
 use detcd_sim::scenario::{Scenario, ScenarioError};
 
 use crate::coverage_marks;
-use crate::server_level::ServerLevel;
+use crate::extension::{Extension, requirement};
 use crate::usage::UsageError;
 
 /// A parsed scenario together with its TOML text, which is copied into failure files.
@@ -89,7 +89,7 @@ embedded! {
 
 /// Returns the name and text of each built-in scenario that this program can run.
 fn built_in() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
-    EMBEDDED.iter().chain(ServerLevel::installed().map_or(&[][..], |level| level.catalogue))
+    EMBEDDED.iter().chain(Extension::installed().map_or(&[][..], |extension| extension.catalogue))
 }
 
 /// Returns all built-in scenarios.
@@ -150,11 +150,11 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
 /// Loads one scenario like [`one`], for a command that only the core level has.
 ///
 /// # Errors
-/// Also fails if the scenario has a `[server]` section.
+/// Also fails if the scenario has a `[server]` or `[releases]` section.
 pub fn one_of_core_level(argument: &str) -> Result<Source, UsageError> {
     let source = one(argument)?;
-    match source.scenario.server {
-        Some(_) => Err(UsageError(format!("{argument}: this command does not support a `[server]` section"))),
+    match requirement(&source.scenario) {
+        Some((name, _)) => Err(UsageError(format!("{argument}: this command does not support a `[{name}]` section"))),
         None => Ok(source),
     }
 }
@@ -183,9 +183,8 @@ fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
 /// Returns a one-line message with the file name, the line number and the allowed values.
 pub fn parse(file_name: &str, text: &str) -> Result<Source, UsageError> {
     let scenario = Scenario::parse(file_name, text).map_err(|error: ScenarioError| UsageError(error.to_string()))?;
-    if scenario.server.is_some() && ServerLevel::installed().is_none() {
-        let advice = "use detcd-server-sim or detcd-server-replay (`cargo server-sim`, `cargo server-replay`)";
-        return Err(UsageError(format!("{file_name}: the scenario has a `[server]` section; {advice}")));
+    if let (Some((section, programs)), None) = (requirement(&scenario), Extension::of(&scenario)) {
+        return Err(UsageError(format!("{file_name}: the scenario has a `[{section}]` section; use {programs}")));
     }
     Ok(Source { scenario, toml: text.to_string() })
 }

@@ -22,10 +22,14 @@ mod run;
 mod settings;
 mod world;
 
-use detcd_scenarios::server_level::ServerLevel;
+use detcd_scenarios::extension::Extension;
 
 pub use run::run;
 
 /// This level and its built-in scenarios, for the tools of `detcd-scenarios` and `detcd-replay`.
-pub const LEVEL: ServerLevel =
-    ServerLevel { catalogue: &[("server-swarm", include_str!("../catalogue/server-swarm.toml"))], run };
+pub const LEVEL: Extension = Extension {
+    section: "server",
+    program_prefix: "detcd-server",
+    catalogue: &[("server-swarm", include_str!("../catalogue/server-swarm.toml"))],
+    run,
+};

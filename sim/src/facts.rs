@@ -20,7 +20,7 @@ pub const KINDS: [(&str, &[u8]); 9] = [
     ("disk", &[3]),
     ("timer", &[5]),
     ("start", &[6]),
-    ("fault", &[16, 17, 18, 19]),
+    ("fault", &[16, 17, 18, 19, 30]),
 ];
 
 /// Structured data about one event and its consequences.

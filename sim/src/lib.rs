@@ -30,6 +30,7 @@ mod options;
 pub mod plan;
 pub mod queue;
 pub mod record;
+pub mod release;
 pub mod report;
 pub mod run;
 pub mod scenario;

@@ -53,6 +53,18 @@ detcd_core::marks! {
         MemberJoined = "members: one that was added was started",
         /// A removed member shut down permanently.
         MemberLeft = "members: one that was removed went for good",
+        /// A member that had run the previous release restarted with the current one.
+        Upgraded = "releases: a member was upgraded",
+        /// A member that had run the current release restarted with the previous one.
+        RolledBack = "releases: a member was rolled back",
+        /// The same in a cluster whose members had all been upgraded, and held the cluster version.
+        RolledBackWhileHeld = "releases: a held upgrade was rolled back",
+        /// The same after the cluster version had risen.
+        RolledBackTooLate = "releases: a finalized upgrade was rolled back",
+        /// A member of the previous release was upgraded because it does not support the cluster version.
+        TooOld = "releases: a member was too old for the cluster version",
+        /// The cluster version rose above what the previous release supports.
+        VersionCrossed = "releases: the cluster left the version of the previous release",
         /// A request of a non-root user succeeded while authentication was enabled.
         UserLetIn = "auth: a user was let in",
         /// A request was denied because the user's roles did not permit it.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::Image;
 use crate::machine::MachineId;
+use crate::release::Open;
 use crate::trail::DigestTrail;
 
 /// Modifications of a run. The default is the unmodified run.
@@ -32,6 +33,8 @@ pub struct RunOptions {
     pub worded: Option<Range<u64>>,
     /// Stops the run at this virtual time, in nanoseconds. The end-of-run checks are then skipped.
     pub until: Option<u64>,
+    /// Opens the core of the previous release, which a scenario with a `[releases]` section requires.
+    pub previous_release: Option<Open>,
 }
 
 /// Reseeds the PRNG in the middle of a run. Operations and faults stay the same, but later delays, message losses and

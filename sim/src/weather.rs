@@ -84,6 +84,8 @@ pub enum Choice {
     SwarmAlarms = 25,
     /// What a swarm run concentrates on.
     SwarmFocus = 28,
+    /// The releases that the members run.
+    Releases = 40,
     /// The faults of a swarm run.
     SwarmFaults = u64::MAX,
 }

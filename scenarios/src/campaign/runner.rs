@@ -17,8 +17,8 @@ use detcd_sim::trail::DigestTrail;
 use crate::campaign::canary_checker::CanaryChecker;
 use crate::campaign::run_result::{RunResult, Verdict};
 use crate::catalogue::Source;
+use crate::extension::{Extension, program_prefix};
 use crate::failure::{Build, Ending, Failure};
-use crate::server_level::{ServerLevel, program_prefix};
 
 /// The checker name that is reported when two runs of the same seed differ.
 pub const DETERMINISM: &str = "determinism";
@@ -110,8 +110,8 @@ pub fn simulate(source: &Source, seed: u64, options: &RunOptions) -> RunReport {
         if source.must_fail() {
             return run::run_observed(&source.scenario, seed, options, |config| Box::new(CanaryChecker::new(config)));
         }
-        match ServerLevel::of(&source.scenario) {
-            Some(level) => (level.run)(&source.scenario, seed, options, None),
+        match Extension::of(&source.scenario) {
+            Some(extension) => (extension.run)(&source.scenario, seed, options, None),
             None => run::run(&source.scenario, seed, options),
         }
     }));
@@ -148,8 +148,8 @@ pub fn simulate_traced(
             let canary = |config: &CheckConfig| -> Box<dyn Checker> { Box::new(CanaryChecker::new(config)) };
             return run::run_observed_traced(&source.scenario, seed, options, canary, sink);
         }
-        match ServerLevel::of(&source.scenario) {
-            Some(level) => (level.run)(&source.scenario, seed, options, Some(sink)),
+        match Extension::of(&source.scenario) {
+            Some(extension) => (extension.run)(&source.scenario, seed, options, Some(sink)),
             None => run::run_traced(&source.scenario, seed, options, sink),
         }
     }));

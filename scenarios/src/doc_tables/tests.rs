@@ -43,6 +43,7 @@ fn the_tables_are_those_of_the_code() {
     for (heading, rows) in [
         ("## `[phases]`", rows(Phases::default().fields())),
         ("## `[server]`", rows(detcd_sim::scenario::ServerSpec::default().fields())),
+        ("## `[releases]`", rows(detcd_sim::scenario::ReleaseSpec::default().fields())),
         ("## `[users]`", rows(UserSpec::default().fields())),
         ("## `[members]`", rows(MemberSpec::default().fields())),
         ("## `[network]`", rows(NetworkSpec::default().fields())),

@@ -8,12 +8,13 @@
 //! * At a member that holds the version, that request succeeds only once the version is raised. It fails with "upgrade
 //!   is not finalized yet" only after three election timeouts.
 //!
-//! The checker does nothing without [`IoEvent`]s. It assumes that no member goes back to an older release. The
-//! `convergence` checker requires that the version is raised in the end.
+//! The checker does nothing without [`IoEvent`]s. The `convergence` checker requires that the version is raised in
+//! the end.
 
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Status};
+use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_core::time::nanos;
 use detcd_core::types::{CallId, LogIndex, NodeId};
@@ -34,6 +35,8 @@ pub const NAME: &str = "versions";
 struct Member {
     /// The newest version that its binary supports, or 0 until it has started.
     supported: u64,
+    /// The highest such version of any of its binaries. A proposal to raise the version can outlive a rollback.
+    ever_supported: u64,
     /// The cluster version in its applied state.
     applied: u64,
     /// The same before its last change. A step runs its timers before it applies entries.
@@ -89,7 +92,7 @@ impl Versions {
         }
         let served = view.members().filter(|member| !member.client_ur_ls.is_empty());
         for machine in served.filter_map(|member| self.ids.machine_of(NodeId(member.id))) {
-            let Member { supported, holds, .. } = self.members[machine];
+            let Member { ever_supported: supported, holds, .. } = self.members[machine];
             if supported < version {
                 return Err(format!("the cluster version rises to {version}, but {machine} supports only {supported}"));
             } else if holds && !self.is_finalizing {
@@ -103,19 +106,22 @@ impl Versions {
         let member = &mut self.members[machine];
         match event {
             IoEvent::Recovered(config) => {
-                let is_new_binary = member.supported != config.version;
-                member.holds = config.holds_version && member.has_served && (is_new_binary || member.holds);
+                if config.version >= member.ever_supported {
+                    let is_new_binary = std::mem::replace(&mut member.ever_supported, config.version) < config.version;
+                    member.holds = config.holds_version && member.has_served && (is_new_binary || member.holds);
+                }
                 (member.supported, member.election_timeout) = (config.version, nanos(config.election_timeout));
             }
             IoEvent::Called { call, request: Request::Downgrade(request), .. }
                 if request.action() == DowngradeAction::Cancel =>
             {
-                self.is_finalizing = true;
+                self.is_finalizing |= member.supported == CLUSTER_VERSION;
                 member.finalizing.insert(call, at);
             }
             IoEvent::Answered { call, error } => {
                 let elapsed = member.finalizing.remove(&call).map(|arrived_at| self.clocks.at_most(at - arrived_at));
-                if error.is_none() && elapsed.is_some() && member.holds && member.applied < member.supported {
+                let holds = member.holds && member.supported == member.ever_supported;
+                if error.is_none() && elapsed.is_some() && holds && member.applied < member.supported {
                     return Err(format!("{machine} acknowledges a finalization, but still holds the cluster version"));
                 }
                 let may_time_out =

@@ -108,6 +108,12 @@ pub(crate) fn rolling_restart(draw: u64) -> FaultSpec {
     timed(FaultKind::Restart, each, &[6_000 + below(nth(draw, 6), 6_000)], Span::new(100, 800))
 }
 
+/// Restarts all members one after the other, three times.
+pub(crate) fn rolling_restarts(draw: u64) -> FaultSpec {
+    let at_ms = [0, 1, 2].map(|round| 1_000 + 9_000 * round + below(nth(draw, round), 4_000));
+    FaultSpec { at_ms: Some(at_ms.to_vec()), ..rolling_restart(draw) }
+}
+
 /// Tests that quorums intersect. A follower falls behind while the others commit. When it returns, the leader is lost
 /// and another follower restarts, possibly with a damaged disk, so the next election depends on that one's vote.
 fn quorum_flip(draw: u64, when: Option<When>) -> [FaultSpec; 3] {

@@ -4,8 +4,11 @@ use detcd_core::NodeConfig;
 
 use super::MS;
 use crate::machine::{MachineId, PerMachine};
-use crate::scenario::MemberSpec;
+use crate::scenario::{MemberSpec, ReleaseSpec};
 use crate::weather::{Choice, Weather, nth, permille};
+
+/// The first cluster version that has users.
+const USERS_SINCE: u64 = 4;
 
 /// The late start and the upgrades of the initial members.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,6 +19,19 @@ pub struct Rollout {
     pub upgrade_at: u64,
     /// Whether upgraded members hold the cluster version.
     pub holds_version: bool,
+    /// How members move between the previous release and the current one, if they do.
+    pub releases: Option<Releases>,
+}
+
+/// The values that a seed has drawn from a [`ReleaseSpec`].
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "the fields are those of `ReleaseSpec`")]
+pub struct Releases {
+    pub previous_permille: u64,
+    pub previous_version: u64,
+    pub upgrade_permille: u64,
+    pub rollback_permille: u64,
+    pub finalize_permille: u64,
 }
 
 impl Rollout {
@@ -36,6 +52,20 @@ impl Rollout {
             late_start: (late_at > 0).then(|| (MachineId::at(founders - 1), late_at)),
             upgrade_at: spec.upgrade_after_ms.pick(nth(draw, 3)) * MS,
             holds_version: old_members > 0 && permille(nth(draw, 4), spec.hold_permille.into()),
+            releases: None,
         }
+    }
+
+    /// Adds upgrades from the previous release, and rollbacks to it.
+    pub(super) fn with_releases(self, weather: Weather, spec: &ReleaseSpec, has_users: bool) -> Rollout {
+        let draw = weather.choose(Choice::Releases, []);
+        let releases = Releases {
+            previous_permille: spec.previous_permille.pick(nth(draw, 0)),
+            previous_version: if has_users { USERS_SINCE } else { spec.previous_version.pick(nth(draw, 1)) },
+            upgrade_permille: spec.upgrade_permille.pick(nth(draw, 2)),
+            rollback_permille: spec.rollback_permille.pick(nth(draw, 3)),
+            finalize_permille: spec.finalize_permille.pick(nth(draw, 4)),
+        };
+        Rollout { holds_version: permille(nth(draw, 5), spec.held_permille.into()), releases: Some(releases), ..self }
     }
 }

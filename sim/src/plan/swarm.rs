@@ -26,8 +26,25 @@ impl Scenario {
             settled.faults.get_or_insert_with(|| focus.faults(weather, nodes));
             settled.members = settled.members.or_else(|| focus.members(weather));
             settled.users = settled.users.or_else(|| swarm_users(weather));
+            if self.releases.is_some() {
+                settled.fit_releases(weather, self);
+            }
         }
         settled
+    }
+
+    /// Adapts the sections that the swarm has drawn for `written` to its `[releases]`: members restart often,
+    /// operators make requests, and no member emulates an older release.
+    fn fit_releases(&mut self, weather: Weather, written: &Scenario) {
+        if let (None, Some(faults)) = (&written.faults, &mut self.faults) {
+            faults.push(swarm_faults::rolling_restarts(weather.choose(Choice::Releases, [1])));
+        }
+        if let (None, Some(workload)) = (&written.workload, &mut self.workload) {
+            workload.mix.admin = workload.mix.admin.max(2);
+        }
+        if let Some(members) = &mut self.members {
+            members.old_members = Span::fixed(0);
+        }
     }
 
     /// Draws the omitted sections of a server-level run. TCP turns loss into delay for everything behind it, so the

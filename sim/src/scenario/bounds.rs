@@ -60,6 +60,7 @@ impl Scenario {
             }
         }
         self.check_level()?;
+        self.check_releases()?;
         self.check_names()
     }
 

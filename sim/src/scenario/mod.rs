@@ -7,6 +7,7 @@ mod fault;
 mod knobs;
 mod only;
 mod place;
+mod releases;
 mod section;
 mod server;
 mod span;
@@ -20,6 +21,7 @@ pub use knobs::KnobSpec;
 pub(crate) use knobs::has_alarms;
 pub use only::Only;
 pub use place::{After, Count, Cue, FaultTarget, Group};
+pub use releases::ReleaseSpec;
 pub use section::Field;
 pub use server::ServerSpec;
 pub use span::Span;
@@ -62,6 +64,9 @@ pub struct Scenario {
     /// Selects the server level, and sets what only it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerSpec>,
+    /// Upgrades and rollbacks between the previous release and this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub releases: Option<ReleaseSpec>,
     /// Membership changes during the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<MemberSpec>,

@@ -35,6 +35,7 @@ use crate::machine::MachineId;
 use crate::options::{RunOptions, Turn};
 use crate::plan::Plan;
 use crate::record::{Record, Sink};
+use crate::release::Open;
 use crate::report::{RunReport, Verdict};
 use crate::scenario::{Expect, FaultKind, Scenario};
 use crate::weather::Weather;
@@ -79,6 +80,7 @@ pub(crate) struct World<'a> {
     /// The event whose message is to be lost.
     lost_message: Option<u64>,
     until: Option<u64>,
+    previous_release: Option<Open>,
     /// What came of the last step: one list does for all.
     outputs: Outputs,
 }
@@ -102,6 +104,7 @@ impl<'a> World<'a> {
             turn: options.turn,
             lost_message: options.lost_message,
             until: options.until,
+            previous_release: options.previous_release,
             outputs: Outputs::default(),
             run: Run {
                 plan,
@@ -114,7 +117,7 @@ impl<'a> World<'a> {
             },
         };
         check::all(&world.check_config()).into_iter().for_each(|checker| world.add_checker(checker));
-        if let Some(quota_bytes) = world.run.plan.workload.quota_bytes {
+        if let Some(quota_bytes) = world.run.plan.workload.quota_bytes.filter(|_| world.run.plan.limits_work()) {
             world.add_checker(Box::new(quota_bound::QuotaBound::new(quota_bytes)));
         }
         world.prepare();
@@ -231,6 +234,7 @@ impl<'a> World<'a> {
             Event::PowerReturns { machine } => self.power_returns(machine),
             Event::Join { machine } => self.join(machine),
             Event::Dismissed { machine, by } => self.dismissed(machine, by),
+            Event::Upgrade { machine, boot } => self.upgrade_is_due(machine, boot),
             Event::Heal => self.heal(),
             Event::Check => self.check_convergence(),
         }

@@ -20,7 +20,7 @@ impl World<'_> {
                 _ => self.aim_at_note(machine, note),
             }
         }
-        if scanned_keys == 0 {
+        if scanned_keys == 0 || !self.run.plan.limits_work() {
             return;
         }
         // A step stops once it has reached the limit, and its last entry may scan as much again.

@@ -34,6 +34,8 @@ pub(super) struct Cluster {
     pub network: Network,
     /// The initial member that starts late, and the time at which it does.
     pub late_start: Option<(MachineId, u64)>,
+    /// The highest cluster version that any member has applied.
+    pub version: u64,
 }
 
 impl Index<MachineId> for Cluster {
@@ -60,6 +62,7 @@ impl Cluster {
             membership: Membership::of_founders(plan.founders, machines),
             network: Network::new(weather, plan.links, machines),
             late_start: plan.rollout.late_start,
+            version: 0,
         }
     }
 
@@ -108,6 +111,16 @@ impl Cluster {
         self.machines()
             .filter(|machine| status(machine).role == Role::Leader)
             .max_by_key(|machine| status(machine).term)
+    }
+
+    /// Returns whether any voter has the previous release installed.
+    pub fn has_previous_voter(&self) -> bool {
+        self.membership.voters.iter().any(|voter| self[*voter].has_previous_release())
+    }
+
+    /// Returns whether `machine` has the previous release, and that does not support the cluster version.
+    pub fn is_too_old(&self, machine: MachineId) -> bool {
+        self[machine].previous_release.is_some_and(|supported| supported < self.version)
     }
 
     /// Whether so many voters are a quorum.
@@ -159,7 +172,7 @@ impl Cluster {
     }
 
     fn is_healthy(&self, machine: MachineId) -> bool {
-        self[machine].is_up() && self[machine].process.status.phase == Phase::Serving
+        self[machine].is_up() && self[machine].process.status.phase == Phase::Serving && !self.is_too_old(machine)
     }
 
     fn reach_each_other(&self, one: MachineId, other: MachineId) -> bool {

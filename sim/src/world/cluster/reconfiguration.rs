@@ -78,6 +78,9 @@ impl ClientSide<'_, '_> {
     /// Draws an operator's request. The member that it names may be a learner, may have been removed, or be down.
     pub(in crate::world) fn admin_request(&self, draw: u64) -> Request {
         let id = self.cluster.drawn(nth(draw, 0)).number();
+        if self.run.plan.rollout.releases.is_some_and(|releases| permille(nth(draw, 6), releases.finalize_permille)) {
+            return finalize();
+        }
         if permille(nth(draw, 4), 200) {
             return self.mistaken_change(nth(draw, 5));
         }

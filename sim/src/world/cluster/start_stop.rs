@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use detcd_core::config::CLUSTER_VERSION;
-use detcd_core::{HaltReason, Input, Node, Outputs};
+use detcd_core::{HaltReason, Input, Outputs};
 
 use super::membership::MachineState;
 use crate::check::ViolationKind;
@@ -35,9 +35,7 @@ impl World<'_> {
         if host.is_up() || host.faults.downs > 0 || host.process.boot != boot || !is_there || !is_due {
             return;
         }
-        if boot > 0 && self.run.plan.rollout.upgrade_at <= self.run.now() {
-            self.upgrade(machine);
-        }
+        let open = self.choose_release(machine, boot);
         let host = &mut self.cluster[machine];
         host.process.boot += 1;
         let draw = self.run.weather.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
@@ -53,10 +51,11 @@ impl World<'_> {
             self.run.record.bytes(name.as_bytes());
             self.run.record.number(*size);
         }
-        self.run.record.say(|| format!("starts on {} files", listing.files.len()));
+        let release = if self.cluster[machine].has_previous_release() { " the previous release" } else { "" };
+        self.run.record.say(|| format!("starts{release} on {} files", listing.files.len()));
         self.run.observe(Observation::Opened { machine });
         let mut out = Outputs::default();
-        match catch_unwind(AssertUnwindSafe(|| Node::open(config, listing, now, &mut out))) {
+        match catch_unwind(AssertUnwindSafe(|| open(config, listing, now, &mut out))) {
             Ok(node) => {
                 self.cluster[machine].process.node = Some(node);
                 self.stepped(machine, &mut out);
@@ -82,7 +81,8 @@ impl World<'_> {
         self.run.record.say(|| format!("{machine} dies ({death:?})"));
         self.break_connections(machine, death == Death::Process);
         let host = &mut self.cluster[machine];
-        let (status, view) = (host.process.status, host.process.node.as_ref().map(Node::view).unwrap_or_default());
+        let (status, view) =
+            (host.process.status, host.process.node.as_ref().map(|node| node.view()).unwrap_or_default());
         host.die(self.run.now());
         if death == Death::Power {
             host.drive.disk.crash(odds, draw);
@@ -122,7 +122,11 @@ impl World<'_> {
                 return self.leaves(machine);
             }
         }
-        if matches!(reason, HaltReason::TooOld { .. }) && self.run.plan.nodes[machine].version < CLUSTER_VERSION {
+        let is_too_old = match reason {
+            HaltReason::Unknown { .. } => self.cluster.is_too_old(machine),
+            other => matches!(other, HaltReason::TooOld { .. }),
+        };
+        if is_too_old && self.run.plan.nodes[machine].version < CLUSTER_VERSION {
             return self.replace_old_release(machine);
         }
         let is_told = matches!(reason, HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. });

@@ -83,7 +83,9 @@ impl World<'_> {
         self.run.record.say(|| describe::input(&input, &self.cluster.members));
         let frame = if let Input::Peer { frame, .. } = &input { PeerFrame::decode(frame) } else { None };
         self.run.observe_input(machine, &input, frame.as_ref());
-        host.process.monitor.record_input((node, &self.run.plan.nodes[machine]), local, &input, frame);
+        if let Some(node) = node.current() {
+            host.process.monitor.record_input((node, &self.run.plan.nodes[machine]), local, &input, frame);
+        }
         match catch_unwind(AssertUnwindSafe(|| node.step(local, input, &mut out))) {
             Ok(()) => self.stepped(machine, &mut out),
             Err(payload) => {
@@ -126,7 +128,7 @@ impl World<'_> {
         wakeup: Instant,
     ) {
         let host = &self.cluster.hosts[machine];
-        let Some(node) = &host.process.node else { return };
+        let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
         let (now, (log_base, log_bytes)) = (host.clock.local(self.run.now()), node.log_in_memory());
         let (notes, events, disk) = (&out.notes[..], &out.activity.events[..], &host.drive.disk);
         let step = StepEnd { now, wakeup, notes, events, status, view, log_base, log_bytes, disk };
@@ -153,6 +155,7 @@ impl World<'_> {
     /// Learns from a step of a member that left it otherwise than it was.
     fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
         self.plan_probe(machine, status);
+        self.note_cluster_version(status.version);
         let host = &mut self.cluster[machine];
         let was_serving = host.process.status.phase == Phase::Serving;
         let may_know_others = self.cluster.membership.may_learn(&self.cluster.hosts[machine].process.status, status);

@@ -1,16 +1,22 @@
-//! Upgrades of members that emulate an older release, and the cluster version and IDs that a converged cluster has.
+//! Upgrades and rollbacks of members, and the cluster version and IDs that a converged cluster has.
 
 use detcd_core::api::Request;
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
+use detcd_core::time::nanos;
 use detcd_core::types::NodeId;
 use detcd_core::wal::WAL_DIR;
 
 use super::start_stop::Death;
 use crate::check::reconfiguration::CHANGES_SINCE;
 use crate::machine::MachineId;
+use crate::mark::Mark;
+use crate::plan::Plan;
+use crate::release::{Open, open_current};
 use crate::scenario::FaultKind;
+use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
+use crate::world::event::Event;
 
 /// A member ID that no simulated member has.
 pub(super) const UNKNOWN_ID: u64 = 1_000;
@@ -21,17 +27,108 @@ pub(super) fn finalize() -> Request {
 }
 
 impl World<'_> {
-    /// Installs the current release on `machine`. It takes effect at the next start.
-    pub(super) fn upgrade(&mut self, machine: MachineId) {
+    /// Installs the release with which the member on `machine` starts, having run `boot` times. Returns its core.
+    pub(super) fn choose_release(&mut self, machine: MachineId, boot: u32) -> Open {
+        let Some(releases) = self.run.plan.rollout.releases else {
+            if boot > 0 && self.run.plan.rollout.upgrade_at <= self.run.now() {
+                self.upgrade(machine);
+            }
+            return open_current;
+        };
+        let draw = self.run.weather.draw(Domain::Node, &[machine.word(), boot.into(), 2]);
+        let was_previous = self.cluster[machine].has_previous_release();
+        let previous_permille = match was_previous {
+            _ if boot == 0 => releases.previous_permille,
+            true if self.cluster.is_too_old(machine) => 0,
+            true => 1_000 - releases.upgrade_permille,
+            false if self.run.now() < self.run.plan.heal_at => releases.rollback_permille,
+            false => 0,
+        };
+        let is_previous = permille(draw, previous_permille);
+        if (was_previous || is_previous) && self.configurations.have_changed(&self.run.plan) {
+            // The previous release neither stores nor reads the membership from which a repair is decided.
+            self.configurations.take_repairable(machine);
+        }
+        if !is_previous {
+            self.upgrade(machine);
+            return open_current;
+        }
+        if boot > 0 && !was_previous {
+            self.mark_rollback(releases.previous_version);
+        }
+        self.cluster[machine].previous_release = Some(releases.previous_version);
         let config = &mut self.run.plan.nodes[machine];
-        if config.version < CLUSTER_VERSION {
-            (config.version, config.holds_version) = (CLUSTER_VERSION, self.run.plan.rollout.holds_version);
+        (config.version, config.holds_version) = (releases.previous_version, false);
+        if self.cluster.is_too_old(machine) {
+            self.plan_upgrade(machine, boot + 1);
+        }
+        self.previous_release.expect("a scenario with `[releases]` requires `RunOptions::previous_release`")
+    }
+
+    fn mark_rollback(&mut self, supported: u64) {
+        let is_upgraded = self.cluster.membership.listed().all(|member| !self.cluster[member].has_previous_release());
+        self.run.mark(Mark::RolledBack);
+        if self.cluster.version > supported {
+            self.run.mark(Mark::RolledBackTooLate);
+        } else if is_upgraded && supported < CLUSTER_VERSION && self.run.plan.rollout.holds_version {
+            self.run.mark(Mark::RolledBackWhileHeld);
+        }
+    }
+
+    /// Installs the current release on `machine`. It takes effect at the next start.
+    fn upgrade(&mut self, machine: MachineId) {
+        let was_previous = self.cluster[machine].previous_release.take().is_some();
+        let Plan { nodes, rollout, .. } = &mut self.run.plan;
+        let config = &mut nodes[machine];
+        let was_older = std::mem::replace(&mut config.version, CLUSTER_VERSION) < CLUSTER_VERSION;
+        if was_older || rollout.releases.is_some() {
+            config.holds_version = rollout.holds_version;
+        }
+        if was_previous {
+            self.run.mark(Mark::Upgraded);
+        } else if was_older {
             self.run.record.say(|| format!("{machine} is upgraded"));
         }
     }
 
-    /// Upgrades and restarts a member that has halted because its release is too old.
+    /// Records that a member has applied this cluster version, and plans the upgrades that it makes necessary.
+    pub(super) fn note_cluster_version(&mut self, version: u64) {
+        if version <= self.cluster.version {
+            return;
+        }
+        let before = std::mem::replace(&mut self.cluster.version, version);
+        let Some(releases) = self.run.plan.rollout.releases else { return };
+        if (before..version).contains(&releases.previous_version) {
+            self.run.mark(Mark::VersionCrossed);
+        }
+        for machine in self.cluster.machines() {
+            if self.cluster.is_too_old(machine) {
+                self.plan_upgrade(machine, self.cluster[machine].process.boot);
+                self.core_changes();
+            }
+        }
+    }
+
+    /// The previous release does not halt when its peers reject it as too old, so an operator has to notice.
+    fn plan_upgrade(&mut self, machine: MachineId, boot: u32) {
+        let draw = self.run.weather.draw(Domain::Node, &[machine.word(), boot.into(), 3]);
+        let timeouts = if self.run.now() < self.run.plan.heal_at && permille(nth(draw, 0), 300) { 10 } else { 1 };
+        let wait_ns = below(draw, timeouts * nanos(self.run.plan.nodes[machine].election_timeout));
+        self.run.after(wait_ns, Event::Upgrade { machine, boot });
+    }
+
+    pub(in crate::world) fn upgrade_is_due(&mut self, machine: MachineId, boot: u32) {
+        if self.cluster[machine].process.is_running_as(boot) {
+            self.run.begin(30, Some(machine));
+            self.replace_old_release(machine);
+        }
+    }
+
+    /// Upgrades and restarts a member whose release is too old for the cluster version.
     pub(super) fn replace_old_release(&mut self, machine: MachineId) {
+        if self.cluster[machine].has_previous_release() {
+            self.run.mark(Mark::TooOld);
+        }
         let _ = self.take_down(vec![machine], Death::Process);
         self.upgrade(machine);
         self.bring_up(machine);
@@ -44,7 +141,9 @@ impl World<'_> {
     /// Returns the request that the prober at `machine` must have answered before it writes, if there is one. It
     /// finalizes an upgrade that all members have, and then tests the path of membership changes without making one.
     pub(in crate::world) fn cluster_probe(&self, prober: u32, machine: MachineId) -> Option<Request> {
-        self.run.plan.members.as_ref()?;
+        if self.run.plan.members.is_none() && self.run.plan.rollout.releases.is_none() {
+            return None;
+        }
         let version = self.cluster[machine].process.node.as_ref()?.view().version();
         let is_upgraded = |member| self.is_present(member) && self.run.plan.nodes[member].version == CLUSTER_VERSION;
         if version < CLUSTER_VERSION && self.cluster.membership.listed().all(is_upgraded) {
@@ -67,13 +166,16 @@ impl World<'_> {
         let expected = match listed().map(|member| plan.nodes[member].version).min() {
             _ if plan.rollout.holds_version || view.members().any(waits_for) => 1,
             Some(lowest) if is_complete => lowest,
+            _ if listed().any(|member| self.cluster[member].has_previous_release()) => 1,
             _ => 2,
         };
+        // The previous release chooses an incarnation ID only when it raises the cluster version itself.
+        let is_led_by_previous = self.cluster.leader().is_some_and(|it| self.cluster[it].has_previous_release());
         if view.version() < expected {
             return Some("has a lower cluster version than the members support");
         } else if view.version() == 1 {
             return None;
-        } else if is_complete && view.founding() == 0 {
+        } else if is_complete && view.founding() == 0 && !is_led_by_previous {
             return Some("has no cluster incarnation ID");
         }
         // A member does without a directory ID if it has no space for the file.

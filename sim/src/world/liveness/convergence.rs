@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::wal::WAL_DIR;
-use detcd_core::{Node, NodeStatus, Phase, Role};
+use detcd_core::{NodeStatus, Phase, Role};
 
 use crate::check::ViolationKind;
 use crate::describe;
@@ -190,7 +190,7 @@ impl World<'_> {
     /// often what remains of them (contract, section 1.3).
     fn writes_down_leases(&self, leader: MachineId) -> bool {
         let interval = self.run.plan.nodes[leader].lease_checkpoint_interval;
-        let view = self.cluster[leader].process.node.as_ref().map(Node::view);
+        let view = self.cluster[leader].process.node.as_ref().map(|node| node.view());
         interval.as_nanos() <= u128::from(SETTLED_NS) && view.is_some_and(|view| view.leases().next().is_some())
     }
 

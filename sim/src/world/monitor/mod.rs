@@ -219,7 +219,8 @@ impl World<'_> {
     /// Checks a step of a member, before its effects are performed.
     pub(super) fn monitor_step(&mut self, machine: MachineId, status: &NodeStatus, out: &Outputs) {
         let host = &mut self.cluster.hosts[machine];
-        let (Some(node), monitor) = (&host.process.node, &mut host.process.monitor) else { return };
+        let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
+        let monitor = &mut host.process.monitor;
         monitor.timers.issue_disk_actions(out);
         let cause = std::mem::take(&mut monitor.cause);
         if !status.phase.takes_part() {

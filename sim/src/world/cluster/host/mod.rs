@@ -21,6 +21,8 @@ pub(in crate::world) struct Host {
     pub drive: Drive,
     pub service: Service,
     pub faults: HostFaults,
+    /// The newest cluster version that the previous release supports, if that release is installed.
+    pub previous_release: Option<u64>,
 }
 
 impl Host {
@@ -33,7 +35,12 @@ impl Host {
             drive: Drive::default(),
             service: Service::default(),
             faults: HostFaults::default(),
+            previous_release: None,
         }
+    }
+
+    pub fn has_previous_release(&self) -> bool {
+        self.previous_release.is_some()
     }
 
     pub fn is_up(&self) -> bool {

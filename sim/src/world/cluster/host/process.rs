@@ -1,15 +1,16 @@
 //! A member's process: its incarnations, and its status in the current one.
 
 use detcd_core::types::Revision;
-use detcd_core::{Node, NodeStatus, Phase, StoreView};
+use detcd_core::{NodeStatus, Phase, StoreView};
 
+use crate::release::Core;
 use crate::world::event::Departure;
 use crate::world::monitor::Monitor;
 
 /// The process of the member on a machine.
 pub(in crate::world) struct Process {
     /// None while it is down.
-    pub node: Option<Node>,
+    pub node: Option<Box<dyn Core>>,
     /// How often it was started; the present life's number.
     pub boot: u32,
     /// When each life ended, by number.

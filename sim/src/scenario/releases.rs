@@ -1,0 +1,41 @@
+//! The `[releases]` section, which mixes members of the previous release with those of the current one.
+
+use serde::{Deserialize, Serialize};
+
+use super::bounds::Broken;
+use super::section::{check, section};
+use super::{Field, Scenario, Span};
+
+section! {
+    /// The `[releases]` section. With it, members also run the core of the previous release, and `mixed/run` runs the
+    /// scenario.
+    pub struct ReleaseSpec {
+        /// Out of 1,000 machines, how many have the previous release when their member first starts.
+        previous_permille: Span = Span::new(600, 1_000), 0..=1_000;
+        /// The newest cluster version that the previous release announces. A run with users always takes 4.
+        previous_version: Span = Span::new(2, 4), 2..=4;
+        /// Out of 1,000 restarts of a member of the previous release, how many upgrade it.
+        upgrade_permille: Span = Span::new(300, 1_000), 0..=1_000;
+        /// Out of 1,000 restarts of a member of the current release, how many roll it back. If the cluster version is
+        /// too new for it, it is upgraded again within ten election timeouts.
+        rollback_permille: Span = Span::new(0, 500), 0..=1_000;
+        /// Out of 1,000 runs, in how many the upgraded members hold the cluster version until a client finalizes it.
+        held_permille: u32 = 600, 0..=1_000;
+        /// Out of 1,000 requests of the kind `admin`, how many finalize the upgrade.
+        finalize_permille: Span = Span::new(0, 100), 0..=1_000;
+    }
+}
+
+impl Scenario {
+    /// Rejects what cannot be combined with `[releases]`.
+    pub(super) fn check_releases(&self) -> Result<(), Broken> {
+        let Some(releases) = &self.releases else { return Ok(()) };
+        if self.server.is_some() {
+            return Err(("releases", "`[releases]` is not supported with a `[server]` section".into()));
+        }
+        if self.members.as_ref().is_some_and(|members| members.old_members.max > 0) {
+            return Err(("old_members", "`old_members` is not supported with a `[releases]` section".into()));
+        }
+        check(releases.fields())
+    }
+}
