@@ -11,17 +11,29 @@ use crate::peer::{Body, Speaker};
 use crate::proto::detcdpeer as pb;
 use crate::proto::detcdpeer::refused::Reason;
 use crate::proto::etcdserverpb as etcd;
+use crate::seed;
 use crate::state_machine::{Command, encode_request};
 use crate::time::Instant;
 use crate::types::{NodeId, Term};
 
 /// The number of low bits of a request ID that hold the sequence number. The boot number is above them.
 const SEQUENCE_BITS: u32 = 40;
+/// Distinguishes the draw of the initial sequence number from the node's other draws.
+const SEQUENCE: u64 = 0x5e;
 
 /// Builds a request ID that is unique among this member's requests, even across restarts.
 pub(crate) fn request_id(boot: u64, sequence: u64) -> u64 {
-    assert!(sequence < 1 << SEQUENCE_BITS, "a member proposes less than 2^40 times between two restarts");
+    assert!(sequence < 1 << SEQUENCE_BITS, "a member proposes less than 2^39 times between two restarts");
     (boot << SEQUENCE_BITS) | sequence
+}
+
+/// Returns the sequence number after which those of this incarnation begin.
+///
+/// An added member that is wiped before its directory ID is published joins again, and counts its boots from 1 again.
+/// It must not take its predecessor's entries and replies for its own, so it begins at a random number.
+pub(super) fn initial_sequence(config: &NodeConfig) -> u64 {
+    let drawn = seed::draw(config.seed, &[config.node_id.0, SEQUENCE]) >> (u64::BITS - SEQUENCE_BITS + 1);
+    if config.joins { drawn } else { 0 }
 }
 
 /// A request that a follower forwarded to this member, and that has no reply yet.

@@ -11,7 +11,7 @@ use crate::mark::Mark;
 use crate::node::authorization::DeferredAuthChange;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::InternalProposal;
-use crate::node::context::NodeContext;
+use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::deferred::{Deferred, DeferredQueue, ReadBarrier};
 use crate::node::leadership_transfer::LeadershipTransfer;
 use crate::node::log::Log;
@@ -117,6 +117,7 @@ impl Member {
             damaged_files: start.damaged_files,
             promotion: InternalProposal::default(),
         };
+        member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
         member.log.consensus.set_identity(speaker);
         member.advance_upgrade(out);
         member.log.consensus.campaign_if_alone();

@@ -2,9 +2,10 @@
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::state_machine::Command;
 use detcd_core::testing::cluster::Cluster;
 use detcd_core::types::NodeId;
-use detcd_core::{HaltReason, Input, Mark, NodeConfig, Phase, Role};
+use detcd_core::{HaltReason, Input, Mark, NodeConfig, Note, Phase, Role};
 
 use crate::force_new_cluster::force;
 
@@ -180,6 +181,25 @@ fn a_wiped_member_that_had_joined_does_not_elect_a_leader_that_lacks_a_write() {
     cluster.open(leader);
     cluster.run_ms(10_000);
     assert_eq!(has(&mut cluster, behind, "acknowledged"), Ok(true));
+}
+
+/// A member that is wiped before its directory ID is published joins again, and then applies its predecessor's entries.
+#[test]
+fn two_joins_of_one_member_use_different_request_ids() {
+    let request_ids = |seed| -> Vec<u64> {
+        let (mut cluster, leader) = healthy(1);
+        announce(&mut cluster, leader, false);
+        let new = start(&mut cluster, leader, |config| (config.seed, config.notes_entries) = (seed, true));
+        put(&mut cluster, new, "k");
+        let origin = |note: &Note| match note {
+            Note::Applying(entry) => Some(Command::decode(entry.kind, &entry.data).ok()?.origin()),
+            _ => None,
+        };
+        let origins = cluster.notes[new].iter().filter_map(origin);
+        origins.filter(|(proposer, _)| proposer.0 == id(new)).map(|(_, request)| request).collect()
+    };
+    let (first, second) = (request_ids(1), request_ids(2));
+    assert!(!first.is_empty() && first.iter().all(|request| !second.contains(request)), "{first:?} {second:?}");
 }
 
 #[test]

@@ -73,6 +73,11 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
+    /// Makes the sequence numbers begin after `sequence`. Must be called before the first is taken.
+    pub(crate) fn begin_after(&mut self, sequence: u64) {
+        self.last_sequence = sequence;
+    }
+
     /// Returns a sequence number that is unique in this incarnation. ReadIndex rounds and forwarded requests use them,
     /// too.
     pub(crate) fn next_sequence(&mut self) -> u64 {
