@@ -145,6 +145,18 @@ impl Cluster {
         self.is_majority(voters().count() - usize::from(empty == 1 && self.membership.voters.len() % 2 == 1))
     }
 
+    /// Returns whether each running member has applied a configuration whose quorum needs a member that refuses to
+    /// start. That happens if only a lost disk knew that the last membership change was committed.
+    pub fn has_lost_applied_quorums(&self) -> bool {
+        let mut views = self.hosts.iter().filter_map(|host| Some(host.process.node.as_ref()?.view())).peekable();
+        views.peek().is_some()
+            && views.all(|view| {
+                let voters = || view.members().filter(|member| !member.is_learner);
+                let lost = voters().filter(|voter| self[self.machine_of(NodeId(voter.id))].refuses()).count();
+                lost > 0 && 2 * lost >= voters().count()
+            })
+    }
+
     /// The healthy voters that reach a quorum of healthy ones, themselves included.
     pub fn reaching_quorum(&self) -> Vec<MachineId> {
         let voters = self.membership.voters.iter().copied();

@@ -158,10 +158,8 @@ impl World<'_> {
                     let is_lost = |host: &Host| {
                         host.refuses() || host.process.boot == 0 || host.process.status.phase == Phase::Repairing
                     };
-                    if !self
-                        .cluster
-                        .can_elect(|machine| self.run.plan.core[machine] && !is_lost(&self.cluster[machine]))
-                    {
+                    let counts = |machine| self.run.plan.core[machine] && !is_lost(&self.cluster[machine]);
+                    if !self.cluster.can_elect(counts) || self.cluster.has_lost_applied_quorums() {
                         self.end_without_quorum("have lost what they had acknowledged", is_lost);
                         return;
                     }
