@@ -39,7 +39,9 @@ impl FileStamps {
     reason = "the provider with more algorithms takes minutes to build, and wants more than a C compiler"
 )]
 pub fn provider() -> CryptoProvider {
-    ring::default_provider()
+    // A client sends a key share only for the first group, and P-384 costs many times as much as the others.
+    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+    CryptoProvider { kx_groups, ..ring::default_provider() }
 }
 
 /// Returns the time at which certificates must be valid.
