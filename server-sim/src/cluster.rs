@@ -46,8 +46,11 @@ pub(crate) enum Exit {
 impl Cluster {
     /// Provisions all machines, and starts a member on each as soon as the cluster lists it.
     pub fn start(world: &Arc<World>) -> Rc<Cluster> {
-        let cluster =
-            Rc::new(Cluster { world: Arc::clone(world), ca: Authority::new(100), is_supervised: true.into() });
+        let cluster = Rc::new(Cluster {
+            world: Arc::clone(world),
+            ca: Authority::new(100, world.settings.has_intermediate_ca),
+            is_supervised: true.into(),
+        });
         for machine in world.plan.nodes.machines() {
             if world.settings.has_jwt {
                 world.lock().machines[machine].volume.provision("jwt.key", pki::key(101).serialize_pem().as_bytes());
@@ -67,7 +70,7 @@ impl Cluster {
         let identity = self.ca.issue(machine.number() as u8, vec![host_name(machine)], until);
         let volume = &mut self.world.lock().machines[machine].volume;
         volume.provision("own.key", identity.key.serialize_pem().as_bytes());
-        volume.provision("own.crt", identity.certificate.pem().as_bytes());
+        volume.provision("own.crt", identity.chain.iter().map(|it| it.pem()).collect::<String>().as_bytes());
     }
 
     async fn supervise(self: Rc<Self>, machine: MachineId) {
@@ -80,8 +83,11 @@ impl Cluster {
                 return;
             }
             let began = world.now();
-            self.maybe_interrupt_start(machine);
-            let exit = run_process(world, machine, self.command_line(machine, is_founder)).await;
+            if began < world.plan.heal_at {
+                maybe_interrupt_start(world, machine, world.settings.spec.interrupted_starts_permille);
+            }
+            let arguments = flags::in_any_form(world, machine, self.command_line(machine, is_founder));
+            let exit = run_process(world, machine, arguments).await;
             let is_removed = || !world.members().contains(&machine);
             match exit {
                 Exit::Killed | Exit::Signalled => {}
@@ -116,14 +122,15 @@ impl Cluster {
         let state = format!("--initial-cluster-state={}", if is_founder { "new" } else { "existing" });
         [flags::identity(world, machine, ORIGINAL, &members), flags::server(world, machine), vec![state]].concat()
     }
+}
 
-    fn maybe_interrupt_start(&self, machine: MachineId) {
-        let (world, state) = (&self.world, &mut *self.world.lock());
-        let draw = state.draws.weather.draw(Domain::Crash, &[machine.word(), world.now(), 2]);
-        if world.now() < world.plan.heal_at && permille(draw, world.settings.spec.interrupted_starts_permille.into()) {
-            let how = [Interrupt::Kill, Interrupt::PowerLoss, Interrupt::Sigterm][below(nth(draw, 0), 3) as usize];
-            state.machines[machine].volume.interrupt = Some((below(nth(draw, 1), 30), how));
-        }
+/// Arranges, with these odds out of 1,000, that the next process on `machine` ends between two of its disk changes.
+pub(crate) fn maybe_interrupt_start(world: &World, machine: MachineId, odds: u32) {
+    let state = &mut *world.lock();
+    let draw = state.draws.weather.draw(Domain::Crash, &[machine.word(), world.now(), 2]);
+    if permille(draw, odds.into()) {
+        let how = [Interrupt::Kill, Interrupt::PowerLoss, Interrupt::Sigterm][below(nth(draw, 0), 3) as usize];
+        state.machines[machine].volume.interrupt = Some((below(nth(draw, 1), 30), how));
     }
 }
 
@@ -164,10 +171,16 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
     }
 }
 
-/// The server's `main`, without its runtime, log outputs and signal handlers.
+/// The server's `main`, without its runtime, log outputs and signal handlers. An argument that begins with `ETCD_` is
+/// an environment variable.
 async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) -> Result<Exit, String> {
-    match parse(arguments, []).map_err(|error| error.to_string())? {
+    let (variables, arguments): (Vec<String>, _) = arguments.into_iter().partition(|it| it.starts_with("ETCD_"));
+    let variables =
+        variables.iter().filter_map(|it| it.split_once('=')).map(|(name, value)| (name.into(), value.into()));
+    match parse(arguments, variables).map_err(|error| error.to_string())? {
         Command::Run(given) => {
+            let file = given.get("config-file").map(|path| detcd::config_file::read(path.as_ref()));
+            let given = file.unwrap_or(Ok(given)).map_err(|error| error.to_string())?;
             let config = Config::new(&given).map_err(|error| error.to_string())?;
             let signal = detcd::process::run(config, Host::start(), next_signal).await.map_err(|(_, error)| error)?;
             Ok(signal.map_or(Exit::Success, |_| Exit::Signalled))
@@ -177,6 +190,11 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
             let found = detcd::verify::verify(&arguments)?;
             if found.is_undamaged { Ok(Exit::Success) } else { Err(found.text) }
         }
+        Command::CheckCerts(arguments) => {
+            let checked = detcd::check_certs::check_certs(&arguments)?;
+            if checked.failures == 0 { Ok(Exit::Success) } else { Err(checked.text) }
+        }
+        Command::Gateway(proxy) => proxy.run(Host::start()).await.map(|()| Exit::Success).map_err(|it| it.to_string()),
         _ => unreachable!("the simulator runs no other command"),
     }
 }

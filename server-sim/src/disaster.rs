@@ -15,14 +15,15 @@ use detcd_sim::scenario::Count;
 use detcd_sim::weather::{below, nth};
 
 use crate::check::restored_view;
-use crate::clients::Clients;
-use crate::cluster::{Exit, run_process};
+use crate::clients::{Clients, all_keys};
+use crate::cluster::{Exit, maybe_interrupt_start, run_process};
 use crate::ending::voters;
 use crate::event::Event;
 use crate::flags::{self, ORIGINAL};
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
-use crate::world::{MS, World, sleep};
+use crate::host::tcp::CLIENT_PORT;
+use crate::world::{MS, World, host_name, sleep, within};
 
 const RESTORED: &str = "restored";
 const BACKUP: &str = "backup.db";
@@ -36,6 +37,13 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     let Some(served) = read_all(clients, survivor, 0).await else { return };
     let served = served.header.unwrap_or_default().revision;
     clients.cluster.is_supervised.set(false);
+    let force = [flags::identity(world, survivor, ORIGINAL, &[survivor]), vec!["--force-new-cluster".into()]].concat();
+    match below(nth(draw, 1), 4) {
+        0 | 1 => force_too_early(world, survivor, force.clone()).await,
+        2 if world.settings.has_tls => check_certificates(world, survivor).await,
+        2 => read_through_proxy(clients, survivor).await,
+        _ => {}
+    }
     world.plan.nodes.machines().for_each(|machine| Process::kill(world, machine, Death::PowerLoss, "lost power"));
     let recovered = match (below(nth(draw, 0), 3), clients.last_backup.take()) {
         (0, Some(file)) => match restored_view(&file) {
@@ -43,8 +51,7 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
             Err(error) => Err(error),
         },
         (1, _) => {
-            let flags = flags::identity(world, survivor, ORIGINAL, &[survivor]);
-            serve(world, survivor, [flags, vec!["--force-new-cluster".into()]].concat());
+            serve(world, survivor, force);
             world.mark("server: forced a new cluster");
             Ok((vec![survivor], served))
         }
@@ -59,6 +66,49 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
         }
         Err(error) => world.fail(ViolationKind::Safety, "recovery", error),
     }
+}
+
+/// Restarts a member with `--force-new-cluster` while the others still run, which it must refuse.
+async fn force_too_early(world: &Arc<World>, machine: MachineId, flags: Vec<String>) {
+    let is_reachable = |other: &MachineId| *other != machine && world.lock().tcp.is_routed(Some(machine), *other);
+    if !world.members().iter().any(is_reachable) {
+        return;
+    }
+    Process::kill(world, machine, Death::Exit, "killed");
+    let refused = run_process(world, machine, [flags, flags::server(world, machine)].concat());
+    if matches!(within(world.plan.converge_within_ns, refused).await, Some(Exit::Failure(_))) {
+        world.mark("server: a forced cluster was refused");
+    } else {
+        world.fail(ViolationKind::Safety, "recovery", format!("{machine} forced a new cluster beside the old one"));
+    }
+}
+
+/// Stops a member and runs `check-certs`, which must accept the certificates with which the member has worked.
+async fn check_certificates(world: &Arc<World>, machine: MachineId) {
+    Process::kill(world, machine, Death::Exit, "killed");
+    let check = ["check-certs", "--client=/own.crt", "--peer=/own.crt"].map(String::from).to_vec();
+    let arguments = [check, flags::identity(world, machine, ORIGINAL, &[machine]), flags::server(world, machine)];
+    if let Err(error) = command(world, machine, arguments.concat()).await {
+        world.fail(ViolationKind::Safety, "admission", error);
+    }
+}
+
+/// Replaces a member by `detcd gateway`, which must pass a client on to the others although one endpoint is dead.
+async fn read_through_proxy(clients: &Rc<Clients>, machine: MachineId) {
+    let world = clients.world();
+    let is_reachable = |other: &MachineId| *other != machine && world.lock().tcp.is_routed(Some(machine), *other);
+    let others: Vec<MachineId> = voters(world).into_iter().filter(is_reachable).collect();
+    if others.len() < 2 {
+        return;
+    }
+    Process::kill(world, machine, Death::Exit, "killed");
+    let endpoints: String = others.iter().map(|other| format!(",{}:{CLIENT_PORT}", host_name(*other))).collect();
+    let endpoints = format!("--endpoints={}:1{endpoints}", host_name(others[0]));
+    let arguments = ["gateway", "start", &format!("--listen-addr=0.0.0.0:{CLIENT_PORT}"), &endpoints];
+    let (own, arguments) = (Arc::clone(world), arguments.map(String::from).to_vec());
+    spawn(async move { drop(run_process(&own, machine, arguments).await) });
+    read_all(clients, machine, 0).await;
+    world.mark("server: a client read through the TCP proxy");
 }
 
 /// Runs a command that must succeed, and cuts the power right after it.
@@ -78,23 +128,36 @@ async fn save(world: &Arc<World>, machine: MachineId) -> Result<Vec<u8>, String>
     saved.map(Vec::from).ok_or("a power loss took the file of `verify --save`".into())
 }
 
-/// Restores a backup on the machines of the initial members, and starts them.
+/// Restores a backup on the machines of the initial members, and starts them. Each must first reject a corrupt copy.
 async fn restore(world: &Arc<World>, file: &[u8]) -> Result<Vec<MachineId>, String> {
     let members: Vec<MachineId> = MachineId::first(world.plan.founders).collect();
     for machine in members.iter().copied() {
-        world.lock().machines[machine].volume.provision(BACKUP, file);
         let identity = flags::identity(world, machine, RESTORED, &members);
-        command(world, machine, [vec!["restore".into(), format!("/{BACKUP}")], identity.clone()].concat()).await?;
+        let arguments = [vec!["restore".into(), format!("/{BACKUP}")], identity.clone()].concat();
+        let mut corrupt = file.to_vec();
+        corrupt[below(nth(world.settings.draw, 300 + machine.word()), file.len() as u64) as usize] ^= 1;
+        world.lock().machines[machine].volume.provision(BACKUP, &corrupt);
+        if command(world, machine, arguments.clone()).await.is_ok() {
+            return Err(format!("{machine} restored a corrupt backup"));
+        }
+        world.lock().machines[machine].volume.provision(BACKUP, file);
+        command(world, machine, arguments).await?;
         serve(world, machine, identity);
     }
     world.mark("server: restored a cluster");
     Ok(members)
 }
 
+/// Runs a member of the recovered cluster. Its first start is often interrupted, and then repeated.
 fn serve(world: &Arc<World>, machine: MachineId, identity: Vec<String>) {
     let world = Arc::clone(world);
     spawn(async move {
-        let exit = run_process(&world, machine, [identity, flags::server(&world, machine)].concat()).await;
+        let arguments = [identity, flags::server(&world, machine)].concat();
+        maybe_interrupt_start(&world, machine, 500);
+        let mut exit = run_process(&world, machine, arguments.clone()).await;
+        if matches!(exit, Exit::Killed | Exit::Signalled) {
+            exit = run_process(&world, machine, arguments).await;
+        }
         world.fail(ViolationKind::Crash, "recovery", format!("{machine} exited after the recovery: {exit:?}"));
     });
 }
@@ -103,12 +166,11 @@ fn serve(world: &Arc<World>, machine: MachineId, identity: Vec<String>) {
 async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision) -> Option<pb::RangeResponse> {
     let world = clients.world();
     let deadline = world.now() + world.plan.converge_within_ns;
-    let request = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
     let compacts_itself = world.plan.nodes.iter().any(|node| node.auto_compaction != AutoCompaction::Off);
     let mut obstacle = "it accepts no client".to_string();
     while world.now() < deadline {
         if let Some(mut connection) = clients.connect(machine, 0).await {
-            match clients.call(&mut connection, clients.new_op(), Request::Range(request.clone())).await {
+            match clients.call(&mut connection, clients.new_op(), Request::Range(all_keys(revision))).await {
                 Outcome::Ok(Response::Range(response)) => return Some(response),
                 Outcome::Failed(Status::Compacted) if compacts_itself => return None,
                 Outcome::Failed(Status::Corrupt) if clients.may_have_alarms() => return None,

@@ -3,14 +3,13 @@
 use std::rc::Rc;
 
 use detcd_core::api::{Request, Status};
-use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Outcome;
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{nth, permille};
 use detcd_sim::workload;
 
-use crate::clients::{Clients, probes};
+use crate::clients::{Clients, all_keys, probes};
 use crate::host::tcp::{Connection, EndState, PEER_PORT};
 use crate::world::{MS, SECOND, World, machine_of, sleep};
 
@@ -48,8 +47,7 @@ async fn probe_all(clients: &Rc<Clients>) -> Result<(), String> {
     }
     for machine in voters(world) {
         let mut connection = clients.connect(machine, 0).await.ok_or(format!("{machine} accepts no client"))?;
-        let everything = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-        for request in [workload::probe_put(clients.new_op().0), Request::Range(everything)] {
+        for request in [workload::probe_put(clients.new_op().0), Request::Range(all_keys(0))] {
             let name = request.name();
             match clients.call(&mut connection, clients.new_op(), request).await {
                 Outcome::Ok(_) => {}

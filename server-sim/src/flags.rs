@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{nth, permille};
+use detcd_sim::weather::{below, nth, permille};
 
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT, PEER_PORT};
 use crate::world::{World, host_name};
@@ -63,6 +63,7 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
         format!("--metrics={}", if has(1, 300) { "extensive" } else { "basic" }),
         "--bcrypt-cost=4".into(),
         "--cors=http://console.sim".into(),
+        format!("--host-whitelist={}", host_name(machine)),
     ];
     if let Some(interval) = node.compaction_check_interval {
         flags.extend(["--compact-hash-check-enabled".into(), format!("--compact-hash-check-time={}ms", ms(interval))]);
@@ -72,7 +73,12 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
     }
     flags.extend(has(3, 300).then(|| "--warning-unary-request-duration=20ms".into()));
     if world.settings.has_jwt {
-        flags.push(format!("--auth-token=jwt,sign-method=EdDSA,priv-key=/jwt.key,ttl={}s", token_ttl_s(world)));
+        let method = if permille(nth(world.settings.draw, 2), 500) { "EdDSA" } else { "HS256" };
+        flags.push(format!("--auth-token=jwt,sign-method={method},priv-key=/jwt.key,ttl={}s", token_ttl_s(world)));
+    }
+    if world.settings.has_tls && has(4, 300) {
+        let suites = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
+        flags.extend(["--tls-max-version=TLS1.2", suites].map(String::from));
     }
     for side in ["", "peer-"].into_iter().filter(|_| world.settings.has_tls) {
         let crl = if side.is_empty() { "client-crl-file" } else { "peer-crl-file" };
@@ -80,4 +86,30 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
         flags.extend(files.map(|flag| format!("--{side}{flag}")).into_iter().chain([format!("--{crl}=/ca.crl")]));
     }
     flags
+}
+
+/// Returns the arguments that give a member these `flags`: as they are, as environment variables, or in a file.
+pub(crate) fn in_any_form(world: &World, machine: MachineId, flags: Vec<String>) -> Vec<String> {
+    let pairs = flags.iter().map(|flag| flag[2..].split_once('=').unwrap_or((&flag[2..], "true")));
+    match below(nth(world.settings.draw, 200 + machine.word()), 4) {
+        0 => pairs.map(|(name, value)| format!("ETCD_{}={value}", name.to_uppercase().replace('-', "_"))).collect(),
+        1 => {
+            world.lock().machines[machine].volume.provision("etcd.yaml", yaml(pairs).as_bytes());
+            vec!["--config-file=/etcd.yaml".into()]
+        }
+        _ => flags,
+    }
+}
+
+/// Returns etcd's configuration file for these flags and values. It has a section for each side's TLS files.
+fn yaml<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let mut sections = ["", "client-transport-security:\n", "peer-transport-security:\n"].map(String::from);
+    for (name, value) in pairs {
+        match name.strip_prefix("peer-") {
+            Some(name) => sections[2] += &format!("  {name}: {value}\n"),
+            None if name.ends_with("-file") => sections[1] += &format!("  {}: {value}\n", name.replace("client-", "")),
+            None => sections[0] += &format!("{name}: {value}\n"),
+        }
+    }
+    sections.concat()
 }

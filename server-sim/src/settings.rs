@@ -9,6 +9,7 @@ use detcd_sim::weather::{Choice, Weather, nth, permille};
 pub(crate) struct Settings {
     pub spec: ServerSpec,
     pub has_tls: bool,
+    pub has_intermediate_ca: bool,
     pub has_jwt: bool,
     pub has_discovery: bool,
     pub has_dead_addresses: bool,
@@ -17,6 +18,8 @@ pub(crate) struct Settings {
     pub short_io_permille: u64,
     pub socket_buffer_bytes: usize,
     pub memory_budget_bytes: usize,
+    pub range_chunk_bytes: usize,
+    pub range_streams_max: usize,
     /// The source of all remaining choices that must not change when a run is shrunk.
     pub draw: u64,
 }
@@ -29,6 +32,7 @@ impl Settings {
         let pick = |number, span: Span| span.pick(nth(draw, number));
         Settings {
             has_tls: has(0, spec.tls_permille),
+            has_intermediate_ca: has(12, 400),
             has_jwt: has(1, spec.jwt_permille),
             has_discovery: has(2, spec.discovery_permille),
             has_dead_addresses: has(3, spec.dead_address_permille),
@@ -37,6 +41,8 @@ impl Settings {
             short_io_permille: pick(6, spec.short_io_permille),
             socket_buffer_bytes: pick(7, spec.socket_buffer_bytes) as usize,
             memory_budget_bytes: pick(8, spec.memory_budget_bytes) as usize,
+            range_chunk_bytes: pick(10, spec.range_chunk_bytes) as usize,
+            range_streams_max: pick(11, spec.range_streams_max) as usize,
             draw: nth(draw, 9),
             spec,
         }

@@ -52,7 +52,7 @@ pub(crate) struct State {
     pub tcp: Tcp,
     /// The active `loss` and `delay` faults, by ID and target.
     pub impairments: BTreeMap<(u64, Option<MachineId>), Impairment>,
-    /// The newest member list that any node has applied, with its index. Only the operator uses it.
+    /// The newest member list that any node has applied, with its index.
     pub roster: (LogIndex, Vec<pb::Member>),
 }
 

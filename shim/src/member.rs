@@ -36,6 +36,7 @@ use crate::observe::startup;
 use crate::peers::{Dialer, Links, Outboxes};
 use crate::runtime::calls::Calls;
 use crate::runtime::driver::{Driver, End, Published};
+use crate::runtime::environment::Limit;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::Inbox;
 use crate::runtime::real_backend::{self, RealBackend};
@@ -169,8 +170,8 @@ impl Member {
         let calls = Arc::new(Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max));
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
-        let (election_timeout, chunk_bytes) = (config.election_timeout, config.request_bytes_max);
-        let services = Services::new(Arc::clone(&calls), users, stops.clone(), election_timeout, chunk_bytes);
+        let chunk_bytes = host.limit(Limit::RangeChunk, config.request_bytes_max);
+        let services = Services::new(Arc::clone(&calls), users, stops.clone(), config.election_timeout, chunk_bytes);
         let (plain, memory, connections) =
             (http::router(Arc::clone(&calls), metrics.clone()), memory(&host), connections(host.files_max()));
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));

@@ -57,7 +57,7 @@ pub async fn run(
         tokio::select! {
             biased;
             end = member.ended() => Err(end),
-            () = systemd::watchdog(&host, &member) => unreachable!("it goes on for ever"),
+            () = systemd::watchdog(&host, &member) => unreachable!("the watchdog never returns"),
         }
     };
     let signal = tokio::select! {

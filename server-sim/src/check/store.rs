@@ -75,6 +75,11 @@ impl Store {
         if revision > self.revision() {
             return Err(format!("a backup has revision {revision}, which no member has reached"));
         }
+        let differs =
+            |at: &Revision| !view.events_between(*at, *at).eq(self.revisions[*at as usize - 2].iter().cloned());
+        if let Some(at) = (view.compacted().max(1) + 1..=revision).find(differs) {
+            return Err(format!("a backup has other events at revision {at}, which it has not compacted"));
+        }
         if view.key_count() > expected.len() as u64 {
             return Err(format!("a backup has keys that revision {revision} did not have"));
         }

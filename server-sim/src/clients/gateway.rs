@@ -1,15 +1,18 @@
 //! Calls through the JSON gateway, over HTTP/2, HTTP/1.1 and WebSocket. The JSON is that of history files, so it does
 //! not come from the gateway's own translation.
 
+use std::convert::Infallible;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use detcd_core::api::Request;
+use detcd_core::api::{Code, Request};
 use detcd_history::format::{event_to_json, response_from_json};
 use detcd_sim::history::{HistoryEvent, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth};
 use http::header::{AUTHORIZATION, HOST};
-use http_body_util::{BodyExt as _, Full};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -23,6 +26,9 @@ use crate::world::{host_name, within};
 
 /// The fields whose values are bytes.
 const BYTES_FIELDS: [&str; 4] = ["key", "range_end", "value", "keys"];
+
+/// The workload grants no lease with an ID from here on, except by a chance of about 2^-60.
+const UNUSED_LEASE: u64 = 0x7654_3210_0000_0000;
 
 /// Returns the gateway's path for a request, if the clients send it there.
 pub(super) fn path(request: &Request) -> Option<&'static str> {
@@ -48,10 +54,7 @@ pub(super) async fn call(
     request: Request,
     draw: u64,
 ) -> Option<Outcome> {
-    let token = match clients.world().plan.users {
-        Some(_) => within(clients.timeout(), log_in(clients, connection)).await??,
-        None => None,
-    };
+    let token = within(clients.timeout(), log_in(clients, connection)).await??;
     let (path, invoked) = (path(&request)?, HistoryEvent::Invoke { op, client: connection.id, request });
     let (name, mut body) = event_to_json(&invoked)?["request"].as_object()?.clone().into_iter().next()?;
     map_bytes(&mut body, &|text| BASE64_STANDARD.encode(text).into());
@@ -69,6 +72,36 @@ pub(super) async fn call(
     };
     let text = within(clients.timeout(), exchange).await.flatten();
     Some(clients.returned(op, text.map_or(Outcome::Unknown, |text| outcome(clients, &name, &text))))
+}
+
+/// Sends several requests on one stream, cut into frames at random, and checks that each is answered in turn. They
+/// renew leases that do not exist, so the history does not need them.
+pub(super) async fn stream(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+    let mut connection = clients.connect_anonymously(machine, draw, &clients.tls).await?;
+    let token = within(clients.timeout(), log_in(clients, &mut connection)).await??;
+    let ids: Vec<String> = (0..2 + below(nth(draw, 10), 6)).map(|n| (UNUSED_LEASE + n).to_string()).collect();
+    let padded = |(id, n)| format!("{{{:1$}\"ID\":{id}}}", "", below(nth(draw, n), 60) as usize);
+    let mut text = Bytes::from(ids.iter().zip(20..).map(padded).collect::<String>());
+    let frames = (100..).map_while(move |n| {
+        let length = text.len().min(1 + below(nth(draw, n), 200) as usize);
+        (length > 0).then(|| Ok::<_, Infallible>(Frame::data(text.split_to(length))))
+    });
+    let post = post(clients, machine, "lease/keepalive", &Value::Null, token.as_deref());
+    let post = post.map(|_| Body::new(StreamBody::new(futures_util::stream::iter(frames))));
+    let exchange = async { text_of(connection.http.send_request(post).await.ok()?).await };
+    let text = within(clients.timeout(), exchange).await??;
+    let mut responses = serde_json::Deserializer::from_str(&text).into_iter::<Value>().map(Result::unwrap_or_default);
+    for id in ids {
+        let response = responses.next().unwrap_or_default();
+        let code = response["error"]["code"].as_i64().or(response["code"].as_i64());
+        if code.is_some_and(|code| code != Code::InvalidArgument as i64) {
+            return None;
+        } else if response["result"]["ID"] != id && token.is_some() == clients.world().plan.users.is_some() {
+            clients.malformed(format!("a gateway stream of {machine} answers request {id} with {response}"));
+        }
+    }
+    clients.world().mark("server: a gateway stream was complete");
+    Some(())
 }
 
 fn outcome(clients: &Clients, name: &str, text: &str) -> Outcome {
@@ -102,8 +135,11 @@ fn map_bytes(value: &mut Value, map: &impl Fn(&str) -> Value) {
     }
 }
 
-/// Returns root's token, or no token while auth is not enabled yet. Returns `None` if the login fails.
+/// Returns root's token, or no token while auth is not enabled. Returns `None` if the login fails.
 async fn log_in(clients: &Clients, connection: &mut Connection) -> Option<Option<String>> {
+    if clients.world().plan.users.is_none() {
+        return Some(None);
+    }
     let (name, password) = users::root();
     let login =
         post(clients, connection.machine, "auth/authenticate", &json!({"name": name, "password": password}), None);
@@ -136,7 +172,7 @@ pub(super) async fn over_http1(
     sender.send_request(request).await.ok()
 }
 
-/// Sends `body` as a WebSocket message, in two frames with a ping between them, and returns the first reply.
+/// Sends `body` as a WebSocket message, in two frames with a ping between them, and closes after the first reply.
 async fn over_websocket(
     clients: &Clients,
     machine: MachineId,
@@ -167,7 +203,10 @@ async fn over_websocket(
         let mut payload = vec![0; length as usize];
         socket.read_exact(&mut payload).await.ok()?;
         match first {
-            0x81 => return Some(String::from_utf8_lossy(&payload).into_owned()),
+            0x81 => {
+                drop(socket.write_all(&frame(0x88, &1_000u16.to_be_bytes(), draw)).await);
+                return Some(String::from_utf8_lossy(&payload).into_owned());
+            }
             0x8a => {}
             _ => return None,
         }

@@ -18,7 +18,7 @@ use tonic::body::Body;
 
 use super::Clients;
 use crate::host::tcp::PEER_PORT;
-use crate::pki::{Authority, FOREVER, REVOKED};
+use crate::pki::{Authority, EXCLUDED_HOST, FOREVER, REVOKED};
 use crate::world::{SECOND, sleep, within};
 
 /// A client's first bytes, of which it sends only a part, or which make no sense.
@@ -64,10 +64,15 @@ async fn babble(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> 
 /// Tries a certificate that no member may accept.
 async fn intrude(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
     let (world, ca) = (clients.world(), &clients.cluster.ca);
-    let (what, identity) = match below(nth(draw, 11), 4) {
+    let (what, identity) = match below(nth(draw, 11), 7) {
         0 => ("no certificate", None),
         1 => ("a revoked certificate", Some(ca.issue(REVOKED, Vec::new(), FOREVER))),
-        2 => ("a certificate of another CA", Some(Authority::new(102).issue(51, Vec::new(), FOREVER))),
+        2 => ("a certificate of another CA", Some(Authority::new(102, false).issue(51, Vec::new(), FOREVER))),
+        3 => ("a server's certificate", Some(ca.issue_for_server(51))),
+        number @ (4 | 5) if world.settings.has_intermediate_ca => {
+            let host = if number == 4 { EXCLUDED_HOST } else { "client.example" };
+            ("a name that its CA must not certify", Some(ca.issue(51, vec![host.into()], FOREVER)))
+        }
         _ => ("an expired certificate", Some(ca.issue(51, Vec::new(), world.now().checked_sub(SECOND)?))),
     };
     let mut connection = clients.connect_anonymously(machine, 0, &ca.client_config(world, identity)).await?;

@@ -2,7 +2,9 @@
 
 mod connection;
 mod errors;
+mod frames;
 mod gateway;
+mod invalid;
 mod locks;
 mod messages;
 mod misbehaving;
@@ -17,6 +19,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use detcd_core::api::{Request, Response, read_stream};
+use detcd_core::proto::etcdserverpb::RangeRequest;
+use detcd_core::types::Revision;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth, permille};
@@ -75,6 +79,11 @@ pub(crate) fn start(clients: &Rc<Clients>) {
     });
 }
 
+/// Returns a request for all keys at `revision`, or at the newest one if that is 0.
+pub(crate) fn all_keys(revision: Revision) -> RangeRequest {
+    RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() }
+}
+
 /// Returns whether an operation is one call, which its client makes after its earlier ones.
 fn is_call(op: &PlannedOp) -> bool {
     use OpKind::{Admin, ChangeMembers, EditUsers, LockSession, LogIn, MemberList, Watch};
@@ -85,16 +94,20 @@ fn is_call(op: &PlannedOp) -> bool {
 async fn admin(clients: Rc<Clients>, draw: u64) {
     let machine = clients.member(nth(draw, 0));
     match below(nth(draw, 1), 100) {
-        0..12 => streams::backup(&clients, machine, draw).await,
-        12..30 => operator::maintain(&clients, machine, draw).await,
-        30..75 => probes::probe(&clients, machine, draw).await,
+        0..10 => streams::backup(&clients, machine, draw).await,
+        10..25 => operator::maintain(&clients, machine, draw).await,
+        25..55 => probes::probe(&clients, machine, draw).await,
+        55..60 => gateway::stream(&clients, machine, draw).await,
+        60..62 => streams::many_ranges(&clients, machine, draw).await,
+        62..72 => frames::run(&clients, machine, draw).await,
+        72..82 => invalid::run(&clients, machine, draw).await,
         _ => misbehaving::run(&clients, machine, draw).await,
     };
 }
 
 impl Clients {
     pub fn new(cluster: &Rc<Cluster>) -> Rc<Clients> {
-        let identity = cluster.ca.issue(50, Vec::new(), crate::pki::FOREVER);
+        let identity = cluster.ca.issue(50, vec!["10.1.0.1".into()], crate::pki::FOREVER);
         Rc::new(Clients {
             cluster: Rc::clone(cluster),
             last_backup: RefCell::default(),
@@ -197,7 +210,7 @@ impl Clients {
         self.seen[client as usize].borrow_mut().learn(request, response);
     }
 
-    /// Makes a call in one of the possible ways. Returns `None` if it goes on in the background, or was not made.
+    /// Sends a request by gRPC, `RangeStream` or the gateway. Returns `None` if it was spawned or the login failed.
     async fn dispatch(
         self: &Rc<Self>,
         connection: &mut Connection,

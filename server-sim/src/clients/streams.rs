@@ -6,9 +6,10 @@ use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth, permille};
+use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
 
-use super::{Clients, messages};
+use super::{Clients, all_keys, messages};
 use crate::event::Event;
 use crate::world::{MS, SECOND, sleep, within};
 
@@ -53,7 +54,10 @@ pub(super) async fn range(
                 }
                 Ok(None) => break,
                 // Also a compaction, which the range need not have met when it began.
-                Err(_) => return None,
+                Err(_) => {
+                    clients.world().mark("server: a range stream failed midway");
+                    return None;
+                }
             }
         }
         if whole.header.is_none() {
@@ -64,6 +68,15 @@ pub(super) async fn range(
     };
     clients.returned(op, read.await.unwrap_or(Outcome::Unknown));
     Some(())
+}
+
+/// Lists all keys with more streams than a member serves at once, as a fleet of controllers does when it restarts.
+pub(super) async fn many_ranges(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+    let list = async |n| {
+        sleep(below(nth(draw, 100 + n), 8 * SECOND)).await;
+        range(clients, machine, clients.new_op(), all_keys(0), nth(draw, 1_000 + n)).await
+    };
+    join_all((0..3 * clients.world().settings.range_streams_max as u64).map(list)).await.into_iter().collect()
 }
 
 /// Takes a backup, and checks it as `etcdctl snapshot save` does.

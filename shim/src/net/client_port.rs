@@ -11,6 +11,7 @@ use crate::config::urls::Url;
 use crate::net::port::{Acceptor, Admitted, PendingHandshakes, Port};
 use crate::net::tls::Http;
 use crate::observe::log_rate_limit::LogRateLimiter;
+use crate::runtime::environment::Limit;
 use crate::runtime::host::{Host, Stream, Task};
 
 /// How many clients may be about to agree on keys, if that leaves as many connections for others; and for how long.
@@ -30,7 +31,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates the memory budget that all client connections share.
 pub fn memory(host: &Host) -> Arc<Memory> {
-    Memory::new(host.budget(MEMORY_BYTES_MAX))
+    Memory::new(host.limit(Limit::ConnectionMemory, MEMORY_BYTES_MAX))
 }
 
 /// Spawns an accept loop for each port, which runs until `stopping` becomes true. Each connection holds a permit of

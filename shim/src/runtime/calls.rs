@@ -15,6 +15,7 @@ use detcd_core::{Input, NodeStatus, Phase, Readiness, StoreView};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::runtime::driver::Published;
+use crate::runtime::environment::Limit;
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Answer, Inbox, Item, Waiting};
 
@@ -77,6 +78,7 @@ impl Drop for PendingCall<'_> {
 impl Calls {
     /// Creates the handle. At most `calls_max` requests may be pending, each with a deadline of `timeout`.
     pub fn new(host: Host, inbox: Arc<Inbox>, published: Arc<Published>, timeout: Duration, calls_max: usize) -> Calls {
+        let chunked_ranges_max = host.limit(Limit::RangeStreams, CHUNKED_RANGES_MAX);
         Calls {
             host,
             inbox,
@@ -87,7 +89,7 @@ impl Calls {
             calls_max,
             calls_free: Arc::new(Semaphore::new(calls_max)),
             long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
-            chunked_ranges_free: Arc::new(Semaphore::new(CHUNKED_RANGES_MAX)),
+            chunked_ranges_free: Arc::new(Semaphore::new(chunked_ranges_max)),
             streams_free: Arc::new(Semaphore::new(STREAMS_MAX)),
         }
     }
@@ -120,7 +122,8 @@ impl Calls {
         request: RangeRequest,
         chunk_bytes: usize,
     ) -> Result<(RangeChunks, OwnedSemaphorePermit), Status> {
-        let permits = if read_stream::is_sorted(&request) { CHUNKED_RANGES_MAX / SORTED_RANGES_MAX } else { 1 };
+        let slots = self.host.limit(Limit::RangeStreams, CHUNKED_RANGES_MAX);
+        let permits = if read_stream::is_sorted(&request) { slots / SORTED_RANGES_MAX } else { 1 };
         let permits = u32::try_from(permits).expect("a small number");
         let slot = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(permits);
         let slot = slot.map_err(|_| Status::TooManyRequests)?;

@@ -54,14 +54,25 @@ pub trait Environment: FileSystem + NameService + Debug {
     /// Changes the node's settings that have no flag, so that a short run reaches their limits.
     fn tune(&self, config: &mut NodeConfig);
 
-    /// Returns the size in bytes of a memory budget whose usual size is `bytes`, for the same purpose.
-    fn budget(&self, bytes: usize) -> usize;
+    /// Returns the value of one of the server's own limits, for the same purpose.
+    fn limit(&self, limit: Limit) -> usize;
 
     /// Observes an input that the node is about to process.
     fn observe_input(&self, input: &Input);
 
     /// Observes a step of the node, before its effects are dispatched.
     fn observe_step(&self, step: &Step<'_>);
+}
+
+/// A limit of the server that has no flag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// The memory budget of all client connections, in bytes.
+    ConnectionMemory,
+    /// The target size of a chunk of `RangeStream`, in bytes.
+    RangeChunk,
+    /// The number of `RangeStream` calls in progress.
+    RangeStreams,
 }
 
 /// A simulated TCP listener.

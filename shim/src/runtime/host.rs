@@ -22,7 +22,7 @@ pub use crate::net::socket::{Listener, Stream};
 
 use crate::config::urls::Url;
 use crate::runtime::dns::{NameService, Resolver, System};
-use crate::runtime::environment::{self, Environment};
+use crate::runtime::environment::{self, Environment, Limit};
 pub use crate::runtime::tasks::Task;
 
 /// After so much silence the other end of a connection is asked whether it is there, and again after as much (etcd's
@@ -119,9 +119,9 @@ impl Host {
         processors.map_or(1, |processors| processors.get().div_ceil(2))
     }
 
-    /// Returns the size in bytes of a memory budget that is usually `bytes`. A simulation may shrink it.
-    pub(crate) fn budget(&self, bytes: usize) -> usize {
-        self.simulated.as_ref().map_or(bytes, |environment| environment.budget(bytes))
+    /// Returns `usual`, unless a simulator has chosen another value for `limit`.
+    pub(crate) fn limit(&self, limit: Limit, usual: usize) -> usize {
+        self.simulated.as_ref().map_or(usual, |environment| environment.limit(limit))
     }
 
     /// Returns the simulated environment, or `None` if this is a real process.

@@ -29,6 +29,10 @@ section! {
         socket_buffer_bytes: Span = Span::new(8 << 10, 256 << 10), 1 << 10..=1 << 20;
         /// The memory budget that the client connections of a member share.
         memory_budget_bytes: Span = Span::new(1 << 20, 4 << 20), 1 << 20..=8 << 20;
+        /// The target size of a chunk of `RangeStream`.
+        range_chunk_bytes: Span = Span::new(1, 1_000), 1..=1 << 20;
+        /// How many `RangeStream` calls a member serves at once. Another one evicts those that have stalled.
+        range_streams_max: Span = Span::new(4, 8), 4..=256;
         /// Out of 1,000 calls, how many go through the JSON gateway.
         gateway_permille: u32 = 50, 0..=1_000;
         /// Out of 1,000 reads of several keys, how many use `RangeStream`.

@@ -1,0 +1,186 @@
+//! A client that writes its own HTTP/2 frames (RFC 9113), for the `protocol` checker: a member serves every legal
+//! framing of a call, and reports every illegal frame with the right error code.
+
+use std::io::Write as _;
+
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{below, nth, permille};
+use flate2::{Compression, write::GzEncoder};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::Clients;
+use super::connection::Transport;
+use crate::world::within;
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const PRIORITY: u8 = 2;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PUSH_PROMISE: u8 = 5;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const CONTINUATION: u8 = 9;
+const UNKNOWN: u8 = 0xee;
+
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+const PADDED: u8 = 8;
+const HAS_PRIORITY: u8 = 0x20;
+
+const PROTOCOL_ERROR: u32 = 1;
+const FLOW_CONTROL_ERROR: u32 = 3;
+const FRAME_SIZE_ERROR: u32 = 6;
+const REFUSED_STREAM: u32 = 7;
+const COMPRESSION_ERROR: u32 = 9;
+
+/// A frame's type, flags, stream and payload.
+type Frame<'a> = (u8, u8, u32, &'a [u8]);
+
+/// Frames that are illegal while stream 1 is open, with the error that each must cause.
+const ILLEGAL: [(Frame<'static>, u32); 27] = [
+    ((DATA, 0, 0, b"x"), PROTOCOL_ERROR),
+    ((DATA, 0, 5, b"x"), PROTOCOL_ERROR),
+    ((DATA, PADDED, 1, b"\x09x"), PROTOCOL_ERROR),
+    ((HEADERS, END_HEADERS, 1, b"\0\x01a\x01b"), PROTOCOL_ERROR),
+    ((HEADERS, END_HEADERS, 2, b"\x83"), PROTOCOL_ERROR),
+    ((HEADERS, END_HEADERS, 3, b"\x83"), PROTOCOL_ERROR),
+    ((HEADERS, END_HEADERS, 3, b"\xff\x7f"), COMPRESSION_ERROR),
+    ((HEADERS, END_HEADERS, 3, b"\x83\x20"), COMPRESSION_ERROR),
+    ((HEADERS, END_HEADERS | PADDED, 3, b"\x09\x83"), PROTOCOL_ERROR),
+    ((HEADERS, END_HEADERS | HAS_PRIORITY, 3, b"\0\0\0\x03\0\x83"), PROTOCOL_ERROR),
+    ((HEADERS, 0, 3, b"\x83"), PROTOCOL_ERROR),
+    ((PRIORITY, 0, 1, b"\0"), FRAME_SIZE_ERROR),
+    ((PRIORITY, 0, 1, b"\0\0\0\x01\0"), PROTOCOL_ERROR),
+    ((RST_STREAM, 0, 1, b"\0"), FRAME_SIZE_ERROR),
+    ((RST_STREAM, 0, 5, b"\0\0\0\x08"), PROTOCOL_ERROR),
+    ((SETTINGS, 0, 0, b"\0"), FRAME_SIZE_ERROR),
+    ((SETTINGS, 0, 1, b""), PROTOCOL_ERROR),
+    ((SETTINGS, 0, 0, b"\0\x04\xff\xff\xff\xff"), FLOW_CONTROL_ERROR),
+    ((SETTINGS, 0, 0, b"\0\x05\0\0\0\x01"), PROTOCOL_ERROR),
+    ((PUSH_PROMISE, END_HEADERS, 1, b"\0\0\0\x02"), PROTOCOL_ERROR),
+    ((PING, 0, 0, b"x"), FRAME_SIZE_ERROR),
+    ((GOAWAY, 0, 0, b"x"), FRAME_SIZE_ERROR),
+    ((WINDOW_UPDATE, 0, 0, b"\0\0\0\0"), PROTOCOL_ERROR),
+    ((WINDOW_UPDATE, 0, 1, b"\0\0\0\0"), PROTOCOL_ERROR),
+    ((WINDOW_UPDATE, 0, 0, b"\x7f\xff\xff\xff"), FLOW_CONTROL_ERROR),
+    ((WINDOW_UPDATE, 0, 1, b"\x7f\xff\xff\xff"), FLOW_CONTROL_ERROR),
+    ((CONTINUATION, END_HEADERS, 1, b""), PROTOCOL_ERROR),
+];
+
+/// Frames that are legal between any two frames of a call, outside its header block.
+const HARMLESS: [Frame<'static>; 6] = [
+    (DATA, 0, 1, b""),
+    (PRIORITY, 0, 7, b"\0\0\0\x01\x10"),
+    (SETTINGS, 0, 0, b"\0\x01\0\0\0\0"),
+    (SETTINGS, 0, 0, b"\0\x04\0\x01\0\0"),
+    (WINDOW_UPDATE, 0, 1, b"\0\0\0\x01"),
+    (UNKNOWN, 0xff, 1, b"anything"),
+];
+
+fn encode((kind, flags, stream, payload): Frame<'_>) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// Encodes a frame of stream 1, with padding in half of the cases.
+fn padded(kind: u8, flags: u8, payload: &[u8], draw: u64) -> Vec<u8> {
+    match below(draw, 40) as u8 {
+        padding @ 0..20 => encode((kind, flags | PADDED, 1, &[&[padding], payload, &vec![0; padding.into()]].concat())),
+        _ => encode((kind, flags, 1, payload)),
+    }
+}
+
+/// Begins a health check on stream 1. Its header block is cut in three at random.
+fn begin_call(is_compressed: bool, draw: u64) -> Vec<u8> {
+    let timeout = ["1H", "9M", "99S", "99000000u"][below(nth(draw, 0), 4) as usize];
+    let fields = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":authority", "m"),
+        (":path", "/grpc.health.v1.Health/Check"),
+        ("content-type", "application/grpc"),
+        ("grpc-encoding", if is_compressed { "gzip" } else { "identity" }),
+        ("grpc-timeout", timeout),
+    ];
+    // The dynamic table shrinks to 100 bytes, and then each field is added to it.
+    let literal = |(name, value): (&str, &str)| {
+        [&[0x40, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+    };
+    let block = [vec![0x3f, 100 - 31], fields.map(literal).concat()].concat();
+    let (first, rest) = block.split_at(below(nth(draw, 1), block.len() as u64) as usize);
+    let (second, third) = rest.split_at(below(nth(draw, 2), rest.len() as u64) as usize);
+    let headers = padded(HEADERS, HAS_PRIORITY, &[b"\0\0\0\0\x10", first].concat(), nth(draw, 3));
+    let continued = [(CONTINUATION, 0, 1, second), (CONTINUATION, END_HEADERS, 1, third)].map(encode).concat();
+    [PREFACE.to_vec(), encode((SETTINGS, 0, 0, b"")), headers, continued].concat()
+}
+
+/// Sends the call's empty message in two frames. An empty frame or trailers end the stream.
+fn finish_call(is_compressed: bool, draw: u64) -> Option<Vec<u8>> {
+    let mut message = Vec::new();
+    if is_compressed {
+        GzEncoder::new(&mut message, Compression::none()).flush().ok()?;
+    }
+    let message = [&[is_compressed.into()][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let (first, second) = message.split_at(below(nth(draw, 0), message.len() as u64) as usize);
+    let harmless = encode(HARMLESS[below(nth(draw, 1), HARMLESS.len() as u64) as usize]);
+    let end = match permille(nth(draw, 2), 500) {
+        true => encode((HEADERS, END_HEADERS | END_STREAM, 1, b"\0\x01a\x01b")),
+        false => padded(DATA, END_STREAM, b"", nth(draw, 3)),
+    };
+    Some([padded(DATA, 0, first, nth(draw, 4)), harmless, padded(DATA, 0, second, nth(draw, 5)), end].concat())
+}
+
+/// What a member did about the frames that it received.
+#[derive(Debug, PartialEq, Eq)]
+enum Reaction {
+    Responded,
+    /// It ended the call without a response message.
+    Failed,
+    Error(u32),
+    AnsweredPing,
+}
+
+/// Reads up to the first reaction. Returns `None` if the connection ends or the member declines it.
+async fn reaction(transport: &mut Transport) -> Option<Reaction> {
+    loop {
+        let [length @ .., kind] = transport.read_u32().await.ok()?.to_be_bytes();
+        let (flags, _stream) = (transport.read_u8().await.ok()?, transport.read_u32().await.ok()?);
+        let mut payload = vec![0; length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte))];
+        transport.read_exact(&mut payload).await.ok()?;
+        let code_at = |offset: usize| Some(u32::from_be_bytes(*payload.get(offset..)?.first_chunk()?));
+        let error = |code: &u32| ![0, REFUSED_STREAM].contains(code);
+        match kind {
+            DATA => return Some(Reaction::Responded),
+            HEADERS if flags & END_STREAM != 0 => return Some(Reaction::Failed),
+            RST_STREAM => return code_at(0).filter(error).map(Reaction::Error),
+            GOAWAY => return code_at(4).filter(error).map(Reaction::Error),
+            PING if flags & 1 != 0 => return Some(Reaction::AnsweredPing),
+            _ => {}
+        }
+    }
+}
+
+pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+    let (mut transport, is_compressed) = (clients.open(machine, &clients.tls, b"h2").await?, permille(draw, 300));
+    let (rest, expected) = match ILLEGAL.get(below(nth(draw, 20), 2 * ILLEGAL.len() as u64) as usize) {
+        Some((frame, code)) => ([*frame, (PING, 0, 0, b"8 bytes!")].map(encode).concat(), Reaction::Error(*code)),
+        None => (finish_call(is_compressed, nth(draw, 21))?, Reaction::Responded),
+    };
+    let exchange = async {
+        transport.write_all(&[&begin_call(is_compressed, nth(draw, 22))[..], &rest].concat()).await.ok()?;
+        transport.flush().await.ok()?;
+        reaction(&mut transport).await
+    };
+    let found = within(clients.timeout(), exchange).await??;
+    // A member that is stopping may fail any call.
+    let is_excused = found == Reaction::Failed && clients.world().lock().machines[machine].signalled_at.is_some();
+    if found == expected {
+        clients.world().mark("server: unusual frames were handled");
+    } else if !is_excused {
+        clients.malformed(format!("{machine} reacts to the frames {rest:x?} with {found:?} instead of {expected:?}"));
+    }
+    Some(())
+}
