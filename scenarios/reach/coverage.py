@@ -1,4 +1,4 @@
-"""Measures which lines and regions of the core and of raft-rs the simulator executes."""
+"""Measures which lines and regions of the core and raft-rs, or of the server, the simulator executes."""
 
 import argparse
 import json
@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from reach import exclusions, instrumented, interface, llvm, tally
-from reach.scratch import HERE, Failure, Scratch, output, read_checkout, say
+from reach.scratch import HERE, SERVER_SIMULATOR, Failure, Scratch, output, read_checkout, say
 from reach.table import percent, table
 
 # The exit statuses of detcd-sim for the verdicts, from ok to crash.
 VERDICTS = range(4)
+# The code that only the server level executes, with all of `backup`.
+SERVER_CODE = ["shim/src", "wire/src", "core/src/backup"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -24,6 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     extent.add_argument("--seeds", metavar="A..B", help="seeds to run (default: 0..200)")
     extent.add_argument("--for", dest="time", metavar="TIME", help="run random seeds for this long, such as 90s or 5m")
     extent.add_argument("--again", action="store_true", help="report on the last run, without building or running")
+    parser.add_argument("--server", action="store_true", help="measure shim, wire and core/src/backup (server-swarm)")
     parser.add_argument("--missed", action="store_true", help="also list the unexecuted lines, by function")
     parser.add_argument("--llvm", type=Path, metavar="DIR", help="directory of llvm-cov and llvm-profdata")
 
@@ -56,21 +59,24 @@ def raft_directory(scratch: Scratch) -> Path:
     return next(Path(package["manifest_path"]).parent for package in packages if package["name"] == "raft")
 
 
-def measure(scratch: Scratch, runs: Path, tools: Path) -> dict[str, Any]:
+def measure(scratch: Scratch, runs: Path, tools: Path, is_server: bool) -> dict[str, Any]:
     """Returns the result of the campaign in `runs`, in the form that --json prints."""
-    roots = {"core/src": scratch.tree / "core/src", "raft/src": raft_directory(scratch) / "src"}
+    roots = {name: scratch.tree / name for name in (SERVER_CODE if is_server else ["core/src"])}
+    if not is_server:
+        roots["raft/src"] = raft_directory(scratch) / "src"
+    crates = [name.partition("/")[0] for name in roots]
     executed = llvm.read(tools, scratch.simulator, sorted(runs.glob("*.profraw")), list(roots.values()))
     paths = {
         f"{prefix}/{path.relative_to(root)}": path for prefix, root in roots.items() for path in root.rglob("*.rs")
     }
-    del paths[instrumented.PROBE]
+    paths.pop(instrumented.PROBE, None)
     sources = {name: path.read_bytes() for name, path in sorted(paths.items())}
     units = [
         unit
         for name, source in sources.items()
         for unit in tally.split(name, source, executed.get(paths[name], llvm.Executed()))
     ]
-    listed = exclusions.read(HERE / "exclusions.toml")
+    listed = exclusions.read(HERE / ("server-exclusions.toml" if is_server else "exclusions.toml"))
     tally.exclude(units, listed)
 
     def row(members: list[tally.Unit]) -> dict[str, Any]:
@@ -91,12 +97,13 @@ def measure(scratch: Scratch, runs: Path, tools: Path) -> dict[str, Any]:
         "runs": len(results),
         "failed_seeds": sorted(result["seed"] for result in results if result["verdict"] != "ok"),
         "modules": {module: row([unit for unit in units if unit.module == module]) for module in modules},
-        "crates": {crate: row([unit for unit in units if unit.file.startswith(crate)]) for crate in ("core", "raft")},
+        "crates": {crate: row([unit for unit in units if unit.file.startswith(crate)]) for crate in crates},
+        "total": row(units),
         "exclusions": [
             {"code": str(one), "reason": one.reason} | asdict(tally.count(u for u in units if u.exclusion == one))
             for one in listed
         ],
-        "variants": {name: asdict(usage) for name, usage in interface.usage(sources, log).items()},
+        "variants": {} if is_server else {name: asdict(use) for name, use in interface.usage(sources, log).items()},
         "constant_fields": interface.constant_fields(log),
         "missed": [missed(unit) for unit in units if unit.missed_lines and not unit.exclusion],
     }
@@ -119,6 +126,7 @@ def print_summary(result: dict[str, Any]) -> None:
         modules = [(name, row) for name, row in result["modules"].items() if name.startswith(crate)]
         for name, row in [*modules, (f"**{crate}**", total)]:
             rows.append([name, *cells(row["all"]), *cells(row["reachable"])])
+    rows.append(["**total**", *cells(result["total"]["all"]), *cells(result["total"]["reachable"])])
     print(table(["Module", "All code", "Lines", "Regions", "Less exclusions", "Lines", "Regions"], rows) + "\n")
     for name, usage in result["variants"].items():
         wrapped(f"{name}, {len(usage['unused'])} of {usage['variants']} unused: {', '.join(usage['unused']) or '-'}")
@@ -143,7 +151,11 @@ def print_missed(result: dict[str, Any]) -> None:
 def run(args: argparse.Namespace) -> None:
     """Runs the command."""
     tools = llvm.find_tools(args.llvm)
-    scratch = Scratch(args.build_dir / "coverage")
+    if args.server:
+        scratch = Scratch(args.build_dir / "server-coverage", SERVER_SIMULATOR)
+        args.scenario = "server-swarm" if args.scenario == "swarm" else args.scenario
+    else:
+        scratch = Scratch(args.build_dir / "coverage")
     runs = scratch.directory / "runs"
     if not args.again:
         # The old profiles do not fit the new build.
@@ -153,7 +165,7 @@ def run(args: argparse.Namespace) -> None:
         simulate(scratch, runs, args)
     elif not (runs / "complete").exists():
         raise Failure(f"--again: {runs} holds no complete run")
-    result = measure(scratch, runs, tools)
+    result = measure(scratch, runs, tools, args.server)
     if args.json:
         print(json.dumps(result))
         return

@@ -3,7 +3,7 @@
 import shutil
 
 from reach import syntax
-from reach.scratch import HERE, SIMULATOR, Failure, Files, Scratch
+from reach.scratch import HERE, Failure, Files, Scratch
 
 PROBE = "core/src/probe.rs"
 NODE = "core/src/node/mod.rs"
@@ -39,7 +39,7 @@ def build(scratch: Scratch, checkout: Files) -> None:
     """Builds `scratch.simulator` from `checkout`."""
     scratch.write(with_probes(checkout))
     wrapper = shutil.copy(HERE / "instrument", scratch.directory)
-    if scratch.cargo("build", *SIMULATOR, RUSTC_WRAPPER=str(wrapper)).returncode != 0:
+    if scratch.cargo("build", *scratch.selection, RUSTC_WRAPPER=str(wrapper)).returncode != 0:
         raise Failure(
             "the instrumented build failed; if the error is in a probe, update probe.rs.in or instrumented.py"
         )

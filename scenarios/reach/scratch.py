@@ -12,6 +12,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parent.parent
 SIMULATOR = ["--no-default-features", "--package", "detcd-scenarios", "--bin", "detcd-sim"]
+SERVER_SIMULATOR = ["--package", "detcd-server-sim", "--bin", "detcd-server-sim"]
 # As fast as a release build, but incremental.
 PROFILE = "zoo"
 
@@ -53,11 +54,12 @@ def digest(files: Mapping[str, bytes]) -> str:
 class Scratch:
     """A directory with a copy of the workspace (`tree`) and its build (`target`). One process at a time may use it."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, selection: list[str] = SIMULATOR) -> None:
+        self.selection = selection
         self.directory = directory.resolve()
         self.tree = self.directory / "tree"
         self.target = self.directory / "target"
-        self.simulator = self.target / PROFILE / "detcd-sim"
+        self.simulator = self.target / PROFILE / selection[-1]
         self.tree.mkdir(parents=True, exist_ok=True)
         self._lock = (self.directory / "lock").open("w")
         try:
