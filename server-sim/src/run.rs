@@ -9,7 +9,7 @@ use std::task::Poll;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::plan::Plan;
 use detcd_sim::record::Sink;
-use detcd_sim::weather::Weather;
+use detcd_sim::weather::{Weather, nth};
 use detcd_sim::{RunOptions, RunReport, Scenario};
 
 use crate::check::Checkers;
@@ -84,6 +84,7 @@ async fn script(world: Arc<World>, is_over: Rc<Cell<bool>>) {
     ending::check_links(&world).await;
     clients.finish().await;
     world.emit(Event::HistoryEnded);
+    clients::locks::abandon(&clients, nth(world.settings.draw, 3)).await;
     ending::check_leaks(&clients).await;
     if world.settings.has_disaster {
         disaster::recover(&clients).await;

@@ -1,5 +1,5 @@
 //! A client that writes its own HTTP/2 frames (RFC 9113), for the `protocol` checker: a member serves every legal
-//! framing of a call, and reports every illegal frame with the right error code.
+//! framing of a call, reports every illegal frame with the right error code, and obeys flow control.
 
 use std::io::Write as _;
 
@@ -10,9 +10,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Clients;
 use super::connection::Transport;
-use crate::world::within;
+use crate::world::{host_name, within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const GRPC: (&str, &str) = ("content-type", "application/grpc");
+/// The initial flow control window of a connection.
+const WINDOW_BYTES: usize = 65_535;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -93,23 +97,20 @@ fn padded(kind: u8, flags: u8, payload: &[u8], draw: u64) -> Vec<u8> {
     }
 }
 
+/// Encodes the header block of a request. The dynamic table shrinks to 100 bytes, and then each field is added to it.
+fn header_block(method: &str, path: &str, more: &[(&str, &str)]) -> Vec<u8> {
+    let fields = [(":method", method), (":scheme", "http"), (":path", path)];
+    let literal = |(name, value): &(&str, &str)| {
+        [&[0x40, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+    };
+    [0x3f, 100 - 31].into_iter().chain(fields.iter().chain(more).flat_map(literal)).collect()
+}
+
 /// Begins a health check on stream 1. Its header block is cut in three at random.
 fn begin_call(is_compressed: bool, draw: u64) -> Vec<u8> {
     let timeout = ["1H", "9M", "99S", "99000000u"][below(nth(draw, 0), 4) as usize];
-    let fields = [
-        (":method", "POST"),
-        (":scheme", "http"),
-        (":authority", "m"),
-        (":path", "/grpc.health.v1.Health/Check"),
-        ("content-type", "application/grpc"),
-        ("grpc-encoding", if is_compressed { "gzip" } else { "identity" }),
-        ("grpc-timeout", timeout),
-    ];
-    // The dynamic table shrinks to 100 bytes, and then each field is added to it.
-    let literal = |(name, value): (&str, &str)| {
-        [&[0x40, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
-    };
-    let block = [vec![0x3f, 100 - 31], fields.map(literal).concat()].concat();
+    let encoding = if is_compressed { "gzip" } else { "identity" };
+    let block = header_block("POST", HEALTH, &[GRPC, ("grpc-encoding", encoding), ("grpc-timeout", timeout)]);
     let (first, rest) = block.split_at(below(nth(draw, 1), block.len() as u64) as usize);
     let (second, third) = rest.split_at(below(nth(draw, 2), rest.len() as u64) as usize);
     let headers = padded(HEADERS, HAS_PRIORITY, &[b"\0\0\0\0\x10", first].concat(), nth(draw, 3));
@@ -133,6 +134,20 @@ fn finish_call(is_compressed: bool, draw: u64) -> Option<Vec<u8>> {
     Some([padded(DATA, 0, first, nth(draw, 4)), harmless, padded(DATA, 0, second, nth(draw, 5)), end].concat())
 }
 
+async fn write(transport: &mut Transport, bytes: &[u8]) -> Option<()> {
+    transport.write_all(bytes).await.ok()?;
+    transport.flush().await.ok()
+}
+
+/// Reads a frame's type, flags, stream and payload.
+async fn read(transport: &mut Transport) -> Option<(u8, u8, u32, Vec<u8>)> {
+    let [length @ .., kind] = transport.read_u32().await.ok()?.to_be_bytes();
+    let (flags, stream) = (transport.read_u8().await.ok()?, transport.read_u32().await.ok()?);
+    let mut payload = vec![0; length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte))];
+    transport.read_exact(&mut payload).await.ok()?;
+    Some((kind, flags, stream, payload))
+}
+
 /// What a member did about the frames that it received.
 #[derive(Debug, PartialEq, Eq)]
 enum Reaction {
@@ -146,10 +161,7 @@ enum Reaction {
 /// Reads up to the first reaction. Returns `None` if the connection ends or the member declines it.
 async fn reaction(transport: &mut Transport) -> Option<Reaction> {
     loop {
-        let [length @ .., kind] = transport.read_u32().await.ok()?.to_be_bytes();
-        let (flags, _stream) = (transport.read_u8().await.ok()?, transport.read_u32().await.ok()?);
-        let mut payload = vec![0; length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte))];
-        transport.read_exact(&mut payload).await.ok()?;
+        let (kind, flags, _, payload) = read(transport).await?;
         let code_at = |offset: usize| Some(u32::from_be_bytes(*payload.get(offset..)?.first_chunk()?));
         let error = |code: &u32| ![0, REFUSED_STREAM].contains(code);
         match kind {
@@ -163,15 +175,15 @@ async fn reaction(transport: &mut Transport) -> Option<Reaction> {
     }
 }
 
-pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+/// Makes one call, whose frames are unusual or end with an illegal one.
+pub(super) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
     let (mut transport, is_compressed) = (clients.open(machine, &clients.tls, b"h2").await?, permille(draw, 300));
     let (rest, expected) = match ILLEGAL.get(below(nth(draw, 20), 2 * ILLEGAL.len() as u64) as usize) {
         Some((frame, code)) => ([*frame, (PING, 0, 0, b"8 bytes!")].map(encode).concat(), Reaction::Error(*code)),
         None => (finish_call(is_compressed, nth(draw, 21))?, Reaction::Responded),
     };
     let exchange = async {
-        transport.write_all(&[&begin_call(is_compressed, nth(draw, 22))[..], &rest].concat()).await.ok()?;
-        transport.flush().await.ok()?;
+        write(&mut transport, &[&begin_call(is_compressed, nth(draw, 22))[..], &rest].concat()).await?;
         reaction(&mut transport).await
     };
     let found = within(clients.timeout(), exchange).await??;
@@ -182,5 +194,36 @@ pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Opt
     } else if !is_excused {
         clients.malformed(format!("{machine} reacts to the frames {rest:x?} with {found:?} instead of {expected:?}"));
     }
+    Some(())
+}
+
+/// Makes long and short requests on one connection, and never enlarges a flow control window.
+pub(super) async fn exhaust_windows(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+    let mut transport = clients.open(machine, &clients.tls, b"h2").await?;
+    let stream_window = 1u32 << (2 + 3 * below(nth(draw, 20), 7));
+    let settings = encode((SETTINGS, 0, 0, &[&[0, 4][..], &stream_window.to_be_bytes()].concat()));
+    within(clients.timeout(), write(&mut transport, &[PREFACE, &settings].concat())).await??;
+    let metrics = header_block("GET", "/metrics", &[(":authority", &host_name(machine))]);
+    let (health, mut received) = (header_block("POST", HEALTH, &[GRPC]), [0; 16]);
+    for stream in (1..16).step_by(2) {
+        let request = match permille(nth(draw, 30 + u64::from(stream)), 500) {
+            true => encode((HEADERS, END_HEADERS | END_STREAM, stream, &metrics)),
+            false => {
+                [(HEADERS, END_HEADERS, stream, &health[..]), (DATA, END_STREAM, stream, &[0; 5])].map(encode).concat()
+            }
+        };
+        within(clients.timeout(), write(&mut transport, &request)).await??;
+        loop {
+            let (kind, _, of, payload) = within(clients.timeout(), read(&mut transport)).await??;
+            received[of as usize % 16] += if kind == DATA { payload.len() } else { 0 };
+            if received[of as usize % 16] > stream_window as usize || received.iter().sum::<usize>() > WINDOW_BYTES {
+                clients.malformed(format!("{machine} sends more than a flow control window allows"));
+                return None;
+            } else if (kind, of) == (HEADERS, stream) {
+                break;
+            }
+        }
+    }
+    clients.world().mark("server: flow control windows were exhausted");
     Some(())
 }

@@ -5,14 +5,18 @@ use std::rc::Rc;
 use bytes::Bytes;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::weather::{below, nth, permille};
 use detcd_sim::workload::{PlannedOp, locks, padded};
-use etcd_client::{Client, LockOptions, ProclaimOptions, ResignOptions};
+use etcd_client::{Client, GetOptions, LockOptions, ProclaimOptions, ResignOptions};
 
 use super::Clients;
 use crate::event::Event;
-use crate::world::{MS, sleep, within};
+use crate::world::{MS, SECOND, sleep, within};
+
+/// How long a member without faults may take to delete the key of a client that has given up.
+const CLEANUP_TIME_MAX: Nanos = 5 * SECOND;
 
 /// Keeps a lease alive until the virtual time `until`, and acquires one lock or wins one election with it.
 pub(super) async fn session(clients: Rc<Clients>, op: PlannedOp, until: Nanos) {
@@ -64,4 +68,30 @@ async fn contend(clients: &Clients, mut client: Client, op: &PlannedOp, lease: i
     };
     within(hold_ns, follow).await;
     client.resign(Some(ResignOptions::new().with_leader(leader))).await.ok().map(drop)
+}
+
+/// Lets clients give up waiting for a lock at any moment of their calls, and checks that their keys are deleted. It
+/// runs after the faults, which can make a member abandon the cleanup.
+pub(crate) async fn abandon(clients: &Clients, draw: u64) -> Option<()> {
+    const NAME: &str = "an-abandoned-lock";
+    let machine = clients.member(nth(draw, 0));
+    let mut client = clients.connect(machine, 0).await?.client;
+    for n in 0..4 {
+        let lease = within(clients.timeout(), client.lease_grant(3_600, None)).await?.ok()?.id();
+        let lock = client.lock(NAME, Some(LockOptions::new().with_lease(lease)));
+        if n == 0 {
+            within(clients.timeout(), lock).await?.ok()?;
+        } else {
+            within(MS << below(nth(draw, n), 7), lock).await;
+        }
+    }
+    sleep(CLEANUP_TIME_MAX).await;
+    let mut client = clients.connect(machine, 0).await?.client;
+    let keys = within(clients.timeout(), client.get(NAME, Some(GetOptions::new().with_prefix()))).await?.ok()?.count();
+    if keys > 1 {
+        let detail = format!("{machine} keeps the keys of {} clients that gave up waiting for a lock", keys - 1);
+        clients.world().fail(ViolationKind::Liveness, "locks", detail);
+    }
+    clients.world().mark("server: the keys of abandoned Lock calls were deleted");
+    Some(())
 }

@@ -5,7 +5,7 @@ mod errors;
 mod frames;
 mod gateway;
 mod invalid;
-mod locks;
+pub(crate) mod locks;
 mod messages;
 mod misbehaving;
 mod operator;
@@ -99,7 +99,8 @@ async fn admin(clients: Rc<Clients>, draw: u64) {
         25..55 => probes::probe(&clients, machine, draw).await,
         55..60 => gateway::stream(&clients, machine, draw).await,
         60..62 => streams::many_ranges(&clients, machine, draw).await,
-        62..72 => frames::run(&clients, machine, draw).await,
+        62..70 => frames::call(&clients, machine, draw).await,
+        70..72 => frames::exhaust_windows(&clients, machine, draw).await,
         72..82 => invalid::run(&clients, machine, draw).await,
         _ => misbehaving::run(&clients, machine, draw).await,
     };

@@ -6,6 +6,7 @@ use detcd_core::api::Status;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::weather::{below, nth, permille};
 use etcd_client::{Client, Error, Permission};
+use futures_util::future::{join, join_all};
 
 use super::{Clients, errors};
 use crate::flags::token_ttl_s;
@@ -13,6 +14,8 @@ use crate::world::{MS, SECOND, sleep, within};
 
 /// The user who may read the keys with this prefix, and nothing else.
 const GUEST: &str = "guest";
+/// How often a client logs in while its password is being changed.
+const LOGINS_MAX: u32 = 8;
 
 pub(super) fn root() -> (String, String) {
     ("root".into(), "root's password".into())
@@ -78,9 +81,13 @@ pub(super) async fn edit(clients: Rc<Clients>, draw: u64) {
     within(clients.timeout(), edit).await;
 }
 
-/// Logs in as the guest, and tries what must be refused.
+/// Logs in, and tries what must be refused.
 pub(super) async fn visit(clients: Rc<Clients>, draw: u64) {
-    if let Some(served) = trespass(&clients, draw).await {
+    let served = match permille(nth(draw, 3), 400) {
+        true => race_password_change(&clients, draw).await,
+        false => trespass(&clients, draw).await,
+    };
+    if let Some(served) = served {
         clients.world().fail(ViolationKind::Safety, "admission", format!("a member served {served}"));
     }
 }
@@ -118,4 +125,35 @@ async fn trespass(clients: &Clients, draw: u64) -> Option<&'static str> {
             read.ok().filter(|_| clients.world().settings.has_jwt).map(|_| "a read with an expired JWT")
         }
     }
+}
+
+/// Keeps logging in while root changes the password. Afterwards, no token for the old password may be valid.
+async fn race_password_change(clients: &Clients, draw: u64) -> Option<&'static str> {
+    let (name, timeout) = (format!("visitor-{draw:x}"), clients.timeout());
+    let mut root = clients.connect(clients.member(nth(draw, 0)), 0).await?.client;
+    within(timeout, root.user_add(&name, "old", None)).await?.ok()?;
+    within(timeout, root.user_grant_role(&name, GUEST)).await?.ok()?;
+    let log_in = async |n| {
+        let mut client = clients.connect_anonymously(clients.member(nth(draw, n)), 0, &clients.tls).await?.client;
+        let mut has_token = false;
+        for _ in 0..LOGINS_MAX {
+            let Some(Ok(())) = within(timeout, client.update_user(Some((name.clone(), "old".into())))).await else {
+                break;
+            };
+            has_token = true;
+        }
+        has_token.then_some(client)
+    };
+    let change = async {
+        sleep(below(nth(draw, 1), 50 * MS)).await;
+        within(timeout, root.user_change_password(&name, "new")).await?.ok()
+    };
+    let (visitors, changed) = join(join_all((10..14).map(log_in)), change).await;
+    changed?;
+    for mut visitor in visitors.into_iter().flatten() {
+        if let Some(Ok(_)) = within(timeout, visitor.get(GUEST, None)).await {
+            return Some("a read with a token for a password that has been changed");
+        }
+    }
+    None
 }
