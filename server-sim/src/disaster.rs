@@ -28,8 +28,9 @@ use crate::world::{MS, World, host_name, sleep, within};
 const RESTORED: &str = "restored";
 const BACKUP: &str = "backup.db";
 
-/// Cuts the power of all machines. Then restores the last backup of the run, restores what `verify --save` finds on
-/// one machine, or forces a new cluster there. The new cluster must have the keys of the revision that it came from.
+/// Runs an operator's command in place of one member, and cuts the power of all machines. Then restores the last backup
+/// of the run, restores what `verify --save` finds on that machine, or forces a new cluster there. The new cluster must
+/// have the keys of the revision that it came from.
 pub(crate) async fn recover(clients: &Rc<Clients>) {
     let (world, draw) = (clients.world(), nth(clients.world().settings.draw, 1));
     let Some(survivor) = some_of(voters(world), Count::One, draw).pop() else { return };
@@ -68,18 +69,27 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     }
 }
 
+/// Returns those of `others` to which `machine` can connect.
+fn dialled_by(world: &World, machine: MachineId, mut others: Vec<MachineId>) -> Vec<MachineId> {
+    others.retain(|other| *other != machine && world.lock().tcp.is_routed(Some(machine), *other));
+    others
+}
+
 /// Restarts a member with `--force-new-cluster` while the others still run, which it must refuse.
 async fn force_too_early(world: &Arc<World>, machine: MachineId, flags: Vec<String>) {
-    let is_reachable = |other: &MachineId| *other != machine && world.lock().tcp.is_routed(Some(machine), *other);
-    if !world.members().iter().any(is_reachable) {
+    if dialled_by(world, machine, world.members()).is_empty() {
         return;
     }
     Process::kill(world, machine, Death::Exit, "killed");
     let refused = run_process(world, machine, [flags, flags::server(world, machine)].concat());
-    if matches!(within(world.plan.converge_within_ns, refused).await, Some(Exit::Failure(_))) {
-        world.mark("server: a forced cluster was refused");
-    } else {
-        world.fail(ViolationKind::Safety, "recovery", format!("{machine} forced a new cluster beside the old one"));
+    match within(world.plan.converge_within_ns, refused).await {
+        Some(Exit::Failure(error)) if error.contains("may still be running") => {
+            world.mark("server: a forced cluster was refused");
+        }
+        exit => {
+            let detail = format!("{machine} did not refuse to force a cluster beside the old one: {exit:?}");
+            world.fail(ViolationKind::Safety, "recovery", detail);
+        }
     }
 }
 
@@ -96,8 +106,7 @@ async fn check_certificates(world: &Arc<World>, machine: MachineId) {
 /// Replaces a member by `detcd gateway`, which must pass a client on to the others although one endpoint is dead.
 async fn read_through_proxy(clients: &Rc<Clients>, machine: MachineId) {
     let world = clients.world();
-    let is_reachable = |other: &MachineId| *other != machine && world.lock().tcp.is_routed(Some(machine), *other);
-    let others: Vec<MachineId> = voters(world).into_iter().filter(is_reachable).collect();
+    let others = dialled_by(world, machine, voters(world));
     if others.len() < 2 {
         return;
     }
@@ -107,8 +116,9 @@ async fn read_through_proxy(clients: &Rc<Clients>, machine: MachineId) {
     let arguments = ["gateway", "start", &format!("--listen-addr=0.0.0.0:{CLIENT_PORT}"), &endpoints];
     let (own, arguments) = (Arc::clone(world), arguments.map(String::from).to_vec());
     spawn(async move { drop(run_process(&own, machine, arguments).await) });
-    read_all(clients, machine, 0).await;
-    world.mark("server: a client read through the TCP proxy");
+    if read_all(clients, machine, 0).await.is_some() {
+        world.mark("server: a client read through the TCP proxy");
+    }
 }
 
 /// Runs a command that must succeed, and cuts the power right after it.
@@ -137,8 +147,8 @@ async fn restore(world: &Arc<World>, file: &[u8]) -> Result<Vec<MachineId>, Stri
         let mut corrupt = file.to_vec();
         corrupt[below(nth(world.settings.draw, 300 + machine.word()), file.len() as u64) as usize] ^= 1;
         world.lock().machines[machine].volume.provision(BACKUP, &corrupt);
-        if command(world, machine, arguments.clone()).await.is_ok() {
-            return Err(format!("{machine} restored a corrupt backup"));
+        if command(world, machine, arguments.clone()).await.err().is_none_or(|error| !error.contains("checksum")) {
+            return Err(format!("{machine} did not reject a corrupt backup for its checksum"));
         }
         world.lock().machines[machine].volume.provision(BACKUP, file);
         command(world, machine, arguments).await?;

@@ -106,19 +106,8 @@ impl Plan {
     /// Draws the plan of a seed.
     pub fn draw(scenario: &Scenario, seed: u64, options: &RunOptions) -> Plan {
         let weather = Weather::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
-        let Scenario {
-            nodes,
-            network,
-            disk,
-            clock,
-            knobs,
-            workload: load,
-            faults: specs,
-            members,
-            users,
-            releases,
-            ..
-        } = scenario.settled(seed);
+        let Scenario { nodes, network, disk, clock, knobs, workload: load, faults: specs, members, users, .. } =
+            scenario.settled(seed);
         let (network, disk, clock) = (network.unwrap_or_default(), disk.unwrap_or_default(), clock.unwrap_or_default());
         let (knobs, load, specs) = (knobs.unwrap_or_default(), &load.unwrap_or_default(), specs.unwrap_or_default());
         let pick = |choice: Choice, span: Span| span.pick(weather.choose(choice, []));
@@ -155,7 +144,8 @@ impl Plan {
         let founders = usize::try_from(nodes).expect("few nodes");
         let rollout = members.as_ref().map(|spec| Rollout::draw(weather, spec, (founders, heal_at), &mut configs));
         let rollout = rollout.unwrap_or_default();
-        let rollout = releases.map_or(rollout, |spec| rollout.with_releases(weather, &spec, users.is_some()));
+        let rollout =
+            scenario.releases.as_ref().map_or(rollout, |it| rollout.with_releases(weather, it, users.is_some()));
         Plan {
             clock_ppm,
             core: match rollout.late_start {

@@ -23,7 +23,7 @@ const SEQUENCE: u64 = 0x5e;
 
 /// Builds a request ID that is unique among this member's requests, even across restarts.
 pub(crate) fn request_id(boot: u64, sequence: u64) -> u64 {
-    assert!(sequence < 1 << SEQUENCE_BITS, "a member proposes less than 2^39 times between two restarts");
+    assert!(sequence < 1 << SEQUENCE_BITS, "sequence numbers begin below 2^39, and one boot uses fewer than that");
     (boot << SEQUENCE_BITS) | sequence
 }
 

@@ -34,6 +34,7 @@ class Coverage(unittest.TestCase):
 
     def test_the_checked_in_exclusions_are_well_formed(self) -> None:
         self.assertTrue(exclusions.read(HERE / "exclusions.toml"))
+        self.assertTrue(exclusions.read(HERE / "server-exclusions.toml"))
 
     def test_a_field_with_one_value_is_constant(self) -> None:
         log = "".join(f'NodeConfig {{"a":{a},"b":{{"secs":1,"nanos":500000000}}}}\n' for a in (1, 2))

@@ -1,8 +1,6 @@
 //! A client that writes its own HTTP/2 frames (RFC 9113), for the `protocol` checker: a member serves every legal
 //! framing of a call, reports every illegal frame with the right error code, and obeys flow control.
 
-use std::io::Write as _;
-
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth, permille};
 use flate2::{Compression, write::GzEncoder};
@@ -10,11 +8,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Clients;
 use super::connection::Transport;
-use crate::world::{host_name, within};
+use crate::world::{Machine, host_name, within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
-const GRPC: (&str, &str) = ("content-type", "application/grpc");
+pub(super) const GRPC: (&str, &str) = ("content-type", "application/grpc");
 /// The initial flow control window of a connection.
 const WINDOW_BYTES: usize = 65_535;
 
@@ -120,10 +118,8 @@ fn begin_call(is_compressed: bool, draw: u64) -> Vec<u8> {
 
 /// Sends the call's empty message in two frames. An empty frame or trailers end the stream.
 fn finish_call(is_compressed: bool, draw: u64) -> Option<Vec<u8>> {
-    let mut message = Vec::new();
-    if is_compressed {
-        GzEncoder::new(&mut message, Compression::none()).flush().ok()?;
-    }
+    let message =
+        if is_compressed { GzEncoder::new(Vec::new(), Compression::none()).finish().ok()? } else { Vec::new() };
     let message = [&[is_compressed.into()][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let (first, second) = message.split_at(below(nth(draw, 0), message.len() as u64) as usize);
     let harmless = encode(HARMLESS[below(nth(draw, 1), HARMLESS.len() as u64) as usize]);
@@ -177,6 +173,7 @@ async fn reaction(transport: &mut Transport) -> Option<Reaction> {
 
 /// Makes one call, whose frames are unusual or end with an illegal one.
 pub(super) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+    let process = clients.world().lock().machines[machine].process;
     let (mut transport, is_compressed) = (clients.open(machine, &clients.tls, b"h2").await?, permille(draw, 300));
     let (rest, expected) = match ILLEGAL.get(below(nth(draw, 20), 2 * ILLEGAL.len() as u64) as usize) {
         Some((frame, code)) => ([*frame, (PING, 0, 0, b"8 bytes!")].map(encode).concat(), Reaction::Error(*code)),
@@ -188,7 +185,9 @@ pub(super) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Op
     };
     let found = within(clients.timeout(), exchange).await??;
     // A member that is stopping may fail any call.
-    let is_excused = found == Reaction::Failed && clients.world().lock().machines[machine].signalled_at.is_some();
+    let Machine { signalled_at, process: now_running, .. } = clients.world().lock().machines[machine];
+    let is_stopping = signalled_at.is_some() || now_running != process || !clients.world().members().contains(&machine);
+    let is_excused = found == Reaction::Failed && is_stopping;
     if found == expected {
         clients.world().mark("server: unusual frames were handled");
     } else if !is_excused {
@@ -224,6 +223,8 @@ pub(super) async fn exhaust_windows(clients: &Clients, machine: MachineId, draw:
             }
         }
     }
-    clients.world().mark("server: flow control windows were exhausted");
+    if received.iter().sum::<usize>() == WINDOW_BYTES {
+        clients.world().mark("server: a connection's flow control window was exhausted");
+    }
     Some(())
 }

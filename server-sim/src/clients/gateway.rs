@@ -79,6 +79,10 @@ pub(super) async fn call(
 pub(super) async fn stream(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
     let mut connection = clients.connect_anonymously(machine, draw, &clients.tls).await?;
     let token = within(clients.timeout(), log_in(clients, &mut connection)).await??;
+    // Auth may be enabled at any moment, and a request without a token is then invalid.
+    if token.is_none() && clients.world().plan.users.is_some() {
+        return None;
+    }
     let ids: Vec<String> = (0..2 + below(nth(draw, 10), 6)).map(|n| (UNUSED_LEASE + n).to_string()).collect();
     let padded = |(id, n)| format!("{{{:1$}\"ID\":{id}}}", "", below(nth(draw, n), 60) as usize);
     let mut text = Bytes::from(ids.iter().zip(20..).map(padded).collect::<String>());
@@ -96,7 +100,7 @@ pub(super) async fn stream(clients: &Clients, machine: MachineId, draw: u64) -> 
         let code = response["error"]["code"].as_i64().or(response["code"].as_i64());
         if code.is_some_and(|code| code != Code::InvalidArgument as i64) {
             return None;
-        } else if response["result"]["ID"] != id && token.is_some() == clients.world().plan.users.is_some() {
+        } else if response["result"]["ID"] != id {
             clients.malformed(format!("a gateway stream of {machine} answers request {id} with {response}"));
         }
     }
@@ -136,7 +140,7 @@ fn map_bytes(value: &mut Value, map: &impl Fn(&str) -> Value) {
 }
 
 /// Returns root's token, or no token while auth is not enabled. Returns `None` if the login fails.
-async fn log_in(clients: &Clients, connection: &mut Connection) -> Option<Option<String>> {
+pub(super) async fn log_in(clients: &Clients, connection: &mut Connection) -> Option<Option<String>> {
     if clients.world().plan.users.is_none() {
         return Some(None);
     }

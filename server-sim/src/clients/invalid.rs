@@ -3,17 +3,17 @@
 use bytes::Bytes;
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth};
-use http::header::HOST;
+use http::header::{AUTHORIZATION, HOST};
 use http_body_util::{BodyExt as _, Full};
 use tonic::body::Body;
 
 use super::Clients;
-use super::gateway::over_http1;
+use super::frames::GRPC;
+use super::gateway::{log_in, over_http1};
 use crate::world::{host_name, within};
 
 type Fields = &'static [(&'static str, &'static str)];
 
-const GRPC: (&str, &str) = ("content-type", "application/grpc");
 const RANGE: &str = "/etcdserverpb.KV/Range";
 /// A `RangeRequest` for the key `k`, as a gRPC message and as JSON.
 const MESSAGE: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
@@ -66,8 +66,12 @@ pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Opt
     let request = fields.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let mut request = request.body(Body::new(Full::new(Bytes::from_static(body)))).expect("a valid request");
     let exchange = async {
+        let mut connection = clients.connect_anonymously(machine, draw, &clients.tls).await?;
+        if let Some(token) = log_in(clients, &mut connection).await? {
+            request.headers_mut().insert(AUTHORIZATION, token.parse().expect("a token is ASCII"));
+        }
         let response = if fields.contains(&GRPC) {
-            clients.connect_anonymously(machine, draw, &clients.tls).await?.http.send_request(request).await.ok()?
+            connection.http.send_request(request).await.ok()?
         } else {
             request.headers_mut().insert(HOST, host.parse().expect("a host name"));
             over_http1(clients.open(machine, &clients.tls, b"http/1.1").await?, request).await?
