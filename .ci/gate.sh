@@ -50,7 +50,8 @@ section_lint() {
     cargo_beside clippy --workspace --all-targets --locked -- -D warnings
     # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
     cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
-    go -C tests/etcd vet ./...
+    # With the flags of `packages`, so that its compiled dependencies are reused.
+    CGO_ENABLED=0 go -C tests/etcd vet -trimpath ./...
     heading "lint: the bans of clippy.toml"
     local bad=target/ci/bans output banned
     mkdir -p "$bad/src"
@@ -90,9 +91,9 @@ section_test() {
     time cargo test --workspace --locked --no-fail-fast
 }
 
-# A few seeds of each scenario, with the binary that `test` has built. The seeds are fixed, so a failure is due to the
-# change; `cargo run --release` draws fresh ones.
+# One seed of each scenario, with the binary that `test` has built; `catalogue` runs forty. The seed is fixed, so a
+# failure is due to the change. `cargo run --release` draws fresh ones.
 section_scenarios() {
     programs
-    target/debug/detcd-sim run --seeds 0..3 --out target/ci/failures
+    target/debug/detcd-sim run --seed 0 --out target/ci/failures
 }
