@@ -27,9 +27,8 @@ impl Mirror {
     /// Follows a note of the node, and appends to `notes` what today's node would report in its place.
     pub fn follow(&mut self, note: Note, notes: &mut Vec<Note>) {
         match &note {
-            Note::Applying(entry) => {
-                return notes.extend(self.is_in_sync.then(|| self.apply(entry)).unwrap_or_default());
-            }
+            Note::Applying(entry) if self.is_in_sync => return notes.extend(self.apply(entry)),
+            Note::Applying(_) => return,
             Note::Applied { index, state, .. } if self.is_in_sync => {
                 assert_eq!(self.state.digest(), *state, "the two releases apply entry {index} differently");
             }
