@@ -230,6 +230,10 @@ impl ClientSide<'_, '_> {
                 self.clients.have_probed_members.push(client);
             }
             Role::Prober if matches!(open.request, Request::Downgrade(_)) => {}
+            Role::Prober if matches!(open.request, Request::Range(_)) => {
+                let is_answered = is_ok || matches!(outcome, Outcome::Failed(Status::Corrupt));
+                self.clients.have_read.extend(is_answered.then_some(client));
+            }
             Role::Prober if is_ok => self.clients.to_probe.retain(|other| *other != client),
             Role::Prober => {}
             Role::Locker(_) | Role::Keeper(_) => self.answer_to_lock_worker(role, outcome),

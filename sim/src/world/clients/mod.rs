@@ -28,6 +28,8 @@ pub(super) struct Clients {
     pub to_probe: Vec<u32>,
     /// The probers whose membership change has been answered.
     pub have_probed_members: Vec<u32>,
+    /// The probers whose linearizable read has been answered.
+    pub have_read: Vec<u32>,
     /// The simple tokens that were given out, oldest first.
     pub tokens: Vec<bytes::Bytes>,
 }
@@ -40,6 +42,7 @@ impl Clients {
             workers: (0..plan.workload.locks.workers).map(|_| LockWorker::default()).collect(),
             to_probe: Vec::new(),
             have_probed_members: Vec::new(),
+            have_read: Vec::new(),
             tokens: Vec::new(),
         }
     }

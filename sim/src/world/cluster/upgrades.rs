@@ -140,9 +140,12 @@ impl World<'_> {
 
     /// Returns the request that the prober at `machine` must have answered before it writes, if there is one. It
     /// finalizes an upgrade that all members have, and then tests the path of membership changes without making one.
+    /// With mixed versions it reads first, because `requests` does not check the reads of the previous release.
     pub(in crate::world) fn cluster_probe(&self, prober: u32, machine: MachineId) -> Option<Request> {
-        if self.run.plan.members.is_none() && self.run.plan.rollout.releases.is_none() {
-            return None;
+        if self.run.plan.rollout.releases.is_none() {
+            self.run.plan.members.as_ref()?;
+        } else if !self.clients.have_read.contains(&prober) {
+            return Some(Request::Range(pb::RangeRequest { key: "probe".into(), ..Default::default() }));
         }
         let version = self.cluster[machine].process.node.as_ref()?.view().version();
         let is_upgraded = |member| self.is_present(member) && self.run.plan.nodes[member].version == CLUSTER_VERSION;

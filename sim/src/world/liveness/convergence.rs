@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use detcd_core::api::Request;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{NodeStatus, Phase, Role};
@@ -250,7 +251,11 @@ impl World<'_> {
         }
         if let Some(prober) = self.clients.to_probe.first() {
             let machine = self.clients.all[*prober as usize].machine;
-            let what = self.cluster_probe(*prober, machine).map_or("write", |_| "change the cluster");
+            let what = match self.cluster_probe(*prober, machine) {
+                None => "write",
+                Some(Request::Range(_)) => "read",
+                Some(_) => "change the cluster",
+            };
             return Some(format!("nobody can {what} at {machine}"));
         }
         let busy = self.clients.all.iter().position(|client| !client.is_idle());
