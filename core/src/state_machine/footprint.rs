@@ -58,7 +58,7 @@ impl<'a> Footprint<'a> {
 
     /// Returns the total size of the values that the write keeps, counting each as at least `value_bytes_min`.
     pub(crate) fn kept_bytes(&self, view: &StoreView, value_bytes_min: u64) -> i64 {
-        let size = |key: &&[u8]| view.store.mvcc.get(key, ReadAt::Latest).map_or(0, |record| record.value().len());
+        let size = |key: &&[u8]| view.store.mvcc.get(key, ReadAt::Latest).map_or(0, |record| record.value_len());
         let bytes = self.kept.iter().map(|key| value_bytes_min.max(size(key) as u64)).sum::<u64>();
         i64::try_from(bytes).unwrap_or(i64::MAX)
     }
@@ -102,7 +102,7 @@ pub(crate) fn reads_many_keys(txn: &pb::TxnRequest, view: &StoreView, keys_max: 
 /// Returns how many keys it counts as when a range operation visits `record`. The index compares keys as it scans them,
 /// and only a sort reads the values.
 fn read_cost(range: &pb::RangeRequest, record: &Record) -> u64 {
-    let value_bytes = if range.sort_target() == SortTarget::Value { record.value().len() } else { 0 };
+    let value_bytes = if range.sort_target() == SortTarget::Value { record.value_len() } else { 0 };
     1 + (record.key().len() + value_bytes) as u64 / SCAN_BYTES_PER_KEY
 }
 

@@ -65,7 +65,7 @@ impl History {
     }
 
     /// The record at `at`, if it is still there.
-    fn get(&self, at: Position) -> Option<&Record> {
+    pub(super) fn get(&self, at: Position) -> Option<&Record> {
         let row = if at >= self.last.0 { &self.last.1 } else { self.rows.get_prev(&at)?.1 };
         row.get(index_in_row(row, at)?)
     }

@@ -87,9 +87,10 @@ impl Mvcc {
             return None;
         };
         let before = newest.numbers();
+        let value = value.map_or_else(|| newest.value(), std::borrow::Cow::Borrowed);
         let contents = Contents {
             key,
-            value: value.unwrap_or(newest.value()),
+            value: &value,
             at,
             create_revision: before.create_revision,
             version: before.version + 1,
@@ -296,6 +297,21 @@ impl Mvcc {
             }
             ReadAt::Revision(revision) => self.visit_past(range, revision, each),
         }
+    }
+
+    /// Like [`Mvcc::visit`], in descending order.
+    pub(crate) fn visit_reverse<'a>(&'a self, range: &KeyRange, at: ReadAt, each: impl FnMut(&'a Record) -> bool) {
+        let mut records = Vec::new();
+        self.visit(range, at, |record| {
+            records.push(record);
+            true
+        });
+        let _ = records.into_iter().rev().all(each);
+    }
+
+    /// Returns the newest record of a key, which may be a tombstone.
+    pub(crate) fn newest(&self, key: &[u8]) -> Option<&Record> {
+        self.live.get(key).or_else(|| self.deleted.get(key))
     }
 
     /// Walks live and deleted keys side by side, so that they come in order.

@@ -123,7 +123,7 @@ fn sort(records: &mut [&Record], request: &pb::RangeRequest) {
             SortTarget::Version => a.version().cmp(&b.version()),
             SortTarget::Create => a.create_revision().cmp(&b.create_revision()),
             SortTarget::Mod => a.at().revision.cmp(&b.at().revision),
-            SortTarget::Value => a.value().cmp(b.value()),
+            SortTarget::Value => a.value().cmp(&b.value()),
         }
     };
     match request.sort_order() {

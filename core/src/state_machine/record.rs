@@ -1,5 +1,6 @@
 //! MVCC records. A record is one version of one key, or a tombstone.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -140,7 +141,7 @@ impl Record {
     pub fn contents(&self) -> Contents<'_> {
         let Numbers { sub, create_revision, version, lease, .. } = self.visible_numbers();
         let at = Position { revision: self.revision(), sub };
-        Contents { key: self.key(), value: self.value(), at, create_revision, version, lease }
+        Contents { key: self.key(), value: &self.data[self.value_start()..], at, create_revision, version, lease }
     }
 
     #[inline]
@@ -182,8 +183,19 @@ impl Record {
 
     /// The value; empty for a deletion.
     #[inline]
-    pub fn value(&self) -> &[u8] {
-        &self.data[self.value_start()..]
+    pub fn value(&self) -> Cow<'_, [u8]> {
+        Cow::Borrowed(&self.data[self.value_start()..])
+    }
+
+    /// Returns the length of the value, in O(1).
+    #[inline]
+    pub fn value_len(&self) -> usize {
+        self.data.len() - self.value_start()
+    }
+
+    /// Converts the record to a `KeyValue` without its value, in O(1).
+    pub fn to_key_only(&self) -> mvccpb::KeyValue {
+        mvccpb::KeyValue { value: Bytes::new(), ..self.to_key_value() }
     }
 
     /// Returns the record's position in the history.

@@ -28,7 +28,7 @@ pub(super) const SCAN_BYTES_PER_KEY: u64 = 1024;
 /// Returns how many keys it counts as when a compare visits `record`. The index compares keys as it scans them.
 pub(super) fn scan_cost(compare: &pb::Compare, record: &Record) -> u64 {
     let operand_bytes = if let Some(TargetUnion::Value(value)) = &compare.target_union { value.len() } else { 0 };
-    1 + (record.key().len() + record.value().len().min(operand_bytes)) as u64 / SCAN_BYTES_PER_KEY
+    1 + (record.key().len() + record.value_len().min(operand_bytes)) as u64 / SCAN_BYTES_PER_KEY
 }
 
 /// Executes a transaction that may write, and adds the number of keys that it scans to `scanned_keys`.
@@ -108,7 +108,7 @@ fn matches(compare: &pb::Compare, record: Option<&Record>) -> bool {
         (Ok(CompareTarget::Lease), _) => number(|r| r.lease()).cmp(&0),
         (Ok(CompareTarget::Value), operand) => {
             let operand: &[u8] = if let Some(TargetUnion::Value(value)) = operand { value } else { &[] };
-            record.map_or(&[][..], |record| record.value()).cmp(operand)
+            record.map(Record::value).unwrap_or_default()[..].cmp(operand)
         }
         (Err(_), _) => Ordering::Equal,
     };

@@ -225,6 +225,11 @@ impl StoreView {
         self.store.mvcc.logical_bytes()
     }
 
+    /// Returns the approximate memory that the keys and their history take on this member, in bytes. O(1).
+    pub fn memory_bytes(&self) -> u64 {
+        self.logical_bytes().0.unsigned_abs()
+    }
+
     /// Returns the state digest, which is equal on all members at the same applied index. O(1).
     pub fn digest(&self) -> Digest {
         self.store.digest()
