@@ -1,6 +1,7 @@
 //! The types that a server needs for etcd's client API: requests, responses, errors, and reads that can run on any
 //! thread.
 
+pub mod encoder;
 pub mod read;
 pub mod read_stream;
 

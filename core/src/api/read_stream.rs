@@ -1,14 +1,13 @@
 //! Splits a range read into a stream of chunks (contract, section 1.1 RangeStream). Pure; can run on any thread.
 
 use bytes::Bytes;
-use prost::Message;
 
-use super::read::execute;
-use crate::contract::{ReadRequest, Response, Status};
+use super::encoder::Encoder;
+use crate::contract::Status;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::state_machine::StoreView;
-use crate::state_machine::range::{count, range_uncounted};
+use crate::state_machine::range::{Selection, count, select, select_uncounted};
+use crate::state_machine::{Record, StoreView};
 
 /// How many keys the first chunk has.
 const FIRST_CHUNK_KEYS: usize = 10;
@@ -46,8 +45,8 @@ pub struct RangeChunks {
     /// How many keys were given.
     given: i64,
     /// What is left of a range that had to be sorted as a whole. etcd sorts each chunk, and goes on behind the last key
-    /// of that, so that keys can be missing or come twice.
-    sorted: Option<pb::RangeResponse>,
+    /// of that, so that keys can be missing or come twice. The records are in reverse order.
+    sorted: Option<Selection<Record>>,
     is_over: bool,
 }
 
@@ -69,67 +68,78 @@ impl RangeChunks {
     /// # Errors
     /// Fails if the revision is compacted or does not exist yet.
     pub fn next_chunk(&mut self) -> Option<Result<pb::RangeResponse, Status>> {
+        Some(self.select()?.map(|chunk| {
+            let response = chunk.response(self.header());
+            self.fit(prost::Message::encoded_len(&response));
+            response
+        }))
+    }
+
+    /// Like [`RangeChunks::next_chunk`], but reads no values, and returns the encoder of a `RangeStreamResponse`.
+    pub fn next_encoder(&mut self) -> Option<Result<Encoder, Status>> {
+        Some(self.select()?.map(|chunk| {
+            let encoder = Encoder::range(self.header(), chunk);
+            self.fit(encoder.remaining_bytes());
+            encoder.nested(1)
+        }))
+    }
+
+    /// Returns whether the next chunk has to sort the whole range.
+    pub fn sorts_next(&self) -> bool {
+        is_sorted(&self.request) && self.sorted.is_none() && !self.is_over
+    }
+
+    fn header(&self) -> Option<pb::ResponseHeader> {
+        self.is_over.then(|| pb::ResponseHeader { revision: self.view.revision(), ..self.header })
+    }
+
+    fn select(&mut self) -> Option<Result<Selection<Record>, Status>> {
         if self.is_over {
             return None;
         }
-        let chunk = match (self.request.count_only, is_sorted(&self.request)) {
-            (true, _) => {
-                self.is_over = true;
-                self.all()
-            }
-            (false, true) => self.some_sorted(),
-            (false, false) => self.some_keys(),
-        };
+        let is_whole = self.request.count_only || is_sorted(&self.request);
+        let chunk = if is_whole { self.some_sorted() } else { self.some_keys() };
         self.is_over |= chunk.is_err();
         Some(chunk)
     }
 
-    fn all(&self) -> Result<pb::RangeResponse, Status> {
-        match execute(&self.view, &ReadRequest::Range(self.request.clone()), self.header)? {
-            Response::Range(response) => Ok(response),
-            other => unreachable!("a range is answered with a range, not {other:?}"),
-        }
-    }
-
-    fn some_sorted(&mut self) -> Result<pb::RangeResponse, Status> {
-        let mut all = match self.sorted.take() {
+    fn some_sorted(&mut self) -> Result<Selection<Record>, Status> {
+        let rest = match &mut self.sorted {
             Some(rest) => rest,
-            None => self.all()?,
+            none => {
+                let mut all = select(&self.view.store.mvcc, &self.request)?;
+                all.records.reverse();
+                none.insert(all.detach())
+            }
         };
-        let rest = all.kvs.split_off(self.chunk_keys.min(all.kvs.len()));
-        self.is_over = rest.is_empty();
-        if self.is_over {
-            return Ok(all);
-        }
-        let chunk = pb::RangeResponse { kvs: std::mem::replace(&mut all.kvs, rest), ..Default::default() };
-        self.sorted = Some(all);
-        self.fit(&chunk);
-        Ok(chunk)
+        let left = rest.records.len().saturating_sub(self.chunk_keys);
+        let records = rest.records.drain(left..).rev().collect();
+        self.is_over = left == 0;
+        let (more, count) = if self.is_over { (rest.more, rest.count) } else { (false, 0) };
+        Ok(Selection { records, fields: rest.fields, more, count })
     }
 
-    fn some_keys(&mut self) -> Result<pb::RangeResponse, Status> {
+    fn some_keys(&mut self) -> Result<Selection<Record>, Status> {
         let mvcc = &self.view.store.mvcc;
         let left = if self.request.limit > 0 { self.request.limit - self.given } else { i64::MAX };
         let keys_max = self.chunk_keys.min(usize::try_from(left).unwrap_or(usize::MAX));
-        let (kvs, more) = range_uncounted(mvcc, &self.request, keys_max)?;
-        self.given += kvs.len() as i64;
-        let mut chunk = pb::RangeResponse { kvs, ..Default::default() };
+        let mut chunk = select_uncounted(mvcc, &self.request, keys_max)?;
+        let more = std::mem::take(&mut chunk.more);
+        self.given += chunk.records.len() as i64;
         self.is_over = !more || self.given == self.request.limit;
-        if more && let Some(last) = chunk.kvs.last() {
-            self.request.key = after(&last.key);
+        if more && let Some(last) = chunk.records.last() {
+            self.request.key = after(last.key());
         }
         if self.is_over {
-            chunk.header = Some(pb::ResponseHeader { revision: self.view.revision(), ..self.header });
             chunk.more = more;
             chunk.count = self.given + if more { count(mvcc, &self.request)? } else { 0 };
         }
-        self.fit(&chunk);
         Ok(chunk)
     }
 
-    /// Doubles or halves the number of keys per chunk if `chunk` was far from the target size.
-    fn fit(&mut self, chunk: &pb::RangeResponse) {
-        self.chunk_keys = match chunk.encoded_len() {
+    /// Doubles or halves the number of keys per chunk if the last one, of `len` bytes, was far from the target size.
+    fn fit(&mut self, len: usize) {
+        self.chunk_keys = match len {
             len if len < self.chunk_bytes / 2 => self.chunk_keys.saturating_mul(2),
             len if len > self.chunk_bytes.saturating_mul(2) => (self.chunk_keys / 2).max(1),
             _ => self.chunk_keys,

@@ -1,6 +1,10 @@
 //! Tests of streaming a range in chunks.
 
+use prost::Message;
+
 use super::*;
+use crate::api::read::execute;
+use crate::contract::{ReadRequest, Response};
 use crate::proto::mvccpb::KeyValue;
 use crate::state_machine::{Command, StateMachine};
 
@@ -24,7 +28,14 @@ fn all(limit: i64) -> pb::RangeRequest {
 fn chunks(view: &StoreView, request: &pb::RangeRequest, chunk_bytes: usize) -> Vec<pb::RangeResponse> {
     let header = pb::ResponseHeader { member_id: 7, ..Default::default() };
     let mut chunks = RangeChunks::new(view.clone(), request.clone(), header, chunk_bytes);
-    std::iter::from_fn(|| chunks.next_chunk()).map(|chunk| chunk.expect("it can be read")).collect()
+    let chunks: Vec<_> = std::iter::from_fn(|| chunks.next_chunk()).map(|chunk| chunk.expect("readable")).collect();
+    let mut encoders = RangeChunks::new(view.clone(), request.clone(), header, chunk_bytes);
+    for chunk in &chunks {
+        let encoded = encoders.next_encoder().expect("as many").expect("readable").next_piece(usize::MAX);
+        assert_eq!(encoded, pb::RangeStreamResponse { range_response: Some(chunk.clone()) }.encode_to_vec());
+    }
+    assert!(encoders.next_encoder().is_none());
+    chunks
 }
 
 /// Merges the chunks into one response.
@@ -86,4 +97,18 @@ fn a_revision_that_cannot_be_read_is_told_once() {
     let mut chunks = RangeChunks::new(view, request, pb::ResponseHeader::default(), 100);
     assert_eq!(chunks.next_chunk(), Some(Err(Status::FutureRevision)));
     assert_eq!(chunks.next_chunk(), None);
+}
+
+#[test]
+fn a_sort_with_a_limit_returns_the_start_of_the_whole_sort() {
+    let view = view(200);
+    for target in [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value] {
+        for (order, limit) in [SortOrder::Ascend, SortOrder::Descend].into_iter().flat_map(|it| [(it, 1), (it, 40)]) {
+            let (sort_target, sort_order) = (target.into(), order.into());
+            let request = pb::RangeRequest { sort_target, sort_order, min_mod_revision: 9, ..all(0) };
+            let mut expected = pb::RangeResponse { more: true, ..whole(&view, &request) };
+            expected.kvs.truncate(usize::try_from(limit).expect("small"));
+            assert_eq!(whole(&view, &pb::RangeRequest { limit, ..request }), expected, "{target:?} {order:?}");
+        }
+    }
 }

@@ -18,6 +18,7 @@ mod plain_put;
 mod put;
 pub(crate) mod range;
 pub(crate) mod record;
+mod sort;
 pub(crate) mod store;
 pub(crate) mod txn;
 mod view;

@@ -1,9 +1,11 @@
 //! Executes `Range` requests (contract, section 1.1).
 
-use std::cmp::Ordering;
+use std::borrow::Borrow;
 
 use super::mvcc::{Mvcc, ReadAt};
 use super::record::Record;
+use super::sort::sort;
+use super::txn::SCAN_BYTES_PER_KEY;
 use crate::contract::Status;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
@@ -11,41 +13,113 @@ use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::mvccpb;
 use crate::types::Revision;
 
-/// Executes a plain `Range`. The response's header carries only the revision.
-pub(crate) fn range(mvcc: &Mvcc, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-    let at = read_at(mvcc, request.revision)?;
-    let keys = KeyRange::new(&request.key, &request.range_end);
-    let header = Some(pb::ResponseHeader { revision: mvcc.newest_revision(), ..pb::ResponseHeader::default() });
-    if request.count_only {
-        let count = mvcc.count(&keys, at) as i64;
-        return Ok(pb::RangeResponse { header, count, ..pb::RangeResponse::default() });
-    }
-    let (mut records, count) = collect(mvcc, &keys, at, request);
-    sort(&mut records, request);
-    let limit = limit_of(request);
-    let more = records.len() > limit;
-    records.truncate(limit);
-    let kvs = records.into_iter().map(|record| present(record, request)).collect();
-    Ok(pb::RangeResponse { header, kvs, more, count })
+/// Which of its optional fields a `KeyValue` has in a response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fields {
+    pub(crate) has_value: bool,
+    has_lease: bool,
 }
 
-/// Returns up to `keys_max` keys from the start of a range, without sorting or filtering, and whether more follow.
-/// Takes time proportional to the result, not to the size of the range.
-pub(crate) fn range_uncounted(
+impl Fields {
+    /// With `keys_only`, etcd 3.7 reads only its index and so omits the lease, unless it sorts by value (contract,
+    /// section 0).
+    pub(crate) fn of(request: &pb::RangeRequest) -> Fields {
+        let has_value = !request.keys_only;
+        Fields { has_value, has_lease: has_value || request.sort_target() == SortTarget::Value }
+    }
+
+    /// Returns the create revision, the mod revision, the version and the lease.
+    pub(crate) fn numbers(self, record: &Record) -> [i64; 4] {
+        let numbers = record.numbers();
+        [numbers.create_revision, record.revision(), numbers.version, if self.has_lease { numbers.lease } else { 0 }]
+    }
+
+    fn present(self, record: &Record) -> mvccpb::KeyValue {
+        match self {
+            Fields { has_value: true, .. } => record.to_key_value(),
+            Fields { has_lease: true, .. } => record.to_key_only(),
+            Fields { .. } => mvccpb::KeyValue { lease: 0, ..record.to_key_only() },
+        }
+    }
+}
+
+/// The result of a range, as records whose values have not been read.
+#[derive(Clone, Debug)]
+pub(crate) struct Selection<R> {
+    pub(crate) records: Vec<R>,
+    pub(crate) fields: Fields,
+    pub(crate) more: bool,
+    pub(crate) count: i64,
+}
+
+impl<R: Borrow<Record>> Selection<R> {
+    /// Makes the selection independent of the store.
+    pub(crate) fn detach(&self) -> Selection<Record> {
+        let records = self.records.iter().map(|record| record.borrow().clone()).collect();
+        Selection { records, fields: self.fields, more: self.more, count: self.count }
+    }
+
+    /// Reads the values, and builds the response.
+    pub(crate) fn response(&self, header: Option<pb::ResponseHeader>) -> pb::RangeResponse {
+        let kvs = self.records.iter().map(|record| self.fields.present(record.borrow())).collect();
+        pb::RangeResponse { header, kvs, more: self.more, count: self.count }
+    }
+}
+
+/// Executes a plain `Range`. The response's header carries only the revision.
+pub(crate) fn range(mvcc: &Mvcc, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+    let header = Some(pb::ResponseHeader { revision: mvcc.newest_revision(), ..pb::ResponseHeader::default() });
+    Ok(select(mvcc, request)?.response(header))
+}
+
+/// Finds the records that a range returns. In either order of keys, it visits none beyond the first that it omits.
+pub(crate) fn select<'a>(mvcc: &'a Mvcc, request: &pb::RangeRequest) -> Result<Selection<&'a Record>, Status> {
+    let at = read_at(mvcc, request.revision)?;
+    let keys = KeyRange::new(&request.key, &request.range_end);
+    let (mut records, count) = if request.count_only { (Vec::new(), None) } else { collect(mvcc, &keys, at, request) };
+    let count = count.unwrap_or_else(|| mvcc.count(&keys, at)) as i64;
+    let more = records.len() > limit_of(request);
+    records.truncate(limit_of(request));
+    Ok(Selection { records, fields: Fields::of(request), more, count })
+}
+
+/// Returns up to `keys_max` keys from the start of a range, without sorting, filtering or counting.
+pub(crate) fn select_uncounted(
     mvcc: &Mvcc,
     request: &pb::RangeRequest,
     keys_max: usize,
-) -> Result<(Vec<mvccpb::KeyValue>, bool), Status> {
+) -> Result<Selection<Record>, Status> {
     let at = read_at(mvcc, request.revision)?;
-    let (mut kvs, mut more) = (Vec::new(), false);
+    let (mut records, mut more) = (Vec::new(), false);
     mvcc.visit(&KeyRange::new(&request.key, &request.range_end), at, |record| {
-        more = kvs.len() == keys_max;
+        more = records.len() == keys_max;
         if !more {
-            kvs.push(present(record, request));
+            records.push(record.clone());
         }
         !more
     });
-    Ok((kvs, more))
+    Ok(Selection { records, fields: Fields::of(request), more, count: 0 })
+}
+
+/// Returns how many keys [`select`] visits at most. The values of a sort by value count as further keys, but are added
+/// only until the result exceeds `keys_max`.
+pub(crate) fn cost(mvcc: &Mvcc, request: &pb::RangeRequest, keys_max: usize) -> Result<usize, Status> {
+    if request.count_only || request.range_end.is_empty() {
+        return Ok(1);
+    }
+    let (keys, at) = (KeyRange::new(&request.key, &request.range_end), read_at(mvcc, request.revision)?);
+    let is_page = stops_at_limit(request) && !has_filters(request);
+    let mut cost = if is_page { limit_of(request) } else { usize::MAX };
+    if cost >= keys_max {
+        cost = cost.min(mvcc.count(&keys, at));
+    }
+    if request.sort_target() == SortTarget::Value {
+        mvcc.visit(&keys, at, |record| {
+            cost += 1 + record.value_len() / SCAN_BYTES_PER_KEY as usize;
+            cost <= keys_max
+        });
+    }
+    Ok(cost + 1)
 }
 
 /// Returns the number of keys in a range.
@@ -68,22 +142,45 @@ fn read_at(mvcc: &Mvcc, revision: Revision) -> Result<ReadAt, Status> {
     Ok(ReadAt::Revision(revision))
 }
 
-/// Returns the records that pass the filters (at least as many as the limit needs), and the unfiltered key count.
-fn collect<'a>(mvcc: &'a Mvcc, keys: &KeyRange, at: ReadAt, request: &pb::RangeRequest) -> (Vec<&'a Record>, i64) {
-    // One more than the limit shows whether there is more. A sort or a filter has to see all; but without an order the
-    // limit comes before the sort, as in etcd.
-    let early = is_key_order(request) && !has_filters(request);
-    let wanted = if early { limit_of(request).saturating_add(1) } else { usize::MAX };
-    let mut records = Vec::new();
-    let mut count = 0;
-    mvcc.visit(keys, at, |record| {
-        count += 1;
-        if records.len() < wanted && passes(record, request) {
+/// Returns the sorted records that pass the filters, as many as the limit needs and at least one more if there is one.
+/// Also returns the unfiltered key count, if it has visited all keys.
+fn collect<'a>(
+    mvcc: &'a Mvcc,
+    keys: &KeyRange,
+    at: ReadAt,
+    request: &pb::RangeRequest,
+) -> (Vec<&'a Record>, Option<usize>) {
+    let (target, descends) = (request.sort_target(), request.sort_order() == SortOrder::Descend);
+    let wanted = limit_of(request).saturating_add(1);
+    let (stops, filters) = (stops_at_limit(request), has_filters(request));
+    // A sort drops all but the best records whenever it has this many. The slack amortizes the sorts of a small limit.
+    let kept_max = wanted.saturating_mul(2).max(32);
+    let (mut records, mut visited, mut has_stopped) = (Vec::new(), 0, false);
+    let each = |record: &'a Record| {
+        visited += 1;
+        if !filters || passes(record, request) {
             records.push(record);
         }
-        true
-    });
-    (records, count)
+        if records.len() == kept_max {
+            sort(&mut records, target, descends);
+            records.truncate(wanted);
+        }
+        has_stopped = stops && records.len() == wanted;
+        !has_stopped
+    };
+    if descends && target == SortTarget::Key {
+        mvcc.visit_reverse(keys, at, each);
+    } else {
+        mvcc.visit(keys, at, each);
+    }
+    sort(&mut records, target, descends);
+    (records, (!has_stopped).then_some(visited))
+}
+
+/// Whether the keys beyond the limit cannot change the result. A sort has to see all; but without an order and without
+/// filters the limit comes before the sort, as in etcd.
+fn stops_at_limit(request: &pb::RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key || is_key_order(request) && !has_filters(request)
 }
 
 fn limit_of(request: &pb::RangeRequest) -> usize {
@@ -110,37 +207,4 @@ fn passes(record: &Record, request: &pb::RangeRequest) -> bool {
         |value: Revision, min: Revision, max: Revision| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(record.at().revision, request.min_mod_revision, request.max_mod_revision)
         && within(record.create_revision(), request.min_create_revision, request.max_create_revision)
-}
-
-fn sort(records: &mut [&Record], request: &pb::RangeRequest) {
-    let target = request.sort_target();
-    if target == SortTarget::Key && request.sort_order() != SortOrder::Descend {
-        return;
-    }
-    let compare = |a: &Record, b: &Record| -> Ordering {
-        match target {
-            SortTarget::Key => a.key().cmp(b.key()),
-            SortTarget::Version => a.version().cmp(&b.version()),
-            SortTarget::Create => a.create_revision().cmp(&b.create_revision()),
-            SortTarget::Mod => a.at().revision.cmp(&b.at().revision),
-            SortTarget::Value => a.value().cmp(&b.value()),
-        }
-    };
-    match request.sort_order() {
-        SortOrder::Descend => records.sort_by(|a, b| compare(b, a)),
-        SortOrder::None | SortOrder::Ascend => records.sort_by(|a, b| compare(a, b)),
-    }
-}
-
-/// Converts a record to the `KeyValue` for a response. With `keys_only`, etcd 3.7 reads only its index and so omits the
-/// lease, unless it sorts by value (contract, section 0).
-fn present(record: &Record, request: &pb::RangeRequest) -> mvccpb::KeyValue {
-    let mut key_value = record.to_key_value();
-    if request.keys_only {
-        key_value.value.clear();
-        if request.sort_target() != SortTarget::Value {
-            key_value.lease = 0;
-        }
-    }
-    key_value
 }

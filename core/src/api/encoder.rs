@@ -1,0 +1,195 @@
+//! Encodes a response piece by piece. It holds records and not their values, so a value is read, and decompressed,
+//! only for the piece that contains it.
+
+use std::collections::VecDeque;
+
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64, key_len};
+
+use crate::proto::etcdserverpb as pb;
+use crate::state_machine::Record;
+use crate::state_machine::range::{Fields, Selection};
+
+/// A protobuf message whose exact length is known before it is encoded. The bytes are those that prost would produce.
+#[derive(Clone, Debug, Default)]
+pub struct Encoder {
+    segments: VecDeque<Segment>,
+    remaining_bytes: usize,
+    indivisible_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+enum Segment {
+    /// Fields that are already encoded, or the tag and length of a nested message.
+    Encoded(Vec<u8>),
+    KeyValues(KeyValues),
+}
+
+/// The rest of a repeated `KeyValue` field.
+#[derive(Clone, Debug)]
+struct KeyValues {
+    tag: u32,
+    fields: Fields,
+    records: std::vec::IntoIter<Record>,
+}
+
+impl Encoder {
+    /// Starts a message with the fields of `message`.
+    pub(super) fn of(message: &impl Message) -> Encoder {
+        Encoder::encoded(message.encode_to_vec())
+    }
+
+    fn encoded(bytes: Vec<u8>) -> Encoder {
+        let len = bytes.len();
+        Encoder { segments: [Segment::Encoded(bytes)].into(), remaining_bytes: len, indivisible_bytes: len }
+    }
+
+    /// Creates the field `tag` with a `KeyValue` for each record.
+    pub(super) fn key_values(tag: u32, records: Vec<Record>, fields: Fields) -> Encoder {
+        let mut encoder = Encoder::default();
+        for record in &records {
+            let len = field_len(tag, KeyValue::new(record, fields).len);
+            encoder.remaining_bytes += len;
+            encoder.indivisible_bytes = encoder.indivisible_bytes.max(len);
+        }
+        encoder.segments.push_back(Segment::KeyValues(KeyValues { tag, fields, records: records.into_iter() }));
+        encoder
+    }
+
+    /// Creates a `RangeResponse`.
+    pub(super) fn range(header: Option<pb::ResponseHeader>, selection: Selection<Record>) -> Encoder {
+        let Selection { records, fields, more, count } = selection;
+        Encoder::of(&pb::RangeResponse { header, ..Default::default() })
+            .then(Encoder::key_values(2, records, fields))
+            .then(Encoder::of(&pb::RangeResponse { more, count, ..Default::default() }))
+    }
+
+    /// Appends the fields of `next`.
+    pub(super) fn then(mut self, mut next: Encoder) -> Encoder {
+        self.segments.append(&mut next.segments);
+        self.remaining_bytes += next.remaining_bytes;
+        self.indivisible_bytes = self.indivisible_bytes.max(next.indivisible_bytes);
+        self
+    }
+
+    /// Makes the message the field `tag` of an enclosing one.
+    pub(super) fn nested(self, tag: u32) -> Encoder {
+        let mut prefix = Vec::new();
+        write_prefix(tag, self.remaining_bytes, &mut prefix);
+        Encoder::encoded(prefix).then(self)
+    }
+
+    /// Returns the number of bytes that are still to be encoded.
+    pub fn remaining_bytes(&self) -> usize {
+        self.remaining_bytes
+    }
+
+    /// Returns the length of the longest part that is never split between pieces.
+    pub fn indivisible_bytes(&self) -> usize {
+        self.indivisible_bytes
+    }
+
+    /// Returns the memory that a new encoder takes, without the records, which it shares with the store.
+    pub fn held_bytes(&self) -> usize {
+        let bytes = |segment: &Segment| match segment {
+            Segment::Encoded(bytes) => bytes.capacity(),
+            Segment::KeyValues(list) => size_of_val(list.records.as_slice()),
+        };
+        self.segments.capacity() * size_of::<Segment>() + self.segments.iter().map(bytes).sum::<usize>()
+    }
+
+    /// Appends all remaining bytes to `out`.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        for segment in &self.segments {
+            match segment {
+                Segment::Encoded(bytes) => out.extend_from_slice(bytes),
+                Segment::KeyValues(KeyValues { tag, fields, records }) => {
+                    records.as_slice().iter().for_each(|record| KeyValue::new(record, *fields).write(*tag, out));
+                }
+            }
+        }
+    }
+
+    /// Encodes the next piece, which is empty only at the end. It has at most `bytes_max` bytes, or
+    /// [`Encoder::indivisible_bytes`] if that is more. A piece may end inside a nested message, but in no other field.
+    pub fn next_piece(&mut self, bytes_max: usize) -> Vec<u8> {
+        let mut piece = Vec::with_capacity(bytes_max.min(self.remaining_bytes));
+        let fits = |piece: &[u8], len: usize| piece.is_empty() || piece.len() + len <= bytes_max;
+        'full: while let Some(segment) = self.segments.front_mut() {
+            match segment {
+                Segment::Encoded(bytes) if fits(&piece, bytes.len()) => piece.extend_from_slice(bytes),
+                Segment::Encoded(_) => break,
+                Segment::KeyValues(KeyValues { tag, fields, records }) => {
+                    while let Some(record) = records.as_slice().first() {
+                        let key_value = KeyValue::new(record, *fields);
+                        let len = field_len(*tag, key_value.len);
+                        if !fits(&piece, len) {
+                            break 'full;
+                        }
+                        piece.reserve_exact(len);
+                        key_value.write(*tag, &mut piece);
+                        records.next();
+                    }
+                }
+            }
+            self.segments.pop_front();
+        }
+        self.remaining_bytes -= piece.len();
+        piece
+    }
+}
+
+/// A record as an `mvccpb.KeyValue`.
+struct KeyValue<'a> {
+    record: &'a Record,
+    /// The fields with the tags [`NUMBER_TAGS`].
+    numbers: [i64; 4],
+    value_len: usize,
+    len: usize,
+}
+
+const KEY_TAG: u32 = 1;
+const VALUE_TAG: u32 = 5;
+const LEASE_TAG: u32 = 6;
+const NUMBER_TAGS: [u32; 4] = [2, 3, 4, LEASE_TAG];
+
+impl KeyValue<'_> {
+    fn new(record: &Record, fields: Fields) -> KeyValue<'_> {
+        let numbers = fields.numbers(record);
+        let value_len = if fields.has_value { record.value_len() } else { 0 };
+        let of_bytes = |tag, len| if len == 0 { 0 } else { field_len(tag, len) };
+        let of_number = |(tag, number)| if number == 0 { 0 } else { int64::encoded_len(tag, &number) };
+        let of_numbers: usize = NUMBER_TAGS.into_iter().zip(numbers).map(of_number).sum();
+        let len = of_bytes(KEY_TAG, record.key().len()) + of_bytes(VALUE_TAG, value_len) + of_numbers;
+        KeyValue { record, numbers, value_len, len }
+    }
+
+    fn write(&self, tag: u32, out: &mut Vec<u8>) {
+        write_prefix(tag, self.len, out);
+        write_bytes(KEY_TAG, self.record.key(), out);
+        for (tag, number) in NUMBER_TAGS.into_iter().zip(self.numbers) {
+            if tag == LEASE_TAG && self.value_len > 0 {
+                write_bytes(VALUE_TAG, &self.record.value(), out);
+            }
+            if number != 0 {
+                int64::encode(tag, &number, out);
+            }
+        }
+    }
+}
+
+fn field_len(tag: u32, len: usize) -> usize {
+    key_len(tag) + encoded_len_varint(len as u64) + len
+}
+
+fn write_prefix(tag: u32, len: usize, out: &mut Vec<u8>) {
+    encode_key(tag, WireType::LengthDelimited, out);
+    encode_varint(len as u64, out);
+}
+
+fn write_bytes(tag: u32, bytes: &[u8], out: &mut Vec<u8>) {
+    if !bytes.is_empty() {
+        write_prefix(tag, bytes.len(), out);
+        out.extend_from_slice(bytes);
+    }
+}
