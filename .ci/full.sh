@@ -1,6 +1,6 @@
 # The sections that only `.ci/run full` runs. Sourced by .ci/run.
 
-# The last released main, from which `upgrade` starts, and the last one with an older cluster version.
+# The last released main, from which `upgrade` starts, and the first one, which has cluster version 1.
 released=$(cat mixed/previous)
 older=7734d587b4784d24a1f6df5f57977fe5b81a3820
 

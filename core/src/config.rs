@@ -55,7 +55,7 @@ pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
 /// The newest cluster version that this build supports. A cluster runs at a version that all its members support, and
 /// does not propose, send or write anything from a later version.
-pub const CLUSTER_VERSION: u64 = 4;
+pub const CLUSTER_VERSION: u64 = 5;
 
 /// detcd's own version. It is spelled out because responses contain it, so it belongs to the digest of the sources.
 pub const RELEASE: &str = "0.1.0";

@@ -49,7 +49,7 @@ fn started(version: u64, absent: bool) -> Cluster {
 
 #[test]
 fn a_held_upgrade_is_rolled_back_repeated_and_finalized_at_any_member() {
-    for (old, asked) in [(1, 0), (2, 1), (3, 2)] {
+    for (old, asked) in [(1, 0), (2, 1), (3, 2), (4, 0)] {
         let mut cluster = started(old, false);
         for (version, holds) in [(CLUSTER_VERSION, true), (old, false), (CLUSTER_VERSION, true)] {
             (0..3).for_each(|at| restart(&mut cluster, at, version, holds));
@@ -159,9 +159,9 @@ fn a_new_cluster_agrees_without_a_member_that_died_right_after_its_start() {
 #[test]
 fn a_late_member_that_is_too_old_learns_it_from_its_peers_and_halts() {
     let mut cluster = started(CLUSTER_VERSION, true);
-    restart(&mut cluster, 2, 3, false);
+    restart(&mut cluster, 2, 4, false);
     let reason = cluster.halted[2].as_ref().map(HaltReason::to_string).unwrap_or_default();
-    assert!(reason.contains("the cluster version is 4, and this binary supports up to 3"), "{reason}");
+    assert!(reason.contains("the cluster version is 5, and this binary supports up to 4"), "{reason}");
     assert!((0..2).any(|at| cluster.marked(at, Mark::OlderMember)));
     restart(&mut cluster, 2, CLUSTER_VERSION, false);
     assert_eq!(versions(&cluster), [CLUSTER_VERSION; 3]);

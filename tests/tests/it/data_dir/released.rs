@@ -64,3 +64,18 @@ fn the_data_of_279a85a_opens_whole_and_takes_users() {
         assert_eq!(client.user_list().await.expect("it answers").users(), ["first"]);
     });
 }
+
+/// Cluster version 4, the last without compression: a user, a lease, and three similar versions each of ten keys, with
+/// a checkpoint among them.
+#[test]
+fn the_data_of_c66c50c_opens_whole() {
+    let cluster = on_the_data_of("c66c50c");
+    block_on(async {
+        let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
+        assert_eq!(client.hash_kv(31).await.expect("it answers").hash(), 2_818_814_028);
+        let oldest = value(&mut client, "k0", GetOptions::new().with_revision(2)).await;
+        assert_eq!(oldest, Some("compressible ".repeat(300) + "0"));
+        assert_eq!(client.leases().await.expect("it answers").leases().len(), 1);
+        assert_eq!(client.user_list().await.expect("it answers").users(), ["first"]);
+    });
+}
