@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use detcd_core::proto::etcdserverpb as pb;
 
 use crate::comparison::{Comparison, MemberSize, OperationComparison, Pair, Series, SizeComparison};
+use crate::counters::Counters;
 use crate::cpu::CpuMeter;
 use crate::memory::Memory;
 use crate::operation::Operation;
@@ -70,6 +71,10 @@ pub struct BenchOptions {
     /// Also benchmark a second pair of clusters that use mutual TLS for client and peer traffic, in the same rounds.
     #[arg(long)]
     pub tls: bool,
+    /// Count system calls and, if the machine has a counter for them, instructions per operation. Counting costs CPU
+    /// time, so it gets an additional round. Requires `perf` and the permission to trace.
+    #[arg(long)]
+    pub counters: bool,
 }
 
 /// An error that prevents the benchmark from producing a result.
@@ -84,6 +89,9 @@ pub enum BenchError {
     /// No etcd binary was found.
     #[error("--etcd: no etcd binary found in PATH; pass one, or build one with `.ci/run packages`")]
     NoEtcd,
+    /// `perf` is missing or cannot count.
+    #[error("--counters: cannot run perf: {0}")]
+    Counters(std::io::Error),
     /// A cluster failed to start.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
@@ -280,6 +288,13 @@ fn compare_operation(
     let mut all: Vec<_> = all_series.zip(pairs.iter().flat_map(|pair| [&pair.detcd, &pair.etcd])).collect();
     for (_, server) in &all {
         take(options, &Turn { seconds: WARM_UP_SECONDS, ..*turn }, server, 0)?;
+    }
+    if options.counters {
+        for (series, server) in &mut all {
+            let counters = Counters::start(&server.cluster.pids()).map_err(BenchError::Counters)?;
+            let report = take(options, turn, server, 0)?;
+            series.counts = counters.stop(report.operations).map_err(BenchError::Counters)?;
+        }
     }
     for round in 1..=options.rounds {
         for (series, server) in &mut all {

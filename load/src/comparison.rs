@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use crate::counters::Counts;
 use crate::memory::Memory;
 use crate::report::{Preloaded, Report};
 
@@ -42,6 +43,8 @@ impl<T> Pair<T> {
 pub struct Series {
     /// One report per round.
     pub rounds: Vec<Report>,
+    /// The counts of the additional round of `--counters`.
+    pub counts: Counts,
 }
 
 impl Series {
@@ -57,6 +60,8 @@ impl Series {
             "median_ops_per_second": self.median(|report| Some(report.throughput())),
             "median_p50_us": self.median(|report| Some(report.latency.p50_us as f64)),
             "median_p99_us": self.median(|report| Some(report.latency.p99_us as f64)),
+            "system_calls_per_op": self.counts.system_calls,
+            "instructions_per_op": self.counts.instructions,
             "rounds": self.rounds.iter().map(Report::json).collect::<Vec<Value>>(),
         })
     }
@@ -94,7 +99,9 @@ impl fmt::Display for OperationComparison {
         line("server CPU us per event", &Report::server_cpu_us_per_event)?;
         line("operations per second", &|report| Some(report.throughput()))?;
         line("p50 us", &|report| Some(report.latency.p50_us as f64))?;
-        line("p99 us", &|report| Some(report.latency.p99_us as f64))
+        line("p99 us", &|report| Some(report.latency.p99_us as f64))?;
+        self.series.line(f, &self.name, "system calls per op", |series| series.counts.system_calls)?;
+        self.series.line(f, &self.name, "instructions per op", |series| series.counts.instructions)
     }
 }
 
@@ -183,7 +190,7 @@ impl fmt::Display for Comparison {
 }
 
 /// The middle of the values, or the mean of the two in the middle.
-fn median(mut values: Vec<f64>) -> f64 {
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     assert!(!values.is_empty(), "there is at least one round");
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -227,7 +234,7 @@ mod tests {
             server_cpu: Some(Duration::from_millis(cpu_ms)),
             own_cpu: None,
         };
-        Series { rounds: vec![report] }
+        Series { rounds: vec![report], counts: Counts::default() }
     }
 
     fn size(resident_mib: u64) -> MemberSize {

@@ -3,12 +3,16 @@
 //! Each client sends its next request only after the previous one completes. The load therefore adapts to the servers,
 //! and the latencies are those of a busy but not overloaded system. Keys are chosen by a seeded PRNG, so the same seed
 //! gives the same key sequence.
+//!
+//! [`kube`] has an open-loop load in the shape of a Kubernetes control plane.
 
 pub mod bench;
 mod client;
 pub mod comparison;
+mod counters;
 mod cpu;
 mod fan_out;
+pub mod kube;
 mod lease;
 pub mod memory;
 mod operation;
@@ -19,6 +23,7 @@ mod shape;
 mod tls;
 mod watcher;
 
+pub use counters::Counts;
 pub use cpu::CpuMeter;
 pub use operation::Operation;
 pub use report::{Latency, Preloaded, Report};

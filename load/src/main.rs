@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use detcd_harness::launch;
 use detcd_load::bench::{BenchOptions, compare};
+use detcd_load::kube::{self, KubeOptions, Remote};
 use detcd_load::{CpuMeter, LoadOptions, run};
 
 /// Generates closed-loop load on an etcd-compatible cluster and reports throughput, latency and CPU time.
@@ -31,6 +32,29 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
+    /// Run a load in the shape of a Kubernetes control plane, on a running cluster or on clusters that it starts.
+    Kube {
+        #[command(flatten)]
+        options: Box<KubeOptions>,
+        /// Print the results as JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Write a cluster's objects to standard output, for `kube --values-file`.
+    Dump {
+        #[command(flatten)]
+        remote: Remote,
+        /// Prefix of the keys to dump.
+        #[arg(long, default_value = "/registry/pods/")]
+        prefix: String,
+    },
+    /// Internal: the readers of `kube flood`.
+    #[command(name = kube::readers::COMMAND, hide = true)]
+    Readers {
+        count: usize,
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Internal: execute a program so that it is killed when its parent exits. `bench` starts members this way.
     #[command(name = launch::EXEC, hide = true)]
     Exec {
@@ -45,6 +69,14 @@ fn main() -> ExitCode {
     let outcome = match command.action {
         None => load(&command.load, command.json),
         Some(Action::Bench { options, json }) => bench(&options, json),
+        Some(Action::Kube { options, json }) => run_kube(&options, json),
+        Some(Action::Dump { remote, prefix }) => {
+            kube::dump::write(&remote, &prefix, std::io::BufWriter::new(std::io::stdout()))
+                .map_err(|error| error.to_string())
+        }
+        Some(Action::Readers { count, remote }) => {
+            kube::readers::run(&remote, count).map_err(|error| error.to_string())
+        }
         Some(Action::Exec { program, arguments }) => {
             Err(format!("cannot start {}: {}", program.display(), launch::exec(&program, &arguments)))
         }
@@ -73,6 +105,16 @@ fn load(options: &LoadOptions, json: bool) -> Result<(), String> {
     }
     if !options.server_pids.is_empty() && report.server_cpu.is_none() {
         return Err("--server-pids: a process has exited, or its CPU time cannot be read".to_owned());
+    }
+    Ok(())
+}
+
+fn run_kube(options: &KubeOptions, json: bool) -> Result<(), String> {
+    let results = kube::run(options, &mut |line| eprintln!("{line}")).map_err(|error| error.to_string())?;
+    if json {
+        println!("{}", results.json());
+    } else {
+        print!("{results}");
     }
     Ok(())
 }

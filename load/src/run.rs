@@ -138,7 +138,7 @@ pub fn run(options: &LoadOptions) -> Result<Report, LoadError> {
 pub fn preload(options: &LoadOptions) -> Result<Preloaded, LoadError> {
     on_threads(options.threads, async {
         let channels = connect(&options.endpoints, &options.tls, connections(options)).await?;
-        let meter = Meters::start(options);
+        let meter = Meters::start(&options.server_pids);
         let keys = preload_over(options, &channels).await?;
         let (elapsed, server_cpu, _) = meter.stop();
         Ok(Preloaded { keys, elapsed, server_cpu })
@@ -181,7 +181,7 @@ async fn drive(options: &LoadOptions) -> Result<Report, LoadError> {
         let client = Client::open(task.clone(), channel.clone(), u64::from(number)).await;
         clients.push(client.map_err(cannot_prepare)?);
     }
-    let meters = Meters::start(options);
+    let meters = Meters::start(&options.server_pids);
     let total = repeat_all(options, clients).await;
     let (elapsed, server_cpu, own_cpu) = meters.stop();
     let operations = total.latencies_us.len();
@@ -219,28 +219,28 @@ async fn repeat_all(options: &LoadOptions, clients: Vec<Client>) -> Tally {
 }
 
 /// What was used when something began.
-struct Meters {
+pub(crate) struct Meters {
     begin: Instant,
     servers: Option<(CpuMeter, Option<Duration>)>,
     own: (CpuMeter, Option<Duration>),
 }
 
 impl Meters {
-    fn start(options: &LoadOptions) -> Meters {
+    pub fn start(server_pids: &[u32]) -> Meters {
         let begin_with = |pids| {
             let meter = CpuMeter::new(pids);
             let before = meter.read();
             (meter, before)
         };
         Meters {
-            servers: (!options.server_pids.is_empty()).then(|| begin_with(options.server_pids.clone())),
+            servers: (!server_pids.is_empty()).then(|| begin_with(server_pids.to_vec())),
             own: begin_with(vec![std::process::id()]),
             begin: Instant::now(),
         }
     }
 
     /// What passed since: time, processor time of the servers and of this process.
-    fn stop(self) -> (Duration, Option<Duration>, Option<Duration>) {
+    pub fn stop(self) -> (Duration, Option<Duration>, Option<Duration>) {
         let elapsed = self.begin.elapsed();
         let used = |(meter, before): (CpuMeter, Option<Duration>)| {
             meter.read().zip(before).map(|(after, before)| after.saturating_sub(before))
@@ -268,6 +268,16 @@ async fn preload_over(options: &LoadOptions, channels: &[Channel]) -> Result<u64
 
 /// Opens `count` connections, distributed over `endpoints` round-robin.
 pub(crate) async fn connect(endpoints: &[String], tls: &TlsFiles, count: usize) -> Result<Vec<Channel>, LoadError> {
+    connect_with_timeout(endpoints, tls, count, REQUEST_TIMEOUT).await
+}
+
+/// Like [`connect`], with `timeout` for each request.
+pub(crate) async fn connect_with_timeout(
+    endpoints: &[String],
+    tls: &TlsFiles,
+    count: usize,
+    timeout: Duration,
+) -> Result<Vec<Channel>, LoadError> {
     let mut channels = Vec::new();
     for endpoint in endpoints.iter().cycle().take(count) {
         let url = if endpoint.contains("://") { endpoint.clone() } else { format!("http://{endpoint}") };
@@ -279,7 +289,7 @@ pub(crate) async fn connect(endpoints: &[String], tls: &TlsFiles, count: usize) 
         let channel = server
             .tcp_nodelay(true)
             .connect_timeout(Duration::from_secs(5))
-            .timeout(REQUEST_TIMEOUT)
+            .timeout(timeout)
             .connect()
             .await
             .map_err(|error| failed(root_cause(&error)))?;
@@ -326,24 +336,24 @@ async fn repeat(mut client: Client, draws: Draws, budget: Arc<AtomicU64>, until:
 }
 
 /// What one client counted.
-struct Tally {
-    latencies_us: Histogram<u64>,
-    errors: u64,
-    first_error: Option<String>,
+pub(crate) struct Tally {
+    pub latencies_us: Histogram<u64>,
+    pub errors: u64,
+    pub first_error: Option<String>,
 }
 
 impl Tally {
-    fn new() -> Tally {
+    pub fn new() -> Tally {
         let latencies_us = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3).expect("the bounds are in order");
         Tally { latencies_us, errors: 0, first_error: None }
     }
 
-    fn succeeded(&mut self, took: Duration) {
+    pub fn succeeded(&mut self, took: Duration) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(MAX_LATENCY_US);
         self.latencies_us.saturating_record(took_us);
     }
 
-    fn failed(&mut self, status: &tonic::Status) {
+    pub fn failed(&mut self, status: &tonic::Status) {
         self.errors += 1;
         self.first_error.get_or_insert_with(|| format!("{}: {}", status.code(), status.message()));
     }

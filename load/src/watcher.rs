@@ -22,7 +22,11 @@ impl WatchStream {
     /// # Errors
     /// Fails on a server or transport error, or if a watcher is not created.
     pub async fn open(channel: Channel, key: Bytes, range_end: Bytes, count: u32) -> Result<WatchStream, Status> {
-        let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
+        WatchStream::create(channel, pb::WatchCreateRequest { key, range_end, ..Default::default() }, count).await
+    }
+
+    /// Like [`WatchStream::open`], for any kind of watcher.
+    pub async fn create(channel: Channel, create: pb::WatchCreateRequest, count: u32) -> Result<WatchStream, Status> {
         let union = pb::watch_request::RequestUnion::CreateRequest(create);
         let request = pb::WatchRequest { request_union: Some(union) };
         let (requests, outgoing) = mpsc::channel(1);

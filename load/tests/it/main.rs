@@ -1,5 +1,7 @@
 //! Integration tests of the `detcd-load` program.
 
+mod kube;
+
 use std::process::{Command, Output};
 
 use detcd_harness::cluster::{Cluster, ClusterOptions, free_port};
