@@ -37,10 +37,14 @@ struct Watched {
 impl Watched {
     /// `watchers` of all keys from revision `first` on, or from now on if that is 0. None has credit.
     fn by(watchers: u64, first: Revision, view: &StoreView) -> Watched {
+        Watched::of_first_keys(KEYS, watchers, first, view)
+    }
+
+    fn of_first_keys(keys: u64, watchers: u64, first: Revision, view: &StoreView) -> Watched {
         let hub = WatchHub::new(BATCH_BYTES, Duration::from_secs(600));
         let mut watched = Watched { hub, out: Outputs::default() };
         (0..STREAMS).for_each(|stream| watched.hub.open(StreamId(stream)));
-        let (begin, end) = (key(0), key(KEYS));
+        let (begin, end) = (key(0), key(keys));
         for number in 0..watchers {
             let create = pb::WatchCreateRequest {
                 key: begin.clone(),
@@ -128,6 +132,15 @@ fn watch(criterion: &mut Criterion<CpuTime>) {
             );
         });
     }
+    let view = machine.view();
+    group.throughput(Throughput::Elements(10)).bench_function("catching up on 10 of a million keys", |bencher| {
+        bencher.iter(|| {
+            let mut watched = Watched::of_first_keys(10, 1, 1, &view);
+            watched.give_credit(&view);
+            watched.deliver(&view);
+            watched.expect_all_told(1);
+        });
+    });
     group.finish();
 }
 

@@ -172,6 +172,10 @@ marks! {
         WatchCompacted = "watch: canceled because its position is compacted",
         /// An event had so many watchers that some were notified in a later slice of work.
         WatchersInSlices = "watch: an event has more watchers than a slice of work",
+        /// A revision had so many events that a response was collected over several slices of work.
+        RevisionInSlices = "watch: a revision has more events than a slice of work",
+        /// A lagging watcher of a few keys read their versions, and skipped the rest of the history.
+        WatchCaughtUpByKey = "watch: caught up from the versions of its keys",
         /// A lagging watcher caught up from the stored history.
         WatchCaughtUp = "watch: caught up from history",
     }

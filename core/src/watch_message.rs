@@ -9,43 +9,93 @@ use prost::encoding::{self, DecodeContext, WireType};
 
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::proto::mvccpb::Event;
+use crate::state_machine::Record;
+use crate::types::Revision;
 
 /// The number of the field `events` of a response. It is the last one, so that events may be written behind the rest.
 const EVENTS: u32 = 11;
 
 /// A watch event shared between watchers. It is cheap to clone, and is encoded only once, on first use.
+///
+/// The node creates events without reading their values. Those are decompressed by whoever encodes the event.
 #[derive(Clone, Debug)]
-pub struct SharedEvent(Arc<Inner>);
+pub struct SharedEvent {
+    inner: Arc<Inner>,
+    /// Stored inline, so that measuring a large response causes no cache miss for each event.
+    field_len: usize,
+}
 
 #[derive(Debug)]
 struct Inner {
-    event: Event,
-    field_len: usize,
+    /// The event's record and previous version. If this is `None`, `event` is set.
+    records: Option<(Record, Option<Record>)>,
+    event: OnceLock<Box<Event>>,
     field: OnceLock<Bytes>,
+}
+
+impl Inner {
+    fn read_event(&self) -> Event {
+        let (record, previous) = self.records.as_ref().expect("an event that is not set has records");
+        Event { prev_kv: previous.as_ref().map(Record::to_key_value), ..record.to_event() }
+    }
+}
+
+/// Returns the encoded size of a field with `len` bytes of contents. All field numbers of an event take one byte.
+fn delimited_len(len: usize) -> usize {
+    1 + encoding::encoded_len_varint(len as u64) + len
+}
+
+/// Returns the encoded size of a record as a `KeyValue` field, without reading its value.
+fn key_value_len(record: &Record) -> usize {
+    let numbers = [record.create_revision(), record.at().revision, record.version(), record.lease()];
+    let numbers = numbers.iter().filter(|number| **number != 0).map(|number| encoding::int64::encoded_len(1, number));
+    let bytes = [record.key().len(), record.value_len()].into_iter().filter(|len| *len > 0).map(delimited_len);
+    delimited_len(numbers.chain(bytes).sum())
 }
 
 impl SharedEvent {
     /// Wraps an event for sharing.
     pub fn new(event: Event) -> SharedEvent {
         let field_len = encoding::message::encoded_len(EVENTS, &event);
-        SharedEvent(Arc::new(Inner { event, field_len, field: OnceLock::new() }))
+        let inner = Inner { records: None, event: Box::new(event).into(), field: OnceLock::new() };
+        SharedEvent { inner: Arc::new(inner), field_len }
     }
 
-    /// Returns the event.
+    /// Creates the event of `record`, with `previous` as its `prev_kv`, in O(1).
+    pub(crate) fn of_record(record: &Record, previous: Option<&Record>) -> SharedEvent {
+        let type_len = if record.is_tombstone() { 2 } else { 0 };
+        let field_len = delimited_len(type_len + key_value_len(record) + previous.map_or(0, key_value_len));
+        let records = Some((record.clone(), previous.cloned()));
+        SharedEvent { inner: Arc::new(Inner { records, event: OnceLock::new(), field: OnceLock::new() }), field_len }
+    }
+
+    /// Returns the event. The first call may decompress its values.
     pub fn event(&self) -> &Event {
-        &self.0.event
+        self.inner.event.get_or_init(|| Box::new(self.inner.read_event()))
+    }
+
+    /// Returns the event's revision, without reading its values.
+    pub fn revision(&self) -> Revision {
+        match &self.inner.records {
+            Some((record, _)) => record.at().revision,
+            None => self.event().kv.as_ref().map_or(0, |kv| kv.mod_revision),
+        }
     }
 
     /// Returns the size of the event in an encoded response, in bytes.
     pub fn field_len(&self) -> usize {
-        self.0.field_len
+        self.field_len
     }
 
     /// Returns the event encoded as a field of a response. All clones share these bytes.
     pub fn field(&self) -> &Bytes {
-        self.0.field.get_or_init(|| {
-            let mut field = Vec::with_capacity(self.0.field_len);
-            encoding::message::encode(EVENTS, &self.0.event, &mut field);
+        self.inner.field.get_or_init(|| {
+            let mut field = Vec::with_capacity(self.field_len);
+            match self.inner.event.get() {
+                Some(event) => encoding::message::encode(EVENTS, event, &mut field),
+                None => encoding::message::encode(EVENTS, &self.inner.read_event(), &mut field),
+            }
+            assert_eq!(field.len(), self.field_len, "an event has the size that was computed for it");
             field.into()
         })
     }

@@ -59,3 +59,22 @@ fn an_event_is_encoded_once_for_all() {
     let [one, other] = messages.map(|message| message.events[0].field().as_ptr());
     assert_eq!(one, other);
 }
+
+#[test]
+fn the_event_of_a_record_has_its_encoded_size_before_its_values_are_read() {
+    use crate::state_machine::{Contents, Position};
+
+    let tombstone = Contents::tombstone(b"key", Position::first_of(300));
+    let empty = Contents { create_revision: 5, version: 200, ..tombstone };
+    let all = [tombstone, empty, Contents { value: &[7; 20_000], lease: -1, ..empty }];
+    let records = all.map(|contents| Record::new(&contents, Default::default()));
+    for record in &records {
+        for previous in [None, Some(&records[1]), Some(&records[2])] {
+            let shared = SharedEvent::of_record(record, previous);
+            let eager = SharedEvent::new(Event { prev_kv: previous.map(Record::to_key_value), ..record.to_event() });
+            assert_eq!((shared.field_len(), shared.revision()), (eager.field_len(), eager.revision()));
+            assert!(shared.inner.event.get().is_none());
+            assert_eq!((shared.field(), shared.event()), (eager.field(), eager.event()));
+        }
+    }
+}

@@ -6,7 +6,6 @@ use detcd_core::api::{Response, Status};
 use detcd_core::digest::Digest;
 use detcd_core::log::{Entry, EntryKind};
 use detcd_core::proto::etcdserverpb::WatchResponse;
-use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision, StreamId, Term};
 use detcd_core::{DiskAction, Effect, NodeStatus, Note, Outputs, Phase, Role};
 
@@ -110,9 +109,9 @@ fn put_effect(to: &mut Vec<u8>, effect: &Effect) {
         Effect::Read { call, view, .. } => to.numbers([7, call.0, view.applied().0]),
         Effect::Push { stream, batch } => {
             for message in batch {
-                let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned());
                 let events = message.events();
-                let ends = [events.first(), events.last()].map(|end| end.map_or(0, |end| revision(end.event())));
+                let ends =
+                    [events.first(), events.last()].map(|end| end.map_or(0, |end| end.revision().cast_unsigned()));
                 to.numbers([8, stream.0]);
                 to.message(message.head());
                 to.numbers([events.len() as u64, ends[0], ends[1]]);

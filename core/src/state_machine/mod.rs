@@ -6,6 +6,7 @@
 pub(crate) mod alarm;
 pub(crate) mod auth;
 mod command;
+mod events;
 pub(crate) mod footprint;
 pub(crate) mod hash;
 mod history;

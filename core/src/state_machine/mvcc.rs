@@ -266,6 +266,12 @@ impl Mvcc {
         self.as_of(newest, revision)
     }
 
+    /// Returns the newest records of up to `keys_max` keys in a nonempty `range`, including tombstones, in any order.
+    pub(super) fn newest_in(&self, range: &KeyRange, keys_max: usize) -> Vec<&Record> {
+        let all = [&self.live, &self.deleted].into_iter().flat_map(|index| index.range::<_, [u8]>(range.bounds()));
+        all.map(|(_, record)| record).take(keys_max).collect()
+    }
+
     /// Returns the version of a key at `revision`, starting from its newest record. The revision must not be compacted.
     fn as_of<'a>(&'a self, newest: &'a Record, revision: Revision) -> Option<&'a Record> {
         assert!(revision >= self.compacted, "what is compacted is not asked for: checked before");

@@ -3,22 +3,42 @@
 use prost::Message;
 
 use super::budget::Budget;
-use super::stream::Watcher;
-use super::window::{self, Window};
+use super::stream::{WatchId, Watcher};
+use super::window::Window;
 use super::{NO_WATCHER, SharedEvent, WatchHub, WatchMessage, WatcherKey, response};
 use crate::effect::{Effect, Outputs};
+use crate::key_range::KeyRange;
 use crate::mark::Mark;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchResponse};
-use crate::state_machine::StoreView;
+use crate::state_machine::{Position, StoreView};
 use crate::types::{Revision, StreamId};
 
-/// What a laggard's turn gives it.
-struct Gathered {
-    events: Vec<SharedEvent>,
-    /// It has everything up to here, with these events.
+/// A watcher follows the versions of its keys only if its range has at most this many.
+const NARROW_KEYS_MAX: usize = 64;
+/// Finding the first version of a key to send counts as this many events.
+const SEEK_EVENTS: usize = 4;
+/// A watcher of a range scans the shared history as long as it wants at least one in this many events.
+const SPARSE_RATIO: usize = 8;
+
+/// The events of one response.
+#[derive(Debug, Default)]
+pub(super) struct Gathered {
+    pub events: Vec<SharedEvent>,
+    /// Their encoded size.
+    bytes: usize,
+    /// The watcher has everything up to here, with these events.
     through: Revision,
-    /// How many events were looked at.
-    examined: usize,
+}
+
+/// A response that has only the first events of its revision so far.
+#[derive(Debug)]
+pub(super) struct Unfinished {
+    pub id: WatchId,
+    pub gathered: Gathered,
+    /// The position at which to continue.
+    rest: Position,
+    /// Whether the events have previous values. If a compaction removes those, the response is started again.
+    has_previous: bool,
 }
 
 impl WatchHub {
@@ -70,7 +90,7 @@ impl WatchHub {
             let state = self.streams.get_mut(&stream).expect("a stream with a turn is open");
             if let Some(reply) = state.control.pop_front() {
                 batch.push(reply.into());
-            } else if let Some(id) = state.lagging.turn() {
+            } else if let Some(id) = state.turn() {
                 self.advance(WatcherKey { stream, id }, view, header, budget, out, batch);
             } else if has_arrived && state.is_pending() {
                 self.send_progress(stream, header, batch);
@@ -85,6 +105,10 @@ impl WatchHub {
             state.credit = state.credit.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
             if state.credit <= 0 && state.is_pending() {
                 out.mark(Mark::WatchWaitsForCredit);
+            }
+            if state.unfinished.is_some() {
+                // Other streams get their turn while this part of the revision is cached, and so share its events.
+                break;
             }
         }
         moved
@@ -111,21 +135,8 @@ impl WatchHub {
             batch.push(canceled.into());
             return;
         }
-        let window = if self.live.covers(watcher.next) {
-            &self.live
-        } else {
-            if !self.history.covers(watcher.next) {
-                out.mark(Mark::WatchCaughtUp);
-                self.history.load(view, watcher.next);
-                budget.spend_events(self.history.len());
-            }
-            &self.history
-        };
-        // Beyond its credit a stream gets the rest of a revision, and no other.
-        let credit = self.streams[&key.stream].credit;
-        let bytes_max = self.batch_bytes.min(usize::try_from(credit).unwrap_or(0));
-        let gathered = gather(watcher, window, self.cursor, bytes_max, view);
-        budget.spend_events(1 + gathered.examined);
+        let Some(gathered) = self.collect(key, view, budget, out) else { return };
+        let watcher = self.watchers.get_mut(&key).expect("a laggard exists");
         assert!(gathered.through >= watcher.next, "a turn moves a laggard");
         assert!(gathered.through <= self.cursor, "nobody overtakes the cursor");
         watcher.next = gathered.through + 1;
@@ -140,6 +151,60 @@ impl WatchHub {
         if is_synced {
             self.catch_up(key);
         }
+    }
+
+    /// Collects a lagging watcher's next response. Returns `None` if its revision needs further turns.
+    fn collect(
+        &mut self,
+        key: WatcherKey,
+        view: &StoreView,
+        budget: &mut Budget,
+        out: &mut Outputs,
+    ) -> Option<Gathered> {
+        let watcher = self.watchers.get_mut(&key).expect("a laggard exists");
+        let stream = self.streams.get_mut(&key.stream).expect("the stream is open");
+        let has_previous = watcher.prev_kv && watcher.next > view.compacted();
+        let stale = stream.unfinished.take_if(|unfinished| unfinished.has_previous != has_previous);
+        self.abandoned.extend(stale.map(|stale| stale.gathered.events));
+        let (from, mut gathered) = match stream.unfinished.take() {
+            Some(unfinished) => (unfinished.rest, unfinished.gathered),
+            None => (Position::first_of(watcher.next), Gathered::default()),
+        };
+        let is_one_key = matches!(watcher.range, KeyRange::One(_));
+        let (is_selective, keys_max) = (is_one_key || watcher.is_sparse, if is_one_key { 1 } else { NARROW_KEYS_MAX });
+        let window = if self.live.covers(from) && (self.live.last() >= from.revision || !is_selective) {
+            &self.live
+        } else if self.narrow.covers(from) && self.narrow_range.as_ref() == Some(&watcher.range) {
+            &self.narrow
+        } else if is_selective && let Some(records) = view.records_in(&watcher.range, from, keys_max) {
+            out.mark(Mark::WatchCaughtUp);
+            out.mark(Mark::WatchCaughtUpByKey);
+            self.narrow.load(view, from, records, self.slice_events);
+            self.narrow_range = Some(watcher.range.clone());
+            budget.spend_events(keys_max * SEEK_EVENTS + self.narrow.len());
+            &self.narrow
+        } else {
+            if !self.history.covers(from) {
+                out.mark(Mark::WatchCaughtUp);
+                self.history.load(view, from, view.records_from(from), self.slice_events);
+                budget.spend_events(self.history.len());
+            }
+            &self.history
+        };
+        // Beyond its credit a stream gets the rest of a revision, and no other.
+        let bytes_max = self.batch_bytes.min(usize::try_from(stream.credit).unwrap_or(0));
+        let before = gathered.events.len();
+        gathered.through = window.last().clamp(from.revision, self.cursor);
+        let examined = gather(watcher, window, from, bytes_max, view, &mut gathered);
+        budget.spend_events(1 + examined.max(before.min(1)));
+        let passed = examined.max(usize::try_from(gathered.through - from.revision).unwrap_or(0));
+        watcher.is_sparse = passed > SPARSE_RATIO * (gathered.events.len() - before);
+        if window.last() < from.revision {
+            out.mark(Mark::RevisionInSlices);
+            stream.unfinished = Some(Unfinished { id: key.id, gathered, rest: window.end(), has_previous });
+            return None;
+        }
+        Some(gathered)
     }
 
     /// Sends one progress notification, for a watcher or for the whole stream. No watcher of the stream may be lagging.
@@ -162,28 +227,35 @@ impl WatchHub {
     }
 }
 
-/// Collects a lagging watcher's events from a window in whole revisions, up to the cursor or about `bytes_max`.
-fn gather(watcher: &Watcher, window: &Window, cursor: Revision, bytes_max: usize, view: &StoreView) -> Gathered {
-    assert!(window.covers(watcher.next), "the window has the watcher's next revision");
-    let mut gathered = Gathered { events: Vec::new(), through: window.last().min(cursor), examined: 0 };
-    let (mut bytes, mut current) = (0, 0);
-    for cached in window.since(watcher.next) {
-        let revision = window::revision_of(cached.event());
+/// Adds a watcher's events from a window, up to the revision `gathered.through`. Lowers that if the response reaches
+/// `bytes_max` earlier. Returns the number of events examined.
+fn gather(
+    watcher: &Watcher,
+    window: &Window,
+    from: Position,
+    bytes_max: usize,
+    view: &StoreView,
+    gathered: &mut Gathered,
+) -> usize {
+    assert!(window.covers(from), "the window has the watcher's next position");
+    let (mut examined, mut current) = (0, from.revision);
+    for cached in window.since(from) {
+        let revision = cached.at.revision;
         if revision > gathered.through {
             break;
         }
-        gathered.examined += 1;
-        if !watcher.wants(cached.event()) {
+        examined += 1;
+        if !watcher.wants(cached) {
             continue;
         }
-        if revision != current && bytes >= bytes_max {
+        if revision != current && gathered.bytes >= bytes_max {
             gathered.through = revision - 1;
             break;
         }
         current = revision;
         let event = window.shared(cached, watcher.prev_kv, view);
-        bytes += event.field_len();
+        gathered.bytes += event.field_len();
         gathered.events.push(event);
     }
-    gathered
+    examined
 }

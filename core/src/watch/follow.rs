@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 
 use super::budget::Budget;
-use super::window;
 use super::{WatchHub, WatcherKey};
 use crate::effect::Outputs;
 use crate::mark::Mark;
-use crate::state_machine::StoreView;
+use crate::state_machine::{Position, StoreView};
 use crate::types::Revision;
 
 /// Room for so many listed watchers is kept for the next event.
@@ -46,31 +45,31 @@ impl WatchHub {
         }
     }
 
-    /// Moves the cursor to the next revision with events, or to the end of the window if it has none.
+    /// Moves the cursor to the next revision with events, or to the end of the window if it has none. If the window
+    /// ended within the cursor's revision, continues with that one.
     fn move_on(&mut self, view: &StoreView, out: &mut Outputs) {
         assert!(self.announced.is_empty() && self.meeting.is_empty(), "a revision's watchers are marked first");
-        let first = self.cursor + 1;
-        if first < view.compacted() {
+        let first = self.unmet.take().unwrap_or(Position::first_of(self.cursor + 1));
+        if first.revision < view.compacted() {
             out.mark(Mark::WatchedStoreJumped);
-            return self.skip_compacted(view.compacted());
+            return self.skip_compacted(first.revision, view.compacted());
         }
         if !self.live.covers(first) {
-            self.live.load(view, first);
+            self.live.load(view, first, view.records_from(first), self.slice_events);
         }
         let met = self.live.revision_from(first);
-        self.cursor = self.live.events()[met.clone()].first().map_or(self.live.last(), |cached| {
-            window::revision_of(cached.event()) // The same for all that are met.
-        });
+        self.cursor = self.live.events()[met.clone()].first().map_or(self.live.last(), |cached| cached.at.revision);
+        self.unmet = Some(self.live.end()).filter(|end| end.revision == self.cursor);
         self.meeting = met;
-        assert!((first..=self.head).contains(&self.cursor), "the cursor advances, and not past the store");
+        assert!((first.revision..=self.head).contains(&self.cursor), "the cursor advances, and not past the store");
     }
 
     /// Lists the synced watchers that match the event at `index` of the live window.
     fn find(&mut self, index: usize) {
         let WatchHub { live, interests, announced, .. } = self;
-        let event = live.events()[index].event();
-        let (revision, is_delete) = (window::revision_of(event), window::is_delete(event));
-        interests.waiting_for(window::key_of(event), &mut |watcher| {
+        let event = &live.events()[index];
+        let (revision, is_delete) = (event.at.revision, event.is_delete);
+        interests.waiting_for(event.record.key(), &mut |watcher| {
             announced.push_back(Announced { revision, is_delete, watcher });
         });
     }
@@ -97,8 +96,7 @@ impl WatchHub {
 
     /// Moves the cursor past compacted revisions. Watchers that needed one of them become lagging, and are canceled
     /// when they are served.
-    fn skip_compacted(&mut self, compacted: Revision) {
-        let first = self.cursor + 1;
+    fn skip_compacted(&mut self, first: Revision, compacted: Revision) {
         let lost: Vec<_> = self
             .watchers
             .iter_mut()

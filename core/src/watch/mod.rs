@@ -10,6 +10,9 @@
 //! watcher then *lags* at that event's revision until it is served. Streams with credit are served round-robin, and so
 //! are the watchers of each stream.
 //!
+//! A lagging watcher of a few keys follows the versions of those keys, and skips the rest of the history. A revision
+//! with more events than a slice of work is collected over several slices, and then sent as one response.
+//!
 //! Where the contract leaves a choice, clients see the following:
 //!
 //! - The header revision of an event response is the revision up to which the watcher is complete: at least that of the
@@ -48,11 +51,12 @@ use self::window::Window;
 pub use crate::config::SLICE_EVENTS;
 use crate::contract::Status;
 use crate::effect::{Effect, Outputs};
+use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::seed::draw_below;
-use crate::state_machine::StoreView;
+use crate::state_machine::{Position, StoreView};
 use crate::time::{Instant, nanos};
 use crate::types::{Revision, StreamId};
 pub use crate::watch_message::{SharedEvent, WatchMessage};
@@ -99,6 +103,8 @@ pub struct WatchHub {
     announced: VecDeque<Announced>,
     /// The events of the cursor's revision whose watchers are not listed yet, by their places in `live`.
     meeting: Range<usize>,
+    /// Where the cursor's revision continues, if `live` ends within it.
+    unmet: Option<Position>,
     /// Streams with credit that have something pending.
     ready: RoundRobin<StreamId>,
     /// The next progress tick of each stream that has one.
@@ -107,6 +113,11 @@ pub struct WatchHub {
     live: Window,
     /// What a watcher far behind the cursor read last.
     history: Window,
+    /// The events of `narrow_range` alone, which a lagging watcher of a few keys read last.
+    narrow: Window,
+    narrow_range: Option<KeyRange>,
+    /// The events of abandoned responses, which are freed in slices.
+    abandoned: Vec<Vec<SharedEvent>>,
 }
 
 impl WatchHub {
@@ -128,10 +139,14 @@ impl WatchHub {
             interests: Interests::default(),
             announced: VecDeque::new(),
             meeting: 0..0,
+            unmet: None,
             ready: RoundRobin::default(),
             ticks: BTreeSet::new(),
             live: Window::default(),
             history: Window::default(),
+            narrow: Window::default(),
+            narrow_range: None,
+            abandoned: Vec::new(),
         }
     }
 
@@ -273,18 +288,22 @@ impl WatchHub {
                 _ => break,
             }
         }
+        if let Some(events) = self.abandoned.last_mut() {
+            events.truncate(events.len().saturating_sub(self.slice_events));
+            self.abandoned.pop_if(|events| events.is_empty());
+        }
         self.follow(view, &mut Budget::of_a_slice(self.slice_events), out);
         self.deliver(view, header, &mut Budget::of_a_slice(self.slice_events), out);
     }
 
     /// Returns whether [`WatchHub::pump`] has work to do now.
     pub fn has_work(&self) -> bool {
-        !self.has_arrived() || !self.ready.is_empty()
+        !self.has_arrived() || !self.ready.is_empty() || !self.abandoned.is_empty()
     }
 
     /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
     fn has_arrived(&self) -> bool {
-        self.cursor == self.head && self.announced.is_empty() && self.meeting.is_empty()
+        self.cursor == self.head && self.announced.is_empty() && self.meeting.is_empty() && self.unmet.is_none()
     }
 
     /// Returns when [`WatchHub::wake`] should next be called for progress notifications.
@@ -325,7 +344,7 @@ impl WatchHub {
         if self.watchers.is_empty() {
             self.cursor = self.head;
             self.announced.clear();
-            self.meeting = 0..0;
+            (self.meeting, self.unmet) = (0..0, None);
         }
     }
 
@@ -377,6 +396,7 @@ impl WatchHub {
             prev_kv: create.prev_kv,
             fragment: create.fragment,
             quiet: true,
+            is_sparse: false,
         };
         let replaced = self.watchers.insert(key, watcher);
         assert!(replaced.is_none(), "a watcher's ID is unique in its stream");
@@ -459,6 +479,8 @@ impl WatchHub {
         self.interests.remove(&watcher.range, key);
         let stream = self.streams.get_mut(&key.stream).expect("a watcher's stream is open");
         stream.forget(key.id, watcher.start);
+        let unfinished = stream.unfinished.take_if(|unfinished| unfinished.id == key.id);
+        self.abandoned.extend(unfinished.map(|unfinished| unfinished.gathered.events));
         if stream.notified.is_empty()
             && let Some(at) = stream.tick.take()
         {

@@ -1,12 +1,13 @@
-//! The hub's state for one watch stream and one watcher. None of it grows with the number of events.
+//! The hub's state for one watch stream and one watcher. It holds no events, except for the one response
+//! that a stream is collecting.
 
 use std::collections::{BTreeSet, VecDeque};
 
+use super::deliver::Unfinished;
 use super::round_robin::RoundRobin;
-use super::window;
+use super::window::WindowEvent;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb::WatchResponse;
-use crate::proto::mvccpb::Event;
 use crate::time::Instant;
 use crate::types::Revision;
 
@@ -29,6 +30,8 @@ pub(super) struct Stream {
     pub watchers: u64,
     /// Watchers whose next event exists already.
     pub lagging: RoundRobin<WatchId>,
+    /// The response for a large revision that is partly collected. The other watchers wait for it.
+    pub unfinished: Option<Unfinished>,
     /// Watchers that start at a revision that was in the future when they were created; pruned when looked at.
     pub future: BTreeSet<(Revision, WatchId)>,
     /// The client asked for the progress of the whole stream.
@@ -47,6 +50,11 @@ impl Stream {
     /// Returns whether the stream has work to do once it has credit.
     pub fn is_pending(&self) -> bool {
         !self.control.is_empty() || !self.lagging.is_empty() || self.progress_asked || !self.progress_due.is_empty()
+    }
+
+    /// Returns the lagging watcher to serve next.
+    pub fn turn(&mut self) -> Option<WatchId> {
+        self.unfinished.as_ref().map(|unfinished| unfinished.id).or_else(|| self.lagging.turn())
     }
 
     /// Returns whether a watcher starts after `revision`. As in etcd 3.7, the stream then gets no progress response.
@@ -102,12 +110,14 @@ pub(super) struct Watcher {
     pub fragment: bool,
     /// Whether it got no events since the last progress tick.
     pub quiet: bool,
+    /// Whether it wanted only a small part of the history that it passed in its last turn.
+    pub is_sparse: bool,
 }
 
 impl Watcher {
     /// Returns whether the event matches the watcher's range and filters. The revision is not checked.
-    pub fn wants(&self, event: &Event) -> bool {
-        !self.filters(window::is_delete(event)) && self.range.contains(window::key_of(event))
+    pub fn wants(&self, event: &WindowEvent) -> bool {
+        !self.filters(event.is_delete) && self.range.contains(event.record.key())
     }
 
     /// Returns whether the watcher filters out deletions (if `is_delete`) or puts (otherwise).

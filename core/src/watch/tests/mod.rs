@@ -156,6 +156,10 @@ impl Bench {
     }
 }
 
+fn revision_of(event: &Event) -> Revision {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
 fn bytes_of(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }

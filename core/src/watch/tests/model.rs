@@ -145,11 +145,11 @@ impl World {
     /// Keeps what the last entry did.
     fn record(&mut self) {
         let view = self.bench.machine.view();
-        let known = self.history.last().map_or(1, window::revision_of);
+        let known = self.history.last().map_or(1, revision_of);
         for mut event in view.events_between(known + 1, view.revision()) {
             let kv = event.kv.as_ref().unwrap();
-            let before = self.history.iter().rfind(|old| window::key_of(old) == kv.key);
-            event.prev_kv = before.filter(|old| !window::is_delete(old)).and_then(|old| old.kv.clone());
+            let before = self.history.iter().rfind(|old| old.kv.as_ref().is_some_and(|old| old.key == kv.key));
+            event.prev_kv = before.filter(|old| old.r#type() == EventType::Put).and_then(|old| old.kv.clone());
             self.history.push(event);
         }
     }
@@ -294,7 +294,7 @@ impl World {
             client.compacted.insert(id);
             let lost = seen.through + 1..view.compacted();
             assert!(!lost.is_empty(), "its position is compacted");
-            let lost_one = self.history.iter().any(|e| lost.contains(&window::revision_of(e)) && seen.wants(e));
+            let lost_one = self.history.iter().any(|e| lost.contains(&revision_of(e)) && seen.wants(e));
             let had_to_lag = client.starved || seen.from_the_past || seen.from < self.jumped;
             assert!(lost_one || had_to_lag, "canceled for nothing: {seen:?}");
         } else if response.canceled {
@@ -358,9 +358,9 @@ fn claim(seen: &mut Seen, history: &[Event], revision: Revision, events: &[Event
     let news = seen.through + 1..=revision;
     let expected: Vec<_> = history
         .iter()
-        .filter(|event| news.contains(&window::revision_of(event)) && seen.wants(event))
+        .filter(|event| news.contains(&revision_of(event)) && seen.wants(event))
         .map(|event| {
-            let readable = window::revision_of(event) > compacted;
+            let readable = revision_of(event) > compacted;
             let has_before = seen.request.prev_kv && readable;
             Event { prev_kv: event.prev_kv.clone().filter(|_| has_before), ..event.clone() }
         })

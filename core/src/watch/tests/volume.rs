@@ -102,7 +102,7 @@ fn ten_thousand_watchers_of_one_span_all_get_every_event() {
         bench.settle();
         let responses = bench.responses();
         assert_eq!(responses.len(), 10_000);
-        assert!(responses.iter().all(|response| window::revision_of(&response.events[0]) == 1 + round));
+        assert!(responses.iter().all(|response| revision_of(&response.events[0]) == 1 + round));
     }
 }
 
@@ -189,4 +189,92 @@ fn progress_is_not_told_before_the_cursor_has_seen_all_that_was_applied() {
     assert!(bench.hub.has_work());
     bench.settle();
     assert_eq!(bench.told(), ["0@10002 10002:b=1", "-1@10002"]);
+}
+
+/// Returns a hub with slices of 100 events, and one stream.
+fn with_small_slices() -> Bench {
+    let mut bench = Bench::with(WatchHub::new(1 << 20, Duration::from_secs(600)).with_slice_events(100));
+    bench.open(STREAM, PLENTY);
+    bench
+}
+
+/// Runs the hub until it is idle, and returns the number of slices.
+fn count_slices(bench: &mut Bench) -> usize {
+    let view = bench.machine.view();
+    (1..10_000).find(|_| !bench.hub.pump(&view, &Bench::header(), bench.now, &mut bench.out)).expect("it ends")
+}
+
+#[test]
+fn catching_up_on_a_few_keys_costs_the_same_however_busy_the_other_keys_are() {
+    for range_end in ["", "b"] {
+        let slices = [10, 100].map(|others| {
+            let mut bench = with_small_slices();
+            for round in 0..300 {
+                let key = ["a", "a1"][round % 2];
+                if round % 7 == 6 {
+                    bench.delete_silently(key)
+                } else {
+                    bench.put_silently(key, "v")
+                }
+                (0..others).for_each(|_| bench.put_silently("other", ""));
+            }
+            bench.delete_silently("a1");
+            bench.create(WatchCreateRequest { start_revision: 150, ..watch_span("a", range_end) });
+            let slices = count_slices(&mut bench);
+            let range = KeyRange::new(&bytes_of("a"), &bytes_of(range_end));
+            let is_watched = |event: &Event| event.kv.as_ref().is_some_and(|kv| range.contains(&kv.key));
+            let events = bench.responses().into_iter().flat_map(|response| response.events);
+            assert!(events.eq(bench.machine.view().events_since(150).filter(is_watched)));
+            slices
+        });
+        assert_eq!(slices, [1, 1], "range end {range_end:?}");
+    }
+}
+
+/// Deletes 2,000 keys at revision 3, and does one slice of work. Watcher 0 has all of them, and watcher 1 the last.
+fn with_a_large_deletion() -> Bench {
+    let mut bench = with_small_slices();
+    let keys: Vec<String> = (0..2_000).map(|number| format!("a{number:04}")).collect();
+    bench.put_together_silently(&keys.iter().map(String::as_str).collect::<Vec<_>>(), "v");
+    bench.create(WatchCreateRequest { prev_kv: true, ..watch_span("a", "b") });
+    bench.create(watch("a1999"));
+    bench.out.clear();
+    let delete_range = Some(pb::DeleteRangeRequest { key: bytes_of("a"), range_end: bytes_of("b"), prev_kv: false });
+    bench.apply(pb::InternalRaftRequest { delete_range, ..Default::default() });
+    bench.applied();
+    bench
+}
+
+#[test]
+fn a_large_revision_is_collected_in_slices_and_sent_whole() {
+    for is_compacted in [false, true] {
+        let mut bench = with_a_large_deletion();
+        assert_eq!(bench.hub.live.len(), 100);
+        if is_compacted {
+            bench.compact_silently(3);
+        }
+        bench.ask_for_progress();
+        assert!((18..25).contains(&count_slices(&mut bench)));
+        let [all, last, progress] = &bench.responses()[..] else { panic!("each watcher gets one response") };
+        assert_eq!(all.events.len(), 2_000);
+        assert!(all.events.iter().all(|event| event.prev_kv.is_none() == is_compacted));
+        assert_eq!([last, progress].map(line), ["1@3 3:-a1999", "-1@3"]);
+    }
+}
+
+#[test]
+fn a_compaction_of_a_partly_read_revision_cancels_its_watchers() {
+    let mut bench = with_a_large_deletion();
+    bench.put_silently("other", "");
+    bench.compact(4);
+    bench.settle();
+    assert_eq!(bench.told(), ["0@0 canceled compacted=4", "1@0 canceled compacted=4"]);
+}
+
+#[test]
+fn a_canceled_watcher_gets_no_part_of_a_large_revision() {
+    let mut bench = with_a_large_deletion();
+    bench.cancel(0);
+    bench.settle();
+    assert_eq!(bench.told(), ["0@3 canceled", "1@3 3:-a1999"]);
 }
