@@ -8,6 +8,7 @@ use std::time::Duration;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::state_machine::{Command, StateMachine};
 
 use measured::{CpuTime, by_cpu_time};
 use requests::{Numbers, apply, execute, guarded_update, key, loaded, put, row};
@@ -78,5 +79,32 @@ fn store(criterion: &mut Criterion<CpuTime>) {
     group.finish();
 }
 
-criterion_group!(name = benches; config = by_cpu_time(); targets = store);
+/// Measures one slice of the deletion of all keys, which is how long other work waits for it.
+fn slices(criterion: &mut Criterion<CpuTime>) {
+    let mut loaded = StateMachine::default();
+    let lease_grant = Some(pb::LeaseGrantRequest { ttl: TTL_S, id: 1 });
+    apply(&mut loaded, pb::InternalRaftRequest { lease_grant, ..Default::default() });
+    for number in 0..KEYS {
+        let put = put(number).put.map(|put| pb::PutRequest { lease: 1, ..put });
+        apply(&mut loaded, pb::InternalRaftRequest { put, ..Default::default() });
+    }
+    let delete_range = Some(pb::DeleteRangeRequest { key: key(0), range_end: key(KEYS), prev_kv: false });
+    let lease_revoke = Some(pb::LeaseRevokeRequest { id: 1 });
+    let mut group = criterion.benchmark_group("a million keys of one lease");
+    group.throughput(Throughput::Elements(ROW)).warm_up_time(Duration::from_millis(500)).sample_size(10);
+    for (name, request) in [
+        ("delete: a slice of 1,000", pb::InternalRaftRequest { delete_range, ..Default::default() }),
+        ("revoke: a slice of 1,000", pb::InternalRaftRequest { lease_revoke, ..Default::default() }),
+    ] {
+        let (mut machine, command) = (loaded.clone(), Command::from(request));
+        group.bench_function(name, |bencher| {
+            bencher.iter_with_large_drop(|| {
+                machine.prepare(&command, ROW).is_last.then(|| std::mem::replace(&mut machine, loaded.clone()))
+            });
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(name = benches; config = by_cpu_time(); targets = store, slices);
 criterion_main!(benches);

@@ -193,6 +193,10 @@ pub struct NodeConfig {
     /// (contract, section 1.1). A step stops applying entries when it has scanned this many.
     #[serde(default = "scan_keys_max")]
     pub scan_keys_max: u64,
+    /// The approximate number of keys that one step deletes or compares, where each KiB of a key or of a value that is
+    /// read counts as another key. An entry that costs more is applied in slices of this size.
+    #[serde(default = "apply_slice_keys")]
+    pub apply_slice_keys: u64,
     /// The approximate size of the events in one watch response, in bytes. A response holds at least one revision.
     pub watch_batch_bytes: usize,
     /// The approximate size of a response fragment for watchers that allow fragmentation, in bytes. A fragment holds at
@@ -213,6 +217,11 @@ fn wal_terms_ahead() -> u64 {
 /// Returns the default of [`NodeConfig::scan_keys_max`]. Scanning that many keys takes less than a heartbeat interval.
 fn scan_keys_max() -> u64 {
     1_000_000
+}
+
+/// Returns the default of [`NodeConfig::apply_slice_keys`].
+fn apply_slice_keys() -> u64 {
+    1_000
 }
 
 impl NodeConfig {
@@ -264,6 +273,7 @@ impl NodeConfig {
             request_bytes_max: REQUEST_BYTES_MAX,
             txn_ops_max: 128,
             scan_keys_max: scan_keys_max(),
+            apply_slice_keys: apply_slice_keys(),
             watch_batch_bytes: 256 << 10,
             watch_fragment_bytes: REQUEST_BYTES_MAX + (512 << 10),
             watch_slice_events: SLICE_EVENTS,

@@ -419,6 +419,11 @@ pub enum Note {
         /// The number of keys.
         keys: u64,
     },
+    /// An entry, or a slice of one, deleted keys.
+    Deleted {
+        /// The number of keys.
+        keys: u64,
+    },
     /// An applied entry revoked a lease and deleted its keys.
     #[doc(alias = "LeaseRevoked")]
     LeaseGone {

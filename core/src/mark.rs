@@ -136,6 +136,12 @@ marks! {
         LeaderBlockedByFullDisks = "disk: a leader stepped down for a quorum of full disks",
         /// A candidate ignored the vote of an added member that had no data yet, because it may have been wiped.
         EmptyVoteIgnored = "election: the vote of an empty member was not counted",
+        /// An entry deleted or compared so many keys that it was applied over several steps.
+        EntryInSlices = "apply: an entry was applied in slices",
+        /// A snapshot arrived while an entry was being applied in slices.
+        SlicedEntryAbandoned = "apply: a snapshot replaced a partly applied entry" in tests,
+        /// The leader served a keepalive without waiting for costly entries that cannot affect it.
+        RenewalBeforeApply = "lease: a renewal did not wait for costly entries",
         /// A new leader expired a lease based on the remaining TTL that a former leader had checkpointed.
         LeaseResumed = "lease: resumed from a checkpoint",
         /// A lease renewal waited until its TTL checkpoint was cleared, so that the next leader honors the renewal.

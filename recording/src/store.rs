@@ -108,6 +108,7 @@ fn read_of(caller: &Caller, request: &Request) -> Option<ReadRequest> {
     Some(match request.clone() {
         Request::Range(it) => ReadRequest::Range(it),
         Request::Txn(it) => ReadRequest::Txn(it),
+        Request::DeleteRange(it) => ReadRequest::DeleteRange(it),
         Request::LeaseLeases(_) => ReadRequest::LeaseLeases { by_deadline: Default::default(), caller: caller.clone() },
         Request::MemberList(_) => ReadRequest::MemberList,
         Request::Alarm(it) => ReadRequest::Alarm(it),

@@ -114,6 +114,7 @@ pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHead
             let response = read_txn(&view.store, request)?;
             Ok(Response::Txn(pb::TxnResponse { header: with_revision, ..response }))
         }
+        ReadRequest::DeleteRange(request) => deletion(view, request, header).map(Response::DeleteRange),
         ReadRequest::LeaseLeases { by_deadline, caller } => {
             view.permits_all_leases(caller)?;
             let leases = all_leases(view, by_deadline);
@@ -142,8 +143,7 @@ pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHead
         }
         ReadRequest::MemberList => {
             let header = Some(pb::ResponseHeader { revision: 0, ..header });
-            let members = view.members().cloned().collect();
-            Ok(Response::MemberList(pb::MemberListResponse { header, members }))
+            Ok(Response::MemberList(pb::MemberListResponse { header, members: view.members().cloned().collect() }))
         }
         ReadRequest::AuthStatus => {
             let (enabled, auth_revision) = (view.auth().is_enabled(), view.auth().revision());
@@ -166,6 +166,19 @@ pub fn execute(view: &StoreView, request: &ReadRequest, header: pb::ResponseHead
             Ok(Response::RoleList(pb::AuthRoleListResponse { header: with_revision, roles }))
         }
     }
+}
+
+/// Builds the response to a deletion with `prev_kv`, from the view before it.
+fn deletion(
+    view: &StoreView,
+    request: &pb::DeleteRangeRequest,
+    header: pb::ResponseHeader,
+) -> Result<pb::DeleteRangeResponse, Status> {
+    let keys =
+        pb::RangeRequest { key: request.key.clone(), range_end: request.range_end.clone(), ..Default::default() };
+    let pb::RangeResponse { kvs: prev_kvs, count: deleted, .. } = range::range(&view.store.mvcc, &keys)?;
+    let header = Some(pb::ResponseHeader { revision: view.revision() + i64::from(deleted > 0), ..header });
+    Ok(pb::DeleteRangeResponse { header, deleted, prev_kvs })
 }
 
 /// Lists the existing leases: those with a known deadline in deadline order, then the others by ID.

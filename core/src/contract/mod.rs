@@ -25,6 +25,8 @@ pub enum ReadRequest {
     Range(pb::RangeRequest),
     /// Run a read-only transaction (contract, section 1.1).
     Txn(pb::TxnRequest),
+    /// Compute the response to a deletion with `prev_kv` that is already applied, on the view from before its entry.
+    DeleteRange(pb::DeleteRangeRequest),
     /// List all leases.
     LeaseLeases {
         /// The leases whose deadline this member knows, in deadline order. A leader knows all of them (except briefly

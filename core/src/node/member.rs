@@ -141,7 +141,7 @@ impl Member {
     /// 4. `settle` comes last, because it carries out what both earlier phases have queued.
     pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Exit> {
         self.ctx.now = now;
-        self.store.scanned_keys = 0;
+        self.store.begin_step(matches!(input, Input::Wakeup));
         self.log.in_flight.step_keys = 0;
         if self.log_is_stopped() {
             return self.step_stopped(input, out);

@@ -1,12 +1,19 @@
 //! Estimates what an entry will cost when it is applied, where that depends on the state and not on the entry's size.
 
+use bytes::Bytes;
+
 use super::mvcc::ReadAt;
-use super::txn::{SCAN_BYTES_PER_KEY, scan_cost};
-use super::{Command, Record, StoreView};
+use super::store::Store;
+use super::txn::{SCAN_BYTES_PER_KEY, orders_values, scan_cost};
+use super::{Command, Put, Record, StoreView};
+use crate::contract::{ReadRequest, Response};
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::response_op::Response as OpResponse;
+use crate::proto::mvccpb::KeyValue;
+use crate::types::LeaseId;
 
 /// The parts of a write whose cost depends on the state. Both branches of a transaction are included.
 #[derive(Debug, Default)]
@@ -83,36 +90,190 @@ impl<'a> Footprint<'a> {
     }
 }
 
-/// Returns whether the range operations of a transaction, in all branches, may scan more than `keys_max` keys.
-pub(crate) fn reads_many_keys(txn: &pb::TxnRequest, view: &StoreView, keys_max: u64) -> bool {
-    let mut ranges = Vec::new();
-    collect_ranges(txn, &mut ranges);
-    if ranges.is_empty() {
-        return false;
-    }
-    // A range also sees the transaction's own puts, and at an old revision it walks over deleted keys.
-    let own_keys = ranges.len() as u64 * Footprint::default().with_txn(txn).puts;
-    let keys = ranges
-        .iter()
-        .map(|&range| (KeyRange::new(&range.key, &range.range_end), move |record: &Record| read_cost(range, record)));
-    ranges.iter().any(|range| range.revision > 0)
-        || keys_max.checked_sub(own_keys).and_then(|keys_max| count_keys(view, keys, keys_max)).is_none()
+/// Returns how many keys it counts as to delete `key`.
+pub(super) fn key_cost(key: &[u8]) -> u64 {
+    1 + key.len() as u64 / SCAN_BYTES_PER_KEY
 }
 
-/// Returns how many keys it counts as when a range operation visits `record`. The index compares keys as it scans them,
-/// and only a sort reads the values.
-fn read_cost(range: &pb::RangeRequest, record: &Record) -> u64 {
-    let value_bytes = if range.sort_target() == SortTarget::Value { record.value_len() } else { 0 };
-    1 + (record.key().len() + value_bytes) as u64 / SCAN_BYTES_PER_KEY
+/// Returns how many keys it counts as to copy the value that a put keeps.
+pub(super) fn kept_cost(store: &Store, put: &Put<'_>) -> u64 {
+    let kept = if put.ignore_value { store.mvcc.get(put.key, ReadAt::Latest) } else { None };
+    kept.map_or(0, |record| record.value_len() as u64 / SCAN_BYTES_PER_KEY)
 }
 
-fn collect_ranges<'a>(txn: &'a pb::TxnRequest, ranges: &mut Vec<&'a pb::RangeRequest>) {
-    for op in txn.success.iter().chain(&txn.failure) {
-        match &op.request {
-            Some(Op::RequestRange(range)) if !range.range_end.is_empty() => ranges.push(range),
-            Some(Op::RequestTxn(nested)) => collect_ranges(nested, ranges),
-            _ => {}
+/// Returns the cost of an entry's compares, deletions and kept values in all branches, or `None` if it is more than
+/// `keys_max` keys. Visits no more keys than that, and none for operations whose cost the entry's size bounds.
+pub(super) fn apply_cost(command: &Command<'_>, view: &StoreView, keys_max: u64) -> Option<u64> {
+    let mut estimate = Estimate { view, keys_left: keys_max };
+    match command {
+        Command::Put(plain) => estimate.put(&plain.put)?,
+        Command::Request(request) => {
+            request.put.iter().try_for_each(|put| estimate.put(&Put::from(put)))?;
+            request.delete_range.iter().try_for_each(|delete| estimate.delete(delete))?;
+            request.txn.iter().try_for_each(|txn| estimate.txn(txn))?;
+            if let Some(lease) = command.revoked_lease().and_then(|id| view.store.leases.get(id)) {
+                lease.keys.iter().try_for_each(|key| estimate.add(key_cost(key)))?;
+            }
         }
+        Command::Empty | Command::ConfChange(_) => {}
+    }
+    Some(keys_max - estimate.keys_left)
+}
+
+/// A sum of costs with a limit. Each method returns `None` if it exceeds the limit.
+struct Estimate<'a> {
+    view: &'a StoreView,
+    keys_left: u64,
+}
+
+impl Estimate<'_> {
+    fn add(&mut self, keys: u64) -> Option<()> {
+        self.keys_left = self.keys_left.checked_sub(keys)?;
+        Some(())
+    }
+
+    fn scan(&mut self, key: &Bytes, range_end: &Bytes, cost: impl Fn(&Record) -> u64) -> Option<()> {
+        self.add(count_keys(self.view, std::iter::once((KeyRange::new(key, range_end), cost)), self.keys_left)?)
+    }
+
+    fn put(&mut self, put: &Put<'_>) -> Option<()> {
+        self.add(kept_cost(&self.view.store, put))
+    }
+
+    fn delete(&mut self, delete: &pb::DeleteRangeRequest) -> Option<()> {
+        if delete.range_end.is_empty() {
+            return self.add(1);
+        }
+        self.scan(&delete.key, &delete.range_end, |record| key_cost(record.key()))
+    }
+
+    fn txn(&mut self, txn: &pb::TxnRequest) -> Option<()> {
+        for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty() || orders_values(compare)) {
+            self.scan(&compare.key, &compare.range_end, |record| scan_cost(compare, record))?;
+        }
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
+            Some(Op::RequestPut(put)) => self.put(&Put::from(put)),
+            Some(Op::RequestDeleteRange(delete)) => self.delete(delete),
+            Some(Op::RequestTxn(nested)) => self.txn(nested),
+            Some(Op::RequestRange(_)) | None => Some(()),
+        })
+    }
+
+    /// Adds a read. A range also sees the `own_keys` that its transaction puts.
+    fn read(&mut self, read: &Read<'_>, own_keys: u64) -> Option<()> {
+        // The current state says nothing about the cost at an older revision.
+        if read.is_of_past {
+            return None;
+        }
+        let is_range = u64::from(!read.range_end.is_empty());
+        self.add(is_range * own_keys)?;
+        self.scan(read.key, read.range_end, |record| {
+            let value_bytes = if read.needs_values { record.value_len() } else { 0 };
+            is_range + (record.key().len() + value_bytes) as u64 / SCAN_BYTES_PER_KEY
+        })
+    }
+}
+
+/// A range operation, or the previous values that a write returns.
+struct Read<'a> {
+    key: &'a Bytes,
+    range_end: &'a Bytes,
+    needs_values: bool,
+    is_of_past: bool,
+}
+
+impl<'a> Read<'a> {
+    fn of_previous(key: &'a Bytes, range_end: &'a Bytes) -> Read<'a> {
+        Read { key, range_end, needs_values: true, is_of_past: false }
+    }
+}
+
+/// Calls `each` for the operations in all branches of a transaction, except for the nested transactions themselves.
+fn for_each_op(txn: &pb::TxnRequest, each: &mut impl FnMut(&Op)) {
+    for op in txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request) {
+        match op {
+            Op::RequestTxn(nested) => for_each_op(nested, each),
+            _ => each(op),
+        }
+    }
+}
+
+fn for_each_read(request: &pb::InternalRaftRequest, mut each: impl FnMut(&Read<'_>)) {
+    if let Some(delete) = request.delete_range.as_ref().filter(|delete| delete.prev_kv) {
+        each(&Read::of_previous(&delete.key, &delete.range_end));
+    }
+    let Some(txn) = &request.txn else { return };
+    for_each_op(txn, &mut |op| match op {
+        Op::RequestRange(range) => each(&Read {
+            key: &range.key,
+            range_end: &range.range_end,
+            needs_values: !(range.keys_only || range.count_only) || range.sort_target() == SortTarget::Value,
+            is_of_past: range.revision > 0,
+        }),
+        Op::RequestPut(put) if put.prev_kv => each(&Read::of_previous(&put.key, &Bytes::new())),
+        Op::RequestDeleteRange(delete) if delete.prev_kv => each(&Read::of_previous(&delete.key, &delete.range_end)),
+        _ => {}
+    });
+}
+
+/// Returns the request by which the driver computes an entry's response from `view`, if its range operations and
+/// previous values may cost more than `keys_max` keys. An entry that `is_sliced` leaves all of them to the driver.
+pub(crate) fn long_read(
+    command: &Command<'_>,
+    view: &StoreView,
+    keys_max: u64,
+    is_sliced: bool,
+) -> Option<ReadRequest> {
+    let Command::Request(request) = command else { return None };
+    let (mut reads, mut has_range) = (0, false);
+    for_each_read(request, |read| (reads, has_range) = (reads + 1, has_range || !read.range_end.is_empty()));
+    let mut is_long = is_sliced && reads > 0;
+    // A single value is no larger than a request, so the common compare-and-swap needs no lookup here.
+    if reads > 1 || has_range {
+        let (own_keys, mut estimate) = (Footprint::of(command).puts, Estimate { view, keys_left: keys_max });
+        for_each_read(request, |read| is_long = is_long || estimate.read(read, own_keys).is_none());
+    }
+    if !is_long {
+        return None;
+    }
+    request.delete_range.clone().map(ReadRequest::DeleteRange).or_else(|| request.txn.clone().map(ReadRequest::Txn))
+}
+
+/// Returns how many keys it counts as to read the values in the response to a write.
+pub(crate) fn response_cost(response: &Response) -> u64 {
+    fn of_values(kvs: &[KeyValue]) -> u64 {
+        kvs.iter().map(|kv| kv.value.len() as u64).sum::<u64>() / SCAN_BYTES_PER_KEY
+    }
+    fn of_op(op: &pb::ResponseOp) -> u64 {
+        op.response.as_ref().map_or(0, |response| match response {
+            OpResponse::ResponseRange(range) => of_values(&range.kvs),
+            OpResponse::ResponsePut(put) => of_values(put.prev_kv.as_slice()),
+            OpResponse::ResponseDeleteRange(delete) => of_values(&delete.prev_kvs),
+            OpResponse::ResponseTxn(nested) => nested.responses.iter().map(of_op).sum(),
+        })
+    }
+    match response {
+        Response::Put(put) => of_values(put.prev_kv.as_slice()),
+        Response::DeleteRange(delete) => of_values(&delete.prev_kvs),
+        Response::Txn(txn) => txn.responses.iter().map(of_op).sum(),
+        _ => 0,
+    }
+}
+
+/// Calls `each` for the lease of every put of an entry that has one, in all branches.
+pub(crate) fn for_each_attached_lease(command: &Command<'_>, mut each: impl FnMut(LeaseId)) {
+    let mut attach = |id| {
+        if id != 0 {
+            each(LeaseId(id));
+        }
+    };
+    match command {
+        Command::Put(plain) => attach(plain.put.lease),
+        Command::Request(request) => request.put.iter().for_each(|put| attach(put.lease)),
+        Command::Empty | Command::ConfChange(_) => {}
+    }
+    if let Some(txn) = command.txn() {
+        for_each_op(txn, &mut |op| attach(if let Op::RequestPut(put) = op { put.lease } else { 0 }));
     }
 }
 

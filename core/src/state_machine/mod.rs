@@ -19,6 +19,7 @@ mod plain_put;
 mod put;
 pub(crate) mod range;
 pub(crate) mod record;
+mod sliced;
 mod sort;
 pub(crate) mod store;
 pub(crate) mod txn;
@@ -36,6 +37,7 @@ pub use lease::{LEASE_TTL_MAX_S, LeaseRecord, LeaseTime};
 pub use mvcc::SWEEP_RECORDS_MAX;
 pub use put::Put;
 pub use record::{Contents, Position, Record};
+pub use sliced::Slice;
 pub use view::StoreView;
 
 pub use crate::key_range::KeyRange;
@@ -45,6 +47,7 @@ use crate::contract::{Response, Status};
 use crate::digest::Digest;
 use crate::types::{ClusterId, LeaseId, LogIndex};
 use members::Members;
+use sliced::SlicedEntry;
 use store::{Settled, Store};
 
 /// The result of applying an entry.
@@ -99,6 +102,8 @@ pub struct StateMachine {
     /// Written in place while nobody else holds it, else copied where it is written.
     view: StoreView,
     digest: Digest,
+    /// The next entry, while it is applied in slices.
+    sliced: Option<Box<SlicedEntry>>,
 }
 
 impl Default for StateMachine {
@@ -123,7 +128,7 @@ impl StateMachine {
     }
 
     pub(crate) fn from_store(store: Store) -> StateMachine {
-        StateMachine { digest: store.digest(), view: StoreView { store: Arc::new(store) } }
+        StateMachine { digest: store.digest(), view: StoreView { store: Arc::new(store) }, sliced: None }
     }
 
     /// Applies the entry at `index`. Panics unless `index` directly follows the applied index.
@@ -133,11 +138,45 @@ impl StateMachine {
 
     /// Applies an entry like [`StateMachine::apply`], but builds the full response only if a client is waiting on this
     /// member. The resulting state does not depend on `asker`.
+    ///
+    /// An entry that was prepared in slices gets the response for [`Asker::IsElsewhere`]. Panics if a slice is left.
     pub fn apply_for(&mut self, index: LogIndex, command: &Command<'_>, asker: Asker) -> Applied {
+        if let Some(sliced) = self.sliced.take() {
+            let (store, applied) = sliced.finish(index);
+            (self.digest, self.view.store) = (store.digest(), Arc::new(store));
+            return applied;
+        }
         let store = Arc::make_mut(&mut self.view.store);
         let applied = store.apply(index, command, asker);
         self.digest = store.digest();
         applied
+    }
+
+    /// Does one slice of the work of the next entry, if that may cost more than `keys_max` keys. Call this with the
+    /// same `command` until [`Slice::is_last`], and then apply it. Until then, views and the digest do not change.
+    pub fn prepare(&mut self, command: &Command<'_>, keys_max: u64) -> Slice {
+        let keys_max = keys_max.max(1);
+        if self.sliced.is_none() {
+            if let Some(cost_keys) = footprint::apply_cost(command, &self.view, keys_max) {
+                return Slice { is_last: true, cost_keys, ..Slice::default() };
+            }
+            self.sliced = SlicedEntry::begin(&self.view.store, command).map(Box::new);
+        }
+        match &mut self.sliced {
+            Some(sliced) => sliced.advance(keys_max),
+            None => Slice { is_last: true, cost_keys: keys_max, ..Slice::default() },
+        }
+    }
+
+    /// Returns whether an entry is being applied in slices. Its private copy will replace the store, so any other
+    /// change to the store would be lost.
+    pub fn is_applying(&self) -> bool {
+        self.sliced.is_some()
+    }
+
+    /// Abandons the entry that is being applied in slices. Returns its private copy, which must only be dropped.
+    pub(crate) fn abandon_entry(&mut self) -> Option<StoreView> {
+        self.sliced.take().map(|sliced| StoreView { store: Arc::new(sliced.store) })
     }
 
     /// Returns an immutable view of the current state, in O(1).

@@ -63,11 +63,16 @@ impl Store {
             Command::Put(put) => self.put_alone(&put.put, asker),
             Command::Request(request) => self.request(request, asker, &mut leases, &mut scanned_keys),
         };
+        self.end_entry(index);
+        Applied { result, leases, scanned_keys }
+    }
+
+    /// Completes the entry at `index`, after its command was executed.
+    pub(super) fn end_entry(&mut self, index: LogIndex) {
         // Every entry, whatever its kind and outcome, counts as applied and drives the sweep. Where some kinds do not
         // (the bug entry-kind-skips-applied-index), they are applied again after a restart.
         self.applied = index;
         self.mvcc.sweep(SWEEP_RECORDS_PER_ENTRY);
-        Applied { result, leases, scanned_keys }
     }
 
     fn request(
@@ -195,7 +200,11 @@ impl Store {
 
     /// Revokes a lease and deletes its keys, in byte order and in one revision (contract, section 1.3;
     /// `scenarios/bugs/lease-delete-order`).
-    fn revoke(&mut self, request: &pb::LeaseRevokeRequest, changes: &mut Vec<LeaseChange>) -> Result<Response, Status> {
+    pub(super) fn revoke(
+        &mut self,
+        request: &pb::LeaseRevokeRequest,
+        changes: &mut Vec<LeaseChange>,
+    ) -> Result<Response, Status> {
         let id = LeaseId(request.id);
         let lease = self.leases.revoke(id)?;
         for key in &lease.keys {

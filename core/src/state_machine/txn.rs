@@ -20,15 +20,27 @@ use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::types::LeaseId;
 
 /// Which branch each transaction takes, this one first, nested ones in the order of the branches taken.
-type Path = Vec<bool>;
+pub(super) type Path = Vec<bool>;
 
 /// Comparing this many bytes takes about as long as visiting a key.
 pub(super) const SCAN_BYTES_PER_KEY: u64 = 1024;
 
 /// Returns how many keys it counts as when a compare visits `record`. The index compares keys as it scans them.
 pub(super) fn scan_cost(compare: &pb::Compare, record: &Record) -> u64 {
-    let operand_bytes = if let Some(TargetUnion::Value(value)) = &compare.target_union { value.len() } else { 0 };
-    1 + (record.key().len() + record.value_len().min(operand_bytes)) as u64 / SCAN_BYTES_PER_KEY
+    let value_bytes =
+        if orders_values(compare) { record.value_len() } else { record.value_len().min(value_operand(compare).len()) };
+    1 + (record.key().len() + value_bytes) as u64 / SCAN_BYTES_PER_KEY
+}
+
+fn value_operand(compare: &pb::Compare) -> &[u8] {
+    if let Some(TargetUnion::Value(value)) = &compare.target_union { value } else { &[] }
+}
+
+/// Returns whether a compare reads, and so may decompress, values whose length differs from that of its operand.
+pub(super) fn orders_values(compare: &pb::Compare) -> bool {
+    !value_operand(compare).is_empty()
+        && compare.target() == CompareTarget::Value
+        && matches!(compare.result(), CompareResult::Greater | CompareResult::Less)
 }
 
 /// Executes a transaction that may write, and adds the number of keys that it scans to `scanned_keys`.
@@ -70,13 +82,13 @@ fn choose(store: &Store, request: &pb::TxnRequest, path: &mut Path, scanned_keys
     }
 }
 
-fn branch(request: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
+pub(super) fn branch(request: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }
 
 /// Evaluates a compare, which must hold for every key in its range. If there is no key, it is evaluated against zeros,
 /// except that a value compare always fails.
-fn holds(store: &Store, compare: &pb::Compare, scanned_keys: &mut u64) -> bool {
+pub(super) fn holds(store: &Store, compare: &pb::Compare, scanned_keys: &mut u64) -> bool {
     let mut found = false;
     let mut all = true;
     store.mvcc.visit(&KeyRange::new(&compare.key, &compare.range_end), ReadAt::Latest, |record| {
@@ -106,9 +118,11 @@ fn matches(compare: &pb::Compare, record: Option<&Record>) -> bool {
         (Ok(CompareTarget::Mod), _) => number(|r| r.at().revision).cmp(&0),
         (Ok(CompareTarget::Lease), Some(TargetUnion::Lease(lease))) => number(|r| r.lease()).cmp(lease),
         (Ok(CompareTarget::Lease), _) => number(|r| r.lease()).cmp(&0),
-        (Ok(CompareTarget::Value), operand) => {
-            let operand: &[u8] = if let Some(TargetUnion::Value(value)) = operand { value } else { &[] };
-            record.map(Record::value).unwrap_or_default()[..].cmp(operand)
+        (Ok(CompareTarget::Value), _) => {
+            let operand = value_operand(compare);
+            let by_length = record.map_or(0, Record::value_len).cmp(&operand.len());
+            let needs_value = by_length.is_eq() || orders_values(compare);
+            record.filter(|_| needs_value).map_or(by_length, |record| record.value()[..].cmp(operand))
         }
         (Err(_), _) => Ordering::Equal,
     };
@@ -122,7 +136,11 @@ fn matches(compare: &pb::Compare, record: Option<&Record>) -> bool {
 }
 
 /// Validates the operations of the chosen branches, and returns the error of the first one that would fail.
-fn check(store: &Store, request: &pb::TxnRequest, path: &mut impl Iterator<Item = bool>) -> Result<(), Status> {
+pub(super) fn check(
+    store: &Store,
+    request: &pb::TxnRequest,
+    path: &mut impl Iterator<Item = bool>,
+) -> Result<(), Status> {
     let succeeded = path.next().expect("the path has a turn for every transaction");
     for operation in branch(request, succeeded) {
         match &operation.request {

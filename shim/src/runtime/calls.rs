@@ -237,7 +237,7 @@ fn is_short(request: &ReadRequest) -> bool {
             // Nested ones are rare enough to be taken for long.
             _ => false,
         }),
-        ReadRequest::LeaseLeases { .. } => false,
+        ReadRequest::DeleteRange(_) | ReadRequest::LeaseLeases { .. } => false,
         ReadRequest::LeaseTimeToLive { request, .. } => !request.keys,
         ReadRequest::MemberList | ReadRequest::Alarm(_) | ReadRequest::Hash | ReadRequest::Downgrade => true,
         ReadRequest::AuthStatus | ReadRequest::UserGet(_) | ReadRequest::RoleGet(_) => true,

@@ -21,8 +21,8 @@ impl Scenario {
             settled.disk.get_or_insert_with(|| swarm_disk(weather));
             settled.clock.get_or_insert_with(|| swarm_clock(weather));
             let focus = Focus::draw(weather, nodes);
-            settled.knobs.get_or_insert_with(|| focus.knobs(KnobSpec::of_swarm(weather)));
-            settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(weather)));
+            let workload = settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(weather)));
+            settled.knobs.get_or_insert_with(|| focus.knobs(swarm_knobs(weather, workload)));
             settled.faults.get_or_insert_with(|| focus.faults(weather, nodes));
             settled.members = settled.members.or_else(|| focus.members(weather));
             settled.users = settled.users.or_else(|| swarm_users(weather));
@@ -59,21 +59,21 @@ impl Scenario {
         });
         self.disk.get_or_insert_with(|| DiskSpec { damaged_members_max: None, ..swarm_disk(weather) });
         self.clock.get_or_insert_with(|| swarm_clock(weather));
+        let workload = self.workload.get_or_insert_with(|| {
+            let mut drawn = swarm_workload(weather);
+            (drawn.short_deadlines_permille, drawn.startup_probes_permille, drawn.mix.admin) = (0, 0, 5);
+            drawn.ops_per_second = Span::new(50, 90);
+            drawn.locks = drawn.locks.map(|locks| LockSpec { pause_permille: 0, service_permille: 0, ..locks });
+            drawn
+        });
         self.knobs.get_or_insert_with(|| {
-            let drawn = KnobSpec::of_swarm(weather);
+            let drawn = swarm_knobs(weather, workload);
             KnobSpec {
                 heartbeat_interval_ms: Some(Span::new(50, 100)),
                 election_timeout_ms: Some(Span::new(500, 1_000)),
                 wal_segment_bytes: drawn.wal_segment_bytes.or(Some(Span::fixed(1 << 20))),
                 ..drawn
             }
-        });
-        self.workload.get_or_insert_with(|| {
-            let mut drawn = swarm_workload(weather);
-            (drawn.short_deadlines_permille, drawn.startup_probes_permille, drawn.mix.admin) = (0, 0, 5);
-            drawn.ops_per_second = Span::new(50, 90);
-            drawn.locks = drawn.locks.map(|locks| LockSpec { pause_permille: 0, service_permille: 0, ..locks });
-            drawn
         });
         self.faults
             .get_or_insert_with(|| swarm_faults::of_server_level(weather.choose(Choice::SwarmFaults, []), nodes));
@@ -309,4 +309,13 @@ fn swarm_workload(weather: Weather) -> WorkloadSpec {
         });
     }
     spec
+}
+
+/// Draws the knobs for a workload. A simulated slice of work takes up to 5 ms whatever its size, so tiny slices would
+/// stretch an extreme transaction to minutes.
+fn swarm_knobs(weather: Weather, workload: &WorkloadSpec) -> KnobSpec {
+    let drawn = KnobSpec::of_swarm(weather);
+    let scale = if workload.mix.extreme > 0 { 500 } else { 1 };
+    let apply_slice_keys = drawn.apply_slice_keys.map(|span| Span::new(span.min * scale, span.max * scale));
+    KnobSpec { apply_slice_keys, ..drawn }
 }

@@ -95,6 +95,8 @@ knobs! {
     uncommitted_bytes_max: 1..=u64::MAX, Member(27), Small(18, [128, 2 << 10], [128, 64 << 10]);
     /// How many keys the compares of one transaction may scan, and after how many a step stops applying entries.
     scan_keys_max: 1_300..=u64::MAX, Cluster(31), Sometimes(36, 700, [1_300, 2_000]);
+    /// How many keys one step deletes or compares. An entry that costs more is applied in slices of this size.
+    apply_slice_keys: 1..=u64::MAX, Member(50), Small(50, [1, 3], [1, 32]);
     /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.
     // Leases of the workload are short: what is usual would be never.
     lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Member(24), By(32, lease_checkpoints);

@@ -2,6 +2,7 @@
 //! applied.
 
 use crate::effect::{Note, Outputs};
+use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::clients::lease_ops::forget_ttl_of_former_lease;
 use crate::node::clients::reads::Waiter;
@@ -28,6 +29,36 @@ impl Clients {
         for (index, waiter) in self.reads.release(store.applied()) {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }
+        if store.is_slice_spent(ctx) {
+            self.renew_before_apply(ctx, log, store, out);
+        }
+    }
+
+    /// Serves the confirmed keepalives whose outcome no unapplied entry can change. Otherwise, a large deletion would
+    /// let leases expire while their renewals wait for it.
+    fn renew_before_apply(&mut self, ctx: &NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
+        let term = log.consensus.soft_state().term;
+        // The leader knows only what the entries of its own term do.
+        if !log.consensus.is_leader() || log.consensus.applied().term != term {
+            return;
+        }
+        log.in_flight.prune(term, store.applied());
+        let Some(affected) = log.in_flight.affected_leases(store.state.as_view()) else { return };
+        for (index, waiter) in self.reads.take_confirmed_keep_alives() {
+            let (caller, lease) = match &waiter {
+                Waiter::Lease { call, op } => (self.calls.caller(*call), op.lease()),
+                Waiter::Forwarded { requester, lease: Some(op) } => (requester.caller.clone(), op.lease()),
+                _ => unreachable!("it is a keepalive"),
+            };
+            let view = store.state.as_view();
+            let is_renewable = view.lease_time(lease).is_some() && view.permits_renewal(&caller, lease).is_ok();
+            if is_renewable && !affected.contains(&lease) {
+                out.mark(Mark::RenewalBeforeApply);
+                self.serve_waiter(ctx, log, store, index, waiter, out);
+            } else {
+                self.reads.confirmed_elsewhere(index, waiter);
+            }
+        }
     }
 
     /// Handles the result of a ReadIndex round: its reads can be served once `index` is applied.
@@ -37,7 +68,7 @@ impl Clients {
         }
     }
 
-    /// Serves a request whose read index, `index`, has been applied.
+    /// Serves a request whose read index, `index`, has been applied or cannot affect it.
     pub(crate) fn serve_waiter(
         &mut self,
         ctx: &NodeContext,

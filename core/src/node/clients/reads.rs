@@ -177,6 +177,17 @@ impl Reads {
         ready
     }
 
+    /// Removes and returns the confirmed keepalives, whatever their read index.
+    pub(crate) fn take_confirmed_keep_alives(&mut self) -> Vec<(LogIndex, Waiter)> {
+        let is_keep_alive = |(_, waiter): &mut (LogIndex, Waiter)| match waiter {
+            Waiter::Lease { op, .. } | Waiter::Forwarded { lease: Some(op), .. } => {
+                matches!(op, LeaseOp::KeepAlive { .. })
+            }
+            _ => false,
+        };
+        self.confirmed.extract_if(.., is_keep_alive).collect()
+    }
+
     /// Removes and returns the local lease operations that are not in a round, so that they can be forwarded.
     pub(crate) fn take_lease_ops(&mut self) -> Vec<(CallId, LeaseOp)> {
         if self.waiting.is_empty() {
@@ -193,7 +204,7 @@ impl Reads {
         leases.into_iter().map(op).collect()
     }
 
-    /// Queues a read for which the leader's reply to a lease operation supplied the read index.
+    /// Queues a read whose read index is already known, for example from the leader's reply to a lease operation.
     pub(crate) fn confirmed_elsewhere(&mut self, index: LogIndex, waiter: Waiter) {
         self.confirmed.push((index, waiter));
     }

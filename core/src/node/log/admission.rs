@@ -4,14 +4,15 @@
 //! checks are made before an entry is appended. They never change how an entry is applied, so they need no new cluster
 //! version, and older logs replay to the same state.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
 use crate::config::NodeConfig;
 use crate::log::EntryKind;
 use crate::node::log::ProposeError;
-use crate::state_machine::footprint::Footprint;
+use crate::proto::etcdserverpb::AuthChange;
+use crate::state_machine::footprint::{Footprint, for_each_attached_lease};
 use crate::state_machine::{Command, StoreView};
 use crate::types::{LeaseId, LogIndex, Term};
 
@@ -36,6 +37,32 @@ pub(crate) struct Admitted {
     counted_keys: u64,
     adds_data: bool,
     revokes: Option<LeaseId>,
+    renewers: Renewers,
+}
+
+/// How an entry may restrict who can renew a lease, which takes write permission on all its keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Renewers {
+    #[default]
+    Unchanged,
+    AttachesTo(LeaseId),
+    AttachesToSeveral,
+    ChangesAuth,
+}
+
+impl Renewers {
+    fn of(command: &Command<'_>) -> Renewers {
+        let mut renewers = match command.auth_change() {
+            Some(AuthChange::Tokens(upkeep)) if upkeep.idle_since == 0 => Renewers::Unchanged,
+            Some(_) => return Renewers::ChangesAuth,
+            None => Renewers::Unchanged,
+        };
+        for_each_attached_lease(command, |lease| {
+            let is_only = renewers == Renewers::Unchanged || renewers == Renewers::AttachesTo(lease);
+            renewers = if is_only { Renewers::AttachesTo(lease) } else { Renewers::AttachesToSeveral };
+        });
+        renewers
+    }
 }
 
 impl InFlight {
@@ -70,6 +97,7 @@ impl InFlight {
             counted_keys: 0,
             adds_data: !command.adds_no_data(),
             revokes: command.revoked_lease(),
+            renewers: Renewers::of(&command),
         };
         if footprint.kept.is_empty() && footprint.scans.len() <= 1 {
             return Ok(admitted);
@@ -108,6 +136,21 @@ impl InFlight {
     /// Returns the leases that entries in flight revoke.
     pub(crate) fn revoked_leases(&self) -> impl Iterator<Item = LeaseId> + '_ {
         self.all().filter_map(|entry| entry.revokes)
+    }
+
+    /// Returns the leases whose renewal may succeed in `view` but fail after the entries in flight, or `None` if that
+    /// may be true of any lease.
+    pub(crate) fn affected_leases(&self, view: &StoreView) -> Option<BTreeSet<LeaseId>> {
+        let mut leases = BTreeSet::new();
+        for entry in self.all() {
+            leases.extend(entry.revokes);
+            match (entry.renewers, view.auth().is_enabled()) {
+                (Renewers::ChangesAuth, _) | (Renewers::AttachesToSeveral, true) => return None,
+                (Renewers::AttachesTo(lease), true) => leases.extend([lease]),
+                _ => {}
+            }
+        }
+        Some(leases)
     }
 
     /// Returns whether an entry after `index` adds data to the store.

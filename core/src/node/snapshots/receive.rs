@@ -480,7 +480,7 @@ impl Snapshots {
         assert_eq!(fetch.announced.meta, meta, "the snapshot that was loaded is the one that is installed");
         out.mark(if ready.replaced_last > meta.index { Mark::SnapshotOverLongerLog } else { Mark::SnapshotInstalled });
         out.notes.push(Note::Installing { index: meta.index, term: meta.term });
-        store.unapplied.clear();
+        store.discard_unapplied(out);
         let hard_state = ready.hard_state;
         let write = log.writer.append([], hard_state, Some(meta.clone()));
         log.writes.begin(write, ctx.now);

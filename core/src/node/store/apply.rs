@@ -1,14 +1,14 @@
 //! Applies committed entries to the state machine in order, and answers the calls that wait for them.
 
-use crate::contract::ReadRequest;
-use crate::effect::{Effect, Note, Outputs};
+use crate::effect::{Effect, Garbage, Note, Outputs};
 use crate::log::{Entry, EntryKind};
+use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::seed;
-use crate::state_machine::footprint::reads_many_keys;
+use crate::state_machine::footprint::{long_read, response_cost};
 use crate::state_machine::{Asker, Command, LeaseChange};
 use crate::types::{LeaseId, LogIndex, NodeId};
 
@@ -21,7 +21,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// The cost, against that budget, of each record that an entry deletes after a compaction.
 const SWEPT_RECORD_BYTES: usize = 64;
 
-/// A transaction's ranges are read while it is applied only if this many like it fit into the scan limit of a step.
+/// An entry's ranges and previous values are read in place only if this many like it fit into the scan limit of a step.
 const SHORT_TXNS_PER_STEP: u64 = 1_000;
 
 impl Store {
@@ -37,7 +37,26 @@ impl Store {
         unreachable!("there are more ids than leases")
     }
 
-    /// Applies committed entries, up to a budget of bytes and of scanned keys. Stops before a membership change until
+    /// Resets the budgets of a step.
+    pub(crate) fn begin_step(&mut self, is_wakeup: bool) {
+        (self.scanned_keys, self.cost_keys, self.is_wakeup) = (0, 0, is_wakeup);
+    }
+
+    /// Returns whether the current step has done a full slice of costly work, and so applies no further entries.
+    pub(crate) fn is_slice_spent(&self, ctx: &NodeContext) -> bool {
+        self.cost_keys >= ctx.config.apply_slice_keys.max(1)
+    }
+
+    /// Drops the committed entries that a snapshot supersedes, including one that is partly applied.
+    pub(crate) fn discard_unapplied(&mut self, out: &mut Outputs) {
+        self.unapplied.clear();
+        if let Some(copy) = self.state.abandon_entry() {
+            out.mark(Mark::SlicedEntryAbandoned);
+            out.effects.push(Effect::Discard(Garbage(copy)));
+        }
+    }
+
+    /// Applies committed entries, up to a budget of bytes and of visited keys. Stops before a membership change until
     /// its commit index is durable. Returns the number of applied entries and the size of their data.
     ///
     /// # Errors
@@ -52,7 +71,11 @@ impl Store {
         let (mut entries, mut payload_bytes) = (0, 0);
         let mut budget = APPLY_BYTES_PER_STEP;
         let mut last = None;
-        while let Some(entry) = self.unapplied.pop_front() {
+        // Only wakeups continue a sliced entry. With a slice for every input, heartbeats would queue behind requests.
+        while (self.is_wakeup || !self.state.is_applying())
+            && !self.is_slice_spent(ctx)
+            && let Some(entry) = self.unapplied.pop_front()
+        {
             let command = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known);
             let Some(command) = command else {
                 let index = entry.index;
@@ -70,6 +93,10 @@ impl Store {
                 self.unapplied.push_front(entry);
                 break;
             }
+            if !self.prepare(ctx, &command, out) {
+                self.unapplied.push_front(entry);
+                break;
+            }
             if command.compaction().is_some() {
                 // Watchers see what the compaction makes unreadable first, as far as a slice of their work goes; who
                 // is not served by then is canceled, as one whose client reads too slowly.
@@ -84,6 +111,28 @@ impl Store {
         Ok((entries, payload_bytes))
     }
 
+    /// Does the next slice of an entry's work, and returns whether the entry can be applied now.
+    fn prepare(&mut self, ctx: &NodeContext, command: &Command<'_>, out: &mut Outputs) -> bool {
+        let is_first = !self.state.is_applying();
+        let slice = self.state.prepare(command, ctx.config.apply_slice_keys);
+        self.cost_keys = self.cost_keys.saturating_add(slice.cost_keys);
+        self.report_work(slice.scanned_keys, slice.deleted_keys, out);
+        if is_first && !slice.is_last {
+            out.mark(Mark::EntryInSlices);
+        }
+        slice.is_last
+    }
+
+    fn report_work(&mut self, scanned_keys: u64, deleted_keys: u64, out: &mut Outputs) {
+        if scanned_keys > 0 {
+            self.scanned_keys += scanned_keys;
+            out.notes.push(Note::Scanned { keys: scanned_keys });
+        }
+        if deleted_keys > 0 {
+            out.notes.push(Note::Deleted { keys: deleted_keys });
+        }
+    }
+
     /// Applies one committed entry, of which `command` is the decoded data.
     ///
     /// The replicated state changes in a single call, `StateMachine::apply_for`. Everything else is local to this
@@ -93,8 +142,8 @@ impl Store {
     ///    term are requeued. The values that later steps compare against are saved.
     /// 2. After it, new watchers are reauthorized if the auth state changed, and an accepted membership change is
     ///    passed to Raft. The quota, tokens, divergence check, compaction hashes and lease clock are updated.
-    /// 3. Last, if a local call proposed the entry, it gets its response. If that needs long scans, which could
-    ///    block the node for seconds, the driver computes it instead, like a read.
+    /// 3. Last, if a local call proposed the entry, it gets its response. If that needs long scans or many values,
+    ///    which could block the node for seconds, the driver computes it instead, like a read.
     ///
     /// The caller must then call `publish_applied`, which informs Raft and the watchers.
     pub(crate) fn apply(
@@ -115,14 +164,18 @@ impl Store {
         let proposal = ctx.sequence_of(command);
         let waits = |sequence: &u64| clients.proposals.get(*sequence).is_some_and(|proposal| proposal.call.is_some());
         let is_awaited = proposal.as_ref().is_some_and(waits);
-        let keys_max = ctx.config.scan_keys_max / SHORT_TXNS_PER_STEP;
-        let long_txn = command.txn().filter(|txn| is_awaited && reads_many_keys(txn, self.state.as_view(), keys_max));
-        let long_txn = long_txn.map(|txn| (txn, self.state.view()));
-        let asker = if is_awaited && long_txn.is_none() { Asker::Waits } else { Asker::IsElsewhere };
+        let (keys_max, is_sliced) = (ctx.config.scan_keys_max / SHORT_TXNS_PER_STEP, self.state.is_applying());
+        let read = if is_awaited { long_read(command, self.state.as_view(), keys_max, is_sliced) } else { None };
+        let read = read.map(|request| (request, self.state.view()));
+        let asker = if is_awaited && read.is_none() { Asker::Waits } else { Asker::IsElsewhere };
         let compacted = self.state.as_view().compacted();
         let before = command.compaction().map(|_| self.state.view());
         let checked_at = self.is_noted(command).then(|| self.state.as_view().revision());
         let auth_before = self.state.as_view().auth().standing();
+        if is_sliced {
+            // The old store holds the last references to the index nodes of all deleted keys.
+            out.effects.push(Effect::Discard(Garbage(self.state.view())));
+        }
         let applied = self.state.apply_for(entry.index, command, asker);
         if auth_before != self.state.as_view().auth().standing() {
             self.reauthorize_watchers(out);
@@ -134,13 +187,10 @@ impl Store {
         if applied.result.is_ok() {
             self.reconfigure(log, entry, out);
         }
-        if applied.scanned_keys > 0 {
-            self.scanned_keys += applied.scanned_keys;
-            out.notes.push(Note::Scanned { keys: applied.scanned_keys });
-        }
         self.quota.applied(command);
         self.token_clock.applied(command, proposal);
         let deleted_keys = keys_before.saturating_sub(self.state.as_view().key_count());
+        self.report_work(applied.scanned_keys, if is_sliced { 0 } else { deleted_keys }, out);
         out.activity.count_applied(entry, command, &applied.result, applied.scanned_keys + deleted_keys);
         let state = self.state.digest();
         out.notes.push(Note::Applied { index: entry.index, term: entry.term, state });
@@ -154,12 +204,12 @@ impl Store {
         self.update_lease_clock(ctx, clients, log, (entry.index, applied.leases), out);
         let proposal = proposal.and_then(|sequence| clients.proposals.remove(sequence));
         let Some(call) = proposal.and_then(|proposal| proposal.call) else { return };
-        match long_txn {
-            Some((txn, view)) if applied.result.is_ok() && clients.calls.finish(call) => {
-                let (request, header) = (ReadRequest::Txn(txn.clone()), self.header(ctx, log));
-                out.effects.push(Effect::Read { call, request, view, header });
+        match read {
+            Some((request, view)) if applied.result.is_ok() && clients.calls.finish(call) => {
+                out.effects.push(Effect::Read { call, request, view, header: self.header(ctx, log) });
             }
             _ => {
+                self.cost_keys = self.cost_keys.saturating_add(applied.result.as_ref().map_or(0, response_cost));
                 let stamped = applied.result.map(|response| self.stamp(ctx, log, response));
                 clients.answer_applied(self, call, command, stamped, out);
             }

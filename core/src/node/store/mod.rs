@@ -50,6 +50,10 @@ pub(crate) struct Store {
     pub(crate) scanned_keys: u64,
     pub(crate) watches: WatchHub,
     pub(crate) leases: LeaseClock,
+    /// The cost of what the current step has applied, in the unit of [`NodeConfig::apply_slice_keys`].
+    cost_keys: u64,
+    /// Whether the input of the current step is a wakeup.
+    is_wakeup: bool,
     /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
     attributes: Attributes,
@@ -76,6 +80,8 @@ impl Store {
                 .with_fragment_bytes(config.watch_fragment_bytes)
                 .with_slice_events(config.watch_slice_events),
             leases: LeaseClock::new(config.election_timeout, config.lease_checkpoint_interval),
+            cost_keys: 0,
+            is_wakeup: false,
             leads_in: None,
             attributes: Attributes::default(),
             quota: Quota::default(),

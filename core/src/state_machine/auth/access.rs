@@ -84,6 +84,7 @@ impl StoreView {
         self.store.authorize(caller, |access| match read {
             ReadRequest::Range(request) => access.readers(request),
             ReadRequest::Txn(request) => access.all_its_parts(request),
+            ReadRequest::DeleteRange(request) => access.deleters(request),
             ReadRequest::LeaseTimeToLive { request, .. } => access.lease_readers(request),
             ReadRequest::UserGet(request) => access.root_or_that_user(request),
             ReadRequest::RoleGet(request) => access.root_or_its_holders(request),

@@ -3,6 +3,7 @@
 mod alarms;
 mod commands;
 mod compaction;
+mod costs;
 mod kv;
 mod leases;
 mod members;

@@ -19,7 +19,7 @@ fn with_keys(keys: usize, value_bytes: usize, adjust: impl Fn(&mut NodeConfig)) 
     (cluster, leader)
 }
 
-fn txn(compare: Vec<pb::Compare>, operations: impl IntoIterator<Item = Op>) -> Request {
+pub(super) fn txn(compare: Vec<pb::Compare>, operations: impl IntoIterator<Item = Op>) -> Request {
     let success = operations.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
     Request::Txn(pb::TxnRequest { compare, success, failure: Vec::new() })
 }

@@ -8,6 +8,7 @@ mod full_disks;
 mod hashes;
 mod lease_checkpoints;
 mod quota;
+mod slices;
 mod slow_disks;
 mod users;
 

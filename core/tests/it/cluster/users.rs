@@ -13,7 +13,7 @@ fn add_root() -> Request {
 }
 
 /// Switches users on; root makes the calls from then on.
-fn switch_on(cluster: &mut Cluster, at: usize) {
+pub(super) fn switch_on(cluster: &mut Cluster, at: usize) {
     let grant = Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
     for request in [add_root(), grant, Request::AuthEnable(pb::AuthEnableRequest {})] {
         cluster.ask(at, request).unwrap();

@@ -156,16 +156,23 @@ proptest! {
     #![proptest_config(cases(1000))]
 
     #[test]
-    fn the_store_answers_like_the_model(steps in steps()) {
+    fn the_store_answers_like_the_model(steps in steps(), slice_keys in 1..4u64) {
         let (mut machine, mut model) = (genesis(), Model::new());
         // On another member, where nobody waits for the answers.
         let mut silent = genesis();
+        let mut sliced = genesis();
         for step in &steps {
             check_read(&machine, &model, step)?;
             let Some(command) = entry(&machine, step) else { continue };
             let index = machine.applied().next();
             let found = machine.apply(index, &command).result;
+            while !sliced.prepare(&command, slice_keys).is_last {
+                prop_assert_eq!(sliced.view().digest(), silent.digest());
+            }
+            let in_slices = sliced.apply_for(index, &command, Asker::IsElsewhere);
             let unheard = silent.apply_for(index, &command, Asker::IsElsewhere);
+            prop_assert_eq!((&in_slices.result, &in_slices.leases), (&unheard.result, &unheard.leases));
+            prop_assert_eq!(sliced.digest(), machine.digest());
             prop_assert_eq!(unheard.result.map(|_| ()), found.clone().map(|_| ()));
             prop_assert_eq!(silent.digest(), machine.digest());
             if let Some(expected) = run_model(&mut model, command) {

@@ -69,7 +69,11 @@ pub(super) fn scans(draw: u64) -> Result<(), String> {
     let (keys, compares): (u64, usize) = (between(nth(draw, 0), 60, 100), between(nth(draw, 1), 100, 120));
     // One key is so long that it counts as two.
     let keys_max = (keys + 1) * compares as u64;
-    let mut cluster = Cluster::start(2, nth(draw, 2), |config| config.scan_keys_max = keys_max)?;
+    let mut cluster = Cluster::start(2, nth(draw, 2), |config| {
+        config.scan_keys_max = keys_max;
+        // Smaller slices would end a step before it reaches the scan limit.
+        config.apply_slice_keys = u64::MAX;
+    })?;
     let place = between(nth(draw, 3), 0, 1);
     let names = (1..keys).map(|n| format!("k{n}")).chain(["k".repeat(1_500), "one".into()]);
     cluster.succeed(place, Request::Txn(txn(names.map(|name| Op::RequestPut(put(&name, ""))))))?;

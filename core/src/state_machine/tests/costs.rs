@@ -1,0 +1,63 @@
+//! Tests that the work on the node's thread is bounded by the size of values, too.
+
+use super::*;
+use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::state_machine::footprint::{Footprint, long_read};
+
+/// Returns a store with ten values of 100 KiB.
+fn with_large_values() -> StateMachine {
+    let mut machine = StateMachine::default();
+    for n in 0..10 {
+        let put = Some(put(&format!("k{n}"), &"v".repeat(100 << 10)));
+        machine.apply(machine.applied().next(), &pb::InternalRaftRequest { put, ..Default::default() }.into());
+    }
+    machine
+}
+
+fn txn(compare: Vec<pb::Compare>, operations: Vec<Op>) -> Command<'static> {
+    let success = operations.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+    let txn = Some(pb::TxnRequest { compare, success, failure: Vec::new() });
+    pb::InternalRaftRequest { txn, ..Default::default() }.into()
+}
+
+#[test]
+fn only_a_compare_that_orders_values_pays_for_their_whole_length() {
+    for (result, slices, is_admitted) in [(CompareResult::NotEqual, 1, true), (CompareResult::Greater, 10, false)] {
+        let compare = pb::Compare {
+            result: result.into(),
+            target: CompareTarget::Value.into(),
+            key: bytes("k"),
+            range_end: bytes("l"),
+            target_union: Some(TargetUnion::Value(bytes("a"))),
+        };
+        let (mut machine, command) = (with_large_values(), txn(vec![compare; 2], Vec::new()));
+        assert_eq!(Footprint::of(&command).check_scans(&machine.view(), 1_000, 0).is_some(), is_admitted);
+        assert_eq!((1..100).find(|_| machine.prepare(&command, 200).is_last), Some(slices));
+        let applied = machine.apply(machine.applied().next(), &command);
+        assert!(matches!(applied.result, Ok(Response::Txn(response)) if response.succeeded));
+    }
+}
+
+#[test]
+fn puts_that_keep_large_values_are_applied_in_slices() {
+    let keep = |n| Op::RequestPut(pb::PutRequest { ignore_value: true, ..put(&format!("k{n}"), "") });
+    let (mut machine, command) = (with_large_values(), txn(Vec::new(), (0..10).map(keep).collect()));
+    assert_eq!((1..100).find(|_| machine.prepare(&command, 200).is_last), Some(5));
+}
+
+#[test]
+fn a_response_with_many_bytes_of_values_is_left_to_the_driver() {
+    let view = with_large_values().view();
+    let is_long = |command: Command<'_>| long_read(&command, &view, 500, false).is_some();
+    let alone = |delete| pb::InternalRaftRequest { delete_range: Some(delete), ..Default::default() }.into();
+    assert!(is_long(alone(delete("k", "l"))));
+    assert!(!is_long(alone(delete("k", "k3"))));
+    assert!(!is_long(alone(pb::DeleteRangeRequest { prev_kv: false, ..delete("k", "l") })));
+    let overwrite = Op::RequestPut(pb::PutRequest { prev_kv: true, ..put("k0", "") });
+    for op in [overwrite, Op::RequestRange(range("k0", "")), Op::RequestDeleteRange(delete("k0", ""))] {
+        assert_eq!([2, 6].map(|count| is_long(txn(Vec::new(), vec![op.clone(); count]))), [false, true]);
+    }
+    let list = |keys_only| txn(Vec::new(), vec![Op::RequestRange(pb::RangeRequest { keys_only, ..everything() })]);
+    assert_eq!([true, false].map(list).map(is_long), [false, true]);
+}

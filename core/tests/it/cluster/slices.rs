@@ -1,0 +1,173 @@
+//! Tests entries that are applied in slices (ARCHITECTURE.md, "A step does bounded work"). A member of the test
+//! cluster gets one wakeup in each millisecond, so with slices of one key a deletion takes a millisecond for each.
+
+use detcd_core::api::Caller;
+use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
+
+use super::costs::txn;
+use super::users::switch_on;
+use super::*;
+
+const KEYS: u64 = 3_000;
+/// The lease of all keys.
+const LARGE: i64 = 1;
+const OTHER: i64 = 2;
+
+fn loaded(adjust: impl Fn(&mut detcd_core::NodeConfig)) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(3, |config| {
+        config.apply_slice_keys = 1;
+        adjust(config);
+    });
+    let leader = cluster.leader();
+    cluster.ask(leader, grant(LARGE, 600)).unwrap();
+    for first in (0..KEYS).step_by(100) {
+        let put = |n| pb::PutRequest { key: format!("k{n:04}").into(), lease: LARGE, ..Default::default() };
+        cluster.ask(leader, txn(Vec::new(), (first..first + 100).map(put).map(Op::RequestPut))).unwrap();
+    }
+    cluster.run_ms(200);
+    (cluster, leader)
+}
+
+fn grant(id: i64, ttl: i64) -> Request {
+    Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl })
+}
+
+fn revoke(id: i64) -> Request {
+    Request::LeaseRevoke(pb::LeaseRevokeRequest { id })
+}
+
+fn delete_all(prev_kv: bool) -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv }
+}
+
+fn renew(cluster: &mut Cluster, at: usize, id: i64) -> Result<i64, Status> {
+    cluster.ask(at, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id })).map(|response| match response {
+        Response::LeaseKeepAlive(renewed) => renewed.ttl,
+        other => panic!("{other:?}"),
+    })
+}
+
+fn deleted_keys(cluster: &Cluster, at: usize) -> u64 {
+    cluster.notes[at].iter().map(|note| if let Note::Deleted { keys } = note { *keys } else { 0 }).sum()
+}
+
+#[test]
+fn heartbeats_and_renewals_go_on_during_a_large_deletion_and_no_reader_sees_part_of_it() {
+    let in_txn = txn(Vec::new(), [Op::RequestDeleteRange(delete_all(false))]);
+    for request in [Request::DeleteRange(delete_all(false)), in_txn, revoke(LARGE)] {
+        let (mut cluster, leader) = loaded(|_| {});
+        cluster.ask(leader, grant(OTHER, 2)).unwrap();
+        let (term, before) = (cluster.node(leader).status().term, cluster.node(leader).view());
+        let call = cluster.call(leader, request);
+        for round in 0..5 {
+            cluster.run_ms(400);
+            assert_eq!(renew(&mut cluster, round % 3, OTHER), Ok(2));
+            assert!((0..3).all(|at| cluster.node(at).view().digest() == before.digest()));
+        }
+        assert!(!cluster.answers.contains_key(&call));
+        assert_eq!(value_of(cluster.ask(leader, get("k2999"))), None, "a linearizable read waits for the deletion");
+        assert!(cluster.answers[&call].is_ok());
+        assert_eq!(renew(&mut cluster, leader, OTHER), Ok(2));
+        let after = cluster.node(leader).view();
+        assert_eq!((after.key_count(), after.revision()), (0, before.revision() + 1));
+        assert_eq!(cluster.node(leader).status().term, term);
+        assert!(cluster.discarded[leader].iter().any(|view| view.is_same(&before)), "the driver frees the old store");
+    }
+}
+
+#[test]
+fn requests_do_not_each_wait_for_a_slice() {
+    let (mut cluster, leader) = loaded(|_| {});
+    cluster.call(leader, revoke(LARGE));
+    cluster.run_ms(100);
+    let before = deleted_keys(&cluster, leader);
+    for _ in 0..50 {
+        cluster.call(leader, get("k"));
+    }
+    cluster.run_ms(1);
+    assert_eq!(deleted_keys(&cluster, leader), before + 1);
+}
+
+#[test]
+fn a_renewal_waits_for_an_unapplied_grant_or_revocation_of_its_lease() {
+    for (request, id, ttl) in [(revoke(LARGE), LARGE, 0), (grant(OTHER, 9), OTHER, 9)] {
+        let (mut cluster, leader) = loaded(|config| config.apply_slice_keys = 10);
+        cluster.call(leader, Request::DeleteRange(delete_all(false)));
+        cluster.call(leader, request);
+        cluster.run_ms(50);
+        assert_eq!(renew(&mut cluster, leader, id), Ok(ttl));
+    }
+}
+
+#[test]
+fn a_renewal_waits_for_an_unapplied_entry_that_takes_its_permission_away() {
+    let attach = Request::Put(pb::PutRequest { key: "secret".into(), lease: OTHER, ..Default::default() });
+    for (request, is_allowed) in [(put("secret", ""), true), (attach, false)] {
+        let (mut cluster, leader) = loaded(|config| config.apply_slice_keys = 10);
+        cluster.ask(leader, grant(OTHER, 9)).unwrap();
+        switch_on(&mut cluster, leader);
+        cluster.call(leader, revoke(LARGE));
+        cluster.call(leader, request);
+        cluster.run_ms(50);
+        cluster.caller = Caller::certified("other");
+        assert_eq!(renew(&mut cluster, leader, OTHER).err(), (!is_allowed).then_some(Status::PermissionDenied));
+        assert_eq!(cluster.marked(leader, Mark::RenewalBeforeApply), is_allowed);
+    }
+}
+
+#[test]
+fn a_sliced_deletion_returns_all_previous_values() {
+    let in_txn = txn(Vec::new(), [Op::RequestDeleteRange(delete_all(true))]);
+    for request in [Request::DeleteRange(delete_all(true)), in_txn] {
+        let (mut cluster, leader) = loaded(|config| config.apply_slice_keys = 100);
+        let response = match cluster.ask(leader, request).unwrap() {
+            Response::DeleteRange(response) => Some(OpResponse::ResponseDeleteRange(response)),
+            Response::Txn(mut response) => response.responses.remove(0).response,
+            _ => None,
+        };
+        let Some(OpResponse::ResponseDeleteRange(response)) = response else { panic!("{response:?}") };
+        assert_eq!((response.deleted.unsigned_abs(), response.prev_kvs.len() as u64), (KEYS, KEYS));
+        assert_eq!(response.header.unwrap().revision, cluster.node(leader).view().revision());
+    }
+}
+
+#[test]
+fn a_member_that_stops_during_a_deletion_completes_it_after_its_restart() {
+    let (mut cluster, leader) = loaded(|_| {});
+    let follower = (leader + 1) % 3;
+    cluster.call(leader, revoke(LARGE));
+    cluster.run_ms(300);
+    cluster.input(follower, Input::Stop);
+    cluster.run_ms(1_500);
+    assert!(cluster.stopped[follower] && (1..KEYS).contains(&deleted_keys(&cluster, follower)));
+    cluster.open(follower);
+    cluster.run_ms(4_000);
+    assert_eq!(cluster.node(follower).view().key_count(), 0);
+    assert_eq!(cluster.node(follower).status().state, cluster.node(leader).status().state);
+}
+
+#[test]
+fn a_snapshot_replaces_a_partly_applied_entry() {
+    let slow = 2;
+    let (mut cluster, leader) = loaded(|config| {
+        snapshots_soon(config);
+        config.checkpoint_chunk_bytes = 64 << 10;
+        if config.node_id.0 == 3 {
+            (config.election_timeout, config.checkpoint_entries) = (Duration::from_secs(5), 1_000);
+        } else {
+            config.apply_slice_keys = KEYS;
+        }
+    });
+    cluster.ask(leader, revoke(LARGE)).unwrap();
+    cluster.run_ms(200);
+    let paused = cluster.nodes[slow].take();
+    for n in 0..100 {
+        cluster.ask(leader, put("other", &n.to_string())).unwrap();
+    }
+    cluster.nodes[slow] = paused;
+    cluster.run_ms(2_000);
+    assert!(cluster.marked(slow, Mark::SlicedEntryAbandoned));
+    cluster.ask(slow, put("last", "")).unwrap();
+    assert_eq!(cluster.node(slow).status().state, cluster.node(leader).status().state);
+}
