@@ -87,14 +87,19 @@ impl SharedEvent {
         self.field_len
     }
 
+    /// Appends the event as a field of a response, and caches nothing.
+    fn write(&self, out: &mut Vec<u8>) {
+        match self.inner.event.get() {
+            Some(event) => encoding::message::encode(EVENTS, event, out),
+            None => encoding::message::encode(EVENTS, &self.inner.read_event(), out),
+        }
+    }
+
     /// Returns the event encoded as a field of a response. All clones share these bytes.
     pub fn field(&self) -> &Bytes {
         self.inner.field.get_or_init(|| {
             let mut field = Vec::with_capacity(self.field_len);
-            match self.inner.event.get() {
-                Some(event) => encoding::message::encode(EVENTS, event, &mut field),
-                None => encoding::message::encode(EVENTS, &self.inner.read_event(), &mut field),
-            }
+            self.write(&mut field);
             assert_eq!(field.len(), self.field_len, "an event has the size that was computed for it");
             field.into()
         })
@@ -131,6 +136,19 @@ impl WatchMessage {
     pub fn into_response(self) -> WatchResponse {
         let events = self.events.iter().map(|shared| shared.event().clone()).collect();
         WatchResponse { events, ..self.head }
+    }
+
+    /// Encodes the response in pieces of at most `bytes_max` bytes, or of one event. No value outlives its piece.
+    pub fn into_pieces(self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> {
+        let (mut head, mut events) = (self.head.encode_to_vec(), self.events.into_iter().peekable());
+        std::iter::from_fn(move || {
+            let mut piece = std::mem::take(&mut head);
+            while let Some(event) = events.next_if(|it| piece.is_empty() || piece.len() + it.field_len <= bytes_max) {
+                piece.reserve_exact(event.field_len.max(bytes_max - piece.len()));
+                event.write(&mut piece);
+            }
+            (!piece.is_empty()).then_some(piece)
+        })
     }
 
     /// Appends the response to `batch`, split at event boundaries into fragments shorter than `bytes_max` where

@@ -2,6 +2,7 @@
 //! thread.
 
 pub mod encoder;
+pub mod planner;
 pub mod read;
 pub mod read_stream;
 

@@ -21,9 +21,11 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
+    pub(crate) const ALL: Fields = Fields { has_value: true, has_lease: true };
+
     /// With `keys_only`, etcd 3.7 reads only its index and so omits the lease, unless it sorts by value (contract,
     /// section 0).
-    pub(crate) fn of(request: &pb::RangeRequest) -> Fields {
+    fn of(request: &pb::RangeRequest) -> Fields {
         let has_value = !request.keys_only;
         Fields { has_value, has_lease: has_value || request.sort_target() == SortTarget::Value }
     }
@@ -114,12 +116,19 @@ pub(crate) fn cost(mvcc: &Mvcc, request: &pb::RangeRequest, keys_max: usize) -> 
         cost = cost.min(mvcc.count(&keys, at));
     }
     if request.sort_target() == SortTarget::Value {
-        mvcc.visit(&keys, at, |record| {
-            cost += 1 + record.value_len() / SCAN_BYTES_PER_KEY as usize;
-            cost <= keys_max
-        });
+        cost += value_cost(mvcc, &keys, at, keys_max);
     }
     Ok(cost + 1)
+}
+
+/// Returns how many keys it counts as to read the values of `keys`, or some number above `keys_max`.
+pub(crate) fn value_cost(mvcc: &Mvcc, keys: &KeyRange, at: ReadAt, keys_max: usize) -> usize {
+    let mut cost = 0;
+    mvcc.visit(keys, at, |record| {
+        cost += 1 + record.value_len() / SCAN_BYTES_PER_KEY as usize;
+        cost <= keys_max
+    });
+    cost
 }
 
 /// Returns the number of keys in a range.

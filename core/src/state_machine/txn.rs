@@ -65,7 +65,8 @@ pub(crate) fn read_txn(store: &Store, request: &pb::TxnRequest) -> Result<pb::Tx
     Ok(response)
 }
 
-fn decide(store: &Store, request: &pb::TxnRequest, scanned_keys: &mut u64) -> Result<Path, Status> {
+/// Evaluates the compares of a transaction, and validates the operations that they choose.
+pub(crate) fn decide(store: &Store, request: &pb::TxnRequest, scanned_keys: &mut u64) -> Result<Path, Status> {
     let mut path = Path::new();
     choose(store, request, &mut path, scanned_keys);
     check(store, request, &mut path.iter().copied())?;

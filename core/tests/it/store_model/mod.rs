@@ -3,6 +3,7 @@
 mod generate;
 mod model;
 mod overlaps;
+mod pieces;
 mod snapshots;
 
 use bytes::Bytes;
