@@ -28,7 +28,7 @@ pub use limits::ConnectionConfig;
 pub use memory::Memory;
 pub use messages::Messages;
 pub use request::Request;
-pub use responses::{IntoPart, Many, Part, Reply};
+pub use responses::{IntoPart, Many, Part, Pieces, Reply};
 pub use service::{
     Beginning, Body, Call, CallResponse, Method, Peer, ReplyResult, Report, RequestCount, Service, Transport,
 };

@@ -32,6 +32,16 @@ impl Memory {
         Arc::new(Memory { bytes_max, bytes: 0.into(), connections: 0.into() })
     }
 
+    /// Returns the size of the budget.
+    pub fn budget_bytes(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// Changes a charge from `before` to `after` bytes. A service uses this for what it holds on behalf of clients.
+    pub fn adjust(&self, before: usize, after: usize) {
+        self.bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+    }
+
     /// Returns the bytes that all connections currently hold, accurate to 4 KiB per connection.
     pub fn held_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
@@ -53,7 +63,7 @@ impl Usage {
     }
 
     fn report(&mut self, bytes: usize) {
-        self.memory.bytes.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+        self.memory.adjust(self.bytes, bytes);
         self.bytes = bytes;
     }
 

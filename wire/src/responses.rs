@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_util::Stream;
 use prost::Message;
 
@@ -16,6 +17,63 @@ pub trait Reply: Send {
     fn length(&self) -> usize;
     /// Appends the encoded message to `out`: exactly [`Reply::length`] bytes.
     fn write(&self, out: &mut Vec<u8>);
+    /// Returns the pieces of a message that is too long to encode at once. A transport asks for them first, and calls
+    /// [`Reply::write`] only if there are none.
+    fn take_pieces(&mut self) -> Option<Pieces> {
+        None
+    }
+}
+
+/// The encoding of one message, as a stream that is polled when the client has taken the previous piece. It yields
+/// exactly the announced number of bytes, or an error.
+pub struct Pieces {
+    remaining_bytes: usize,
+    source: Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>,
+}
+
+impl Pieces {
+    /// Wraps the pieces of a message of `length` bytes.
+    pub fn new(length: usize, source: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Pieces {
+        Pieces { remaining_bytes: length, source: Box::pin(source) }
+    }
+
+    /// Returns the message that consists of these pieces.
+    pub fn into_reply(self) -> Box<dyn Reply> {
+        Box::new(Piecewise(self.remaining_bytes, Some(self)))
+    }
+}
+
+impl Stream for Pieces {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.remaining_bytes == 0 {
+            return Poll::Ready(None);
+        }
+        let piece = ready!(self.source.as_mut().poll_next(context)).unwrap_or_else(|| Err(cut_short()))?;
+        self.remaining_bytes = self.remaining_bytes.checked_sub(piece.len()).expect("a message is as long as it says");
+        Poll::Ready(Some(Ok(piece)))
+    }
+}
+
+struct Piecewise(usize, Option<Pieces>);
+
+impl Reply for Piecewise {
+    fn length(&self) -> usize {
+        self.0
+    }
+
+    fn write(&self, _: &mut Vec<u8>) {
+        unreachable!("a transport takes the pieces instead")
+    }
+
+    fn take_pieces(&mut self) -> Option<Pieces> {
+        self.1.take()
+    }
+}
+
+fn cut_short() -> Status {
+    Status::new(Code::Internal, "the response stream was cut short; see the server's log")
 }
 
 impl<M: Message> Reply for M {
@@ -59,6 +117,12 @@ impl<M: Reply + 'static> IntoPart for Part<M> {
     }
 }
 
+impl IntoPart for Part {
+    fn into_part(self) -> Part {
+        self
+    }
+}
+
 /// The responses of a server-streaming call. It is not a [`Stream`], so that a transport has no `None` to mistake for
 /// success.
 pub struct Many(State);
@@ -80,6 +144,11 @@ impl Many {
         Many(State::Ended(Err(status)))
     }
 
+    /// Creates a stream that has ended with OK.
+    pub(crate) fn finished() -> Many {
+        Many(State::Ended(Ok(())))
+    }
+
     /// Polls for the next message or the end. After the end, it returns the same end again.
     pub fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Result<Part, Status>> {
         loop {
@@ -89,7 +158,7 @@ impl Many {
                     Some(Ok(Part::Finished)) => Ok(()),
                     Some(Ok(message)) => return Poll::Ready(Ok(message)),
                     Some(Err(status)) => Err(status),
-                    None => Err(Status::new(Code::Internal, "the response stream was cut short; see the server's log")),
+                    None => Err(cut_short()),
                 },
             };
             self.0 = State::Ended(end);

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use http::Response;
 use http_body::Body as _;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -18,7 +19,7 @@ use crate::frame::Reason;
 use crate::grpc::{Code, MessageDecoder, PREFIX_BYTES, Status};
 use crate::messages::MessageSender;
 use crate::ready::CallWaker;
-use crate::responses::{Many, Part, Reply};
+use crate::responses::{Many, Part, Pieces, Reply};
 use crate::service::{Beginning, Body, Call, CallResponse, ReplyResult, Report, Service};
 
 /// The longest message that any client can take.
@@ -45,7 +46,8 @@ pub enum Work {
     Waiting,
     One(Pin<Box<dyn Future<Output = ReplyResult> + Send>>),
     Beginning(Beginning),
-    Many(Many),
+    /// The further messages, and the rest of the one that is being sent in pieces.
+    Many(Many, Option<Pieces>),
     Plain(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
     Body(Body),
 }
@@ -193,7 +195,7 @@ impl Running {
 
     /// Returns whether the response headers have been sent.
     pub fn has_begun(&self) -> bool {
-        self.report.sent_bytes > 0 || matches!(self.work, Work::Many(_) | Work::Body(_))
+        self.report.sent_bytes > 0 || matches!(self.work, Work::Many(..) | Work::Body(_))
     }
 
     fn step(&mut self, number: u32, connection: &mut Connection) -> Poll<Result<(), Status>> {
@@ -204,28 +206,38 @@ impl Running {
                 Work::Waiting => return Poll::Pending,
                 Work::One(answer) => {
                     let Poll::Ready(answer) = answer.as_mut().poll(context) else { return Poll::Pending };
-                    return Poll::Ready(answer.and_then(|message| {
-                        let length = length_of(&*message)?;
-                        connection.head(number, 200, &[CONTENT_TYPE], false);
-                        self.send(number, &*message, length, connection);
-                        Ok(())
-                    }));
+                    let message = answer?;
+                    let length = length_of(&*message)?;
+                    connection.head(number, 200, &[CONTENT_TYPE], false);
+                    match send(number, length, message, &mut self.report, connection) {
+                        None => return Poll::Ready(Ok(())),
+                        pieces => self.work = Work::Many(Many::finished(), pieces),
+                    }
                 }
                 Work::Beginning(beginning) => {
                     let Poll::Ready(answers) = beginning.as_mut().poll(context) else { return Poll::Pending };
                     self.work = match answers {
-                        Ok(answers) => Work::Many(answers),
+                        Ok(answers) => Work::Many(answers, None),
                         Err(status) => return Poll::Ready(Err(status)),
                     };
                     connection.head(number, 200, &[CONTENT_TYPE], false);
                 }
-                Work::Many(answers) => {
+                Work::Many(answers, unfinished) => {
                     // The next one is made when the client has room for it.
                     if connection.is_full() || !connection.is_all_sent(number) {
                         return Poll::Pending;
                     }
+                    if let Some(pieces) = unfinished {
+                        match std::task::ready!(pieces.poll_next_unpin(context)).transpose()? {
+                            Some(piece) => send_piece(number, piece, &mut self.report, connection),
+                            None => *unfinished = None,
+                        }
+                        continue;
+                    }
                     match std::task::ready!(answers.poll_part(context))? {
-                        Part::Message(message) => self.send(number, &*message, length_of(&*message)?, connection),
+                        Part::Message(message) => {
+                            *unfinished = send(number, length_of(&*message)?, message, &mut self.report, connection);
+                        }
                         Part::Finished => return Poll::Ready(Ok(())),
                     }
                 }
@@ -269,29 +281,46 @@ impl Running {
         }
         Poll::Pending
     }
+}
 
-    /// Sends a message: at once if there is room for it, and otherwise as the client takes it.
-    fn send(&mut self, number: u32, message: &dyn Reply, length: usize, connection: &mut Connection) {
-        let prefix = u32::try_from(length).expect("this was checked").to_be_bytes();
-        let write = |out: &mut Vec<u8>| {
-            out.push(0);
-            out.extend_from_slice(&prefix);
-            message.write(out);
-        };
-        let bytes = PREFIX_BYTES + length;
-        self.report.sent_bytes += bytes as u64;
-        if connection.has_room(number, bytes) {
-            connection.piece(number, bytes, write);
-        } else {
-            let make = || {
-                let mut whole = Vec::with_capacity(bytes);
-                write(&mut whole);
-                whole
-            };
-            let whole = if bytes > LONG_MESSAGE_BYTES { run_blocking(make) } else { make() };
-            connection.body(number, whole.into());
-        }
+fn send_piece(number: u32, piece: Bytes, report: &mut Report, connection: &mut Connection) {
+    report.sent_bytes += piece.len() as u64;
+    connection.body(number, piece);
+}
+
+/// Sends a message: at once if there is room for it, and otherwise as the client takes it. If it comes in pieces, sends
+/// only its prefix, and returns them.
+fn send(
+    number: u32,
+    length: usize,
+    mut message: Box<dyn Reply>,
+    report: &mut Report,
+    connection: &mut Connection,
+) -> Option<Pieces> {
+    let prefix = u32::try_from(length).expect("this was checked").to_be_bytes();
+    if let Some(pieces) = message.take_pieces() {
+        send_piece(number, [&[0], &prefix[..]].concat().into(), report, connection);
+        return Some(pieces);
     }
+    let write = |out: &mut Vec<u8>| {
+        out.push(0);
+        out.extend_from_slice(&prefix);
+        message.write(out);
+    };
+    let bytes = PREFIX_BYTES + length;
+    report.sent_bytes += bytes as u64;
+    if connection.has_room(number, bytes) {
+        connection.piece(number, bytes, write);
+    } else {
+        let make = || {
+            let mut whole = Vec::with_capacity(bytes);
+            write(&mut whole);
+            whole
+        };
+        let whole = if bytes > LONG_MESSAGE_BYTES { run_blocking(make) } else { make() };
+        connection.body(number, whole.into());
+    }
+    None
 }
 
 /// Does what takes long. The runtime gives this thread's other tasks to another one, if it has several.
