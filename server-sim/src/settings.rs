@@ -27,6 +27,8 @@ pub(crate) struct Settings {
     pub memory_budget_bytes: usize,
     pub range_chunk_bytes: usize,
     pub range_streams_max: usize,
+    /// A power of two, so small that ordinary responses come in pieces.
+    pub response_piece_bytes: usize,
     /// The source of all remaining choices that must not change when a run is shrunk.
     pub draw: u64,
 }
@@ -58,6 +60,7 @@ impl Settings {
             memory_budget_bytes: pick(8, spec.memory_budget_bytes) as usize,
             range_chunk_bytes: pick(10, spec.range_chunk_bytes) as usize,
             range_streams_max: pick(11, spec.range_streams_max) as usize,
+            response_piece_bytes: 1 << pick(20, Span::new(4, 13)),
             draw: nth(draw, 9),
             spec,
         }

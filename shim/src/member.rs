@@ -23,7 +23,7 @@ use crate::bootstrap::join::{JoinError, Joining};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError, Disk, Done};
-use crate::grpc::{Routes, Services};
+use crate::grpc::{LargeReads, Routes, Services};
 use crate::net::client_port::{self, connections, memory};
 use crate::net::port::Port;
 use crate::net::tls::{Tls, TlsConfig, TlsError};
@@ -166,14 +166,14 @@ impl Member {
             published.status(),
             log_changes(Arc::clone(&published), metrics.clone(), config.holds_version),
         )));
-
         let calls = Arc::new(Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max));
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
         let chunk_bytes = host.limit(Limit::RangeChunk, config.request_bytes_max);
-        let services = Services::new(Arc::clone(&calls), users, stops.clone(), config.election_timeout, chunk_bytes);
         let (plain, memory, connections) =
             (http::router(Arc::clone(&calls), metrics.clone()), memory(&host), connections(host.files_max()));
+        let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
+        let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
         tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));

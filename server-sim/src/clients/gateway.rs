@@ -197,6 +197,7 @@ async fn over_websocket(
     let frames = [frame(0x01, first, draw), frame(0x89, b"ping", draw), frame(0x80, rest, draw)];
     socket.write_all(&frames.concat()).await.ok()?;
     socket.flush().await.ok()?;
+    let mut message = Vec::new();
     loop {
         let [first, length] = socket.read_u16().await.ok()?.to_be_bytes();
         let length = match length {
@@ -207,9 +208,11 @@ async fn over_websocket(
         let mut payload = vec![0; length as usize];
         socket.read_exact(&mut payload).await.ok()?;
         match first {
-            0x81 => {
+            0x01 | 0x00 => message.extend(payload),
+            0x81 | 0x80 => {
+                message.extend(payload);
                 drop(socket.write_all(&frame(0x88, &1_000u16.to_be_bytes(), draw)).await);
-                return Some(String::from_utf8_lossy(&payload).into_owned());
+                return Some(String::from_utf8_lossy(&message).into_owned());
             }
             0x8a => {}
             _ => return None,

@@ -188,6 +188,7 @@ impl Environment for Process {
         (!self.world.settings.is_for_program).then_some(match limit {
             Limit::ConnectionMemory => self.world.settings.memory_budget_bytes,
             Limit::RangeChunk => self.world.settings.range_chunk_bytes,
+            Limit::ResponsePiece => self.world.settings.response_piece_bytes,
             Limit::RangeStreams => self.world.settings.range_streams_max,
         })
     }

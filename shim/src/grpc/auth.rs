@@ -12,6 +12,7 @@ use futures_util::future::Either;
 
 use super::status::to_grpc;
 use super::{CallMetadata, Services};
+use crate::runtime::calls::Outcome;
 use crate::users::Password;
 use crate::users::audit::{self, AuditEvent};
 
@@ -50,26 +51,38 @@ impl Services {
         metadata: &CallMetadata,
         request: Request,
     ) -> impl Future<Output = Result<Response, Status>> {
+        self.call_for(metadata, request)
+    }
+
+    /// Like [`Services::call`], for any outcome. A simulator's interceptor needs the whole response.
+    pub(super) fn call_for<T: Outcome>(
+        &self,
+        metadata: &CallMetadata,
+        request: Request,
+    ) -> impl Future<Output = Result<T, Status>> {
         let Some(interceptor) = self.interceptor(metadata) else {
             return Either::Left(self.call_audited(metadata, request));
         };
         Either::Right(Box::pin(async move {
-            interceptor.call(request.clone(), Box::pin(async { self.call_audited(metadata, request).await })).await
+            interceptor
+                .call(request.clone(), Box::pin(async { self.call_audited(metadata, request).await }))
+                .await
+                .map(T::from)
         }))
     }
 
-    fn call_audited(
+    fn call_audited<T: Outcome>(
         &self,
         metadata: &CallMetadata,
         request: Request,
-    ) -> impl Future<Output = Result<Response, Status>> {
+    ) -> impl Future<Output = Result<T, Status>> {
         let caller = self.users.caller(&metadata.credentials);
         let change = audit::change(&request);
         if change.is_some() || self.calls.published().auth_enabled() || matches!(caller, Caller::Token(_)) {
             // In a box, or each call of a cluster without users would carry its room.
             return Either::Right(Box::pin(async move {
                 match change {
-                    Some(what) => self.change(metadata, &what, request).await,
+                    Some(what) => self.change(metadata, &what, request).await.map(T::from),
                     None => {
                         let result = self.call_with_retry(&caller, &request).await;
                         result.inspect_err(|why| {
@@ -83,7 +96,7 @@ impl Services {
         let call = request.name();
         Either::Left(
             self.calls
-                .call(caller, request)
+                .call_for(caller, request)
                 .inspect_err(move |why| self.audit_refusal(metadata, call, String::new, *why)),
         )
     }
@@ -101,11 +114,11 @@ impl Services {
 
     /// Calls the node. A simple token survives auth changes, so if one lands between the token check and the request's
     /// log entry, the request had no effect and is retried.
-    async fn call_with_retry(&self, caller: &Caller, request: &Request) -> Result<Response, Status> {
+    async fn call_with_retry<T: Outcome>(&self, caller: &Caller, request: &Request) -> Result<T, Status> {
         let mut attempts = if matches!(caller, Caller::Token(_)) { ATTEMPTS_MAX } else { 1 };
         loop {
             attempts -= 1;
-            match self.calls.call(caller.clone(), request.clone()).await {
+            match self.calls.call_for(caller.clone(), request.clone()).await {
                 Err(Status::AuthOldRevision | Status::UserEmpty) if attempts > 0 => {}
                 result => return result,
             }

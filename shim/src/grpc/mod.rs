@@ -8,6 +8,7 @@ mod call_stats;
 mod cluster;
 pub(crate) mod gateway;
 mod health;
+mod large_reads;
 mod lease_keepalive;
 mod lock_election;
 mod producer;
@@ -31,6 +32,7 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
+pub use self::large_reads::LargeReads;
 pub use self::routes::Routes;
 
 use crate::runtime::calls::Calls;
@@ -49,6 +51,7 @@ const SHORT_BYTES_MAX: usize = 256 << 10;
 /// The state that all gRPC services share.
 pub struct Services {
     calls: Arc<Calls>,
+    large_reads: Arc<LargeReads>,
     users: Users,
     leadership: Leadership,
     stopping: Receiver<bool>,
@@ -69,13 +72,24 @@ struct CallMetadata {
     wants_leader: bool,
     /// The client's token and TLS identity.
     credentials: Credentials,
+    /// The connection of a gateway call, whose credentials have only a copy without the certificate.
+    gateway_peer: Option<Arc<Peer>>,
 }
 
 impl CallMetadata {
     /// Reads the metadata of a call. `field` looks up a metadata value by name.
     fn new<'a>(field: impl Fn(&str) -> Option<&'a [u8]>, peer: Arc<Peer>) -> CallMetadata {
         let token = field("token").or_else(|| field("authorization"));
-        CallMetadata { wants_leader: field(HAS_LEADER) == Some(b"true"), credentials: Credentials::new(token, peer) }
+        CallMetadata {
+            wants_leader: field(HAS_LEADER) == Some(b"true"),
+            credentials: Credentials::new(token, peer),
+            gateway_peer: None,
+        }
+    }
+
+    /// Returns the allocation that all calls of the connection share.
+    fn connection(&self) -> &Arc<Peer> {
+        self.gateway_peer.as_ref().unwrap_or(self.credentials.peer())
     }
 }
 
@@ -89,12 +103,13 @@ impl Services {
     /// Creates the services. Their streams end when `stopping` becomes true. `chunk_bytes` is the target size of
     /// `RangeStream` responses.
     pub fn new(
-        calls: Arc<Calls>,
+        large_reads: Arc<LargeReads>,
         users: Users,
         stopping: Receiver<bool>,
         election_timeout: Duration,
         chunk_bytes: usize,
     ) -> Arc<Services> {
+        let calls = Arc::clone(&large_reads.calls);
         let timeout = LEADERLESS_ELECTIONS_MAX * election_timeout;
         let leadership = Leadership::follow(calls.host(), calls.published(), timeout);
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
@@ -103,6 +118,7 @@ impl Services {
             stalled_ranges: producer::Stalled::new(calls.host(), producer::RANGE_EVICTABLE_AFTER),
             stalled_backups: producer::Stalled::new(calls.host(), producer::STALL_TIMEOUT),
             calls,
+            large_reads,
             users,
             leadership,
             stopping,

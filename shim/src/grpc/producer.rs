@@ -1,4 +1,5 @@
-//! Response streams that a task produces from a view of the store: `RangeStream` and `Snapshot`.
+//! Response streams that a task produces from a view of the store: `RangeStream`, `Snapshot`, and the pieces of a
+//! long response.
 //!
 //! As in etcd, the client may read as slowly as it likes. But each stream occupies one of a few slots and pins its
 //! view, so a stalled one fails when its slot is needed, or when its revision has been compacted.
@@ -74,13 +75,18 @@ impl Stalled {
         Stalled { host: host.clone(), evict: watch::Sender::new(()), evictable_after }
     }
 
+    /// Makes the stalled streams fail, and returns whether there were any.
+    pub fn evict(&self) -> bool {
+        self.evict.send(()).is_ok()
+    }
+
     /// Runs `open`, which takes a slot. If there is none, evicts the stalled streams, if any, and tries once more.
     pub async fn admit<T, F>(&self, open: impl Fn() -> F) -> Result<T, api::Status>
     where
         F: Future<Output = Result<T, api::Status>>,
     {
         match open().await {
-            Err(api::Status::TooManyRequests) if self.evict.send(()).is_ok() => {}
+            Err(api::Status::TooManyRequests) if self.evict() => {}
             opened => return opened,
         }
         self.host.sleep(EVICTION_PAUSE).await;

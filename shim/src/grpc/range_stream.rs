@@ -6,10 +6,11 @@ use detcd_core::api;
 use detcd_core::api::read_stream::{self, RangeChunks};
 use detcd_core::api::validate::check_range;
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::Revision;
+use detcd_wire::Reply;
 use detcd_wire::grpc::{Code, Status};
 use tokio::sync::mpsc;
 
+use super::large_reads::Reader;
 use super::producer::Produced;
 use super::{CallMetadata, Services, status};
 use crate::users::audit;
@@ -23,7 +24,7 @@ fn check_streamed(request: &pb::RangeRequest) -> Result<(), Status> {
     }
 }
 
-type Chunks = mpsc::Sender<pb::RangeStreamResponse>;
+type Chunks = mpsc::Sender<Box<dyn Reply>>;
 
 impl Services {
     /// Validates a range request and starts to stream its result in chunks.
@@ -31,7 +32,7 @@ impl Services {
         self: Arc<Self>,
         metadata: CallMetadata,
         request: pb::RangeRequest,
-    ) -> Result<Produced<pb::RangeStreamResponse>, Status> {
+    ) -> Result<Produced<Box<dyn Reply>>, Status> {
         self.admit(&metadata).await?;
         check_streamed(&request)?;
         let caller = self.users.caller(&metadata.credentials);
@@ -41,30 +42,29 @@ impl Services {
         let chunks = chunks.inspect_err(|why| self.audit_refusal(&metadata, "range", keys, *why));
         let (chunks, permit) = chunks.map_err(status::to_grpc)?;
         let revision = if request.revision > 0 { request.revision } else { self.calls.view().revision() };
+        let reader = Reader { connection: Arc::clone(metadata.connection()), revision, has_written: false };
         let services = Arc::clone(&self);
         Ok(Produced::spawn(self.calls.host(), move |responses| async move {
             let _permit = permit;
             tokio::select! {
                 biased;
-                sent = services.send_chunks(chunks, revision, &responses) => sent,
+                sent = services.send_chunks(chunks, reader, &responses) => sent,
                 // Like a unary read, it may finish while the member drains its connections.
                 () = services.calls.gone() => Err(status::to_grpc(api::Status::Stopped)),
             }
         }))
     }
 
-    /// Produces each chunk of a range at `revision` when the client has taken the previous one.
-    async fn send_chunks(&self, mut chunks: RangeChunks, revision: Revision, responses: &Chunks) -> Result<(), Status> {
+    /// Plans each chunk of a range when the client has begun to take the previous one.
+    async fn send_chunks(&self, mut chunks: RangeChunks, reader: Reader, responses: &Chunks) -> Result<(), Status> {
+        let ticket = self.large_reads.ticket(reader.clone());
         loop {
-            let slot = self.stalled_ranges.reserve(responses, || self.calls.view().compacted() > revision).await?;
-            let make = move || {
-                let chunk = chunks.next_chunk();
-                (chunk, chunks)
-            };
-            let (chunk, rest) = self.calls.spawn_blocking(make, ()).await;
+            let is_compacted = || self.calls.view().compacted() > reader.revision;
+            let slot = self.stalled_ranges.reserve(responses, is_compacted).await?;
+            let (chunk, rest) = ticket.run(chunks.sorts_next(), move || (chunks.next_encoder(), chunks)).await;
             chunks = rest;
             let Some(chunk) = chunk else { return Ok(()) };
-            slot.send(pb::RangeStreamResponse { range_response: Some(chunk.map_err(status::to_grpc)?) });
+            slot.send(chunk.and_then(|chunk| self.large_reads.reply(reader.clone(), chunk)).map_err(status::to_grpc)?);
         }
     }
 }

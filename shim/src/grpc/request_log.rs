@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::Instant;
+use detcd_core::api::planner::Totals;
 use detcd_core::api::{Request, Response, Status, validate};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
 use detcd_core::proto::mvccpb::KeyValue;
+use detcd_wire::Reply;
 use prost::Message;
 
 use super::routes::METHODS;
@@ -46,11 +48,14 @@ pub(super) struct Observed<'a> {
 
 /// What a response contains.
 #[derive(Default)]
-struct Contents {
-    ranges: u64,
-    keys: usize,
-    bytes: usize,
-    deleted: u64,
+struct Contents(Totals);
+
+/// The response to a request.
+#[derive(Clone, Copy)]
+enum Responded<'a> {
+    Whole(&'a Response),
+    /// A response that is not encoded yet, with its length.
+    Planned(Totals, usize),
 }
 
 impl Services {
@@ -82,20 +87,30 @@ impl Observed<'_> {
 
     /// Records the result of the request, and returns it.
     pub(super) fn finish(&mut self, result: Result<Response, Status>) -> Result<Response, Status> {
-        self.record(Some(&result));
+        self.record(Some(result.as_ref().map(Responded::Whole).map_err(|why| *why)));
         result
     }
 
-    fn record(&mut self, result: Option<&Result<Response, Status>>) {
+    /// Like [`Observed::finish`], for a response that is encoded later.
+    pub(super) fn finish_planned(
+        &mut self,
+        result: Result<(Box<dyn Reply>, Totals), Status>,
+    ) -> Result<Box<dyn Reply>, Status> {
+        let responded = result.as_ref().map(|(reply, totals)| Responded::Planned(*totals, reply.length()));
+        self.record(Some(responded.map_err(|why| *why)));
+        result.map(|(reply, _)| reply)
+    }
+
+    fn record(&mut self, result: Option<Result<Responded<'_>, Status>>) {
         let (Some(name), Some(stats)) = (self.name.take(), self.services.stats.get()) else { return };
         let took = self.services.calls.host().now() - self.began;
-        let response = result.and_then(|result| result.as_ref().ok());
+        let response = result.and_then(Result::ok);
         stats.requests.record(if self.is_read_only_txn { READ_ONLY_TXN } else { name }, response.is_some(), took);
         let contents = response.map(Contents::of).unwrap_or_default();
-        let line = Line { observed: self, name, took, result, contents: &contents };
+        let line = Line { observed: self, name, took, result, contents: &contents.0 };
         if name == "range" || self.is_read_only_txn {
-            stats.requests.apply.ranges.inc_by(contents.ranges);
-            if contents.ranges > 1 {
+            stats.requests.apply.ranges.inc_by(contents.0.ranges);
+            if contents.0.ranges > 1 {
                 stats.requests.apply.txns.inc();
             }
             if took > stats.slow_read_after {
@@ -110,12 +125,12 @@ impl Observed<'_> {
             limited!(5, |more| line.log_stats("slower than --warning-unary-request-duration", more));
         }
         match result {
-            Some(Ok(Response::Defragment(_))) => limited!(1, info, "finished defragment"),
+            Some(Ok(Responded::Whole(Response::Defragment(_)))) => limited!(1, info, "finished defragment"),
             Some(Err(why)) => {
                 if name == "member_promote" {
                     stats.requests.learner_promote_failures.with_label_values(&[why.message()]).inc();
                 }
-                line.log_rejection(*why);
+                line.log_rejection(why);
             }
             _ => {}
         }
@@ -129,7 +144,11 @@ impl Drop for Observed<'_> {
 }
 
 impl Contents {
-    fn of(response: &Response) -> Contents {
+    fn of(responded: Responded<'_>) -> Contents {
+        let response = match responded {
+            Responded::Whole(response) => response,
+            Responded::Planned(totals, _) => return Contents(totals),
+        };
         let mut contents = Contents::default();
         match response {
             Response::Range(range) => contents.add_range(range),
@@ -141,17 +160,17 @@ impl Contents {
     }
 
     fn add_keys(&mut self, keys: &[KeyValue]) {
-        self.keys += keys.len();
-        self.bytes += keys.iter().map(|one| one.key.len() + one.value.len()).sum::<usize>();
+        self.0.keys += keys.len();
+        self.0.bytes += keys.iter().map(|one| one.key.len() + one.value.len()).sum::<usize>();
     }
 
     fn add_range(&mut self, range: &pb::RangeResponse) {
-        self.ranges += 1;
+        self.0.ranges += 1;
         self.add_keys(&range.kvs);
     }
 
     fn add_delete(&mut self, delete: &pb::DeleteRangeResponse) {
-        self.deleted += delete.deleted.unsigned_abs();
+        self.0.deleted += delete.deleted.unsigned_abs();
         self.add_keys(&delete.prev_kvs);
     }
 
@@ -167,9 +186,9 @@ impl Contents {
     }
 
     fn why_large(&self, request_bytes: usize) -> Option<&'static str> {
-        if self.deleted >= LARGE_DELETE_KEYS {
+        if self.0.deleted >= LARGE_DELETE_KEYS {
             Some("deleted many keys")
-        } else if self.keys >= LARGE_RESPONSE_KEYS || self.bytes >= LARGE_RESPONSE_BYTES {
+        } else if self.0.keys >= LARGE_RESPONSE_KEYS || self.0.bytes >= LARGE_RESPONSE_BYTES {
             Some(LARGE_RESPONSE)
         } else {
             (request_bytes >= LARGE_REQUEST_BYTES).then_some("large request")
@@ -182,8 +201,8 @@ struct Line<'a> {
     observed: &'a Observed<'a>,
     name: &'static str,
     took: Duration,
-    result: Option<&'a Result<Response, Status>>,
-    contents: &'a Contents,
+    result: Option<Result<Responded<'a>, Status>>,
+    contents: &'a Totals,
 }
 
 impl Line<'_> {
@@ -273,17 +292,18 @@ impl Line<'_> {
 
     fn error(&self) -> Option<&'static str> {
         match self.result {
-            Some(result) => result.as_ref().err().map(|why| why.message()),
+            Some(result) => result.err().map(|why| why.message()),
             None => Some("the client timed out or disconnected"),
         }
     }
 
     fn response_bytes(&self) -> usize {
         match self.result {
-            Some(Ok(Response::Range(response))) => response.encoded_len(),
-            Some(Ok(Response::DeleteRange(response))) => response.encoded_len(),
-            Some(Ok(Response::Txn(response))) => response.encoded_len(),
-            Some(Ok(other)) => {
+            Some(Ok(Responded::Whole(Response::Range(response)))) => response.encoded_len(),
+            Some(Ok(Responded::Whole(Response::DeleteRange(response)))) => response.encoded_len(),
+            Some(Ok(Responded::Whole(Response::Txn(response)))) => response.encoded_len(),
+            Some(Ok(Responded::Planned(_, length))) => length,
+            Some(Ok(Responded::Whole(other))) => {
                 let mut encoded = Vec::new();
                 other.encode(&mut encoded);
                 encoded.len()

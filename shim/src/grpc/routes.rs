@@ -8,7 +8,7 @@ use detcd_core::api::{self, Request, Response};
 use detcd_core::locks;
 use detcd_core::proto::v3lockpb;
 use detcd_wire::grpc::{Status, decode};
-use detcd_wire::{Answers, Asks, Body, Call, Messages, Method, Report, Service};
+use detcd_wire::{Answers, Asks, Body, Call, Messages, Method, Reply, Report, Service};
 use futures_util::future::Either;
 use tokio::sync::watch::Receiver;
 
@@ -20,6 +20,7 @@ use super::{CallMetadata, Services};
 use crate::config::Config;
 use crate::net::cors::Access;
 use crate::observe::metrics::{MethodInfo, Metrics};
+use crate::runtime::calls::Answered;
 
 /// What answers a method.
 enum Answering {
@@ -46,6 +47,33 @@ macro_rules! node {
                     other => unreachable!("an answer has the name of its request, and this is {other:?}"),
                 }
             })
+        })
+    };
+}
+
+/// A call of the node that may return many keys.
+macro_rules! keys {
+    ($name:ident) => {
+        Answering::One(|services, metadata, message| {
+            Answers::One(Box::pin(async move {
+                let mut observed = services.measure(&metadata, stringify!($name), message.clone());
+                let request = services.read(message).await?;
+                services.admit(&metadata).await?;
+                let unread = 'unread: {
+                    let result = match services.call_for(&metadata, observed.submit(Request::$name(request))).await {
+                        Ok(Answered::Unread(unread)) => break 'unread unread,
+                        Ok(Answered::Whole(response)) => Ok(response),
+                        Err(why) => Err(why),
+                    };
+                    return match observed.finish(result).map_err(to_grpc)? {
+                        Response::$name(answer) => Ok(Box::new(answer) as Box<dyn Reply>),
+                        other => unreachable!("an answer has the name of its request, and this is {other:?}"),
+                    };
+                };
+                // Boxed, so that the future of a get stays small.
+                let planned = Box::pin(services.large_reads.answer(metadata.connection(), *unread)).await;
+                observed.finish_planned(planned).map_err(to_grpc)
+            }))
         })
     };
 }
@@ -123,9 +151,9 @@ impl Row {
 /// All methods, each with its gRPC path, gateway path and implementation. Lookup is linear, so the most frequently
 /// called come first.
 pub static METHODS: [Row; 52] = [
-    row("/etcdserverpb.KV/Range", "kv/range", node!(Range)),
+    row("/etcdserverpb.KV/Range", "kv/range", keys!(Range)),
     row("/etcdserverpb.KV/Put", "kv/put", node!(Put)),
-    row("/etcdserverpb.KV/Txn", "kv/txn", node!(Txn)),
+    row("/etcdserverpb.KV/Txn", "kv/txn", keys!(Txn)),
     row(
         "/etcdserverpb.Lease/LeaseKeepAlive",
         "lease/keepalive",
@@ -136,7 +164,7 @@ pub static METHODS: [Row; 52] = [
         "watch",
         Answering::Many(|services, metadata, messages| Answers::many(services.watch(metadata, messages))),
     ),
-    row("/etcdserverpb.KV/DeleteRange", "kv/deleterange", node!(DeleteRange)),
+    row("/etcdserverpb.KV/DeleteRange", "kv/deleterange", keys!(DeleteRange)),
     row("/etcdserverpb.KV/Compact", "kv/compaction", node!(Compact)),
     row("/etcdserverpb.KV/RangeStream", "", stream!(Services::range_stream)),
     row("/etcdserverpb.Lease/LeaseGrant", "lease/grant", node!(LeaseGrant)),

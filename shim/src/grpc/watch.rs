@@ -10,11 +10,12 @@ use detcd_core::proto::etcdserverpb::{StatusRequest, WatchRequest};
 use detcd_core::types::StreamId;
 use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StoreView, StreamOp};
-use detcd_wire::Messages;
 use detcd_wire::grpc::{Status, decode};
+use detcd_wire::{Messages, Part, Pieces, Reply};
 use futures_util::TryStreamExt as _;
 use futures_util::future::OptionFuture;
 use futures_util::stream::poll_fn;
+use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_stream::{Stream, StreamExt};
 
@@ -32,6 +33,8 @@ pub(super) const UNAUTHENTICATED_STREAMS_MAX: usize = 1_024;
 const REQUESTS_WAITING_MAX: usize = 16;
 /// The maximum number of unanswered create requests per stream whose keys are kept for the audit log.
 const AUDIT_KEYS_MAX: usize = 64;
+/// A response as long as this many pieces is still encoded at once. A stream's credit is less.
+const WHOLE_PIECES_MAX: usize = 4;
 
 /// State that a stream's request task and response side share. It lives as long as the stream, which may outlive the
 /// request task.
@@ -50,7 +53,7 @@ impl Services {
         self: Arc<Self>,
         metadata: CallMetadata,
         requests: Messages,
-    ) -> Result<impl Stream<Item = Result<WatchMessage, Status>>, Status> {
+    ) -> Result<impl Stream<Item = Result<Part, Status>>, Status> {
         self.admit(&metadata).await?;
         let source = WatchResponses::open(&self.calls).map_err(status::to_grpc)?;
         let stream = source.stream();
@@ -71,8 +74,8 @@ impl Services {
             // A client that is gone already needs no reason.
             let _ = end.send(why);
         });
-        Ok(responses(source, ended, request_task).inspect_ok(move |message| {
-            state.interceptor.iter().for_each(|interceptor| interceptor.observe(message));
+        Ok(responses(source, ended, request_task).map_ok(move |message| {
+            state.interceptor.iter().for_each(|interceptor| interceptor.observe(&message));
             // Each watcher that is asked for gets one such response, in order.
             let keys = message.head().created.then(|| {
                 creates_answered += 1;
@@ -85,8 +88,20 @@ impl Services {
             {
                 self.audit_refusal(&metadata, "watch", || keys, why);
             }
+            Part::Message(reply(message, self.large_reads.piece_bytes))
         }))
     }
+}
+
+/// Prepares a response for sending. The events of one revision can be of any size, so a long response is encoded as the
+/// client takes it, and its events keep no encoding for other watchers.
+fn reply(message: WatchMessage, piece_bytes: usize) -> Box<dyn Reply> {
+    if message.events().len() < 2 || message.encoded_len() <= WHOLE_PIECES_MAX * piece_bytes {
+        return Box::new(message);
+    }
+    let length = message.encoded_len();
+    let pieces = message.into_pieces(piece_bytes).map(|piece| Ok(piece.into()));
+    Pieces::new(length, futures_util::stream::iter(pieces)).into_reply()
 }
 
 /// Passes the client's requests to the node until one is invalid, and returns the status that ends the stream. The

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use detcd_core::api::planner::Planner;
 use detcd_core::api::read_stream::{self, RangeChunks};
 use detcd_core::api::{self, Caller, ReadRequest, Request, Response, Status};
-use detcd_core::proto::etcdserverpb::RangeRequest;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use detcd_core::types::{CallId, StreamId};
 use detcd_core::{Input, NodeStatus, Phase, Readiness, StoreView};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -47,6 +48,45 @@ pub struct Calls {
     chunked_ranges_free: Arc<Semaphore>,
     /// One permit for each watch stream that may still be opened.
     pub streams_free: Arc<Semaphore>,
+}
+
+/// A read that the node has authorized and that is not executed yet.
+pub struct Unread {
+    /// What to read.
+    pub request: ReadRequest,
+    /// The state to read from.
+    pub view: StoreView,
+    /// The header of the response, without its revision.
+    pub header: ResponseHeader,
+}
+
+/// What a call yields: always a whole [`Response`], or [`Answered`].
+pub trait Outcome: From<Response> + Send {
+    /// Wraps a read that may return many values, if the caller executes those itself.
+    const UNREAD: Option<fn(Box<Unread>) -> Self>;
+}
+
+impl Outcome for Response {
+    const UNREAD: Option<fn(Box<Unread>) -> Response> = None;
+}
+
+/// The outcome of a call whose response may be too large to build.
+#[allow(clippy::large_enum_variant, reason = "a box would cost every call an allocation")]
+pub enum Answered {
+    /// The response.
+    Whole(Response),
+    /// The read that yields the response.
+    Unread(Box<Unread>),
+}
+
+impl From<Response> for Answered {
+    fn from(response: Response) -> Answered {
+        Answered::Whole(response)
+    }
+}
+
+impl Outcome for Answered {
+    const UNREAD: Option<fn(Box<Unread>) -> Answered> = Some(Answered::Unread);
 }
 
 /// A request that is queued for the node. Dropping it before the response arrives cancels the request.
@@ -94,23 +134,29 @@ impl Calls {
         }
     }
 
+    /// Like [`Calls::call_for`], for the whole response.
+    pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
+        self.call_for(caller, request)
+    }
+
     /// Queues a request for the node immediately, and returns a future for the response. Dropping the future cancels
     /// the request.
     ///
     /// This is not an `async fn`, because then its future, and that of each caller, would have to store the request.
-    pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
+    pub fn call_for<T: Outcome>(&self, caller: Caller, request: Request) -> impl Future<Output = Result<T, Status>> {
         let pending = self.submit(caller, request);
         async move {
             let long_read = match pending?.await? {
-                (Answer::Reply(result), _) => return result,
-                (Answer::Read { request, view, header }, _) if is_short(&request) => {
-                    return api::read::execute(&view, &request, header);
-                }
-                (Answer::Read { request, view, header }, slot) => {
-                    Box::pin(self.spawn_blocking(move || api::read::execute(&view, &request, header), slot))
-                }
+                (Answer::Reply(result), _) => return result.map(T::from),
+                (Answer::Read { request, view, header }, slot) => match T::UNREAD {
+                    Some(wrap) if Planner::takes(&request) => {
+                        return Ok(wrap(Box::new(Unread { request, view, header })));
+                    }
+                    _ if is_short(&request) => return api::read::execute(&view, &request, header).map(T::from),
+                    _ => Box::pin(self.spawn_blocking(move || api::read::execute(&view, &request, header), slot)),
+                },
             };
-            long_read.await
+            long_read.await.map(T::from)
         }
     }
 
@@ -227,7 +273,7 @@ impl Calls {
     }
 }
 
-/// Whether a read is known to touch few keys. A limit does not help: all keys of a range are counted.
+/// Whether a read is known to touch few keys.
 fn is_short(request: &ReadRequest) -> bool {
     match request {
         ReadRequest::Range(range) => range.range_end.is_empty(),

@@ -77,6 +77,8 @@ pub enum Limit {
     RangeChunk,
     /// The number of `RangeStream` calls in progress.
     RangeStreams,
+    /// The size of the pieces in which a long response is encoded, in bytes. The slices of reads scale with it.
+    ResponsePiece,
 }
 
 /// A simulated TCP listener.

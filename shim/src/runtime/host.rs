@@ -74,6 +74,14 @@ impl Host {
         }
     }
 
+    /// Returns the CPU time that this thread has used. A simulated thread uses none.
+    pub(crate) fn cpu_time(&self) -> Duration {
+        match self.simulated {
+            Some(_) => Duration::ZERO,
+            None => rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default(),
+        }
+    }
+
     /// Returns the wall-clock time in nanoseconds since the Unix epoch. It may jump.
     pub fn calendar_nanos(&self) -> u128 {
         wall_clock().as_nanos()

@@ -9,6 +9,7 @@ pub(crate) mod fake_node;
 pub mod host;
 pub mod inbox;
 mod interceptor;
+pub(crate) mod lanes;
 pub(crate) mod real_backend;
 pub mod recording;
 pub(crate) mod require_leader;

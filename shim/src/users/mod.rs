@@ -49,6 +49,11 @@ impl Credentials {
         Credentials { token, peer }
     }
 
+    /// Returns the client at the other end of the connection.
+    pub fn peer(&self) -> &Arc<Peer> {
+        &self.peer
+    }
+
     /// Returns the client's address, or `None` for a Unix socket.
     pub fn address(&self) -> Option<SocketAddr> {
         self.peer.address

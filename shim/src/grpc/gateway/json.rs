@@ -10,6 +10,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 
 use super::duplicate_fields::Unique;
+use super::json_pieces::Transcoder;
 
 /// Clients' messages and services, as the build has described them.
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -54,6 +55,11 @@ impl Translation {
         Ok(message.encode_to_vec().into())
     }
 
+    /// Starts to convert a response of `length` bytes that comes in pieces.
+    pub fn transcoder(&self, length: usize) -> Transcoder {
+        Transcoder::new(self.response.clone(), length)
+    }
+
     /// Converts a response to JSON, omitting fields that have their default value.
     pub fn response(&self, reply: &dyn Reply) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(reply.length());
@@ -70,7 +76,7 @@ impl Translation {
 #[cfg(test)]
 mod tests {
     use detcd_core::proto::etcdserverpb as pb;
-    use detcd_core::proto::mvccpb::KeyValue;
+    use detcd_core::proto::mvccpb::{Event, KeyValue};
     use detcd_wire::grpc::decode;
 
     use super::*;
@@ -93,6 +99,32 @@ mod tests {
         {
             let status = request::<pb::RangeRequest>("/etcdserverpb.KV/Range", text).expect_err(text);
             assert_eq!(status.code, Code::InvalidArgument, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_transcoder_writes_the_same_text() {
+        use pb::response_op::Response as Op;
+        let header = Some(pb::ResponseHeader { member_id: u64::MAX, revision: 2, ..Default::default() });
+        let kv = KeyValue { key: "k".into(), value: vec![0xff; 200].into(), lease: -1, ..Default::default() };
+        let kvs = vec![kv.clone(); 2];
+        let txn = |ops: Vec<Op>| {
+            let responses = ops.into_iter().map(|op| pb::ResponseOp { response: Some(op) }).collect();
+            pb::TxnResponse { header: Some(Default::default()), succeeded: true, responses }
+        };
+        let txn = txn(vec![
+            Op::ResponseRange(pb::RangeResponse { header, kvs: kvs.clone(), more: true, count: 7 }),
+            Op::ResponseTxn(txn(vec![Op::ResponsePut(Default::default()), Op::ResponseTxn(txn(Vec::new()))])),
+            Op::ResponseDeleteRange(pb::DeleteRangeResponse { header, deleted: 2, prev_kvs: kvs }),
+        ]);
+        let event = |r#type| Event { r#type, kv: Some(kv.clone()), prev_kv: Some(kv.clone()) };
+        let events = vec![event(0), event(1)];
+        let watch = pb::WatchResponse { header, cancel_reason: "a \"b\"".into(), events, ..Default::default() };
+        for (path, reply) in [("/etcdserverpb.KV/Txn", &txn as &dyn Reply), ("/etcdserverpb.Watch/Watch", &watch)] {
+            let (translation, mut encoded) = (Translation::of(path).expect(path), Vec::new());
+            reply.write(&mut encoded);
+            let text = translation.transcoder(encoded.len()).convert(&encoded);
+            assert_eq!(text, String::from_utf8_lossy(&translation.response(reply)));
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod duplicate_fields;
 mod json;
+mod json_pieces;
 mod request_body;
 mod websocket;
 pub(crate) mod websocket_frames;
@@ -14,13 +15,14 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use detcd_core::{Instant, api};
 use detcd_wire::grpc::{self, Code, Status};
-use detcd_wire::{Answers, Asks, Body, Many, Messages, Method, Part, Peer, Reply, Report, catching_panics};
+use detcd_wire::{Answers, Asks, Body, Many, Messages, Method, Part, Peer, Pieces, Reply, Report, catching_panics};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::request::Parts;
 use http::{HeaderName, Request, StatusCode, header};
 use serde_json::json;
 
 use self::json::Translation;
+use self::json_pieces::Transcoder;
 use self::request_body::{Bodies, requests};
 use super::call_stats::CallStats;
 use super::routes::{METHODS, Row};
@@ -82,51 +84,88 @@ enum JsonResponse {
     Stream(Box<JsonStream>),
 }
 
-/// The responses of a streaming call as lines of JSON.
+impl GatewayCall {
+    /// Starts to convert a message, if it comes in pieces.
+    fn long(&mut self, message: &mut dyn Reply) -> Option<(Pieces, Transcoder)> {
+        Some((message.take_pieces()?, self.translation.transcoder(message.length())))
+    }
+}
+
+/// The responses of a streaming call as lines of JSON, or the long response of a unary call.
 struct JsonStream {
     gateway: Arc<Gateway>,
     call: GatewayCall,
-    parts: Many,
+    /// `None` for a unary call.
+    parts: Option<Many>,
+    /// The rest of a message that comes in pieces.
+    long: Option<(Pieces, Transcoder)>,
 }
 
 impl JsonStream {
-    /// Waits for the next line, or for the end of the call.
-    async fn line(&mut self) -> Result<Part<Bytes>, Status> {
-        let JsonStream { gateway, call, parts } = self;
-        let guard = call.guard.clone();
-        let line = guard.run(async {
-            let Part::Message(message) = parts.part().await? else { return Ok(Part::Finished) };
-            let text = gateway.translate(call, message).await;
-            gateway.bodies.hold([br#"{"result":"#, &text[..], b"}\n"].concat()).map(Part::Message)
-        });
-        let line = line.await;
-        match &line {
-            Ok(Part::Message(_)) => {}
-            Ok(Part::Finished) => call.report.edit().code = Code::Ok,
-            Err(status) => call.report.edit().code = status.code,
-        }
-        line
+    /// Returns whether the text so far ends inside a message.
+    fn is_in_message(&self) -> bool {
+        self.long.is_some()
     }
 
-    /// Builds the HTTP response, once the first line has determined its status.
-    async fn into_http(mut self: Box<Self>) -> Response {
-        let first = self.line().await;
-        if let Err(status) = &first {
-            return (http_status(status.code), [JSON], error_line(status)).into_response();
+    /// Returns whether an error can only cut the response off, because no line can follow the text so far.
+    fn is_cut_off(&self) -> bool {
+        self.is_in_message() || self.parts.is_none()
+    }
+
+    /// Waits for the next line, the next part of a long message, or the end of the call.
+    async fn text(&mut self) -> Result<Part<Bytes>, Status> {
+        let text = self.call.guard.clone().run(self.convert()).await;
+        match &text {
+            Ok(Part::Message(_)) => {}
+            Ok(Part::Finished) => self.call.report.edit().code = Code::Ok,
+            Err(status) => self.call.report.edit().code = status.code,
         }
-        let lines = stream::unfold(Some((self, Some(first))), async |state| {
-            let (mut stream, first) = state?;
-            let line = match first {
-                Some(first) => first,
-                None => stream.line().await,
+        text
+    }
+
+    async fn convert(&mut self) -> Result<Part<Bytes>, Status> {
+        const BEFORE: &[u8] = br#"{"result":"#;
+        const AFTER: &[u8] = b"}\n";
+        let JsonStream { gateway, call, parts, long } = self;
+        if let Some((pieces, transcoder)) = long {
+            let Some(piece) = pieces.next().await.transpose()? else {
+                *long = None;
+                return Ok(Part::Message(if parts.is_some() { AFTER.into() } else { Bytes::new() }));
             };
-            match line {
-                Ok(Part::Message(line)) => Some((line, Some((stream, None)))),
+            call.report.edit().sent_bytes += piece.len() as u64;
+            return gateway.bodies.hold(transcoder.convert(&piece).into()).map(Part::Message);
+        }
+        let Some(parts) = parts else { return Ok(Part::Finished) };
+        let Part::Message(mut message) = parts.part().await? else { return Ok(Part::Finished) };
+        *long = call.long(&mut *message);
+        if long.is_some() {
+            return Ok(Part::Message(BEFORE.into()));
+        }
+        let text = gateway.translate(call, message).await;
+        gateway.bodies.hold([BEFORE, &text[..], AFTER].concat()).map(Part::Message)
+    }
+
+    /// Builds the HTTP response, once the first text has determined its status.
+    async fn into_http(mut self: Box<Self>) -> Response {
+        let first = match self.text().await {
+            Ok(first) => first,
+            Err(status) if self.parts.is_none() => return refused(&status),
+            Err(status) => return (http_status(status.code), [JSON], error_line(&status)).into_response(),
+        };
+        let texts = stream::unfold(Some((self, Some(first))), async |state| {
+            let (mut stream, first) = state?;
+            let text = match first {
+                Some(first) => Ok(first),
+                None => stream.text().await,
+            };
+            match text {
+                Ok(Part::Message(text)) => Some((Ok(text), Some((stream, None)))),
                 Ok(Part::Finished) => None,
-                Err(status) => Some((error_line(&status), None)),
+                Err(status) if stream.is_cut_off() => Some((Err(status.message.to_string()), None)),
+                Err(status) => Some((Ok(error_line(&status)), None)),
             }
         });
-        (fields(), axum::body::Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>))).into_response()
+        (fields(), axum::body::Body::from_stream(texts)).into_response()
     }
 }
 
@@ -205,11 +244,12 @@ impl Gateway {
         self.stats.begun(number);
         self.stats.count_gateway_request(row.asks());
         // A browser shows its certificate for whichever page asks.
-        let address = head.extensions.get::<Arc<Peer>>().and_then(|peer| peer.address);
+        let gateway_peer = head.extensions.get::<Arc<Peer>>().cloned();
+        let address = gateway_peer.as_ref().and_then(|peer| peer.address);
         let peer = Arc::new(Peer { address, certificate: None });
         let metadata_field =
             |name: &str| field(&format!("{METADATA}{name}")).or(field(name).filter(|_| name == header::AUTHORIZATION));
-        let metadata = CallMetadata::new(metadata_field, Arc::clone(&peer));
+        let metadata = CallMetadata { gateway_peer, ..CallMetadata::new(metadata_field, Arc::clone(&peer)) };
         let report = Report {
             method: Some(method),
             path: Bytes::from_static(row.path.as_bytes()),
@@ -233,18 +273,23 @@ impl Gateway {
         let text = match guard.clone().run(self.start(&mut call, body)).await {
             Ok((Answers::Many(beginning), _)) => {
                 let parts = guard.run(beginning).await.unwrap_or_else(Many::failed);
-                return Ok(JsonResponse::Stream(Box::new(JsonStream { gateway: self, call, parts })));
+                let stream = JsonStream { gateway: self, call, parts: Some(parts), long: None };
+                return Ok(JsonResponse::Stream(Box::new(stream)));
             }
             Ok((Answers::One(answer), rest)) => {
-                let text = guard.run(async {
-                    let answer = tokio::select! {
+                let answer = guard.clone().run(async {
+                    tokio::select! {
                         biased;
-                        answer = answer => answer?,
+                        answer = answer => answer,
                         never = discard(rest) => match never {},
-                    };
-                    self.bodies.hold(self.translate(&mut call, answer).await)
+                    }
                 });
-                text.await
+                let mut answer = answer.await;
+                if let Some(long) = answer.as_mut().ok().and_then(|answer| call.long(&mut **answer)) {
+                    let stream = JsonStream { gateway: self, call, parts: None, long: Some(long) };
+                    return Ok(JsonResponse::Stream(Box::new(stream)));
+                }
+                guard.run(async { self.bodies.hold(self.translate(&mut call, answer?).await) }).await
             }
             Err(status) => Err(status),
         };

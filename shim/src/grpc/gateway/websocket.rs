@@ -98,13 +98,19 @@ impl Session {
     }
 
     async fn respond(&self, body: Body, writer: &Writer<impl AsyncWrite + Unpin>) -> io::Result<()> {
+        let mut is_first = true;
         let (last, close) = match Arc::clone(&self.gateway).run(&self.head, body).await {
             Ok(JsonResponse::One(text)) => (text, Close::Normal),
             Err(status) => (words(&status).to_string().into(), Close::Failed),
             Ok(JsonResponse::Stream(mut stream)) => loop {
-                match stream.line().await {
-                    Ok(Part::Message(line)) => writer.text(line.trim_ascii_end()).await?,
+                match stream.text().await {
+                    Ok(Part::Message(text)) => {
+                        let is_last = !stream.is_in_message();
+                        writer.fragment(text.trim_ascii_end(), is_first, is_last).await?;
+                        is_first = is_last;
+                    }
                     Ok(Part::Finished) => return writer.close(Close::Normal).await,
+                    Err(_) if stream.is_cut_off() => return writer.close(Close::Failed).await,
                     Err(status) => break (error_line(&status), Close::Failed),
                 }
             },

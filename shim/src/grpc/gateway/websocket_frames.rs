@@ -49,12 +49,22 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         self.frame(TEXT, text).await
     }
 
+    /// Sends a fragment of a text message.
+    pub async fn fragment(&self, text: &[u8], is_first: bool, is_last: bool) -> io::Result<()> {
+        let opcode = if is_first { TEXT } else { CONTINUATION };
+        self.write(if is_last { FINAL | opcode } else { opcode }, text).await
+    }
+
     /// Sends a close frame, which must be the last one.
     pub async fn close(&self, code: Close) -> io::Result<()> {
         self.frame(CLOSE, &(code as u16).to_be_bytes()).await
     }
 
     async fn frame(&self, opcode: u8, payload: &[u8]) -> io::Result<()> {
+        self.write(FINAL | opcode, payload).await
+    }
+
+    async fn write(&self, first: u8, payload: &[u8]) -> io::Result<()> {
         let length = (payload.len() as u64).to_be_bytes();
         let (marker, extended) = match payload.len() {
             short if short <= SHORT_BYTES_MAX.into() => (length[7], &length[8..]),
@@ -62,7 +72,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             _ => (127, &length[..]),
         };
         let mut socket = self.0.lock().await;
-        for part in [&[FINAL | opcode, marker][..], extended, payload] {
+        for part in [&[first, marker][..], extended, payload] {
             socket.write_all(part).await?;
         }
         socket.flush().await

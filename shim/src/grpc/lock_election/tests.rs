@@ -9,6 +9,7 @@ use detcd_core::proto::v3lockpb::{LockRequest, LockResponse};
 use detcd_core::{Input, StreamOp};
 
 use super::*;
+use crate::grpc::large_reads::tests::large_reads;
 use crate::runtime::fake_node::FakeNode;
 use crate::runtime::inbox::{Answer, Item, Pushed, Waiting};
 
@@ -20,7 +21,7 @@ fn services_of(fake: &FakeNode, election_timeout: Duration) -> Arc<Services> {
     // No stop is ever told.
     let (_, stopping) = tokio::sync::watch::channel(false);
     let users = crate::users::Users::new(fake.calls.host().clone(), &Default::default()).expect("no keys");
-    Services::new(Arc::clone(&fake.calls), users, stopping, election_timeout, 1 << 20)
+    Services::new(large_reads(fake), users, stopping, election_timeout, 1 << 20)
 }
 
 fn services(fake: &FakeNode) -> Arc<Services> {

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use detcd_core::StoreView;
 use detcd_core::api::ReadRequest;
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_wire::{IntoPart, Many, Reply};
+use detcd_wire::{IntoPart, Many};
 use futures_util::TryStreamExt;
 
 use super::*;
 use crate::grpc::backup::BACKUPS_MAX;
+use crate::grpc::large_reads::tests::large_reads;
 use crate::grpc::{CallMetadata, Services};
 use crate::runtime::fake_node::FakeNode;
 use crate::runtime::inbox::{Answer, Item};
@@ -20,7 +21,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn services(fake: &FakeNode) -> (Arc<Services>, watch::Sender<bool>) {
     let (stop, stopping) = watch::channel(false);
     let users = crate::users::Users::new(fake.calls.host().clone(), &Default::default()).expect("no keys");
-    (Services::new(Arc::clone(&fake.calls), users, stopping, Duration::from_secs(1), 1 << 20), stop)
+    (Services::new(large_reads(fake), users, stopping, Duration::from_secs(1), 1 << 20), stop)
 }
 
 async fn backup(services: &Arc<Services>) -> Result<Produced<pb::SnapshotResponse>, Status> {
@@ -28,7 +29,10 @@ async fn backup(services: &Arc<Services>) -> Result<Produced<pb::SnapshotRespons
 }
 
 /// Reads a stream as a transport does, and returns the number of messages and the final status.
-async fn read<M: Reply + 'static>(stream: Produced<M>) -> (usize, Code) {
+async fn read<M: Send + 'static>(stream: Produced<M>) -> (usize, Code)
+where
+    Part<M>: IntoPart,
+{
     let (mut parts, mut messages) = (Many::new(stream.map_ok(IntoPart::into_part)), 0);
     loop {
         match parts.part().await {

@@ -3,6 +3,7 @@
 
 mod calls;
 mod disk;
+mod large_reads;
 mod node;
 mod peers;
 mod requests;
@@ -21,6 +22,7 @@ use prometheus::{
 
 pub use self::calls::{CallMetrics, MethodInfo};
 pub use self::disk::DiskMetrics;
+pub use self::large_reads::LargeReadMetrics;
 pub use self::node::{ApplyMetrics, NodeMetrics, TransferMetrics};
 pub use self::peers::{PeerCounters, PeerMetrics};
 pub use self::requests::{READ_ONLY_TXN, RequestMetrics};

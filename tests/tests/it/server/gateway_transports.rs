@@ -73,6 +73,10 @@ impl Call {
 
 /// Reports the complete JSON values at the front of `text`, and removes them.
 fn report(text: &mut Vec<u8>, responses: &Responses) {
+    // Spares parsing a long value again for each of its frames.
+    if !text.contains(&b'\n') && !text.ends_with(b"}") {
+        return;
+    }
     let mut values = serde_json::Deserializer::from_slice(text).into_iter();
     while let Some(Ok(value)) = values.next() {
         drop(responses.send(Received::Json(value)));
@@ -159,6 +163,7 @@ async fn websocket(port: u16, path: String, timeout: Timeout, requests: Requests
     );
     let (fields, mut reader) = exchange(port, head, requests, frame_of, &responses).await;
     assert!(fields.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{fields}");
+    let mut text = Vec::new();
     loop {
         let [first, marker] = reader.read_u16().await.ok()?.to_be_bytes();
         let length = match marker {
@@ -169,10 +174,13 @@ async fn websocket(port: u16, path: String, timeout: Timeout, requests: Requests
         if first == 0x88 {
             return responses.send(Received::Close(reader.read_u16().await.ok()?)).ok();
         }
-        let mut text = Vec::new();
+        assert_eq!(first & 0x7f, u8::from(text.is_empty()), "a text frame, or its continuation");
         (&mut reader).take(length).read_to_end(&mut text).await.ok()?;
-        assert!(first == 0x81 && text.ends_with(b"}"), "one text message for each line");
-        responses.send(Received::Json(serde_json::from_slice(&text).expect("JSON"))).ok()?;
+        if first & 0x80 == 0 {
+            continue;
+        }
+        assert!(text.ends_with(b"}"), "one text message for each line");
+        responses.send(Received::Json(serde_json::from_slice(&std::mem::take(&mut text)).expect("JSON"))).ok()?;
     }
 }
 
@@ -330,4 +338,32 @@ async fn etcd_gives_these_responses_too() {
         check(Transport::Http1, port, case).await;
     }
     check_open_streams(Transport::WebSocket, port).await;
+}
+
+/// Contract, section 1, "Large reads".
+#[tokio::test(flavor = "multi_thread")]
+async fn long_responses_and_events_arrive_whole() {
+    let plan = Plan::new(1);
+    let member = plan.start(0).await;
+    ready(&member).await;
+    let mut kv = KvClient::new(plan.channel(0).await);
+    let keys = r#"{"key":"aw==","range_end":"bA==","prev_kv":true}"#;
+    for transport in TRANSPORTS {
+        for n in 0..4 {
+            kv.put(put(&format!("k{n}"), vec![0; 300_000])).await.expect("a put");
+        }
+        let open = |path, body: &str| {
+            let call = Call::open(transport, plan.client_ports[0], path, "");
+            call.send(body);
+            call
+        };
+        let mut watch = open("watch", &format!(r#"{{"create_request":{keys}}}"#));
+        assert_eq!(watch.json().await["result"]["created"], true);
+        let range = open("kv/range", keys).json().await;
+        assert!(range["count"] == "4" && range["kvs"][3]["value"] == "AAAA".repeat(100_000), "{transport:?}");
+        assert!(open("kv/deleterange", keys).json().await["prev_kvs"] == range["kvs"], "{transport:?}");
+        let events = watch.json().await["result"]["events"].take();
+        assert!((0..5).all(|n| events[n]["prev_kv"] == range["kvs"][n]), "{transport:?}");
+    }
+    stop(member).await;
 }

@@ -27,6 +27,7 @@ mod errors;
 mod gateway;
 mod gateway_transports;
 mod hostile;
+mod large_reads;
 mod ports;
 mod tls;
 mod tls_policies;

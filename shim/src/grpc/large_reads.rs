@@ -1,0 +1,276 @@
+//! Admits, schedules and encodes the reads that may return many keys (contract, section 1, "Large reads").
+//!
+//! A read that is cheap to plan and fits in one piece is answered on its connection's task. Any other has a [`Ticket`],
+//! which holds its memory and its connection's places in the queues.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use detcd_core::api::encoder::Encoder;
+use detcd_core::api::planner::{Effort, Planner, Progress, Totals};
+use detcd_core::api::{ReadRequest, Status, validate};
+use detcd_core::types::Revision;
+use detcd_wire::{Memory, Part, Peer, Pieces, Reply, grpc};
+use futures_util::TryStreamExt;
+use tokio::sync::{mpsc, oneshot};
+
+use super::SHORT_BYTES_MAX;
+use super::producer::{Produced, RANGE_EVICTABLE_AFTER, Stalled};
+use super::status::to_grpc;
+use crate::observe::metrics::LargeReadMetrics;
+use crate::runtime::calls::{Calls, Unread};
+use crate::runtime::environment::Limit;
+use crate::runtime::lanes::{Lanes, Turn};
+
+/// A connection's task visits one key of a read for this many bytes of the piece size: 1,024 keys.
+const BYTES_PER_INLINE_KEY: usize = 256;
+/// The same for a slice: 16,384 keys, which is more than Kubernetes' largest page.
+const BYTES_PER_SLICE_KEY: usize = 16;
+/// What a waiting read holds beside its plan: its task, and its request.
+const TICKET_BYTES: usize = 4 << 10;
+/// A waiting scan reserves one of this many parts of the budget, which limits the length of the queue.
+const SCAN_PARTS: usize = 256;
+/// A connection that holds no more than one of this many parts of the budget may use its last quarter.
+const MODEST_PARTS: usize = 256;
+/// About what it costs a connection's task to encrypt and send a byte.
+const SEND_NANOS_PER_BYTE: u64 = 1;
+
+/// The large reads of a member.
+pub struct LargeReads {
+    pub(super) calls: Arc<Calls>,
+    memory: Arc<Memory>,
+    metrics: LargeReadMetrics,
+    /// The size of the pieces in which long messages are encoded.
+    pub(super) piece_bytes: usize,
+    /// For jobs of about a millisecond at most.
+    slices: Lanes,
+    /// For steps that cannot be divided, so that no slice waits for one.
+    scans: Lanes,
+    stalled: Stalled,
+    ledger: Mutex<Ledger>,
+}
+
+#[derive(Default)]
+struct Ledger {
+    bytes: usize,
+    /// By the address of the connection's [`Peer`], which its tickets keep alive. The order is never used.
+    connections: BTreeMap<usize, Account>,
+}
+
+#[derive(Default)]
+struct Account {
+    tickets: usize,
+    bytes: usize,
+    slice_turn: Turn,
+    scan_turn: Turn,
+}
+
+/// Whose read it is, and of what.
+#[derive(Clone)]
+pub(super) struct Reader {
+    pub connection: Arc<Peer>,
+    /// The revision of the view.
+    pub revision: Revision,
+    /// Whether the read computes the response to a write that is already applied.
+    pub has_written: bool,
+}
+
+/// A large read in progress. Dropping it releases its memory.
+pub(super) struct Ticket {
+    reads: Arc<LargeReads>,
+    reader: Reader,
+    bytes: usize,
+    slice_turn: Turn,
+    scan_turn: Turn,
+}
+
+/// A response that fits in one piece.
+struct Short(Encoder);
+
+impl Reply for Short {
+    fn length(&self) -> usize {
+        self.0.remaining_bytes()
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
+    }
+}
+
+/// A piece that waits for the client. A response that fails takes it back, because its memory is no longer reserved.
+type Offered = Arc<Mutex<Bytes>>;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl LargeReads {
+    /// Creates the scheduler. The reads are charged to `memory`, the budget of the client connections.
+    pub fn new(calls: &Arc<Calls>, memory: Arc<Memory>, metrics: LargeReadMetrics) -> Arc<LargeReads> {
+        Arc::new(LargeReads {
+            calls: Arc::clone(calls),
+            memory,
+            piece_bytes: calls.host().limit(Limit::ResponsePiece, SHORT_BYTES_MAX),
+            slices: Lanes::new(calls, metrics.busy_seconds.clone()),
+            scans: Lanes::new(calls, metrics.busy_seconds.clone()),
+            metrics,
+            stalled: Stalled::new(calls.host(), RANGE_EVICTABLE_AFTER),
+            ledger: Mutex::default(),
+        })
+    }
+
+    /// Plans the response to a read that came over `connection`. Its values are read as the client takes them.
+    pub(super) async fn answer(
+        self: &Arc<Self>,
+        connection: &Arc<Peer>,
+        Unread { request, view, header }: Unread,
+    ) -> Result<(Box<dyn Reply>, Totals), Status> {
+        let has_written = match &request {
+            ReadRequest::Txn(txn) => !validate::is_read_only(txn),
+            other => !matches!(other, ReadRequest::Range(_)),
+        };
+        let reader = Reader { connection: Arc::clone(connection), revision: view.revision(), has_written };
+        let inline = Effort::Latest(self.piece_bytes / BYTES_PER_INLINE_KEY);
+        let planner = match Planner::new(view, request, header).advance(inline)? {
+            Progress::Done(encoder, totals) => return Ok((self.reply(reader, encoder)?, totals)),
+            Progress::Paused(planner) | Progress::Blocked(planner) => planner,
+        };
+        let (mut ticket, (done, planned)) = (self.ticket(reader), oneshot::channel());
+        let _task = self.calls.host().spawn(async move {
+            let result = ticket.plan(planner).await;
+            // The ticket of a short response stays until the connection takes that.
+            drop(done.send(result.and_then(|(encoder, totals)| Ok((ticket.reply(encoder)?, totals)))));
+        });
+        planned.await.expect("planning has panicked").map(|((reply, _), totals)| (reply, totals))
+    }
+
+    /// Returns a planned response as a message, or refuses it if it is long and memory is short.
+    pub(super) fn reply(self: &Arc<Self>, reader: Reader, encoder: Encoder) -> Result<Box<dyn Reply>, Status> {
+        if encoder.remaining_bytes() <= self.piece_bytes {
+            return Ok(Box::new(Short(encoder)));
+        }
+        self.ticket(reader).reply(encoder).map(|(reply, _)| reply)
+    }
+
+    /// Registers a read, which holds no memory yet.
+    pub(super) fn ticket(self: &Arc<Self>, reader: Reader) -> Ticket {
+        let mut ledger = lock(&self.ledger);
+        let account = ledger.connections.entry(reader.key()).or_default();
+        account.tickets += 1;
+        self.metrics.running.inc();
+        let (slice_turn, scan_turn) = (Arc::clone(&account.slice_turn), Arc::clone(&account.scan_turn));
+        Ticket { reads: Arc::clone(self), reader, bytes: 0, slice_turn, scan_turn }
+    }
+}
+
+impl Reader {
+    fn key(&self) -> usize {
+        Arc::as_ptr(&self.connection).addr()
+    }
+}
+
+impl Ticket {
+    /// Runs a job in the connection's turn. A job that `is_scan` may take long.
+    pub(super) async fn run<T: Send + 'static>(&self, is_scan: bool, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let reads = &self.reads;
+        let (lanes, turn) = if is_scan { (&reads.scans, &self.scan_turn) } else { (&reads.slices, &self.slice_turn) };
+        lanes.run(turn, Duration::ZERO, job).await
+    }
+
+    /// Sets the memory that the read holds. It may grow until the connection has half of the budget, or all connections
+    /// three quarters. The rest is for connections that hold little, and for the responses to writes.
+    fn hold(&mut self, bytes: usize) -> Result<(), Status> {
+        let (reads, budget) = (&self.reads, self.reads.memory.budget_bytes());
+        let ledger = &mut *lock(&reads.ledger);
+        let account = ledger.connections.get_mut(&self.reader.key()).expect("a ticket has an account");
+        let (own, total) = (account.bytes - self.bytes + bytes, ledger.bytes - self.bytes + bytes);
+        let total_max = if self.reader.has_written || own <= budget / MODEST_PARTS { budget } else { budget / 4 * 3 };
+        if bytes > self.bytes && (own > budget / 2 || total > total_max) {
+            if own <= budget / 2 {
+                reads.stalled.evict();
+            }
+            reads.metrics.refused.inc();
+            // "Too many requests" would say that nothing was written.
+            return Err(if self.reader.has_written { Status::Timeout } else { Status::TooManyRequests });
+        }
+        reads.memory.adjust(self.bytes, bytes);
+        reads.metrics.held_bytes.set(total as i64);
+        (account.bytes, ledger.bytes, self.bytes) = (own, total, bytes);
+        Ok(())
+    }
+
+    async fn plan(&mut self, mut planner: Planner) -> Result<(Encoder, Totals), Status> {
+        let mut is_scan = false;
+        loop {
+            let (effort, reserved) = match is_scan {
+                true => (Effort::Step, self.reads.memory.budget_bytes() / SCAN_PARTS),
+                false => (Effort::Keys(self.reads.piece_bytes / BYTES_PER_SLICE_KEY), TICKET_BYTES),
+            };
+            self.hold(planner.held_bytes() + reserved)?;
+            (planner, is_scan) = match self.run(is_scan, move || planner.advance(effort)).await? {
+                Progress::Done(encoder, totals) => return Ok((encoder, totals)),
+                Progress::Paused(planner) => (planner, false),
+                Progress::Blocked(planner) => (planner, true),
+            };
+        }
+    }
+
+    /// Starts the task that encodes a long response. For a short one, returns the ticket as well.
+    fn reply(mut self, encoder: Encoder) -> Result<(Box<dyn Reply>, Option<Ticket>), Status> {
+        let (length, piece_bytes) = (encoder.remaining_bytes(), self.reads.piece_bytes);
+        if length <= piece_bytes {
+            self.hold(encoder.held_bytes())?;
+            return Ok((Box::new(Short(encoder)), Some(self)));
+        }
+        // The connection is charged for the pieces that it has taken.
+        self.hold(TICKET_BYTES + encoder.held_bytes() + piece_bytes.max(encoder.indivisible_bytes()))?;
+        let host = self.reads.calls.host().clone();
+        let parts = Produced::spawn(&host, |pieces| self.encode(encoder, pieces));
+        let pieces = parts.map_ok(|part| match part {
+            Part::Message(piece) => std::mem::take(&mut *lock(&piece)),
+            Part::Finished => Bytes::new(),
+        });
+        Ok((Pieces::new(length, pieces).into_reply(), None))
+    }
+
+    /// Encodes each piece when the connection has taken the previous one.
+    async fn encode(self, mut encoder: Encoder, pieces: mpsc::Sender<Offered>) -> Result<(), grpc::Status> {
+        let (reads, piece_bytes) = (&self.reads, self.reads.piece_bytes);
+        let mut offered = Offered::default();
+        let mut sent_bytes = piece_bytes;
+        loop {
+            let slot = reads.stalled.reserve(&pieces, || reads.calls.view().compacted() > self.reader.revision).await;
+            let slot = slot.map_err(|why| {
+                *lock(&offered) = Bytes::new();
+                if self.reader.has_written { to_grpc(Status::Timeout) } else { why }
+            })?;
+            if encoder.remaining_bytes() == 0 {
+                return Ok(());
+            }
+            let sending = Duration::from_nanos(sent_bytes as u64 * SEND_NANOS_PER_BYTE);
+            let job = move || (encoder.next_piece(piece_bytes), encoder);
+            let (piece, rest) = reads.slices.run(&self.slice_turn, sending, job).await;
+            (encoder, sent_bytes) = (rest, piece.len());
+            offered = Arc::new(Mutex::new(piece.into()));
+            slot.send(Arc::clone(&offered));
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.hold(0).expect("a read may always shrink");
+        self.reads.metrics.running.dec();
+        let connections = &mut lock(&self.reads.ledger).connections;
+        let account = connections.get_mut(&self.reader.key()).expect("a ticket has an account");
+        account.tickets -= 1;
+        if account.tickets == 0 {
+            connections.remove(&self.reader.key());
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;
