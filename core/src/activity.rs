@@ -82,6 +82,15 @@ pub enum Event {
     },
     /// The follower gave up the snapshot that it was fetching.
     SnapshotFetchAbandoned,
+    /// Recovery has applied the entries that did not fit into the in-memory log.
+    WalReplayed {
+        /// The index of the checkpoint or bootstrap state to which it applied them.
+        after: LogIndex,
+        /// Their number.
+        entries: u64,
+        /// The size of their data.
+        bytes: u64,
+    },
     /// Recovery truncates the WAL.
     WalTruncated {
         /// The segment.

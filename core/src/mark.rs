@@ -73,6 +73,8 @@ marks! {
     pub enum Mark {
         /// Recovery truncated a WAL record that a crash had torn.
         TornTailCut = "wal: a torn tail was cut",
+        /// Recovery read the WAL a second time, to apply entries that did not fit into the in-memory log.
+        LongWalReplayed = "wal: a long log was replayed from the disk",
         /// Recovery truncated a corrupt WAL tail, and the member entered repair.
         RottenTailCut = "wal: a rotten tail was cut",
         /// A member in repair received all the entries that it may have lost.

@@ -24,6 +24,7 @@ mod opening;
 mod peers;
 mod reconfiguration;
 mod removal;
+mod replay;
 mod snapshots;
 mod status;
 mod stopping;

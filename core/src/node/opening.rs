@@ -22,6 +22,7 @@ use super::deferred::ReadBarrier;
 use super::directory_id::{self, DirectoryId};
 use super::directory_owner;
 use super::member::MemberStart;
+use super::replay::{Loaded, Replay};
 use super::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
 
@@ -38,6 +39,7 @@ struct Reading {
     own_name: String,
     /// The IDs of the directory's ID files.
     directories: Vec<u64>,
+    listing: Listing,
     disk: DiskQueue,
     /// The files in the checkpoint directory, with their sizes.
     checkpoint_files: Vec<(FileName, u64)>,
@@ -54,6 +56,7 @@ struct Reading {
 enum Stage {
     Log(Box<Recovery>),
     Checkpoint(Box<LoadingCheckpoint>),
+    Replay(Box<Replay>),
     Writer(Box<OpeningWriter>),
 }
 
@@ -63,6 +66,7 @@ impl Stage {
         match self {
             Stage::Log(recovery) => recovery.anew(),
             Stage::Checkpoint(loading) => loading.recovered.anew(),
+            Stage::Replay(replay) => replay.recovered.anew(),
             Stage::Writer(_) => None,
         }
     }
@@ -85,7 +89,7 @@ struct OpeningWriter {
     state: StateMachine,
     read_barrier: ReadBarrier,
     is_founding: bool,
-    checkpoint: Option<SnapshotMeta>,
+    checkpoints: Checkpoints,
     /// Older checkpoints, which can be removed once the WAL is durable.
     superseded: Vec<FileName>,
 }
@@ -119,6 +123,7 @@ impl Opening {
             checkpoint_files: checkpoint_files.map(|(name, size)| (name.as_str().into(), *size)).collect(),
             segment_files: segments.map(|(name, _)| name.as_str().into()).collect(),
             damaged_files: Vec::new(),
+            listing: listing.clone(),
             disk: DiskQueue::default(),
             pending_read: DiskOp(0),
             pending_file: "".into(),
@@ -161,7 +166,10 @@ impl Opening {
         };
         self.reading.read_bytes += bytes.len() as u64;
         let fed = match &mut self.stage {
-            Stage::Log(recovery) => recovery.feed(bytes),
+            Stage::Log(recovery) => {
+                recovery.feed(bytes).map(|()| recovery.evict(self.reading.config.log_bytes_max / 2))
+            }
+            Stage::Replay(replay) => replay.feed(bytes),
             Stage::Checkpoint(loading) => loading.feed(&bytes, file),
             Stage::Writer(_) => unreachable!("handled above"),
         };
@@ -192,6 +200,7 @@ impl Opening {
             let read = match &mut self.stage {
                 Stage::Log(recovery) => recovery.next_read(),
                 Stage::Checkpoint(loading) => loading.next_read(),
+                Stage::Replay(replay) => replay.next_read(),
                 Stage::Writer(opening) => {
                     opening.writer.flush(&mut reading.disk);
                     if opening.is_ready() {
@@ -223,7 +232,7 @@ impl Opening {
         MemberStart {
             config: self.reading.config,
             consensus: opening.start,
-            checkpoints: Checkpoints::new(opening.checkpoint, &opening.state),
+            checkpoints: opening.checkpoints,
             state: opening.state,
             directory: opening.directory_id.number(),
             read_barrier: opening.read_barrier,
@@ -292,9 +301,11 @@ impl Reading {
                     );
                     return Err(HaltReason::Foreign { what });
                 }
-                self.config.members = view.members().map(Member::from).collect();
-                self.check_name(&loading.recovered, meta.index)?;
-                Ok(self.open_writer(loading.recovered, Some(meta), state))
+                self.after_state(loading.recovered, Loaded::new(Some(meta), state))
+            }
+            Stage::Replay(replay) => {
+                let (recovered, loaded) = replay.finish(out)?;
+                self.after_state(recovered, loaded)
             }
             Stage::Writer(_) => unreachable!("the last stage"),
         }
@@ -308,7 +319,7 @@ impl Reading {
         }
         (self.config.node_id, self.config.cluster_id) = (recovered.node_id, recovered.cluster_id);
         if has_founders(&recovered) {
-            self.config.members = founders(&recovered.entries);
+            self.config.members = founders(&recovered.bootstrap());
         } else {
             self.may_begin()?;
         }
@@ -321,21 +332,34 @@ impl Reading {
             let loading = LoadingCheckpoint { recovered, meta, size_bytes, offset: 0, loader };
             return Ok(Stage::Checkpoint(Box::new(loading)));
         }
-        if recovered.first_index > LogIndex(1) {
+        if recovered.oldest_index() > LogIndex(1) {
             return Err(missing_checkpoint(&recovered));
         }
         if self.begins_with_nothing(&recovered) {
             let state = StateMachine::introduced(self.config.cluster_id, &self.config.members, 0);
-            return Ok(self.open_writer(recovered, None, state));
+            return Ok(self.open_writer(recovered, Loaded::new(None, state)));
         }
         let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
-        if has_founders(&recovered) && !starts_with(&recovered.entries, &bootstrap) {
+        if has_founders(&recovered) && !starts_with(&recovered.bootstrap(), &bootstrap) {
             let what = "the WAL does not begin with the cluster's initial members".to_string();
             return Err(HaltReason::Foreign { what });
         }
-        self.check_name(&recovered, self.founders_meta().index)?;
         let state = StateMachine::genesis(self.config.cluster_id, &self.config.members);
-        Ok(self.open_writer(recovered, None, state))
+        self.after_state(recovered, Loaded::new(None, state))
+    }
+
+    /// Replays the entries after `loaded` that are not in memory, or opens the WAL if there are none.
+    fn after_state(&mut self, recovered: Recovered, loaded: Loaded) -> Result<Stage, HaltReason> {
+        if loaded.is_behind(&recovered) {
+            let reader = Recovery::new(WalConfig::of(&self.config), &self.listing);
+            self.total_bytes += reader.progress().1;
+            return Ok(Stage::Replay(Box::new(Replay::new(recovered, reader, loaded))));
+        }
+        if loaded.applied.is_some() {
+            self.config.members = loaded.state.as_view().members().map(Member::from).collect();
+        }
+        self.check_name(&recovered, loaded.state.applied())?;
+        Ok(self.open_writer(recovered, loaded))
     }
 
     /// Starts a rebuild from peers after damage was found. Returns `reason` as an error instead if the peers cannot
@@ -378,7 +402,7 @@ impl Reading {
         // Without its incarnation ID, the member could be rebuilt by the cluster from which it was forced apart.
         let founding = recovered.membership().map_or(0, |membership| membership.founding);
         let state = StateMachine::introduced(self.config.cluster_id, &self.config.members, founding);
-        self.open_writer(recovered, None, state)
+        self.open_writer(recovered, Loaded::new(None, state))
     }
 
     /// Checks that a member may bootstrap or join a cluster in this directory, whose WAL holds no member yet.
@@ -443,15 +467,16 @@ impl Reading {
     }
 
     /// Opens the WAL for writing, after everything has been read and verified. This issues the first writes.
-    fn open_writer(&mut self, recovered: Recovered, checkpoint: Option<SnapshotMeta>, state: StateMachine) -> Stage {
+    fn open_writer(&mut self, recovered: Recovered, loaded: Loaded) -> Stage {
+        let Loaded { state, checkpoint, checkpoints, applied } = loaded;
         if recovered.lost_until.is_some() {
             // The WAL does not remove former segments during a repair, which may have begun in an earlier boot.
             self.damaged_files.extend(self.segment_files.drain(..).filter(|file| !recovered.has_segment(file)));
         }
         let superseded = self.remove_leftovers(&recovered.marks, checkpoint.as_ref());
         let begins_with_nothing = checkpoint.is_none() && self.begins_with_nothing(&recovered);
-        let applied = match &checkpoint {
-            Some(meta) => meta.clone(),
+        let applied = match applied {
+            Some(meta) => meta,
             None if begins_with_nothing => SnapshotMeta::default(),
             None => self.founders_meta(),
         };
@@ -496,7 +521,7 @@ impl Reading {
             state,
             read_barrier,
             is_founding,
-            checkpoint,
+            checkpoints,
             superseded,
         }))
     }

@@ -5,6 +5,7 @@
 //! the tail is truncated and the loss is reported. See [`super`] for the rules and the call order.
 
 mod anew;
+mod evicted;
 mod log;
 mod salvage;
 mod segment_reader;
@@ -25,6 +26,7 @@ use super::writer::{FIRST_SEGMENT, TailStart, WriterStart};
 use super::{WAL_DIR, WalConfig};
 
 pub(crate) use anew::Anew;
+use evicted::Evicted;
 use log::LogBuilder;
 pub use salvage::{LogPart, Salvaged, salvage};
 use segment_reader::{SegmentOutcome, SegmentReader};
@@ -76,8 +78,9 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The index of the first entry, or of the next entry to append if there are none.
     pub first_index: LogIndex,
-    /// All entries in the live segments, with consecutive indexes.
+    /// All entries in the live segments, with consecutive indexes. A node's own recovery evicts the older ones.
     pub entries: Vec<Entry>,
+    evicted: Evicted,
     /// The snapshot records in write order, one per durable checkpoint. The first may be at index 0 and term 0.
     #[doc(alias = "snapshot_records")]
     pub marks: Vec<SnapshotMeta>,
@@ -112,9 +115,8 @@ impl Recovered {
 
     /// Returns whether the log continues without a gap or conflict from a checkpoint at this index and term.
     pub fn continues_from(&self, index: LogIndex, term: Term) -> bool {
-        let is_within = self.first_index.0 <= index.0 + 1 && index <= self.last_index();
-        let entry = index.0.checked_sub(self.first_index.0).and_then(|at| self.entries.get(at as usize));
-        is_within && entry.is_none_or(|entry| entry.term == term)
+        let is_within = self.oldest_index().0 <= index.0 + 1 && index <= self.last_index();
+        is_within && self.term_of(index).is_none_or(|found| found == term)
     }
 
     /// Returns the newest checkpoint that the log continues from, among those for which `is_there` finds the file.
@@ -366,6 +368,7 @@ impl Recovery {
             hard_state: log.hard_state,
             first_index: log.first_index,
             entries: log.entries,
+            evicted: log.evicted,
             marks: log.snapshots,
             cut,
             lost_until,

@@ -12,7 +12,7 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use super::super::segment::SegmentName;
 use super::super::watermark::{Membership, Watermark, WatermarksRead};
 use super::super::writer::{TailStart, WriterStart};
-use super::{Recovered, Recovery};
+use super::{Evicted, Recovered, Recovery};
 
 /// The information from a corrupt WAL that is needed to start an empty one in its place.
 #[derive(Clone, Debug)]
@@ -119,6 +119,7 @@ impl Anew {
             hard_state,
             first_index: LogIndex(1),
             entries: Vec::new(),
+            evicted: Evicted::default(),
             marks: Vec::new(),
             cut: None,
             lost_until: Some(lost),

@@ -9,7 +9,7 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use super::super::payload::{decode_entry, decode_hard_state, decode_metadata, decode_snapshot};
 use super::super::record::RecordKind;
 use super::super::segment::SegmentName;
-use super::damaged;
+use super::{Evicted, damaged};
 
 /// The log as recovered so far.
 #[derive(Debug)]
@@ -22,6 +22,7 @@ pub(super) struct LogBuilder {
     /// Where `entries` begins, even if it is empty.
     pub(super) first_index: LogIndex,
     pub(super) entries: Vec<Entry>,
+    pub(super) evicted: Evicted,
     pub(super) snapshots: Vec<SnapshotMeta>,
     /// The last entry record, if there was one.
     pub(super) last_entry: Option<(LogIndex, Term)>,
@@ -37,6 +38,7 @@ impl Default for LogBuilder {
             hard_state: HardState::default(),
             first_index: LogIndex(1),
             entries: Vec::new(),
+            evicted: Evicted::default(),
             snapshots: Vec::new(),
             last_entry: None,
             trailing_snapshot: None,
@@ -134,6 +136,7 @@ impl LogBuilder {
             None => {
                 self.entries.clear();
                 self.first_index = entry.index;
+                self.evicted.truncate(entry.index);
             }
         }
         self.last_entry = Some((entry.index, entry.term));
@@ -148,6 +151,7 @@ impl LogBuilder {
             return Err(location.damaged(&what));
         }
         self.hard_state = state;
+        self.evicted.committed(state.commit, self.last_index());
         Ok(())
     }
 
@@ -159,6 +163,7 @@ impl LogBuilder {
         if is_replaced {
             self.entries.clear();
             self.first_index = snapshot.index.next();
+            self.evicted = Evicted::default();
         }
         self.trailing_snapshot = Some(snapshot.index);
         self.snapshots.push(snapshot);

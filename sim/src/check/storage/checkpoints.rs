@@ -48,6 +48,14 @@ impl States {
     }
 }
 
+/// The entries that recovery has applied to the checkpoint at `after`, and the size of their data.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Replayed {
+    pub after: LogIndex,
+    pub entries: u64,
+    pub bytes: u64,
+}
+
 /// The checkpoints of one incarnation of a member. Each comes with the value of `log_bytes` when it began.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
@@ -62,12 +70,13 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Starts with the first step of a member that has recovered the state at `index`.
-    pub(super) fn new(index: LogIndex, step: &StepEnd<'_>, states: &States) -> Checkpoints {
+    /// Starts with the first step of a member that has recovered.
+    pub(super) fn new(replayed: Replayed, step: &StepEnd<'_>, states: &States) -> Checkpoints {
+        let (index, log_bytes) = (replayed.after, replayed.bytes + replayed.entries * ENTRY_FLAT_BYTES);
         let is_first = !step.disk.files().any(is_checkpoint);
         let empty = State { index, bytes: 0, version: step.view.version() };
         let newest = if is_first { Some(empty) } else { states.0.get(&index).copied() };
-        Checkpoints { log_bytes: 0, newest: newest.map(|state| (state, 0)), writing: None, is_first }
+        Checkpoints { log_bytes, newest: newest.map(|state| (state, 0)), writing: None, is_first }
     }
 
     pub(super) fn is_writing(&self) -> bool {

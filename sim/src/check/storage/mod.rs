@@ -21,7 +21,7 @@ use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskAction, Instant, Mark, NodeConfig, Note, Phase, StoreView};
 use raft::eraftpb::MessageType;
 
-use self::checkpoints::{Checkpoints, States};
+use self::checkpoints::{Checkpoints, Replayed, States};
 use self::files::Files;
 use self::memory::Memory;
 use super::{CheckConfig, Checker, Interest, Violation};
@@ -55,6 +55,7 @@ struct Incarnation {
     was_refused: bool,
     /// Whether recovery has discarded corrupt data.
     has_lost_data: bool,
+    replayed: Option<Replayed>,
     running: Option<Running>,
 }
 
@@ -63,6 +64,7 @@ struct Incarnation {
 struct Running {
     config: NodeConfig,
     files: Files,
+    replayed: Option<Replayed>,
     checkpoints: Checkpoints,
     memory: Memory,
     /// The number of heartbeat intervals in which the member took a step, and the start of the next one.
@@ -86,6 +88,7 @@ impl Running {
         Running {
             config: config.clone(),
             files: Files::default(),
+            replayed: None,
             checkpoints: Checkpoints::default(),
             memory: Memory::default(),
             ticks: 0,
@@ -109,7 +112,8 @@ impl Running {
                 _ => None,
             });
             let start = start.unwrap_or(step.log_base);
-            (self.checkpoints, self.memory) = (Checkpoints::new(start, step, states), Memory::new(start));
+            let replayed = self.replayed.unwrap_or(Replayed { after: start, entries: 0, bytes: 0 });
+            (self.checkpoints, self.memory) = (Checkpoints::new(replayed, step, states), Memory::new(start));
         }
         if self.next_tick.is_none_or(|at| step.now >= at) {
             (self.ticks, self.next_tick) = (self.ticks + 1, Some(step.now + self.config.heartbeat_interval));
@@ -231,6 +235,11 @@ impl Storage {
         let Some(running) = &mut member.running else {
             let has = |mark: Mark| step.notes.contains(&Note::Mark(mark.text()));
             member.has_lost_data |= has(Mark::RottenTailCut) || has(Mark::BegunAnew);
+            for event in step.events {
+                if let Event::WalReplayed { after, entries, bytes } = *event {
+                    member.replayed = Some(Replayed { after, entries, bytes });
+                }
+            }
             return Ok(());
         };
         if std::mem::take(&mut member.has_lost_data) && step.status.phase == Phase::Serving {
@@ -246,7 +255,9 @@ impl Storage {
     fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
         let member = &mut self.members[machine];
         match (event, &mut member.running) {
-            (IoEvent::Recovered(config), running) => *running = Some(Running::new(config, member.was_refused)),
+            (IoEvent::Recovered(config), running) => {
+                *running = Some(Running { replayed: member.replayed, ..Running::new(config, member.was_refused) })
+            }
             (IoEvent::DiskIssued { op, action, disk }, _) => return self.issued(machine, op.0, action, disk),
             (IoEvent::DiskDone { op, is_refused }, running) => {
                 member.in_flight = member.in_flight.saturating_sub(1);
