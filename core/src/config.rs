@@ -72,6 +72,9 @@ pub(crate) const MEMBERS_CHANGE_SINCE: u64 = 3;
 /// The first cluster version that supports users and roles.
 pub(crate) const USERS_SINCE: u64 = 4;
 
+/// The first cluster version that has the NOMEMORY alarm.
+pub(crate) const MEMORY_ALARM_SINCE: u64 = 5;
+
 /// The first cluster version in which members exchange key-value hashes.
 pub(crate) const HASHES_ARE_TOLD_SINCE: u64 = 3;
 

@@ -78,12 +78,40 @@ pub enum Input {
         /// The computed hash.
         hash: u32,
     },
+    /// The driver has measured the member's memory. A member that never gets this input raises no NOMEMORY alarm.
+    Memory(MemoryUse),
     /// Transfer leadership if this member is the leader, in preparation for a shutdown. The member keeps serving until
     /// [`Input::Stop`], so that there is already a new leader when its clients move to other members.
     #[doc(alias = "TransferLeadership")]
     HandOn,
     /// Shut down gracefully: transfer leadership, finish pending writes, then emit [`crate::Effect::Stopped`].
     Stop,
+}
+
+/// A measurement of a member's memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryUse {
+    /// The memory that the kernel cannot reclaim, including what the allocator keeps for reuse.
+    pub used_bytes: u64,
+    /// The use at which the kernel would kill the member, or 0 if there is no limit.
+    pub limit_bytes: u64,
+}
+
+impl MemoryUse {
+    /// The share of the limit at which a member raises the NOMEMORY alarm.
+    pub const ALARM_PERCENT: u64 = 90;
+    /// The share of the limit at which a member warns, and below which it clears its alarm.
+    pub const WARNING_PERCENT: u64 = 80;
+
+    /// Returns `percent` of the limit, which must be at most 100.
+    pub fn share_bytes(self, percent: u64) -> u64 {
+        self.limit_bytes / 100 * percent
+    }
+
+    /// Returns whether there is a limit, and at least `percent` of it is used.
+    pub fn reaches(self, percent: u64) -> bool {
+        self.limit_bytes > 0 && self.used_bytes >= self.share_bytes(percent)
+    }
 }
 
 /// An event on a watch stream, reported by the driver.

@@ -45,7 +45,7 @@ mod lease_clock;
 
 pub use config::{Member, NodeConfig};
 pub use effect::{DiskAction, Effect, HaltReason, Note, Outputs};
-pub use input::{DiskError, DiskReply, Input, Listing, StreamOp};
+pub use input::{DiskError, DiskReply, Input, Listing, MemoryUse, StreamOp};
 pub use key_range::KeyRange;
 pub use mark::Mark;
 pub use node::{Node, Trial};

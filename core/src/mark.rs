@@ -110,6 +110,8 @@ marks! {
         SnapshotOverLongerLog = "snapshot: installed over a longer log",
         /// A write would have reached the member's quota, and the NOSPACE alarm was proposed.
         QuotaReached = "quota: a write was refused",
+        /// A member came close to its memory limit, and proposed an alarm.
+        MemoryAlarmProposed = "memory: an alarm was proposed",
         /// The leader proposed an automatic compaction, in periodic or revision mode.
         AutoCompactionProposed = "compaction: proposed without being asked",
         /// A physical compaction was answered only after its records had been removed.

@@ -27,7 +27,7 @@ impl StreamingChecker {
         config.clock_skew_ppm_max = header.clock_skew_ppm_max;
         config.clock_steps = header.clock_steps;
         // Nobody knows what quotas and disks the members had, and whether they compacted by themselves.
-        (config.has_quota, config.has_full_disks) = (true, true);
+        (config.has_quota, config.has_full_disks, config.has_low_memory) = (true, true, true);
         config.auto_compactions = None;
         // Nor who was allowed what.
         config.token_ttl = header.has_users.then_some(0);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request};
 use detcd_core::types::{CallId, DiskOp, HashId, NodeId, StreamId};
-use detcd_core::{DiskError, DiskReply, Input, Instant, StreamOp};
+use detcd_core::{DiskError, DiskReply, Input, Instant, MemoryUse, StreamOp};
 
 use crate::codec::{Put, Take};
 
@@ -52,6 +52,7 @@ pub(crate) fn put(to: &mut Vec<u8>, input: &Input) {
         Input::Hashed { id, hash } => to.numbers([14, id.0, u64::from(*hash)]),
         Input::HandOn => to.numbers([15]),
         Input::Stop => to.numbers([16]),
+        Input::Memory(memory) => to.numbers([17, memory.used_bytes, memory.limit_bytes]),
     }
 }
 
@@ -86,6 +87,7 @@ pub(crate) fn take(from: &mut Bytes) -> Option<Input> {
         14 => Input::Hashed { id: HashId(from.number()?), hash: from.number()?.try_into().ok()? },
         15 => Input::HandOn,
         16 => Input::Stop,
+        17 => Input::Memory(MemoryUse { used_bytes: from.number()?, limit_bytes: from.number()? }),
         _ => return None,
     })
 }

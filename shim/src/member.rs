@@ -12,7 +12,7 @@ use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Unheard};
 use detcd_recording::Recorder;
-use detcd_wire::{Manners, Server};
+use detcd_wire::{Manners, Memory, Server};
 use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -29,6 +29,7 @@ use crate::net::port::Port;
 use crate::net::tls::{Tls, TlsConfig, TlsError};
 use crate::observe::http;
 use crate::observe::log_rate_limit::limited;
+use crate::observe::memory::monitor;
 use crate::observe::metrics::{DiskMetrics, Metrics};
 use crate::observe::node::{NodeObserver, name_of};
 use crate::observe::probes::Probes;
@@ -162,10 +163,9 @@ impl Member {
             tasks.push(host.spawn(after_loading(published.status(), links.clone().accept(port))));
         }
         tasks.push(host.spawn(after_loading(published.status(), links.dial())));
-        tasks.push(host.spawn(after_loading(
-            published.status(),
-            log_changes(Arc::clone(&published), metrics.clone(), config.holds_version),
-        )));
+        let changes = log_changes(Arc::clone(&published), metrics.clone(), config.holds_version);
+        tasks.push(host.spawn(after_loading(published.status(), changes)));
+
         let calls = Arc::new(Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max));
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
@@ -174,6 +174,7 @@ impl Member {
             (http::router(Arc::clone(&calls), metrics.clone()), memory(&host), connections(host.files_max()));
         let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
+        start_memory_monitor(&config, &calls, &memory, &metrics)?;
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
         tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));
@@ -341,6 +342,22 @@ fn start_driver(
         }
     })?;
     Ok((published, ended))
+}
+
+/// Starts the thread that measures the memory once the node has loaded its data. It ends with the node.
+fn start_memory_monitor(
+    config: &Config,
+    calls: &Arc<Calls>,
+    budget: &Arc<Memory>,
+    metrics: &Metrics,
+) -> io::Result<()> {
+    let mut status = calls.published().status();
+    let task = monitor(Arc::clone(calls), Arc::clone(budget), metrics.node.memory.clone(), config.memory_limit_bytes);
+    calls.host().dedicated("memory", async move {
+        if status.wait_for(|status| !matches!(status.phase, Phase::Loading { .. })).await.is_ok() {
+            task.await;
+        }
+    })
 }
 
 /// Starts a thread that calls `work` with each value that is sent to the returned channel.

@@ -18,7 +18,7 @@ pub const KINDS: [(&str, &[u8]); 10] = [
     ("stream", &[12, 13]),
     ("message", &[1, 2, 28]),
     ("disk", &[3]),
-    ("timer", &[5]),
+    ("timer", &[5, 31]),
     ("start", &[6]),
     ("fault", &[16, 17, 18, 19, 30]),
     ("program", &[40]),

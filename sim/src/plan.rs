@@ -84,6 +84,11 @@ impl Plan {
         self.nodes.iter().any(|config| (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes))
     }
 
+    /// Returns whether a member may be low on memory. Before cluster version 5, it then raises NOSPACE.
+    pub(crate) fn has_low_memory(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind == crate::scenario::FaultKind::LowMemory)
+    }
+
     /// Returns whether every leader limits the scans and the growth that entries cause. The previous release does not.
     pub(crate) fn limits_work(&self) -> bool {
         self.rollout.releases.is_none()

@@ -76,9 +76,15 @@ impl BackupWriter {
         let (mut stored, mut newest) = (Vec::new(), 1);
         for record in view.store.mvcc.records_after(None) {
             newest = record.at().revision;
-            stored.clear();
-            let key_bytes = store_record(record, &mut stored);
-            shape.add(&stored[..key_bytes], stored.len() - key_bytes);
+            if record.value_len() == 0 {
+                stored.clear();
+                let key_bytes = store_record(record, &mut stored);
+                shape.add(&stored[..key_bytes], stored.len() - key_bytes);
+            } else {
+                // The length follows without decompressing the value.
+                let field_bytes = 1 + prost::length_delimiter_len(record.value_len()) + record.value_len();
+                shape.add(&position_key(record.at()), record.to_key_only().encoded_len() + field_bytes);
+            }
         }
         let revision_marker = (newest < view.revision()).then(|| revision_key(view.revision()));
         if let Some(key) = &revision_marker {
@@ -169,8 +175,10 @@ fn small_buckets(view: &StoreView, term: Term) -> Small {
         (text("authEnabled"), vec![u8::from(auth.is_enabled())]),
         (text("authRevision"), auth.revision().to_be_bytes().to_vec()),
     ];
+    // etcd would restore an alarm that it does not know, and report itself unhealthy.
+    let alarms = view.alarms().into_iter().filter(|alarm| alarm.alarm != i32::from(pb::AlarmType::Nomemory));
     vec![
-        ("alarm", view.alarms().iter().map(|alarm| (alarm.encode_to_vec(), Vec::new())).collect()),
+        ("alarm", alarms.map(|alarm| (alarm.encode_to_vec(), Vec::new())).collect()),
         ("auth", switch),
         ("authRoles", auth.roles_after(None).map(|role| (text(&role.name), role.encode())).collect()),
         ("authUsers", auth.users_after(None).map(|user| (text(&user.name), user.encode())).collect()),
@@ -184,5 +192,10 @@ fn small_buckets(view: &StoreView, term: Term) -> Small {
 
 /// Encodes a revision as a key of etcd's database.
 fn revision_key(revision: Revision) -> Vec<u8> {
-    [&revision.to_be_bytes()[..], b"_", &0i64.to_be_bytes()].concat()
+    position_key(Position::first_of(revision))
+}
+
+/// Encodes the position of a record that is no tombstone as a key of etcd's database.
+fn position_key(Position { revision, sub }: Position) -> Vec<u8> {
+    [&revision.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
 }

@@ -189,6 +189,8 @@ statuses! {
     TimeoutLeaderFail => Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
     /// The request timed out, probably because of a lost connection. Its outcome is unknown.
     TimeoutConnectionLost => Unavailable, "etcdserver: request timed out, possibly due to connection lost";
+    /// A member is close to its memory limit. etcd has no such error.
+    NoMemory => ResourceExhausted, "etcdserver: a member is low on memory; delete keys and compact";
 }
 
 impl Status {

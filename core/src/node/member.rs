@@ -163,6 +163,9 @@ impl Member {
             Input::Stream { stream, op } => self.on_stream_op(stream, op, out),
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
+            Input::Memory(memory) => {
+                self.store.memory_measured(&self.ctx, &mut self.clients, memory, self.deferred.readiness(), out)
+            }
             Input::HandOn => self.transfer_to_successor(),
             Input::Stop => self.begin_stop(out),
         }
@@ -191,6 +194,7 @@ impl Member {
             | Input::Cancel { .. }
             | Input::Stream { .. }
             | Input::Hashed { .. }
+            | Input::Memory(_)
             | Input::HandOn
             | Input::Stop => {}
         }
@@ -487,6 +491,7 @@ impl Member {
             self.retry_deferred_member_changes(out);
             self.retry_deferred_auth_changes(out);
             self.store.maintain_tokens(&self.ctx, &mut self.clients, &self.log, out);
+            self.store.clear_abandoned_memory_alarm(&self.ctx, &mut self.clients, &self.log, &self.peers, out);
             self.request_own_promotion();
             self.advance_upgrade(out);
             self.store.raise_version(&self.ctx, &mut self.clients, &mut self.log, &self.peers);

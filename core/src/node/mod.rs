@@ -225,6 +225,7 @@ fn refuse(input: Input, out: &mut Outputs) {
         | Input::Cancel { .. }
         | Input::DiskDone { .. }
         | Input::Hashed { .. }
+        | Input::Memory(_)
         | Input::HandOn
         | Input::Stop => {}
     }

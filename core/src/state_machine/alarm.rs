@@ -1,8 +1,9 @@
-//! The NOSPACE and CORRUPT alarms, which block writes until an operator clears them (contract, section 1.5).
+//! The NOSPACE, NOMEMORY and CORRUPT alarms, which block writes until they are cleared (contract, section 1.5).
 
 use im::OrdSet;
 
 use super::put::Put;
+use crate::config::MEMORY_ALARM_SINCE;
 use crate::contract::{Request, Status, quota};
 use crate::digest::Digest;
 use crate::proto::etcdserverpb as pb;
@@ -106,6 +107,13 @@ impl Alarms {
             return Err(Status::NoSpace);
         }
         Ok(())
+    }
+
+    /// Rejects an entry that adds data while a NOMEMORY alarm is active. Before cluster `version` 5, a client could
+    /// activate that type without any effect.
+    pub(crate) fn check_memory(&self, version: u64, adds_data: impl FnOnce() -> bool) -> Result<(), Status> {
+        let is_active = !self.on.is_empty() && version >= MEMORY_ALARM_SINCE && self.any(pb::AlarmType::Nomemory);
+        if is_active && adds_data() { Err(Status::NoMemory) } else { Ok(()) }
     }
 
     pub(crate) fn digest(&self) -> Digest {

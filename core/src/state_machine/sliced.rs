@@ -65,7 +65,7 @@ impl SlicedEntry {
     /// Starts on an entry. Returns `None` if it is rejected or cannot be divided.
     pub(super) fn begin(store: &Store, command: &Command<'_>) -> Option<SlicedEntry> {
         let Command::Request(entry) = command else { return None };
-        store.permits_entry(command).and_then(|()| store.alarms.admit(entry)).ok()?;
+        store.permits_entry(command).and_then(|()| store.check_alarms(entry)).ok()?;
         let (mut undecided, mut writes) = (Vec::new(), VecDeque::new());
         // The fields have the same precedence as in `Store::request`.
         let request = match &**entry {

@@ -12,7 +12,7 @@ use super::put::Put;
 use super::record::Record;
 use super::txn;
 use super::{Applied, Asker, LeaseChange};
-use crate::contract::{Response, Status};
+use crate::contract::{Request, Response, Status};
 use crate::digest::Digest;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
@@ -85,7 +85,7 @@ impl Store {
         if let Some(put) = &request.put {
             return self.put_alone(&Put::from(put), asker);
         }
-        self.alarms.admit(request)?;
+        self.check_alarms(request)?;
         if let Some(delete) = &request.delete_range {
             let response = self.delete_range(delete, asker);
             self.mvcc.commit();
@@ -137,9 +137,16 @@ impl Store {
         }
     }
 
+    /// Rejects a request that an active alarm blocks.
+    pub(super) fn check_alarms(&self, request: &pb::InternalRaftRequest) -> Result<(), Status> {
+        self.alarms.admit(request)?;
+        self.alarms.check_memory(self.settled.version, || Request::cost_bytes_of_entry(request) > 0)
+    }
+
     /// Applies a put that is not part of a transaction.
     fn put_alone(&mut self, put: &Put<'_>, asker: Asker) -> Result<Response, Status> {
         self.alarms.admit_put(put)?;
+        self.alarms.check_memory(self.settled.version, || true)?;
         txn::check_put(self, put)?;
         let previous = self.put(put, asker);
         let response = self.put_response(previous);

@@ -69,6 +69,9 @@ flags! {
     "quota-backend-bytes", "0",
         "Raise the NOSPACE alarm when the store's size (dbSize) exceeds this many bytes. 0 means 2 GiB; a negative \
          value disables the quota";
+    "memory-limit-bytes", "0",
+        "Raise the NOMEMORY alarm when the member uses 90% of this many bytes. 0 means the limit of its cgroup, or \
+         else the physical memory; a negative value disables the alarm";
 
     "initial-advertise-peer-urls", "http://localhost:2380",
         "Comma-separated list of this member's peer URLs to advertise to the rest of the cluster";

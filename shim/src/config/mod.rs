@@ -92,6 +92,8 @@ pub struct Config {
     pub catchup_entries: u64,
     /// The storage quota in bytes. A negative value disables the quota.
     pub quota_bytes: i64,
+    /// The memory limit in bytes. With 0 it is detected, and a negative value disables the NOMEMORY alarm.
+    pub memory_limit_bytes: i64,
     /// The auto-compaction policy.
     pub auto_compaction: AutoCompaction,
     /// The maximum number of key versions examined in one compaction batch.
@@ -209,7 +211,8 @@ impl Config {
             election_timeout,
             snapshot_count: number(given, "snapshot-count", 1, u64::MAX)?,
             catchup_entries: number(given, "snapshot-catchup-entries", 0, u64::MAX)?,
-            quota_bytes: quota(given)?,
+            quota_bytes: signed_bytes(given, "quota-backend-bytes", quota::DEFAULT_BYTES)?,
+            memory_limit_bytes: signed_bytes(given, "memory-limit-bytes", 0)?,
             auto_compaction: auto_compaction(given)?,
             sweep_records: u32_of(number(given, "compaction-batch-limit", 1, u64::from(SWEEP_RECORDS_MAX))?),
             sweep_interval: duration(given, "compaction-sleep-interval")?,
@@ -350,14 +353,13 @@ fn slow_after(given: &FlagValues) -> Result<Duration, ConfigError> {
         .and_then(|time| if time.is_zero() { duration(&FlagValues::default(), FLAG) } else { Ok(time) })
 }
 
-/// 0 stands for etcd's default (contract, section 4).
-fn quota(given: &FlagValues) -> Result<i64, ConfigError> {
-    const FLAG: &str = "quota-backend-bytes";
-    let value = text(given, FLAG);
+/// Parses a size for which 0 stands for `default` (contract, section 4).
+fn signed_bytes(given: &FlagValues, flag: &'static str, default: i64) -> Result<i64, ConfigError> {
+    let value = text(given, flag);
     match value.parse() {
-        Ok(0) => Ok(quota::DEFAULT_BYTES),
+        Ok(0) => Ok(default),
         Ok(bytes) => Ok(bytes),
-        Err(_) => Err(invalid(FLAG, format!("must be an integer number of bytes, got {value:?}"))),
+        Err(_) => Err(invalid(flag, format!("must be an integer number of bytes, got {value:?}"))),
     }
 }
 

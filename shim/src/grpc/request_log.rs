@@ -17,6 +17,7 @@ use super::routes::METHODS;
 use super::{CallMetadata, Services};
 use crate::net::socket::origin;
 use crate::observe::log_rate_limit::limited;
+use crate::observe::memory::FREE_MEMORY;
 use crate::observe::metrics::READ_ONLY_TXN;
 use crate::observe::node::{FREE_SPACE, REPLACE_MEMBER};
 use crate::observe::request_text;
@@ -249,6 +250,7 @@ impl Line<'_> {
         let (message, next_step) = match (why, self.name) {
             (Status::NoSpace, _) => (FAILED, FREE_SPACE),
             (Status::Corrupt, _) => (FAILED, REPLACE_MEMBER),
+            (Status::NoMemory, _) => (FAILED, FREE_MEMORY),
             (Status::DiskFull, _) => (FAILED, "free disk space on the members whose /health reports DISK FULL"),
             (Status::TooManyRequests, _) => (FAILED, "reduce the load, or look for a slow disk or a missing leader"),
             (Status::LearnerNotReady, _) => {

@@ -104,7 +104,9 @@ async fn health(
 async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(), String> {
     let name = |alarm: &AlarmMember| AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
     let alarms = calls.view().alarms();
-    if let Some(alarm) = alarms.iter().map(name).find(|alarm| !excluded.contains(alarm)) {
+    // Liveness probes exclude NOSPACE. They must not restart every member because one is low on memory, either.
+    let is_excluded = |alarm: &str| excluded.contains(&alarm) || alarm == "NOMEMORY" && excluded.contains(&"NOSPACE");
+    if let Some(alarm) = alarms.iter().map(name).find(|alarm| !is_excluded(alarm)) {
         return Err(format!("ALARM {alarm}"));
     }
     let status = calls.status();

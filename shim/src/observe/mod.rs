@@ -5,6 +5,7 @@ pub mod log_format;
 pub mod log_outputs;
 pub(crate) mod log_rate_limit;
 pub(crate) mod log_rotation;
+pub(crate) mod memory;
 pub(crate) mod metrics;
 pub(crate) mod node;
 pub(crate) mod probes;

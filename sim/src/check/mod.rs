@@ -107,6 +107,8 @@ pub struct CheckConfig {
     pub has_quota: bool,
     /// Whether a member's disk may be full.
     pub has_full_disks: bool,
+    /// Whether a member may be low on memory, so that it raises and clears a NOMEMORY alarm by itself.
+    pub has_low_memory: bool,
     /// How long an unused simple token stays valid, or `None` if the run has no users.
     pub token_ttl: Option<Nanos>,
     /// The auto-compaction mode of each member, or `None` if it is unknown.
@@ -132,6 +134,7 @@ impl CheckConfig {
             clock_steps: 0,
             has_quota: false,
             has_full_disks: false,
+            has_low_memory: false,
             token_ttl: None,
             auto_compactions: Some(PerMachine::new(machines, |_| AutoCompaction::Off)),
             txn_ops_max: 128,

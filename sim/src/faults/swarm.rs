@@ -13,6 +13,8 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     let kinds = 3 + below(nth(draw, 0), 5);
     let mut specs = vec![certain_blow(nth(draw, 1), nodes)];
     let mut pool: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_core_level()).collect();
+    // Only runs with alarms get this one, from `low_memory`.
+    pool.retain(|kind| *kind != FaultKind::LowMemory);
     for n in 0..kinds {
         let pick = nth(draw, 10 + n);
         let kind = pool.swap_remove(usize::try_from(below(pick, pool.len() as u64)).expect("a short list"));
@@ -100,6 +102,11 @@ pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<Fault
     let full = along("corrupt", NoSpace, FaultTarget::one_of(Group::Named("corrupt".into())), timeouts(1, 2));
     let corrupt = FaultSpec { name: Some("corrupt".into()), ..corrupt };
     vec![deposed, along("deposed", ClientCut, others, timeouts(3, 4)), crash, corrupt, full]
+}
+
+/// Draws the template of members that are low on memory now and then.
+pub(crate) fn low_memory(draw: u64) -> FaultSpec {
+    FaultSpec { duration_ms: Some(Span::new(100, 3_000)), ..template(FaultKind::LowMemory, draw) }
 }
 
 /// Draws the template of a restart of all members, one after the other.

@@ -23,7 +23,14 @@ impl Scenario {
             let focus = Focus::draw(weather, nodes);
             let workload = settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(weather)));
             settled.knobs.get_or_insert_with(|| focus.knobs(swarm_knobs(weather, workload)));
-            settled.faults.get_or_insert_with(|| focus.faults(weather, nodes));
+            settled.faults.get_or_insert_with(|| {
+                let draw = weather.choose(Choice::SwarmAlarms, [1]);
+                // The `progress` checker judges full disks only while there is no other fault.
+                let is_low = has_alarms(weather) && focus != Focus::FullDisks && permille(draw, 600);
+                let mut faults = focus.faults(weather, nodes);
+                faults.extend(is_low.then(|| swarm_faults::low_memory(nth(draw, 0))));
+                faults
+            });
             settled.members = settled.members.or_else(|| focus.members(weather));
             settled.users = settled.users.or_else(|| swarm_users(weather));
             if self.releases.is_some() {

@@ -110,6 +110,8 @@ kinds! {
     Delay = "delay", strength 1..=60_000;
     /// Clients cannot reach the member.
     ClientCut = "client-cut";
+    /// The member's memory is nearly used up, so it must raise an alarm that rejects writes until the fault ends.
+    LowMemory = "low-memory";
     /// Server level. Connections of the member are reset at a random byte: `strength` permille of those that are open,
     /// and of those that are opened during the fault.
     ConnectionReset = "connection-reset", strength 1..=1_000;
@@ -156,7 +158,9 @@ impl FaultKind {
 
     /// Returns whether the server level can inject this kind without a user's program.
     pub fn is_of_server_level(self) -> bool {
-        self.damage().is_none() && self != FaultKind::LateWakeups && !self.is_for_programs()
+        self.damage().is_none()
+            && !matches!(self, FaultKind::LateWakeups | FaultKind::LowMemory)
+            && !self.is_for_programs()
     }
 
     /// Returns whether this kind requires a `[program]` section.

@@ -138,6 +138,7 @@ pub(super) type DiskAnswer = Result<DiskReply, DiskError>;
 pub(super) enum Event {
     Wake { machine: MachineId, token: u64 },
     Frame { from: Departure, to: MachineId, frame: Bytes },
+    MemoryDue { machine: MachineId, boot: u32 },
     LinkHint { machine: MachineId, peer: MachineId, up: bool },
     DiskDone { machine: MachineId, boot: u32, op: DiskOp, reply: DiskAnswer, durable: Option<Durable> },
     ReadDue { machine: MachineId, boot: u32, call: CallId, read: Box<PendingRead> },

@@ -197,6 +197,7 @@ impl<'a> World<'a> {
         match event {
             Event::Wake { machine, token } => self.wake(machine, token),
             Event::Frame { from, to, frame } => self.frame_arrives(from, to, frame),
+            Event::MemoryDue { machine, boot } => self.measure_memory(machine, boot),
             Event::LinkHint { machine, peer, up } => self.hint_arrives(machine, peer, up),
             Event::DiskDone { machine, boot, op, reply, durable } => self.disk_done(machine, boot, op, reply, durable),
             Event::ReadDue { machine, boot, call, read } => self.read_due(machine, boot, call, &read),
@@ -291,7 +292,8 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
     let steps = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockStep);
     let is_full = plan.faults.iter().any(|fault| fault.kind == FaultKind::NoSpace);
     CheckConfig {
-        has_quota: plan.has_quota(),
+        has_quota: plan.has_quota() || plan.has_low_memory(),
+        has_low_memory: plan.has_low_memory(),
         has_full_disks: is_full,
         token_ttl: plan.users.as_ref().map(|users| detcd_core::time::nanos(users.token_ttl)),
         auto_compactions: Some(plan.nodes.iter().map(|config| config.auto_compaction).collect()),

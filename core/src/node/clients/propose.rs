@@ -55,6 +55,9 @@ impl Clients {
             return self.reply(call, Err(Status::TooManyOps), out);
         }
         let cost_bytes = request.cost_bytes().saturating_add(footprint.kept_bytes(store.state.as_view(), 0));
+        if cost_bytes > 0 && store.memory.is_low() {
+            return self.reply(call, Err(Status::NoMemory), out);
+        }
         if cost_bytes > 0 && store.reaches_quota(ctx, cost_bytes) {
             return store.refuse_for_quota(ctx, self, call, (request, cost_bytes), out);
         }

@@ -10,6 +10,7 @@ pub(crate) mod corruption_check;
 pub(crate) mod divergence;
 pub(crate) mod hashes;
 pub(crate) mod leases;
+pub(crate) mod memory;
 pub(crate) mod quota;
 pub(crate) mod sweep;
 pub(crate) mod tokens;
@@ -30,6 +31,7 @@ use crate::node::store::auto_compaction::Compactor;
 use crate::node::store::corruption_check::Comparison;
 use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
+use crate::node::store::memory::MemoryAlarm;
 use crate::node::store::quota::Quota;
 use crate::node::store::sweep::Sweep;
 use crate::node::store::tokens::TokenClock;
@@ -58,6 +60,7 @@ pub(crate) struct Store {
     pub(crate) leads_in: Option<Term>,
     attributes: Attributes,
     quota: Quota,
+    pub(crate) memory: MemoryAlarm,
     sweep: Sweep,
     /// The earliest time at which to propose a newer cluster version.
     next_raise: Instant,
@@ -85,6 +88,7 @@ impl Store {
             leads_in: None,
             attributes: Attributes::default(),
             quota: Quota::default(),
+            memory: MemoryAlarm::default(),
             sweep: Sweep::default(),
             next_raise: Instant::default(),
             compactor: Compactor::new(config.auto_compaction, now),

@@ -198,6 +198,8 @@ enumeration!(AlarmType {
     None = 0 "NONE",
     Nospace = 1 "NOSPACE",
     Corrupt = 2 "CORRUPT",
+    // detcd extension. The number leaves room for etcd's future alarms.
+    Nomemory = 100 "NOMEMORY",
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]

@@ -4,6 +4,7 @@
 mod calls;
 mod disk;
 mod large_reads;
+mod memory;
 mod node;
 mod peers;
 mod requests;
@@ -23,6 +24,7 @@ use prometheus::{
 pub use self::calls::{CallMetrics, MethodInfo};
 pub use self::disk::DiskMetrics;
 pub use self::large_reads::LargeReadMetrics;
+pub use self::memory::MemoryMetrics;
 pub use self::node::{ApplyMetrics, NodeMetrics, TransferMetrics};
 pub use self::peers::{PeerCounters, PeerMetrics};
 pub use self::requests::{READ_ONLY_TXN, RequestMetrics};

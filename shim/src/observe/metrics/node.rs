@@ -2,11 +2,13 @@
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
-use super::{counter, counters, gauge, gauges, histogram, histograms};
+use super::{MemoryMetrics, counter, counters, gauge, gauges, histogram, histograms};
 
 /// The metrics that the node's thread updates. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeMetrics {
+    /// The memory in use. The node's thread sets only the size of the log.
+    pub memory: MemoryMetrics,
     /// Those of applied entries.
     pub apply: ApplyMetrics,
     /// Those of leases.
@@ -73,6 +75,7 @@ impl NodeMetrics {
     pub(super) fn new(registry: &Registry) -> NodeMetrics {
         let counter = |name, help| counter(registry, name, help);
         NodeMetrics {
+            memory: MemoryMetrics::new(registry),
             apply: ApplyMetrics::new(registry),
             leases: LeaseMetrics {
                 granted: counter("etcd_debugging_lease_granted_total", "Leases granted."),

@@ -7,6 +7,7 @@ use detcd_core::{Mark, Note, Readiness, Role};
 
 use super::name_of;
 use crate::observe::log_rate_limit::limited;
+use crate::observe::memory::FREE_MEMORY;
 use crate::observe::metrics::NodeMetrics;
 use crate::runtime::driver::Step;
 
@@ -243,6 +244,7 @@ impl ClusterObserver {
             }
             let next_step = match kind {
                 Some(AlarmType::Nospace) => FREE_SPACE,
+                Some(AlarmType::Nomemory) => FREE_MEMORY,
                 Some(AlarmType::Corrupt) => REPLACE_MEMBER,
                 _ => "run `etcdctl alarm disarm`",
             };

@@ -201,6 +201,7 @@ impl NodeObserver {
     }
 
     fn sample(&mut self, step: &Step<'_>) {
+        self.metrics.memory.log.set(step.node.log_in_memory().1.cast_signed());
         self.metrics.slow_watchers.set(step.node.slow_watcher_count().try_into().unwrap_or(i64::MAX));
         let NodeStatus { phase, leader, term, last, durable, .. } = *step.status;
         let is_stuck = durable < last && durable == std::mem::replace(&mut self.durable, durable);

@@ -10,13 +10,16 @@
 //! * After such a rejection, the alarm list contains an alarm of that type, unless it may have been deactivated since.
 //! * The alarm list contains exactly the active alarms of the requested type. A member that reaches its quota activates
 //!   its own alarm.
+//! * `NOMEMORY` is listed, and requests that add data are rejected for it, only if a member may be low on memory. An
+//!   entry that is applied while it is active stores no value and grants no lease.
 
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::in_order::InOrder;
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::NodeId;
+use detcd_core::types::{LogIndex, NodeId, Revision};
+use detcd_core::{Note, StoreView};
 use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
 
@@ -29,6 +32,7 @@ use crate::observe::{Observation, Observed};
 pub const NAME: &str = "alarms";
 
 const NOSPACE: i32 = pb::AlarmType::Nospace as i32;
+const NOMEMORY: i32 = pb::AlarmType::Nomemory as i32;
 const CORRUPT: i32 = pb::AlarmType::Corrupt as i32;
 
 /// An alarm: its kind, and whose it is.
@@ -111,6 +115,9 @@ pub struct Alarms {
     /// Members may put their alarm NOSPACE on by themselves.
     has_quota: bool,
     has_full_disks: bool,
+    has_low_memory: bool,
+    /// The newest applied index of any member, and the revision there if `NOMEMORY` is active.
+    newest: (LogIndex, Option<Revision>),
     members: Members,
     open: InOrder<Open, OpId>,
     /// All alarms that anybody spoke of; the others are off.
@@ -125,6 +132,8 @@ impl Alarms {
         Alarms {
             has_quota: config.has_quota,
             has_full_disks: config.has_full_disks,
+            has_low_memory: config.has_low_memory,
+            newest: (LogIndex(0), None),
             members: config.members.clone(),
             open: InOrder::default(),
             alarms: BTreeMap::new(),
@@ -133,12 +142,31 @@ impl Alarms {
     }
 
     fn known(&mut self, alarm: Alarm) -> &mut Known {
-        let raises_itself = alarm.0 == NOSPACE && self.has_quota;
+        let clears_itself = alarm.0 == NOMEMORY && self.has_low_memory;
+        let raises_itself = clears_itself || alarm.0 == NOSPACE && self.has_quota;
         self.alarms.entry(alarm).or_insert_with(|| Known {
             off_since: (!raises_itself).then_some(0),
             activations: Changes { open: u64::from(raises_itself), last_end: None },
+            deactivations: Changes { open: u64::from(clears_itself), last_end: None },
             ..Known::default()
         })
+    }
+
+    /// Checks the first step that applies an entry. Within a step of several entries, the alarm may have changed.
+    fn stepped(&mut self, notes: &[Note], view: &StoreView) -> Result<(), String> {
+        let applied = view.applied();
+        if applied <= self.newest.0 {
+            return Ok(());
+        }
+        let is_active = view.alarms().iter().any(|alarm| alarm.alarm == NOMEMORY);
+        let (before, revision) = std::mem::replace(&mut self.newest, (applied, is_active.then(|| view.revision())));
+        let Some(revision) = revision.filter(|_| applied == before.next()) else { return Ok(()) };
+        let stores = view.revision() > revision
+            && view.records_between(revision + 1, view.revision()).iter().any(|record| !record.is_tombstone());
+        if stores || notes.iter().any(|note| matches!(note, Note::LeaseGranted { index, .. } if *index == applied)) {
+            return Err(format!("entry {applied} added data although NOMEMORY was active"));
+        }
+        Ok(())
     }
 
     fn take(&mut self, now: Nanos, event: &HistoryEvent) -> Result<(), String> {
@@ -236,9 +264,13 @@ impl Alarms {
             changes.last_end = Some(now);
         }
         let (kind, may_be) = match status {
-            Status::NoSpace if !open.is_costly => return Err(format!("\"{status}\", but the request adds no data")),
+            Status::NoSpace | Status::NoMemory if !open.is_costly => {
+                return Err(format!("\"{status}\", but the request adds no data"));
+            }
             Status::DiskFull if self.has_full_disks => return Ok(()),
             Status::DiskFull => return Err(format!("\"{status}\", but no disk was full")),
+            Status::NoMemory if self.has_low_memory => return Ok(()),
+            Status::NoMemory => return Err(format!("\"{status}\", but no member was low on memory")),
             Status::NoSpace => (NOSPACE, open.is_costly),
             Status::Corrupt => (CORRUPT, open.is_write),
             _ => return Ok(()),
@@ -322,12 +354,16 @@ impl Checker for Alarms {
     }
 
     fn interest(&self) -> Interest {
-        Interest::OPERATIONS
+        if self.has_low_memory { Interest::OPERATIONS.and(Interest::CHANGES) } else { Interest::OPERATIONS }
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let Observation::History(event) = seen.what else { return Ok(()) };
-        self.take(seen.at, event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        let checked = match seen.what {
+            Observation::History(event) => self.take(seen.at, event),
+            Observation::Stepped { notes, view, .. } => self.stepped(notes.all(), view),
+            _ => Ok(()),
+        };
+        checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }
 }
 

@@ -39,6 +39,8 @@ pub(super) struct Cluster {
     pub hash_requests: usize,
     /// The most keys that one step has scanned.
     pub scanned_keys_max: u64,
+    /// The largest in-memory log after any step, in bytes.
+    pub log_bytes_max: u64,
     disks: Vec<Disk>,
     now: Instant,
     inputs: VecDeque<(usize, Input)>,
@@ -123,6 +125,12 @@ impl Cluster {
         self.answer.take().ok_or_else(|| format!("a {name} request gets no response"))
     }
 
+    /// Passes an input to a member, and runs the cluster for two heartbeat intervals.
+    pub fn input(&mut self, place: usize, input: Input) -> Result<(), String> {
+        self.inputs.push_back((place, input));
+        self.wait(2)
+    }
+
     /// Sends a request that must succeed.
     pub fn succeed(&mut self, place: usize, request: Request) -> Result<Response, String> {
         let name = request.name();
@@ -156,6 +164,7 @@ impl Cluster {
                 let Some(node) = &mut self.nodes[place] else { continue };
                 out.clear();
                 node.step(self.now, input, &mut out);
+                self.log_bytes_max = self.log_bytes_max.max(node.log_in_memory().1);
                 self.perform(place, &mut out)?;
             }
             if is_done(self) {

@@ -1,7 +1,7 @@
 //! The `drills` checker: limits and schedules of the store hold exactly.
 //!
 //! Faults blur when a check is due and which write reaches a limit, and members never diverge in a run. So at the end
-//! of a run, the checker exercises the features that its knobs have enabled on small clusters of its own, which have no
+//! of a run, the checker exercises the features that the run has enabled on small clusters of its own, which have no
 //! delays and no other load. A drill's sizes follow from the members' seed. The simulated cluster is not affected.
 
 mod cluster;
@@ -10,6 +10,7 @@ mod corruption;
 #[cfg(test)]
 mod digests;
 mod limits;
+mod memory;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -34,7 +35,7 @@ struct Drill {
     run: fn(draw: u64) -> Result<(), String>,
 }
 
-const DRILLS: [Drill; 5] = [
+const DRILLS: [Drill; 7] = [
     Drill {
         name: "corruption check",
         applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
@@ -64,6 +65,13 @@ const DRILLS: [Drill; 5] = [
         applies: |config, _| config.compaction_check_interval.is_some(),
         runs_permille: 250,
         run: compaction::physical,
+    },
+    Drill { name: "memory alarm", applies: |_, _| true, runs_permille: 50, run: memory::alarm },
+    Drill {
+        name: "restart",
+        applies: |config, defaults| config.log_bytes_max != defaults.log_bytes_max,
+        runs_permille: 50,
+        run: memory::restart,
     },
 ];
 

@@ -14,6 +14,7 @@ use crate::mark::Mark;
 use crate::observe::{IoEvent, Observation};
 use crate::weather::{Domain, below, nth};
 use crate::world::World;
+use crate::world::event::Event;
 
 const MS: u64 = 1_000_000;
 
@@ -60,6 +61,9 @@ impl World<'_> {
                 self.cluster[machine].process.node = Some(node);
                 self.stepped(machine, &mut out);
                 self.cluster.hint_peers(&mut self.run, machine, true);
+                if self.run.plan.has_low_memory() {
+                    self.run.after(MS, Event::MemoryDue { machine, boot: boot + 1 });
+                }
             }
             Err(payload) => {
                 let why = describe::panic(&*payload);

@@ -36,6 +36,7 @@ pub(in crate::world) enum ActiveFault {
     /// Loss or delay on the links of one machine, or on all links.
     Impaired(Option<MachineId>, Impairment),
     Clients(MachineId),
+    LowMemory(MachineId),
 }
 
 /// The state of all active faults.
@@ -174,6 +175,7 @@ impl World<'_> {
                 self.client_side().break_streams_at(machine);
                 Some(ActiveFault::Clients(machine))
             }
+            FaultKind::LowMemory => Some(ActiveFault::LowMemory(machine)),
             _ => Some(self.strike_disk(machine, &fault)),
         }
     }
@@ -236,7 +238,7 @@ impl World<'_> {
             }
             ActiveFault::WokenLate(machine) => self.cluster.wake_in_time(&mut self.run, machine),
             ActiveFault::SlowDisk(machine) => self.cluster[machine].drive.speed_up(self.run.now()),
-            ActiveFault::StalledDisk => {}
+            ActiveFault::StalledDisk | ActiveFault::LowMemory(_) => {}
             ActiveFault::StalledSync(machine) => self.cluster[machine].drive.hold_next_sync(0),
             ActiveFault::FullDisk(machine) => self.cluster[machine].drive.no_space -= 1,
             ActiveFault::FailingDisk(machine, has_halted) => {

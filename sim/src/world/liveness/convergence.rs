@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb::AlarmType;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{NodeStatus, Phase, Role};
@@ -129,7 +130,8 @@ impl World<'_> {
         self.convergence.probes_made += 1;
         let op = PROBES.start + self.convergence.probes_made;
         let member = self.cluster.members.on(self.clients.all[prober as usize].machine);
-        let alarms = self.run.plan.workload.mix.alarm > 0 || self.run.plan.has_quota();
+        let alarms =
+            self.run.plan.workload.mix.alarm > 0 || self.run.plan.has_quota() || self.run.plan.has_low_memory();
         let request = if alarms { workload::probe_alarm(member.0) } else { workload::probe_put(op) };
         let request = self.cluster_probe(prober, self.clients.all[prober as usize].machine).unwrap_or(request);
         self.client_side().begin(prober, OpId(op), nth(op, 0), request);
@@ -211,6 +213,9 @@ impl World<'_> {
         let own = config.members.iter().find(|member| member.id == config.node_id)?;
         if listed.name != own.name || listed.client_ur_ls != config.client_urls {
             return Some("is not listed with its name and client URLs");
+        }
+        if view.alarms().iter().any(|alarm| alarm.alarm == i32::from(AlarmType::Nomemory)) {
+            return Some("has a NOMEMORY alarm, although no member is low on memory");
         }
         let is_preallocated = |file: &&str| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
         let preallocated = host.drive.disk.files().filter(is_preallocated).count();

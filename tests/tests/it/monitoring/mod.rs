@@ -1,6 +1,7 @@
 //! Tests what an operator sees of real members: their metrics and their logs (`docs/monitoring.md`).
 
 mod log;
+mod memory;
 mod metrics;
 
 use std::io::{Read as _, Write as _};

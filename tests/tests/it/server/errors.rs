@@ -25,6 +25,8 @@ const ELSEWHERE: &[Status] = &[
     Status::NotLeader,
     // A disk without room: the tests of core's members.
     Status::DiskFull,
+    // Needs a memory limit: `monitoring::memory`.
+    Status::NoMemory,
     // Twenty thousand calls at once: the tests of `calls`.
     Status::TooManyRequests,
     // A member of three without the others: here, below.

@@ -1,0 +1,143 @@
+//! The NOMEMORY alarm, which stops the store from growing before the kernel kills a member (contract, section 1.5).
+//!
+//! Every member stores every write, so rejecting only its own clients' writes would not save a member. It raises an
+//! alarm through the log, and clears it again when it has room. Before cluster version 5 it raises NOSPACE instead,
+//! which only an operator clears.
+
+use crate::config::MEMORY_ALARM_SINCE;
+use crate::effect::Outputs;
+use crate::input::MemoryUse;
+use crate::mark::Mark;
+use crate::node::clients::Clients;
+use crate::node::clients::propose::InternalProposal;
+use crate::node::context::NodeContext;
+use crate::node::log::Log;
+use crate::node::peers::Peers;
+use crate::node::store::Store;
+use crate::node_status::Readiness;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::{self as etcd, AlarmType};
+use crate::types::NodeId;
+
+/// The share of the limit by which the store must shrink to end the alarm although the process has not shrunk.
+const FREED_PERCENT: u64 = 10;
+/// At this share of the limit, memory is low whatever the store has freed.
+const CRITICAL_PERCENT: u64 = 97;
+/// The leader clears the alarm of a member that has been silent for this many election timeouts.
+const SILENT_ELECTION_TIMEOUTS: u32 = 5;
+
+/// What a member concludes from its measurements.
+#[derive(Clone, Copy, Debug, Default)]
+enum Pressure {
+    #[default]
+    Normal,
+    /// Memory is low. Since then, the store has had at most this size.
+    Low { store_bytes_max: u64 },
+    /// The store has shrunk, but the process has not: an allocator cannot return pages that are partly in use. It
+    /// reuses them, so writes are safe until the store is back at this size.
+    Reusing { store_bytes_max: u64 },
+}
+
+impl Pressure {
+    fn after(self, memory: MemoryUse, store_bytes: u64) -> Pressure {
+        let is_critical = memory.reaches(CRITICAL_PERCENT);
+        match self {
+            _ if !memory.reaches(MemoryUse::WARNING_PERCENT) => Pressure::Normal,
+            Pressure::Low { store_bytes_max } => {
+                if !is_critical && store_bytes_max.saturating_sub(store_bytes) >= memory.share_bytes(FREED_PERCENT) {
+                    Pressure::Reusing { store_bytes_max }
+                } else {
+                    Pressure::Low { store_bytes_max: store_bytes_max.max(store_bytes) }
+                }
+            }
+            Pressure::Reusing { store_bytes_max } if is_critical => Pressure::Low { store_bytes_max },
+            Pressure::Reusing { store_bytes_max } if store_bytes < store_bytes_max => self,
+            _ if memory.reaches(MemoryUse::ALARM_PERCENT) => Pressure::Low { store_bytes_max: store_bytes },
+            _ => Pressure::Normal,
+        }
+    }
+}
+
+/// This member's memory pressure, and its proposal to change an alarm.
+#[derive(Default)]
+pub(crate) struct MemoryAlarm {
+    pressure: Pressure,
+    proposal: InternalProposal,
+}
+
+impl MemoryAlarm {
+    /// Returns whether the member rejects writes that add data, even before its alarm is applied.
+    pub(crate) fn is_low(&self) -> bool {
+        matches!(self.pressure, Pressure::Low { .. })
+    }
+}
+
+impl Store {
+    /// Takes a measurement, and proposes to raise or clear this member's alarm if it does not match.
+    pub(crate) fn memory_measured(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        memory: MemoryUse,
+        readiness: Readiness,
+        out: &mut Outputs,
+    ) {
+        let (view, own) = (self.state.as_view(), ctx.config.node_id);
+        self.memory.pressure = self.memory.pressure.after(memory, view.memory_bytes());
+        if self.memory.is_low() {
+            let has_version = view.version() >= MEMORY_ALARM_SINCE;
+            let alarm = if has_version { AlarmType::Nomemory } else { AlarmType::Nospace };
+            // NOSPACE stays, so it is not raised by a member that may not know the current version yet.
+            let is_known = has_version || readiness == Readiness::Ready && (view.version() > 1 || !ctx.is_founding);
+            if is_known && !view.has_alarm(alarm, own) && view.store.members.has(own) {
+                self.propose_alarm(ctx, clients, (AlarmAction::Activate, alarm, own), out);
+            }
+        } else if readiness > Readiness::CatchingUp && view.has_alarm(AlarmType::Nomemory, own) {
+            self.propose_alarm(ctx, clients, (AlarmAction::Deactivate, AlarmType::Nomemory, own), out);
+        }
+    }
+
+    /// On the leader, proposes to clear the alarm of a member that was removed or is down. Otherwise the loss of one
+    /// member would stop all writes.
+    pub(crate) fn clear_abandoned_memory_alarm(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        peers: &Peers,
+        out: &mut Outputs,
+    ) {
+        let store = &self.state.as_view().store;
+        if !log.is_active_leader(ctx) || !store.alarms.any(AlarmType::Nomemory) {
+            return;
+        }
+        let lately = ctx.config.election_timeout * SILENT_ELECTION_TIMEOUTS;
+        let has_waited = clients.timeout_causes.elected_at().is_some_and(|elected| ctx.now - elected >= lately);
+        let is_silent = |member| member != ctx.config.node_id && peers.version_of(member, ctx.now, lately).is_none();
+        let owners = store.alarms.list(AlarmType::Nomemory.into()).into_iter().map(|alarm| NodeId(alarm.member_id));
+        let gone = owners.filter(|owner| !store.members.has(*owner) || has_waited && is_silent(*owner)).min();
+        if let Some(member) = gone {
+            self.propose_alarm(ctx, clients, (AlarmAction::Deactivate, AlarmType::Nomemory, member), out);
+        }
+    }
+
+    /// Proposes a change of an alarm, unless one is in flight.
+    fn propose_alarm(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        (action, alarm, member): (AlarmAction, AlarmType, NodeId),
+        out: &mut Outputs,
+    ) {
+        if ctx.is_stopping || clients.is_under_way(ctx, self.memory.proposal) {
+            return;
+        }
+        if action == AlarmAction::Activate {
+            out.mark(Mark::MemoryAlarmProposed);
+        }
+        let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
+        let header = Some(self.state.as_view().member_as_caller().header(0));
+        let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
+        self.memory.proposal = clients.queue_internal(ctx, self.memory.proposal, entry, out);
+    }
+}

@@ -1,0 +1,82 @@
+//! Measures the member's memory, reports what takes it, and passes each measurement to the node, which decides on the
+//! NOMEMORY alarm.
+
+mod probe;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_core::{Input, Instant, MemoryUse};
+use detcd_wire::Memory;
+
+use self::probe::Probe;
+use crate::disk::fs::fs;
+use crate::observe::metrics::MemoryMetrics;
+use crate::runtime::calls::Calls;
+
+/// What to do when memory is low.
+pub const FREE_MEMORY: &str = "delete keys and run `etcdctl compact`, or give the member more memory";
+
+/// The next measurement comes before growth at this rate could cross the alarm's threshold.
+const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
+const INTERVAL_MS_MIN: u64 = 20;
+const INTERVAL_MS_MAX: u64 = 1_000;
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// Estimates of what a watcher and a watch stream take. Events are part of the store until a connection encodes them.
+const WATCHER_BYTES: u64 = 512;
+const STREAM_BYTES: u64 = 8 << 10;
+/// An allocation of this size gets one of mimalloc's pages to itself.
+const PURGE_BYTES: usize = 1 << 20;
+
+/// Measures the memory for as long as the node runs. `flag` is `--memory-limit-bytes`. This needs a dedicated thread,
+/// so that overload does not delay it.
+pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: MemoryMetrics, flag: i64) {
+    let read = |path: &Path| fs().read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let (probe, host) = (Probe::new(&read), calls.host());
+    let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
+    while calls.status().phase.takes_part() {
+        // A read fails while the process has no free file descriptor.
+        memory = probe.measure(&read, flag).unwrap_or(memory);
+        host.blocked().await;
+        calls.enqueue(Input::Memory(memory));
+        let watchers = calls.published().watchers() as u64 * WATCHER_BYTES + calls.streams_open() as u64 * STREAM_BYTES;
+        for (gauge, bytes) in [
+            (&metrics.limit, memory.limit_bytes),
+            (&metrics.used, memory.used_bytes),
+            (&metrics.store, calls.view().memory_bytes()),
+            (&metrics.watchers, watchers),
+            (&metrics.connections, connections.held_bytes() as u64),
+        ] {
+            gauge.set(bytes.try_into().unwrap_or(i64::MAX));
+        }
+        if memory.reaches(MemoryUse::WARNING_PERCENT) && host.now() >= next_warning {
+            next_warning = host.now() + WARNING_INTERVAL;
+            warn(&metrics);
+        }
+        // mimalloc returns unused memory to the kernel only when it frees a page, which an idle member never does.
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(PURGE_BYTES)));
+        host.pause(interval(memory)).await;
+    }
+}
+
+fn interval(memory: MemoryUse) -> Duration {
+    let room_bytes = match memory.limit_bytes {
+        0 => u64::MAX,
+        _ => memory.share_bytes(MemoryUse::ALARM_PERCENT).saturating_sub(memory.used_bytes),
+    };
+    Duration::from_millis((room_bytes / GROWTH_BYTES_PER_MS).clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX))
+}
+
+fn warn(metrics: &MemoryMetrics) {
+    tracing::warn!(
+        "used-bytes" = metrics.used.get(),
+        "limit-bytes" = metrics.limit.get(),
+        "store-bytes" = metrics.store.get(),
+        "log-bytes" = metrics.log.get(),
+        "watchers-bytes" = metrics.watchers.get(),
+        "connections-bytes" = metrics.connections.get(),
+        "next-step" = FREE_MEMORY,
+        "memory is running low; writes are rejected at 90% of the limit"
+    );
+}

@@ -1,0 +1,103 @@
+//! The NOMEMORY alarm comes and goes at its thresholds (contract, section 1.5 NOMEMORY), and a restart keeps only the
+//! end of a long WAL in memory.
+
+use detcd_core::api::{Request, Status};
+use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
+use detcd_core::{Input, MemoryUse};
+
+use super::cluster::{Cluster, ELECTION_TICKS, between, id, put};
+use crate::weather::{below, nth, permille};
+
+const PERCENT_BYTES: u64 = 200;
+
+/// Returns a put of about `bytes` bytes that compress to no less than half.
+fn random_put(draw: u64, bytes: u64) -> Request {
+    let words: Vec<String> = (0..bytes / 16).map(|n| format!("{:016x}", nth(draw, n))).collect();
+    Request::Put(put("large", &words.concat()))
+}
+
+fn measure(cluster: &mut Cluster, place: usize, percent: u64) -> Result<(), String> {
+    let memory = MemoryUse { used_bytes: percent * PERCENT_BYTES, limit_bytes: 100 * PERCENT_BYTES };
+    cluster.input(place, Input::Memory(memory))
+}
+
+/// Passes each percentage to a member, and checks whether its alarm is active and another member rejects a put.
+fn expect(cluster: &mut Cluster, place: usize, steps: &[(u64, bool)]) -> Result<(), String> {
+    for &(percent, is_active) in steps {
+        measure(cluster, place, percent)?;
+        let alarms = cluster.alarms(AlarmType::Nomemory);
+        if alarms != Vec::from_iter(is_active.then_some(id(place).0)) {
+            return Err(format!("NOMEMORY is active for {alarms:?} at {percent} % of the limit"));
+        }
+        let error = cluster.ask((place + 1) % 3, Request::Put(put("k", "")))?.err();
+        if error != is_active.then_some(Status::NoMemory) {
+            return Err(format!("a put ends with {error:?} at {percent} % of the limit"));
+        }
+    }
+    Ok(())
+}
+
+/// Takes one member through each way into and out of the alarm.
+pub(super) fn alarm(draw: u64) -> Result<(), String> {
+    if permille(nth(draw, 0), 200) {
+        let mut cluster = Cluster::start(2, draw, |config| config.version = 4)?;
+        measure(&mut cluster, 0, 90)?;
+        return cluster.fail(1, Request::Put(put("k", "")), Status::NoSpace);
+    }
+    let cluster = &mut Cluster::start(3, draw, |config| config.strict_reconfiguration = false)?;
+    let (low, leader) = (between(nth(draw, 1), 0, 2), cluster.leader);
+    cluster.succeed(low, random_put(draw, 40 * PERCENT_BYTES))?;
+    expect(cluster, low, &[(89, false), (90, true), (80, true), (79, false), (89, false), (92, true)])?;
+    let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), AlarmType::Nomemory.into());
+    cluster.succeed(low, Request::Alarm(pb::AlarmRequest { action, alarm, member_id: id(low).0 }))?;
+    expect(cluster, low, &[(92, true)])?;
+    // The store shrinks, but the allocator keeps the memory.
+    for key in ["large", "k"] {
+        cluster.succeed(low, Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), ..Default::default() }))?;
+    }
+    let revision = cluster.view(low).revision();
+    cluster.succeed(low, Request::Compact(pb::CompactionRequest { revision, physical: true }))?;
+    expect(cluster, low, &[(97, true), (92, false), (96, false), (97, true), (92, false)])?;
+    cluster.succeed(low, random_put(nth(draw, 3), 100 * PERCENT_BYTES))?;
+    expect(cluster, low, &[(92, true), (50, false)])?;
+    let follower = (leader + 1) % 3;
+    expect(cluster, follower, &[(95, true)])?;
+    match below(nth(draw, 2), 3) {
+        0 => {
+            cluster.restart(follower)?;
+            cluster.wait(6 * ELECTION_TICKS)?;
+            cluster.fail(leader, Request::Put(put("k", "")), Status::NoMemory)?;
+            measure(cluster, follower, 50)?;
+        }
+        1 => {
+            cluster.nodes[follower] = None;
+            cluster.succeed(leader, Request::MemberRemove(pb::MemberRemoveRequest { id: id(follower).0 }))?;
+            cluster.wait(2)?;
+        }
+        _ => {
+            cluster.nodes[follower] = None;
+            cluster.wait(6 * ELECTION_TICKS)?;
+        }
+    }
+    cluster.succeed(leader, Request::Put(put("k", ""))).map(drop)
+}
+
+/// Restarts a follower whose WAL is several times as long as its in-memory log may be.
+pub(super) fn restart(draw: u64) -> Result<(), String> {
+    const LOG_BYTES_MAX: u64 = 32 << 10;
+    let mut cluster = Cluster::start(2, draw, |config| {
+        (config.log_bytes_max, config.checkpoint_growth_percent) = (LOG_BYTES_MAX, 10_000);
+    })?;
+    let (leader, follower) = (cluster.leader, 1 - cluster.leader);
+    for _ in 0..between::<u64>(nth(draw, 0), 150, 170) {
+        cluster.succeed(leader, Request::Put(put("k", &"v".repeat(4_000))))?;
+    }
+    cluster.log_bytes_max = 0;
+    cluster.restart(follower)?;
+    cluster.wait(3)?;
+    if cluster.log_bytes_max > LOG_BYTES_MAX {
+        return Err(format!("a restarted member holds {} bytes of its log in memory", cluster.log_bytes_max));
+    }
+    let is_same = cluster.view(follower).digest() == cluster.view(leader).digest();
+    if is_same { Ok(()) } else { Err("a restarted member does not reach the leader's state".into()) }
+}

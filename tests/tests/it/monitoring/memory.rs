@@ -1,0 +1,26 @@
+//! Tests a real member that is low on memory (`docs/operating.md`, Memory).
+
+use detcd_tests::block_on;
+
+use super::*;
+
+#[test]
+fn a_member_that_is_low_on_memory_says_so_and_rejects_puts_until_it_has_more() {
+    let mut cluster = start(1, "--memory-limit-bytes=100000");
+    logged(&cluster, 0, "memory is running low", "store-bytes");
+    logged(&cluster, 0, "alarm raised", "NOMEMORY");
+    assert!(metric(&cluster, 0, "detcd_memory_used_bytes", &[]) > metric(&cluster, 0, "detcd_memory_limit_bytes", &[]));
+    wait_for("the alarm", || get(&cluster, 0, "/health").contains("ALARM NOMEMORY"));
+    assert!(get(&cluster, 0, "/health?exclude=NOSPACE").contains("true"));
+    block_on(async {
+        let mut client = client(&cluster, 0).await;
+        assert!(client.put("k", "v", None).await.expect_err("the alarm").to_string().contains("low on memory"));
+        client.delete("k", None).await.expect("deletions work");
+    });
+    let arguments =
+        cluster.members()[0].arguments().iter().map(|it| it.replace("limit-bytes=100000", "limit-bytes=-1")).collect();
+    cluster.set_arguments(0, arguments);
+    cluster.terminate(0).expect("it stops");
+    cluster.restart(0).expect("it has its data");
+    wait_for("a put", || block_on(async { client(&cluster, 0).await.put("k", "v", None).await.is_ok() }));
+}
