@@ -66,6 +66,9 @@ pub const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 /// A real member starts only if its election timeout is at least this many heartbeat intervals, as in etcd.
 pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 
+/// The first cluster version whose checkpoints and snapshots may have compressed values.
+const COMPRESSION_SINCE: u64 = 5;
+
 /// The first cluster version that supports membership changes.
 pub(crate) const MEMBERS_CHANGE_SINCE: u64 = 3;
 
@@ -142,6 +145,20 @@ pub struct NodeConfig {
     pub log_bytes_max: u64,
     /// The number of applied entries kept in memory after a truncation, so that slow followers can catch up.
     pub catchup_entries: u64,
+
+    /// Whether the node compresses cold values. If not, it also decompresses those that it loads or receives.
+    #[serde(default)]
+    pub compresses_values: bool,
+    /// Shorter values are not compressed.
+    #[serde(default)]
+    pub compress_value_bytes_min: usize,
+    /// The size of the newest records, which stay plain. When twice as many bytes are plain, and one step's more, apply
+    /// waits for compression.
+    #[serde(default)]
+    pub compress_hot_bytes: u64,
+    /// The approximate size of the records that one step compresses.
+    #[serde(default)]
+    pub compress_step_bytes: u64,
 
     /// The approximate maximum size of the entries in one Raft append message, in bytes.
     pub append_bytes_max: u64,
@@ -255,6 +272,10 @@ impl NodeConfig {
             checkpoint_chunk_bytes: 256 << 10,
             log_bytes_max: 32 << 20,
             catchup_entries: 5_000,
+            compresses_values: true,
+            compress_value_bytes_min: 1 << 10,
+            compress_hot_bytes: 16 << 20,
+            compress_step_bytes: 128 << 10,
             append_bytes_max: 1 << 20,
             appends_in_flight_max: 512,
             forwards_in_flight_max: 16,
@@ -282,6 +303,11 @@ impl NodeConfig {
             watch_slice_events: SLICE_EVENTS,
             watch_progress_interval: Duration::from_secs(600),
         }
+    }
+
+    /// Returns whether the node compresses values at this cluster version.
+    pub(crate) fn compresses_at(&self, version: u64) -> bool {
+        self.compresses_values && version >= COMPRESSION_SINCE
     }
 
     /// Returns the timeout for proposals and linearizable reads: 5 s plus two election timeouts (contract, section 1).

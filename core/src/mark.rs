@@ -108,6 +108,14 @@ marks! {
         SnapshotInstalled = "snapshot: installed",
         /// A follower installed a snapshot over a log that extended beyond it.
         SnapshotOverLongerLog = "snapshot: installed over a longer log",
+        /// A cold value was compressed without a base.
+        CompressedAlone = "compression: a value alone",
+        /// A cold value was compressed against a similar value of another key.
+        CompressedByTemplate = "compression: a value against a template",
+        /// A cold value was compressed against an earlier version of its key.
+        CompressedAsDelta = "compression: a value as a delta",
+        /// Committed entries waited because compression had fallen behind.
+        ApplyWaitsForCompression = "compression: apply waits for it",
         /// A write would have reached the member's quota, and the NOSPACE alarm was proposed.
         QuotaReached = "quota: a write was refused",
         /// A member came close to its memory limit, and proposed an alarm.

@@ -313,8 +313,12 @@ fn start_driver(
     };
     let disk = Disk::new(host.clone(), dir, done, Arc::new(move |what, time| disk_metrics.record(what, time)));
     let garbage = start_worker(host, "garbage", drop::<Garbage>)?;
-    let hashed = Arc::clone(inbox);
-    let hashes = start_worker(host, "hashes", move |work: HashWork| hashed.enqueue(work.execute().into()))?;
+    let (hashed, hashing) = (Arc::clone(inbox), host.clone());
+    let hashes = start_worker(host, "hashes", move |work: HashWork| {
+        // Each compaction hashes the whole store, which must not slow down the writers.
+        hashing.lower_priority();
+        hashed.enqueue(work.execute().into())
+    })?;
     let (end, ended) = watch::channel(None);
     let inbox = Arc::clone(inbox);
     let backend = RealBackend {

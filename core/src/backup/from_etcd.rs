@@ -22,7 +22,6 @@ use crate::log::{Entry, EntryKind};
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::StateMachine;
 use crate::state_machine::alarm::Alarms;
-use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::Position;
 use crate::state_machine::store::Store;
 use crate::types::{LogIndex, NodeId, Term};
@@ -269,9 +268,7 @@ fn bump_revision(store: &mut Store, revisions: Revisions) -> Result<(), RestoreE
     }
     let (compacted, sweep_next) =
         if mark_compacted { (revision, Position::default()) } else { (before.compacted(), before.sweep_next()) };
-    let mut mvcc = Mvcc::with_scalars(revision, compacted, sweep_next);
-    before.records_after(None).for_each(|record| mvcc.restore(&record.contents()));
-    store.mvcc = mvcc;
+    store.mvcc.set_scalars(revision, compacted, sweep_next);
     Ok(())
 }
 

@@ -144,7 +144,8 @@ pub fn restore_with_warnings(
     let (auth, leases) = (users(&file, &mut warnings)?, leases(&file)?);
     let assemble = |detached: &BTreeSet<Position>| -> Result<Assembly, RestoreError> {
         let mut assembly =
-            Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc.clone(), auth.clone());
+            Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc.clone(), auth.clone())
+                .compressing(config);
         for lease in &leases {
             assembly.lease(lease.id, lease.ttl, lease.remaining_ttl).ok_or(RestoreError::Damaged("invalid lease"))?;
         }

@@ -133,7 +133,7 @@ impl Member {
     ///
     /// The order of the phases matters:
     ///
-    /// 1. The time is set first, because all other code reads it from `ctx`.
+    /// 1. The time is set first, because all other code reads it from `ctx`. A slice of compression may follow.
     /// 2. The input is handled. This mostly queues work: proposals, reads and Raft messages. If it halts the member,
     ///    the step ends here, so that no queued message is sent and nothing more is written.
     /// 3. `run_timers` runs on every input, not only on a wakeup, so that a busy member still ticks. It follows the
@@ -146,6 +146,7 @@ impl Member {
         if self.log_is_stopped() {
             return self.step_stopped(input, out);
         }
+        self.store.compress_some(&self.ctx, out);
         match input {
             Input::Wakeup => {}
             Input::Peer { from, frame } => self.on_frame(from, frame, out),
@@ -246,6 +247,7 @@ impl Member {
                 "lease deadline",
             )
             .or(never(self.store.next_sweep(&self.ctx, &self.clients, &self.log)), "sweep")
+            .or(never(self.store.next_compression(&self.ctx)), "compression")
             .or(self.store.compactor.next_at(), "automatic compaction")
             .or(never(self.store.watches.next_wakeup()), "watch progress")
             .or(never(self.snapshots.receiving.next_wakeup()), "snapshot to fetch")

@@ -169,7 +169,7 @@ impl Opening {
             Stage::Log(recovery) => {
                 recovery.feed(bytes).map(|()| recovery.evict(self.reading.config.log_bytes_max / 2))
             }
-            Stage::Replay(replay) => replay.feed(bytes),
+            Stage::Replay(replay) => replay.feed(&self.reading.config, bytes),
             Stage::Checkpoint(loading) => loading.feed(&bytes, file),
             Stage::Writer(_) => unreachable!("handled above"),
         };
@@ -328,7 +328,7 @@ impl Reading {
         if let Some(meta) = recovered.newest_checkpoint(|meta| size_of(meta).is_some()).cloned() {
             let size_bytes = size_of(&meta).expect("its file is there");
             self.total_bytes += size_bytes;
-            let loader = SnapshotLoader::new();
+            let loader = SnapshotLoader::for_member(&self.config);
             let loading = LoadingCheckpoint { recovered, meta, size_bytes, offset: 0, loader };
             return Ok(Stage::Checkpoint(Box::new(loading)));
         }

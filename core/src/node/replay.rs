@@ -4,10 +4,12 @@
 use bytes::Bytes;
 
 use crate::activity::Event;
+use crate::config::NodeConfig;
 use crate::effect::{DiskAction, HaltReason, Outputs};
 use crate::log::{ConfState, SnapshotMeta};
 use crate::mark::Mark;
-use crate::state_machine::{Asker, Command, StateMachine};
+use crate::node::store::compression::backlog_bytes;
+use crate::state_machine::{Asker, Command, Compressor, StateMachine};
 use crate::types::{LogIndex, NodeId};
 use crate::wal::{Recovered, Recovery, WAL_DIR};
 
@@ -41,6 +43,7 @@ pub(super) struct Replay {
     pub(super) recovered: Recovered,
     reader: Recovery,
     loaded: Loaded,
+    compressor: Option<Compressor>,
     /// The applied index at the start, and the size of the data that has been applied since.
     after: LogIndex,
     bytes: u64,
@@ -49,7 +52,7 @@ pub(super) struct Replay {
 impl Replay {
     /// Starts to bring `loaded` up to the entries of `recovered`. `reader` is a new recovery of the same WAL.
     pub(super) fn new(recovered: Recovered, reader: Recovery, loaded: Loaded) -> Replay {
-        Replay { recovered, reader, after: loaded.state.applied(), loaded, bytes: 0 }
+        Replay { recovered, reader, after: loaded.state.applied(), loaded, compressor: None, bytes: 0 }
     }
 
     /// Returns the next read, or `None` if it is time to call [`Replay::finish`].
@@ -57,8 +60,8 @@ impl Replay {
         if self.loaded.is_behind(&self.recovered) { self.reader.next_read() } else { None }
     }
 
-    /// Applies the evicted entries that a read completes.
-    pub(super) fn feed(&mut self, bytes: Bytes) -> Result<(), HaltReason> {
+    /// Applies the evicted entries that a read completes, and compresses the values that have become cold.
+    pub(super) fn feed(&mut self, config: &NodeConfig, bytes: Bytes) -> Result<(), HaltReason> {
         self.reader.feed(bytes)?;
         for entry in self.reader.take_entries() {
             let is_next = entry.index == self.loaded.state.applied().next() && self.loaded.is_behind(&self.recovered);
@@ -69,6 +72,10 @@ impl Replay {
                 self.loaded.state.apply_for(entry.index, &command, Asker::IsElsewhere);
                 self.bytes += entry.data.len() as u64;
             }
+        }
+        if let Some(bytes) = backlog_bytes(config, &self.loaded.state) {
+            let compressor = self.compressor.get_or_insert_with(|| Compressor::new(config.compress_value_bytes_min));
+            self.loaded.state.compress(compressor, bytes);
         }
         Ok(())
     }

@@ -1,15 +1,17 @@
 //! Loads a state from snapshot bytes. The input is untrusted and is fully validated.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
 
 use super::codec::Decoder;
+use super::records::{Form, decode_position, decode_record};
 use super::{
-    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
-    SnapshotError, auth,
+    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS,
+    PAYLOAD_BYTES_MAX, SnapshotError, auth,
 };
-use crate::config::Member;
+use crate::config::{Member, NodeConfig};
 use crate::digest::Digest;
 use crate::log::{ConfState, SnapshotMeta};
 use crate::proto::etcdserverpb as pb;
@@ -17,9 +19,9 @@ use crate::state_machine::alarm::Alarms;
 use crate::state_machine::lease::{LEASE_TTL_MAX_S, Leases};
 use crate::state_machine::members::Members;
 use crate::state_machine::mvcc::{Mvcc, ReadAt};
-use crate::state_machine::record::{Contents, Position, Record};
+use crate::state_machine::record::{Contents, Frame, Lineage, Position, Record};
 use crate::state_machine::store::{Settled, Store};
-use crate::state_machine::{Auth, StateMachine, StoreView};
+use crate::state_machine::{Auth, Compressor, StateMachine, StoreView};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision, Term};
 
 /// No revision is as high: leaves room for the ones to come.
@@ -55,6 +57,8 @@ pub struct SnapshotLoader {
     chunk: u64,
     progress: Option<Progress>,
     failed: Option<SnapshotError>,
+    /// Whether compressed values are stored plain.
+    expands: bool,
 }
 
 /// What was loaded so far, from the header on.
@@ -68,12 +72,19 @@ struct Progress {
     /// How many keys hang on a lease that does not exist. Among older records, whose lease may be gone since, there
     /// may be such; in the end there may not.
     dangling: u64,
+    /// The retained bases that no record in `store` depends on yet.
+    unused_bases: BTreeMap<Position, Record>,
 }
 
 impl SnapshotLoader {
     /// Creates an empty loader.
     pub fn new() -> SnapshotLoader {
         SnapshotLoader::default()
+    }
+
+    /// Creates an empty loader for a member, which decompresses all values if it has compression turned off.
+    pub fn for_member(config: &NodeConfig) -> SnapshotLoader {
+        SnapshotLoader { expands: !config.compresses_values, ..SnapshotLoader::default() }
     }
 
     /// Returns the header, once the first chunk has been fed.
@@ -134,14 +145,7 @@ impl SnapshotLoader {
     fn chunk(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
         let Some(progress) = &mut self.progress else {
             let (header, store) = decode_header(payload).ok_or_else(|| unknown_header(payload))?;
-            self.progress = Some(Progress {
-                header,
-                store,
-                section: ChunkKind::Header,
-                last_lease: None,
-                last_record: None,
-                dangling: 0,
-            });
+            self.progress = Some(Progress::new(header, store));
             return Ok(());
         };
         let mut decoder = Decoder::new(payload);
@@ -153,7 +157,8 @@ impl SnapshotLoader {
         let loaded = match section {
             ChunkKind::Auth => auth::load(decoder, Arc::make_mut(&mut progress.store.auth)),
             ChunkKind::Leases => progress.leases(decoder),
-            ChunkKind::Records => progress.records(decoder),
+            ChunkKind::Records => progress.records(decoder, self.expands),
+            ChunkKind::Trailer if !self.expands && !progress.unused_bases.is_empty() => None,
             ChunkKind::Trailer => return progress.trailer(decoder),
             ChunkKind::Header => unreachable!("nothing follows into the header"),
         };
@@ -176,7 +181,7 @@ impl SnapshotLoader {
 }
 
 /// Builds a state from leases and records, with the validation that loading a snapshot does.
-pub(crate) struct Assembly(Progress);
+pub(crate) struct Assembly(Progress, Option<(Compressor, u64)>);
 
 impl Assembly {
     /// Starts the state of a cluster with these members, at the log position `meta`.
@@ -198,8 +203,13 @@ impl Assembly {
             auth: Arc::new(auth),
         };
         let header = SnapshotHeader { cluster_id, meta };
-        let section = ChunkKind::Header;
-        Assembly(Progress { header, store, section, last_lease: None, last_record: None, dangling: 0 })
+        Assembly(Progress::new(header, store), None)
+    }
+
+    /// Compresses values as they are added, like a running member with this configuration.
+    pub(crate) fn compressing(self, config: &NodeConfig) -> Assembly {
+        let compressor = || (Compressor::new(config.compress_value_bytes_min), config.compress_hot_bytes);
+        Assembly(self.0, (!config.holds_version && config.compresses_at(config.version)).then(compressor))
     }
 
     /// Adds a lease; leases must come in ID order. Returns `None` if it is invalid.
@@ -209,7 +219,12 @@ impl Assembly {
 
     /// Adds a record; records must come in revision order. Returns `None` if it is invalid.
     pub(crate) fn record(&mut self, record: &Contents<'_>) -> Option<()> {
-        self.0.record(record)
+        self.0.record(record, None)?;
+        if let Some((compressor, hot_bytes)) = &mut self.1 {
+            let mvcc = &mut self.0.store.mvcc;
+            compressor.run(mvcc, mvcc.history.unexamined_bytes().saturating_sub(*hot_bytes));
+        }
+        Some(())
     }
 
     /// Returns the current versions of the keys that are attached to a lease that does not exist, oldest first.
@@ -233,6 +248,11 @@ impl Assembly {
 }
 
 impl Progress {
+    fn new(header: SnapshotHeader, store: Store) -> Progress {
+        let (section, unused_bases) = (ChunkKind::Header, BTreeMap::new());
+        Progress { header, store, section, last_lease: None, last_record: None, dangling: 0, unused_bases }
+    }
+
     /// Returns whether a chunk of `section` may come next. Sections are ordered, and each inner one has one or more
     /// chunks.
     fn may_follow(&self, section: ChunkKind) -> bool {
@@ -269,22 +289,51 @@ impl Progress {
         Some(())
     }
 
-    fn records(&mut self, mut decoder: Decoder<'_>) -> Option<()> {
+    fn records(&mut self, mut decoder: Decoder<'_>, expands: bool) -> Option<()> {
+        // Only `detcdck6` has this position.
+        let has_forms = self.store.mvcc.history.compress_next != Position::default();
         while !decoder.is_empty() {
-            self.record(&decode_record(&mut decoder)?)?;
+            let stored = decode_record(&mut decoder)?;
+            if has_forms { self.record_with_form(&stored, &mut decoder, expands)? } else { self.record(&stored, None)? }
         }
         Some(())
     }
 
-    fn record(&mut self, record: &Contents<'_>) -> Option<()> {
-        if self.last_record.is_some_and(|last| last >= record.at) || !self.is_plausible(record) {
+    /// Adds a record of `detcdck6`. Its value is always decompressed, so that the state digest verifies it.
+    fn record_with_form(&mut self, stored: &Contents<'_>, decoder: &mut Decoder<'_>, expands: bool) -> Option<()> {
+        let history = &mut self.store.mvcc.history;
+        let form = Form::decode(decoder, |at| history.base_at(at).or(self.unused_bases.get(&at)).cloned())?;
+        let (value, frame) = form.expand(stored.value)?;
+        if (frame.is_some() || form.is_retained) && stored.at >= history.compress_next {
             return None;
         }
-        self.last_record = Some(record.at);
-        let former = self.store.mvcc.get(record.key, ReadAt::Latest).map_or(0, |former| former.lease());
-        self.attach(record.key, former, record.lease);
-        self.store.mvcc.restore(record);
+        if !expands && let Some(base) = form.base.as_ref().and_then(|base| self.unused_bases.remove(&base.at())) {
+            history.bases.acquire(&base);
+            history.bases.retain(base);
+        }
+        let contents = Contents { value: &value, ..*stored };
+        if !form.is_retained {
+            return self.record(&contents, frame.filter(|_| !expands));
+        }
+        self.advance_to(&contents)?;
+        let base = match frame {
+            Some(frame) => Record::compressed(&contents, Lineage::default(), frame),
+            None => Record::new(&contents, Lineage::default()),
+        };
+        self.unused_bases.insert(stored.at, base);
         Some(())
+    }
+
+    fn record(&mut self, record: &Contents<'_>, frame: Option<Frame<'_>>) -> Option<()> {
+        self.advance_to(record)?;
+        let former = self.store.mvcc.append(record, frame).map_or(0, |former| former.lease());
+        self.attach(record.key, former, record.lease);
+        Some(())
+    }
+
+    /// Returns `None` unless `record` is valid and follows the last one.
+    fn advance_to(&mut self, record: &Contents<'_>) -> Option<()> {
+        (self.last_record.replace(record.at) < Some(record.at) && self.is_plausible(record)).then_some(())
     }
 
     fn is_plausible(&self, record: &Contents<'_>) -> bool {
@@ -376,7 +425,7 @@ fn split_chunk(bytes: &[u8], number: u64, offset: u64) -> Result<Option<Chunk<'_
 
 /// Returns the error for a first chunk that has a valid checksum, but cannot be decoded.
 fn unknown_header(payload: &[u8]) -> SnapshotError {
-    let [name @ .., newest] = MAGIC_WITH_USERS;
+    let [name @ .., newest] = MAGIC_COMPRESSED;
     let format = payload.strip_prefix(&[ChunkKind::Header as u8]).and_then(|rest| rest.strip_prefix(name)?.first());
     if format > Some(newest) { SnapshotError::NewerFormat } else { SnapshotError::NotASnapshot }
 }
@@ -387,7 +436,7 @@ fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
         return None;
     }
     let magic = decoder.take(MAGIC.len())?;
-    if magic != MAGIC && magic != MAGIC_OF_VERSION_1 && magic != MAGIC_WITH_USERS {
+    if magic != MAGIC && magic != MAGIC_OF_VERSION_1 && magic != MAGIC_WITH_USERS && magic != MAGIC_COMPRESSED {
         return None;
     }
     let cluster_id = ClusterId(decoder.u64()?);
@@ -397,13 +446,17 @@ fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
     let (voters, learners, voters_outgoing, learners_next) = (ids()?, ids()?, ids()?, ids()?);
     let auto_leave = decoder.bool()?;
     let conf_state = ConfState { voters, learners, voters_outgoing, learners_next, auto_leave };
-    let mvcc = decode_scalars(&mut decoder)?;
+    let mut mvcc = decode_scalars(&mut decoder)?;
     let mut members = decode_members(&mut decoder)?;
     let alarms = decode_alarms(&mut decoder)?;
     let settled =
         if magic == MAGIC_OF_VERSION_1 { Settled::default() } else { decode_settled(&mut decoder, &mut members)? };
-    let auth =
-        if magic == MAGIC_WITH_USERS { Auth::with_scalars(decoder.bool()?, decoder.u64()?)? } else { Auth::default() };
+    if magic == MAGIC_COMPRESSED {
+        let written = Position::first_of(2)..Position::first_of(mvcc.revision() + 1);
+        mvcc.history.compress_next = decode_position(&mut decoder).filter(|at| written.contains(at))?;
+    }
+    let has_users = magic == MAGIC_WITH_USERS || magic == MAGIC_COMPRESSED && decoder.bool()?;
+    let auth = if has_users { Auth::with_scalars(decoder.bool()?, decoder.u64()?)? } else { Auth::default() };
     if !decoder.is_empty() || (magic == MAGIC && settled.version == 1) {
         return None;
     }
@@ -422,7 +475,7 @@ fn decode_header(payload: &[u8]) -> Option<(SnapshotHeader, Store)> {
 
 fn decode_scalars(decoder: &mut Decoder<'_>) -> Option<Mvcc> {
     let (revision, compacted) = (decoder.i64()?, decoder.i64()?);
-    let sweep_next = Position { revision: decoder.i64()?, sub: decoder.u32()? };
+    let sweep_next = decode_position(decoder)?;
     let plausible = (1..=REVISION_MAX).contains(&revision)
         && (-1..=revision).contains(&compacted)
         && sweep_next >= Position::default()
@@ -474,16 +527,6 @@ fn decode_alarms(decoder: &mut Decoder<'_>) -> Option<Alarms> {
         alarms.activate(alarm);
     }
     Some(alarms)
-}
-
-fn decode_record<'a>(decoder: &mut Decoder<'a>) -> Option<Contents<'a>> {
-    let at = Position { revision: decoder.i64()?, sub: decoder.u32()? };
-    let create_revision = decoder.i64()?;
-    let version = decoder.i64()?;
-    let lease = decoder.i64()?;
-    let key = decoder.string()?;
-    let value = decoder.string()?;
-    Some(Contents { key, value, at, create_revision, version, lease })
 }
 
 #[cfg(test)]

@@ -7,14 +7,16 @@
 //! kinds   := 1 header, once, first | 5 users, if there ever were any | 2 leases | 3 records | 4 trailer, once, last
 //! ```
 //!
-//! The sections come in this order and each is sorted, so equal states produce equal bytes. The trailer holds the item
-//! counts and the state digest. A snapshot always replaces the existing state; merging the two would bring back removed
-//! members (the planted bug zombie-member).
+//! The sections come in this order and each is sorted, so one view always produces the same bytes. Values are
+//! written in the form in which the member stores them (`records`). The trailer holds the item counts and the state
+//! digest. A snapshot always replaces the existing state; merging the two would bring back removed members (the planted
+//! bug zombie-member).
 
 mod auth;
 mod codec;
 mod file_name;
 mod load;
+mod records;
 mod write;
 
 use std::fmt;
@@ -43,6 +45,9 @@ const MAGIC: &[u8; 8] = b"detcdck4";
 
 /// The magic bytes of a state that has, or has had, users or roles.
 const MAGIC_WITH_USERS: &[u8; 8] = b"detcdck5";
+
+/// The magic bytes of a state with compressed values. A flag in the header says whether it has users.
+const MAGIC_COMPRESSED: &[u8; 8] = b"detcdck6";
 
 /// The magic bytes of a cluster at version 1, whose header lacks the fields added since.
 const MAGIC_OF_VERSION_1: &[u8; 8] = b"detcdck3";

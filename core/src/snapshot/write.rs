@@ -6,13 +6,15 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::auth::Written;
-use super::codec::{Encoder, length};
+use super::codec::Encoder;
+use super::records::{encode_form, encode_position, encode_record};
 use super::{
-    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
+    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS,
+    PAYLOAD_BYTES_MAX,
 };
 use crate::log::SnapshotMeta;
 use crate::state_machine::StoreView;
-use crate::state_machine::record::{Contents, Position, Record};
+use crate::state_machine::record::{Position, Record};
 use crate::types::{ClusterId, LeaseId, NodeId};
 
 /// What most records take, keys and values included.
@@ -20,6 +22,9 @@ const RECORD_BYTES_USUAL: usize = 4 << 10;
 
 /// What a lease takes: its id, its TTL, its remaining time and the index that granted it.
 const LEASE_BYTES: usize = 32;
+
+/// The loader decompresses a chunk in one step, so its values may be at most this many times larger than it.
+const EXPANSION_MAX: usize = 8;
 
 /// Where the writer stands: what comes next, after what.
 #[derive(Clone, Debug)]
@@ -32,15 +37,15 @@ enum Next {
     Nothing,
 }
 
-/// Writes a state as a snapshot, chunk by chunk. Equal states with equal metadata and chunk sizes give equal bytes.
+/// Writes a state as a snapshot, chunk by chunk. The bytes depend on how the member has compressed its values.
 #[derive(Clone, Debug)]
 pub struct SnapshotWriter {
     view: StoreView,
     meta: SnapshotMeta,
     next: Next,
     chunk: u64,
-    /// What the records that are written take by the replicated measure.
-    records_bytes: usize,
+    /// The stored size of the records and retained bases written so far.
+    records_bytes: u64,
     /// The number of leases written so far.
     leases_written: usize,
     /// The number of records written so far.
@@ -98,11 +103,7 @@ impl SnapshotWriter {
             Next::Header | Next::Trailer | Next::Nothing => 512,
             Next::Auth(_) => usize::try_from(store.auth.stored_bytes()).unwrap_or(usize::MAX),
             Next::Leases(_) => store.leases.len() * LEASE_BYTES,
-            Next::Records(_) => {
-                let (all, _) = store.mvcc.logical_bytes();
-                // By the replicated measure a record takes more than its bytes here.
-                usize::try_from(all).unwrap_or(usize::MAX).saturating_sub(self.records_bytes)
-            }
+            Next::Records(_) => usize::try_from(self.view.stored_bytes() - self.records_bytes).unwrap_or(usize::MAX),
         };
         payload.saturating_add(CHUNK_HEAD_BYTES + size_of::<ChunkKind>() + CHUNK_TAIL_BYTES)
     }
@@ -111,9 +112,11 @@ impl SnapshotWriter {
         assert_eq!(self.chunk, 0, "the header is the first chunk");
         let store = &self.view.store;
         chunk.u8(ChunkKind::Header as u8);
-        let all_know = store.settled.version > 1 || store.auth.is_used();
+        let is_compressed = store.mvcc.history.has_compressed();
+        let all_know = is_compressed || store.settled.version > 1 || store.auth.is_used();
         let without_users = if all_know { MAGIC } else { MAGIC_OF_VERSION_1 };
-        chunk.bytes.extend_from_slice(if store.auth.is_used() { MAGIC_WITH_USERS } else { without_users });
+        let plain = if store.auth.is_used() { MAGIC_WITH_USERS } else { without_users };
+        chunk.bytes.extend_from_slice(if is_compressed { MAGIC_COMPRESSED } else { plain });
         chunk.u64(store.cluster_id.0);
         chunk.u64(self.meta.index.0);
         chunk.u64(self.meta.term.0);
@@ -127,8 +130,7 @@ impl SnapshotWriter {
         chunk.u8(u8::from(conf_state.auto_leave));
         chunk.i64(store.mvcc.revision());
         chunk.i64(store.mvcc.compacted());
-        chunk.i64(store.mvcc.sweep_next().revision);
-        chunk.u32(store.mvcc.sweep_next().sub);
+        encode_position(chunk, store.mvcc.sweep_next());
         let members: Vec<_> = store.members.iter().collect();
         chunk.u32(u32::try_from(members.len()).expect("fewer members than 2^32"));
         for member in members {
@@ -151,6 +153,10 @@ impl SnapshotWriter {
                 chunk.u64(id);
                 chunk.u64(directory);
             }
+        }
+        if is_compressed {
+            encode_position(chunk, store.mvcc.history.compress_next);
+            chunk.u8(u8::from(store.auth.is_used()));
         }
         self.next = Next::Leases(None);
         if store.auth.is_used() {
@@ -191,16 +197,27 @@ impl SnapshotWriter {
 
     fn records(&mut self, chunk: &mut Encoder, after: Option<Position>, about_bytes: usize) {
         chunk.u8(ChunkKind::Records as u8);
-        let (records_bytes, records_written) = (&mut self.records_bytes, &mut self.records_written);
-        let mut previous = after;
-        let cut = self.view.store.mvcc.records_after(after).try_for_each(|record| {
+        let mvcc = &self.view.store.mvcc;
+        let (mut previous, mut expanded_bytes) = (after, 0);
+        let mut write = |record: &Record, is_retained: bool| {
             assert!(previous < Some(record.at()), "records are written in order, each once");
             previous = Some(record.at());
-            *records_written += 1;
             encode_record(chunk, record);
-            *records_bytes += usize::try_from(record.logical_bytes()).expect("it is in memory");
-            let is_full = chunk.bytes.len() >= about_bytes;
+            if mvcc.history.has_compressed() {
+                encode_form(chunk, record, is_retained);
+            }
+            self.records_written += usize::from(!is_retained);
+            self.records_bytes += record.stored_bytes();
+            expanded_bytes += record.value_len();
+            let is_full = chunk.bytes.len().max(expanded_bytes / EXPANSION_MAX) >= about_bytes;
             if is_full { ControlFlow::Break(record.at()) } else { ControlFlow::Continue(()) }
+        };
+        let mut retained = mvcc.history.bases.retained_after(after).peekable();
+        let cut = mvcc.records_after(after).try_for_each(|record| {
+            while let Some(base) = retained.next_if(|base| base.at() < record.at()) {
+                write(base, true)?;
+            }
+            write(record, false)
         });
         self.next = cut.break_value().map_or(Next::Trailer, |last| Next::Records(Some(last)));
     }
@@ -208,25 +225,12 @@ impl SnapshotWriter {
     fn trailer(&mut self, chunk: &mut Encoder) {
         assert_eq!(self.leases_written, self.view.store.leases.len(), "every lease is written");
         assert_eq!(self.records_written, self.view.store.mvcc.len(), "every record is written");
+        assert_eq!(self.records_bytes, self.view.stored_bytes(), "every retained base is written");
         chunk.u8(ChunkKind::Trailer as u8);
         chunk.u64(self.view.store.leases.len() as u64);
         chunk.u64(self.view.store.mvcc.len() as u64);
         chunk.u128(self.view.digest().0);
     }
-}
-
-fn encode_record(chunk: &mut Encoder, record: &Record) {
-    let Contents { key, value, at, create_revision, version, lease } = record.contents();
-    let mut head = [0; 40];
-    head[0..8].copy_from_slice(&at.revision.to_le_bytes());
-    head[8..12].copy_from_slice(&at.sub.to_le_bytes());
-    head[12..20].copy_from_slice(&create_revision.to_le_bytes());
-    head[20..28].copy_from_slice(&version.to_le_bytes());
-    head[28..36].copy_from_slice(&lease.to_le_bytes());
-    head[36..40].copy_from_slice(&length(key).to_le_bytes());
-    let pieces = [&head[..], key, &length(value).to_le_bytes(), value];
-    chunk.bytes.reserve(pieces.iter().map(|piece| piece.len()).sum());
-    pieces.into_iter().for_each(|piece| chunk.bytes.extend_from_slice(piece));
 }
 
 /// Fills in the length and adds the checksum.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use im::OrdMap;
 
-use super::record::{Contents, Lineage, Position, Record};
+use super::compression::Bases;
+use super::record::{Contents, Frame, Lineage, Position, Record};
 use crate::digest::Digest;
 use crate::types::Revision;
 
@@ -19,19 +20,6 @@ const ROW: usize = 32;
 /// Records that were written one after the other, in order, without those that were swept.
 type Row = Vec<Record>;
 
-/// The position and lineage of the previous version of a key.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Predecessor {
-    pub at: Position,
-    pub lineage: Lineage,
-}
-
-impl Predecessor {
-    pub fn of(record: &Record) -> Predecessor {
-        Predecessor { at: record.at(), lineage: record.lineage() }
-    }
-}
-
 /// All stored records, with their total digest and size.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
@@ -43,15 +31,35 @@ pub(crate) struct History {
     len: usize,
     digest: Digest,
     logical_bytes: i64,
+    /// How much less than that the records take, because they are compressed.
+    saved_bytes: u64,
+    pub(crate) bases: Bases,
+    /// The compressor has examined the records before this position, and their form is final. The others are plain.
+    pub(crate) compress_next: Position,
+    /// The encoded size of the records from `compress_next` on.
+    unexamined_bytes: u64,
 }
 
 impl History {
     /// Appends a record. `previous` is the preceding version of the same key.
-    pub(crate) fn append(&mut self, contents: &Contents<'_>, previous: Option<Predecessor>) -> Record {
+    pub(crate) fn append(
+        &mut self,
+        contents: &Contents<'_>,
+        frame: Option<Frame<'_>>,
+        previous: Option<&Record>,
+    ) -> Record {
         let at = contents.at;
         let lineage = previous.map_or(Lineage::default(), |previous| self.lineage_after(previous));
-        let record = Record::new(contents, lineage);
-        self.digest = self.digest.with(contents.digest());
+        let (record, digest) = match frame {
+            None => (Record::new(contents, lineage), contents.digest()),
+            Some(frame) => {
+                let record = Record::compressed(contents, lineage, frame);
+                self.count_compressed(&record);
+                (record.clone(), record.digest())
+            }
+        };
+        self.digest = self.digest.with(digest);
+        self.unexamined_bytes += self.unexamined_bytes_of(&record, at);
         self.logical_bytes += record.logical_bytes();
         self.len += 1;
         if self.last.1.is_empty() || self.last.1.len() >= ROW {
@@ -64,6 +72,59 @@ impl History {
         record
     }
 
+    fn count_compressed(&mut self, record: &Record) {
+        self.saved_bytes += saved_bytes(record);
+        self.bases.acquire(record);
+    }
+
+    fn unexamined_bytes_of(&self, record: &Record, at: Position) -> u64 {
+        if at >= self.compress_next { record.encoded_len() as u64 } else { 0 }
+    }
+
+    /// Replaces a record that was just examined by its compressed form.
+    pub(super) fn replace(&mut self, compressed: &Record) {
+        let at = compressed.at();
+        assert_eq!(at.next(), self.compress_next, "no record depends on the one that is replaced");
+        let row = if at >= self.last.0 { &mut self.last.1 } else { self.rows.get_prev_mut(&at).expect("it exists").1 };
+        let index = index_in_row(row, at).expect("it exists");
+        Arc::make_mut(row)[index] = compressed.clone();
+        self.count_compressed(compressed);
+    }
+
+    /// Advances `compress_next` by one record or more: past the first that `is_candidate`, or by about `bytes`. Returns
+    /// the last record that it passed.
+    pub(super) fn examine(&mut self, bytes: u64, is_candidate: impl Fn(&Record) -> bool) -> Option<Record> {
+        let (mut passed_bytes, bytes) = (0, bytes.min(self.unexamined_bytes));
+        let last = self.range(self.compress_next..).find(|record| {
+            passed_bytes += record.encoded_len() as u64;
+            passed_bytes >= bytes || is_candidate(record)
+        });
+        let last = last?.clone();
+        self.compress_next = last.at().next();
+        self.unexamined_bytes -= passed_bytes;
+        Some(last)
+    }
+
+    /// Returns the examined record at `at`, also if it is compacted and only retained as a base.
+    pub(crate) fn base_at(&self, at: Position) -> Option<&Record> {
+        self.get(at).or_else(|| self.bases.retained(at)).filter(|_| at < self.compress_next)
+    }
+
+    /// Returns the size of the records that the compressor has not examined yet.
+    pub(crate) fn unexamined_bytes(&self) -> u64 {
+        self.unexamined_bytes
+    }
+
+    /// Returns whether any record is compressed.
+    pub(crate) fn has_compressed(&self) -> bool {
+        self.saved_bytes > 0
+    }
+
+    /// Returns the total [`Record::stored_bytes`] of all records and retained bases.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.logical_bytes.unsigned_abs() - self.saved_bytes + self.bases.retained_bytes()
+    }
+
     /// The record at `at`, if it is still there.
     pub(super) fn get(&self, at: Position) -> Option<&Record> {
         let row = if at >= self.last.0 { &self.last.1 } else { self.rows.get_prev(&at)?.1 };
@@ -74,8 +135,8 @@ impl History {
     /// other versions jump to the preceding milestone. Milestone m jumps to the milestone numbered m without its lowest
     /// set bit, found by following the jumps in between. Each of those costs a lookup, on average one per eight
     /// records.
-    fn lineage_after(&self, previous: Predecessor) -> Lineage {
-        let Predecessor { at: previous, lineage: before } = previous;
+    fn lineage_after(&self, previous: &Record) -> Lineage {
+        let (previous, before) = (previous.at(), previous.lineage());
         let depth = before.depth.saturating_add(1);
         let mut jump = if before.depth.is_multiple_of(MILESTONE) { previous } else { before.jump };
         if depth.is_multiple_of(MILESTONE) {
@@ -109,6 +170,9 @@ impl History {
         self.len -= 1;
         self.digest = self.digest.without(record.digest());
         self.logical_bytes -= record.logical_bytes();
+        self.saved_bytes -= saved_bytes(&record);
+        self.unexamined_bytes -= self.unexamined_bytes_of(&record, at);
+        self.bases.on_swept(record);
     }
 
     /// Takes one step from `record` towards the key's version at `revision`, skipping as far back as is safe. Returns
@@ -171,7 +235,7 @@ impl History {
     /// Recomputes the digest from the records, and asserts that their order, count and size are consistent.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let (mut digest, mut len, mut logical_bytes) = (Digest::default(), 0, 0);
-        let mut before = Position::default();
+        let (mut before, mut saved, mut unexamined) = (Position::default(), 0, 0);
         let last = (!self.last.1.is_empty()).then_some((&self.last.0, &self.last.1));
         for (first, row) in self.rows.iter().chain(last) {
             assert!((1..=ROW).contains(&row.len()) && row[0].at() >= *first, "rows are neither empty nor too long");
@@ -180,12 +244,20 @@ impl History {
                 before = record.at();
                 len += 1;
                 logical_bytes += record.logical_bytes();
-                digest = digest.with(record.digest());
+                digest = digest.with(record.with_contents(|contents| contents.digest()));
+                saved += saved_bytes(record);
+                unexamined += self.unexamined_bytes_of(record, before);
             }
         }
         assert_eq!((self.len, self.logical_bytes), (len, logical_bytes), "number and size are those of the records");
+        assert_eq!((self.saved_bytes, self.unexamined_bytes), (saved, unexamined), "so are the stored sizes");
+        self.bases.verify(self.range(..), |at| self.base_at(at));
         digest
     }
+}
+
+fn saved_bytes(record: &Record) -> u64 {
+    record.frame().map_or(0, |frame| (record.value_len() - frame.bytes.len()) as u64)
 }
 
 /// Returns the index in `row` of the record at position `at`.

@@ -6,10 +6,12 @@
 pub(crate) mod alarm;
 pub(crate) mod auth;
 mod command;
+pub(crate) mod compression;
 mod events;
 pub(crate) mod footprint;
 pub(crate) mod hash;
 mod history;
+mod index;
 mod index_key;
 pub(crate) mod lease;
 pub(crate) mod members;
@@ -33,6 +35,7 @@ use std::sync::Arc;
 pub use auth::{Auth, User};
 pub(crate) use command::encode_request;
 pub use command::{Command, CommandError, MemberAction, MemberAttributes, MemberChange, PlainPut, bootstrap_entries};
+pub use compression::{Compressed, Compressor};
 pub use lease::{LEASE_TTL_MAX_S, LeaseRecord, LeaseTime};
 pub use mvcc::SWEEP_RECORDS_MAX;
 pub use put::Put;
@@ -177,6 +180,13 @@ impl StateMachine {
     /// Abandons the entry that is being applied in slices. Returns its private copy, which must only be dropped.
     pub(crate) fn abandon_entry(&mut self) -> Option<StoreView> {
         self.sliced.take().map(|sliced| StoreView { store: Arc::new(sliced.store) })
+    }
+
+    /// Compresses the values in the oldest `bytes` of [`StoreView::unexamined_bytes`]. The replicated state does not
+    /// change, but its snapshots then need cluster version 5.
+    pub fn compress(&mut self, compressor: &mut Compressor, bytes: u64) -> Compressed {
+        assert!(!self.is_applying(), "the entry's private copy would replace the result");
+        compressor.run(&mut Arc::make_mut(&mut self.view.store).mvcc, bytes)
     }
 
     /// Returns an immutable view of the current state, in O(1).

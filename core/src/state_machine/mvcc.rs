@@ -1,15 +1,15 @@
 //! The MVCC store: all versions of all keys, in persistent (copy-on-write) maps.
 //!
-//! The history holds every record in write order. The newest record of each key is also indexed in `live`, or in
-//! `deleted` if it is a tombstone. Older versions are found from there through skip pointers (the record's lineage),
-//! which takes few hops however many versions there are.
+//! The history holds every record in write order. The index holds the newest record of each key. Older versions are
+//! found from there through skip pointers (the record's lineage), which takes few hops however many versions there are.
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
-use im::OrdMap;
 
-use super::history::{History, Predecessor};
-use super::index_key::IndexKey;
-use super::record::{Contents, Position, Record};
+use super::history::History;
+use super::index::{Index, Scan};
+use super::record::{Contents, Frame, Position, Record};
 use crate::contract::Status;
 use crate::digest::Digest;
 use crate::key_range::KeyRange;
@@ -34,12 +34,17 @@ pub(crate) enum ReadAt {
     Revision(Revision),
 }
 
+impl ReadAt {
+    fn revision(self) -> Revision {
+        if let ReadAt::Revision(revision) = self { revision } else { Revision::MAX }
+    }
+}
+
 /// The versions of all keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Mvcc {
-    live: OrdMap<IndexKey, Record>,
-    deleted: OrdMap<IndexKey, Record>,
-    pub(super) history: History,
+    pub(super) index: Index,
+    pub(crate) history: History,
     /// Its own field, never inferred from records: the newest ones may be compacted away
     /// (`scenarios/bugs/compaction-rev-regress`).
     revision: Revision,
@@ -57,8 +62,7 @@ pub(crate) struct Mvcc {
 impl Default for Mvcc {
     fn default() -> Mvcc {
         Mvcc {
-            live: OrdMap::new(),
-            deleted: OrdMap::new(),
+            index: Index::default(),
             history: History::default(),
             revision: 1,
             written: 0,
@@ -77,37 +81,23 @@ impl Mvcc {
     /// empty value and no lease.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, lease: Option<i64>) -> Option<(Record, i64)> {
         let at = self.next_position();
-        let newest = match IndexKey::short(key) {
-            Some(key) => self.live.get_mut(&key),
-            None => self.live.get_mut(key),
-        };
-        let Some(newest) = newest else {
-            let (value, lease) = (value.unwrap_or_default(), lease.unwrap_or(0));
-            self.create(&Contents { key, value, at, create_revision: at.revision, version: 1, lease });
-            return None;
-        };
-        let before = newest.numbers();
-        let value = value.map_or_else(|| newest.value(), std::borrow::Cow::Borrowed);
-        let contents = Contents {
-            key,
-            value: &value,
-            at,
-            create_revision: before.create_revision,
-            version: before.version + 1,
-            lease: lease.unwrap_or(before.lease),
-        };
-        let newest_at = Position { revision: newest.revision(), sub: before.sub };
-        let record = self.history.append(&contents, Some(Predecessor { at: newest_at, lineage: before.lineage }));
-        self.live_bytes += record.logical_bytes() - newest.logical_bytes();
-        Some((std::mem::replace(newest, record), before.lease))
-    }
-
-    /// Adds the first version of a key that does not exist, or no longer.
-    fn create(&mut self, contents: &Contents<'_>) {
-        let buried = if self.deleted.is_empty() { None } else { self.deleted.remove(contents.key) };
-        let record = self.history.append(contents, buried.as_ref().map(Predecessor::of));
-        self.live_bytes += record.logical_bytes();
-        self.live.insert(IndexKey::from(record.key()), record);
+        let mut lease_before = None;
+        let replaced = self.index.update(key, |newest| {
+            let before = newest.map(Record::visible_numbers).filter(|before| before.version > 0);
+            lease_before = before.map(|before| before.lease);
+            let contents = Contents {
+                key,
+                value: &value.map(Cow::Borrowed).or_else(|| newest.map(Record::value)).unwrap_or_default(),
+                at,
+                create_revision: before.map_or(at.revision, |before| before.create_revision),
+                version: before.map_or(0, |before| before.version) + 1,
+                lease: lease.or(lease_before).unwrap_or(0),
+            };
+            let record = self.history.append(&contents, None, newest);
+            self.live_bytes += record.logical_bytes() - before.and(newest).map_or(0, Record::logical_bytes);
+            Some(record)
+        });
+        replaced.zip(lease_before)
     }
 
     /// Deletes all keys in `range`, in byte order, and returns their last versions.
@@ -125,23 +115,31 @@ impl Mvcc {
 
     /// Deletes one key and returns its last version, if it exists.
     pub(crate) fn delete_key(&mut self, key: &Bytes) -> Option<Record> {
-        let record = self.live.get(&key[..])?.clone();
+        let record = self.get(key, ReadAt::Latest)?.clone();
         self.delete(&record);
         Some(record)
     }
 
     fn delete(&mut self, record: &Record) {
         let at = self.next_position();
-        self.bury(&Contents::tombstone(record.key(), at));
+        self.append(&Contents::tombstone(record.key(), at), None);
     }
 
-    /// Adds a tombstone. The key may already be absent if the tombstone comes from a snapshot.
-    fn bury(&mut self, tombstone: &Contents<'_>) {
-        let former = self.live.remove(tombstone.key);
-        self.live_bytes -= former.as_ref().map_or(0, |former| former.logical_bytes());
-        let previous = former.as_ref().or_else(|| self.deleted.get(tombstone.key));
-        let record = self.history.append(tombstone, previous.map(Predecessor::of));
-        self.deleted.insert(IndexKey::from(record.key()), record);
+    /// Adds a record after all others, as `frame` if that is given. Returns the previous record of its key.
+    pub(crate) fn append(&mut self, contents: &Contents<'_>, frame: Option<Frame<'_>>) -> Option<Record> {
+        self.index.update(contents.key, |newest| {
+            let record = self.history.append(contents, frame, newest);
+            self.live_bytes += live_bytes(&record) - newest.map_or(0, live_bytes);
+            Some(record)
+        })
+    }
+
+    /// Replaces a record by its compressed form.
+    pub(super) fn replace(&mut self, compressed: &Record) {
+        self.history.replace(compressed);
+        if self.index.get(compressed.key()).is_some_and(|newest| newest.at() == compressed.at()) {
+            self.index.update(compressed.key(), |_| Some(compressed.clone()));
+        }
     }
 
     fn next_position(&mut self) -> Position {
@@ -206,6 +204,17 @@ impl Mvcc {
         }
     }
 
+    /// Returns how many records, up to `records_max`, the sweep can examine before it has removed `bytes_max`.
+    pub(crate) fn sweep_batch(&self, records_max: u32, bytes_max: usize) -> u32 {
+        let mut bytes = 0;
+        let mut batch = (1..records_max.min(SWEEP_RECORDS_MAX)).zip(self.history.range(self.sweep_next..));
+        let last = batch.find(|(_, record)| {
+            bytes += self.history.get(record.lineage().previous).map_or(0, Record::encoded_len);
+            bytes >= bytes_max
+        });
+        last.map_or(records_max, |(records, _)| records)
+    }
+
     /// Returns whether compacted records are still waiting to be removed.
     pub(crate) fn is_sweeping(&self) -> bool {
         self.sweep_next.revision <= self.compacted
@@ -222,8 +231,8 @@ impl Mvcc {
         }
         if record.is_tombstone() && record.at().revision < self.compacted {
             self.history.forget(record.at());
-            if self.deleted.get(record.key()).is_some_and(|newest| newest.at() == record.at()) {
-                self.deleted.remove(record.key());
+            if self.index.get(record.key()).is_some_and(|newest| newest.at() == record.at()) {
+                self.index.update(record.key(), |_| None);
             }
         }
     }
@@ -258,97 +267,76 @@ impl Mvcc {
 
     /// Returns the key's record at a revision, or `None` if the key does not exist at that revision.
     pub(crate) fn get(&self, key: &[u8], at: ReadAt) -> Option<&Record> {
-        let revision = match at {
-            ReadAt::Latest => return self.live.get(key),
-            ReadAt::Revision(revision) => revision,
-        };
-        let newest = self.live.get(key).or_else(|| self.deleted.get(key))?;
-        self.as_of(newest, revision)
+        self.as_of(self.newest(key)?, at.revision())
     }
 
-    /// Returns the newest records of up to `keys_max` keys in a nonempty `range`, including tombstones, in any order.
+    /// Returns the newest records of up to `keys_max` keys in `range`, including tombstones.
     pub(super) fn newest_in(&self, range: &KeyRange, keys_max: usize) -> Vec<&Record> {
-        let all = [&self.live, &self.deleted].into_iter().flat_map(|index| index.range::<_, [u8]>(range.bounds()));
-        all.map(|(_, record)| record).take(keys_max).collect()
+        let mut found = Vec::new();
+        self.index.visit_from(range.start(), &mut |record| {
+            let is_wanted = found.len() < keys_max && range.contains(record.key());
+            found.extend(is_wanted.then_some(record));
+            is_wanted
+        });
+        found
     }
 
     /// Returns the version of a key at `revision`, starting from its newest record. The revision must not be compacted.
     fn as_of<'a>(&'a self, newest: &'a Record, revision: Revision) -> Option<&'a Record> {
         assert!(revision >= self.compacted, "what is compacted is not asked for: checked before");
         let mut record = newest;
-        while record.at().revision > revision {
+        while record.revision() > revision {
             record = self.history.hop(record, revision)?;
         }
         (!record.is_tombstone()).then_some(record)
     }
 
     /// Calls `each` for every key in `range` that exists at a revision, in byte order, until it returns false.
-    pub(crate) fn visit<'a>(&'a self, range: &KeyRange, at: ReadAt, mut each: impl FnMut(&'a Record) -> bool) {
-        if range.is_empty() {
-            return;
-        }
-        if let KeyRange::One(key) = range {
-            if let Some(record) = self.get(key, at) {
-                each(record);
-            }
-            return;
-        }
-        match at {
-            ReadAt::Latest => {
-                for (_, record) in self.live.range::<_, [u8]>(range.bounds()) {
-                    if !each(record) {
-                        return;
-                    }
-                }
-            }
-            ReadAt::Revision(revision) => self.visit_past(range, revision, each),
-        }
+    pub(crate) fn visit<'a>(&'a self, range: &KeyRange, at: ReadAt, each: impl FnMut(&'a Record) -> bool) {
+        self.visit_in_order(range, at, false, each);
     }
 
     /// Like [`Mvcc::visit`], in descending order.
     pub(crate) fn visit_reverse<'a>(&'a self, range: &KeyRange, at: ReadAt, each: impl FnMut(&'a Record) -> bool) {
-        let mut records = Vec::new();
-        self.visit(range, at, |record| {
-            records.push(record);
-            true
-        });
-        let _ = records.into_iter().rev().all(each);
+        self.visit_in_order(range, at, true, each);
+    }
+
+    fn visit_in_order<'a>(
+        &'a self,
+        range: &KeyRange,
+        at: ReadAt,
+        is_reverse: bool,
+        mut each: impl FnMut(&'a Record) -> bool,
+    ) {
+        match range {
+            _ if range.is_empty() => true,
+            KeyRange::One(key) => self.get(key, at).is_none_or(each),
+            KeyRange::Span(start, end) => {
+                self.scan(at).visit(&self.index, (Some(start), Some(end)), is_reverse, &mut each)
+            }
+            KeyRange::From(start) => self.scan(at).visit(&self.index, (Some(start), None), is_reverse, &mut each),
+        };
     }
 
     /// Returns the newest record of a key, which may be a tombstone.
     pub(crate) fn newest(&self, key: &[u8]) -> Option<&Record> {
-        self.live.get(key).or_else(|| self.deleted.get(key))
+        self.index.get(key)
     }
 
-    /// Walks live and deleted keys side by side, so that they come in order.
-    fn visit_past<'a>(&'a self, range: &KeyRange, revision: Revision, mut each: impl FnMut(&'a Record) -> bool) {
-        let mut live = self.live.range::<_, [u8]>(range.bounds()).peekable();
-        let mut deleted = self.deleted.range::<_, [u8]>(range.bounds()).peekable();
-        loop {
-            let is_live_next = match (live.peek(), deleted.peek()) {
-                (Some((live, _)), Some((deleted, _))) => live < deleted,
-                (live, _) => live.is_some(),
-            };
-            let Some((_, newest)) = (if is_live_next { live.next() } else { deleted.next() }) else { return };
-            if let Some(record) = self.as_of(newest, revision)
-                && !each(record)
-            {
-                return;
-            }
-        }
-    }
-
-    /// Returns the number of keys in `range` at a revision.
+    /// Returns the number of keys in `range` at a revision, in logarithmic time. The first count at an older revision
+    /// also pays for the keys of the range that were created or deleted since.
     pub(crate) fn count(&self, range: &KeyRange, at: ReadAt) -> usize {
-        if at == ReadAt::Latest && matches!(range, KeyRange::From(start) if start.as_ref() <= [0].as_slice()) {
-            return self.live.len();
+        match range {
+            _ if range.is_empty() => 0,
+            KeyRange::One(key) => usize::from(self.get(key, at).is_some()),
+            KeyRange::Span(start, end) => self.scan(at).count(&self.index, (Some(start), Some(end))),
+            KeyRange::From(start) => self.scan(at).count(&self.index, (Some(start), None)),
         }
-        let mut count = 0;
-        self.visit(range, at, |_| {
-            count += 1;
-            true
-        });
-        count
+    }
+
+    fn scan<'a>(&'a self, at: ReadAt) -> Scan<impl Fn(&'a Record) -> Option<&'a Record>> {
+        let revision = at.revision();
+        Scan { revision, as_of: move |newest| self.as_of(newest, revision) }
     }
 
     /// Returns the records of the revisions `first..=last` in order, omitting those before the compacted revision.
@@ -369,14 +357,14 @@ impl Mvcc {
 
     /// Recomputes the digest from the contents, and asserts that the indexes and sizes are consistent.
     pub(crate) fn recompute_digest(&self) -> Digest {
-        let mut newest = 0;
-        for record in self.records_after(None) {
-            let index = if record.is_tombstone() { &self.deleted } else { &self.live };
-            newest += usize::from(index.get(record.key()).is_some_and(|newest| newest.at() == record.at()));
-        }
-        assert_eq!(newest, self.live.len() + self.deleted.len(), "the newest records are in one index each");
-        let live_bytes = self.live.values().map(|record| record.logical_bytes()).sum::<i64>();
-        assert_eq!(self.live_bytes, live_bytes, "the live size is that of the live records");
+        let (mut last_key, mut bytes) = (None, 0);
+        self.index.verify(&mut |record| {
+            assert!(last_key.replace(record.key()) < Some(record.key()), "the index is sorted");
+            let stored = self.history.get(record.at());
+            assert!(stored.is_some_and(|stored| stored.is_same(record)), "the index shares the history's records");
+            bytes += live_bytes(record);
+        });
+        assert_eq!(self.live_bytes, bytes, "the live size is that of the live records");
         self.history.recompute_digest().with(self.scalars_digest())
     }
 
@@ -400,7 +388,7 @@ impl Mvcc {
 
     /// Returns the number of keys that currently exist.
     pub(crate) fn live_keys(&self) -> u64 {
-        self.live.len() as u64
+        self.index.live() as u64
     }
 
     /// Returns the number of records.
@@ -413,16 +401,13 @@ impl Mvcc {
         Mvcc { revision, compacted, sweep_next, ..Mvcc::default() }
     }
 
-    /// Adds a record from a snapshot. Records must be restored in write order.
-    pub(crate) fn restore(&mut self, contents: &Contents<'_>) {
-        if contents.is_tombstone() {
-            self.bury(contents);
-        } else if let Some(newest) = self.live.get_mut(contents.key) {
-            let record = self.history.append(contents, Some(Predecessor::of(newest)));
-            self.live_bytes += record.logical_bytes() - newest.logical_bytes();
-            *newest = record;
-        } else {
-            self.create(contents);
-        }
+    /// Sets the revisions and the sweep position of a restored store.
+    pub(crate) fn set_scalars(&mut self, revision: Revision, compacted: Revision, sweep_next: Position) {
+        (self.revision, self.compacted, self.sweep_next) = (revision, compacted, sweep_next);
     }
+}
+
+/// Returns what the newest record of a key adds to the live size.
+fn live_bytes(record: &Record) -> i64 {
+    if record.is_tombstone() { 0 } else { record.logical_bytes() }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::compression::codec;
 use super::packed::{self, Numbers, Packed};
 use crate::digest::Digest;
 use crate::proto::mvccpb;
@@ -98,10 +99,36 @@ impl<'a> Contents<'a> {
 /// therefore a single allocation, copied from the request so that it does not keep the request's buffer alive. The
 /// packed metadata comes first, so that writing the next version of the key touches only the start of the record.
 #[derive(Clone, Debug)]
-pub struct Record {
-    /// The head; the packed numbers; the key; the value.
-    data: Arc<[u8]>,
+pub struct Record(Form);
+
+#[derive(Clone, Debug)]
+enum Form {
+    /// The head, the packed numbers, the key and the value.
+    Plain(Arc<[u8]>),
+    Compressed(Arc<Compressed>),
 }
+
+#[derive(Debug)]
+struct Compressed {
+    /// Like a plain record, with a zstd frame in place of the value.
+    data: Arc<[u8]>,
+    base: Option<Record>,
+    value_len: usize,
+    /// The record's digest, so that the sweep need not decompress it.
+    digest: Digest,
+}
+
+/// A compressed value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Frame<'a> {
+    /// A zstd frame.
+    pub bytes: &'a [u8],
+    /// The earlier record whose value is the frame's dictionary.
+    pub base: Option<&'a Record>,
+}
+
+/// What a record counts for in addition to its key and value.
+const FLAT_BYTES: usize = 64;
 
 /// A record begins with its revision, with where its value begins, in four bytes, and where its key does, in one.
 const HEAD_BYTES: usize = 8 + 4 + 1;
@@ -109,9 +136,30 @@ const HEAD_BYTES: usize = 8 + 4 + 1;
 /// A record that is no longer than this is put together beside the heap.
 const SHORT_BYTES_MAX: usize = 512;
 
+impl Frame<'_> {
+    /// Returns the value, or `None` if the frame is corrupt or its value is not `len` bytes long.
+    pub fn decompress(&self, len: usize) -> Option<Vec<u8>> {
+        codec::decompress(self.bytes, &self.base.map(Record::value).unwrap_or_default(), len)
+    }
+}
+
 impl Record {
     /// Creates a record from its contents and the pointers to earlier versions.
     pub fn new(contents: &Contents<'_>, lineage: Lineage) -> Record {
+        Record(Form::Plain(Record::encode(contents, lineage)))
+    }
+
+    /// Creates a record that stores `frame`, which must decompress to the value in `contents`.
+    pub(crate) fn compressed(contents: &Contents<'_>, lineage: Lineage, frame: Frame<'_>) -> Record {
+        Record(Form::Compressed(Arc::new(Compressed {
+            data: Record::encode(&Contents { value: frame.bytes, ..*contents }, lineage),
+            base: frame.base.cloned(),
+            value_len: contents.value.len(),
+            digest: contents.digest(),
+        })))
+    }
+
+    fn encode(contents: &Contents<'_>, lineage: Lineage) -> Arc<[u8]> {
         let Contents { key, value, at, create_revision, version, lease } = *contents;
         let numbers = Numbers { sub: at.sub, create_revision, version, lease, lineage };
         let mut packed = Packed::new(HEAD_BYTES, &numbers, at.revision);
@@ -130,38 +178,72 @@ impl Record {
         let mut short = [0; SHORT_BYTES_MAX];
         if let Some(buffer) = short.get_mut(..len) {
             fill(buffer);
-            return Record { data: Arc::from(&*buffer) };
+            return Arc::from(&*buffer);
         }
         let mut data: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
         fill(Arc::get_mut(&mut data).expect("nobody else has it yet"));
-        Record { data }
+        data
     }
 
-    /// Returns the record's fields.
-    pub fn contents(&self) -> Contents<'_> {
+    #[inline]
+    fn data(&self) -> &Arc<[u8]> {
+        match &self.0 {
+            Form::Plain(data) => data,
+            Form::Compressed(compressed) => &compressed.data,
+        }
+    }
+
+    #[inline]
+    fn as_compressed(&self) -> Option<&Compressed> {
+        if let Form::Compressed(compressed) = &self.0 { Some(compressed) } else { None }
+    }
+
+    /// Returns the compressed value, or `None` if the value is stored as it is.
+    #[inline]
+    pub(crate) fn frame(&self) -> Option<Frame<'_>> {
+        self.as_compressed().map(|it| Frame { bytes: &it.data[self.value_start()..], base: it.base.as_ref() })
+    }
+
+    /// Returns the record that this one was compressed against.
+    pub(crate) fn base(&self) -> Option<&Record> {
+        self.as_compressed()?.base.as_ref()
+    }
+
+    /// Returns the number of frames that reading the value decompresses.
+    pub(crate) fn frames(&self) -> usize {
+        self.as_compressed().map_or(0, |it| 1 + it.base.as_ref().map_or(0, Record::frames))
+    }
+
+    /// Calls `read` with the record's fields. This decompresses a compressed value.
+    pub fn with_contents<T>(&self, read: impl FnOnce(&Contents<'_>) -> T) -> T {
+        read(&Contents { value: &self.value(), ..self.stored_contents() })
+    }
+
+    /// Returns the record's fields, with the frame in place of a compressed value.
+    pub(crate) fn stored_contents(&self) -> Contents<'_> {
         let Numbers { sub, create_revision, version, lease, .. } = self.visible_numbers();
         let at = Position { revision: self.revision(), sub };
-        Contents { key: self.key(), value: &self.data[self.value_start()..], at, create_revision, version, lease }
+        Contents { key: self.key(), value: &self.data()[self.value_start()..], at, create_revision, version, lease }
     }
 
     #[inline]
     pub(super) fn revision(&self) -> Revision {
-        Revision::from_le_bytes(self.data[..8].try_into().expect("eight bytes"))
+        Revision::from_le_bytes(self.data()[..8].try_into().expect("eight bytes"))
     }
 
     #[inline]
     fn key_start(&self) -> usize {
-        usize::from(self.data[12])
+        usize::from(self.data()[12])
     }
 
     #[inline]
     fn value_start(&self) -> usize {
-        u32::from_le_bytes(self.data[8..12].try_into().expect("four bytes")) as usize
+        u32::from_le_bytes(self.data()[8..12].try_into().expect("four bytes")) as usize
     }
 
     #[inline]
     fn packed(&self) -> &[u8] {
-        &self.data[HEAD_BYTES..self.key_start()]
+        &self.data()[HEAD_BYTES..self.key_start()]
     }
 
     /// Decodes all metadata at once, which is faster than calling several accessors.
@@ -171,31 +253,32 @@ impl Record {
 
     /// Decodes the record's metadata, except for its [`Lineage`] (the pointers to earlier versions of the key).
     #[inline]
-    fn visible_numbers(&self) -> Numbers {
+    pub(super) fn visible_numbers(&self) -> Numbers {
         packed::unpack_visible(self.packed(), self.revision()).0
     }
 
     /// The key.
     #[inline]
     pub fn key(&self) -> &[u8] {
-        &self.data[self.key_start()..self.value_start()]
+        &self.data()[self.key_start()..self.value_start()]
     }
 
-    /// The value; empty for a deletion.
+    /// The value; empty for a deletion. Each call decompresses a compressed value.
     #[inline]
     pub fn value(&self) -> Cow<'_, [u8]> {
-        Cow::Borrowed(&self.data[self.value_start()..])
+        let Some(frame) = self.frame() else { return Cow::Borrowed(&self.data()[self.value_start()..]) };
+        Cow::Owned(frame.decompress(self.value_len()).expect("a frame is verified before it is stored"))
     }
 
     /// Returns the length of the value, in O(1).
     #[inline]
     pub fn value_len(&self) -> usize {
-        self.data.len() - self.value_start()
+        self.as_compressed().map_or_else(|| self.data().len() - self.value_start(), |it| it.value_len)
     }
 
     /// Converts the record to a `KeyValue` without its value, in O(1).
     pub fn to_key_only(&self) -> mvccpb::KeyValue {
-        mvccpb::KeyValue { value: Bytes::new(), ..self.to_key_value() }
+        mvccpb::KeyValue { value: Bytes::new(), ..self.to_stored_key_value() }
     }
 
     /// Returns the record's position in the history.
@@ -231,26 +314,50 @@ impl Record {
 
     /// Returns the digest of the record's contents, which excludes the lineage.
     pub fn digest(&self) -> Digest {
-        self.contents().digest()
+        self.as_compressed().map_or_else(|| self.stored_contents().digest(), |it| it.digest)
     }
 
     /// Returns whether two records are byte-identical, which implies equal contents without decoding them. The converse
-    /// does not hold: two members may store the same contents with different lineages.
+    /// does not hold: two members may store the same contents with different lineages, or compressed.
     pub fn is_copy_of(&self, other: &Record) -> bool {
-        self.data == other.data
+        matches!((&self.0, &other.0), (Form::Plain(ours), Form::Plain(theirs)) if ours == theirs)
+    }
+
+    /// Returns whether the two records share their memory.
+    pub(super) fn is_same(&self, other: &Record) -> bool {
+        Arc::ptr_eq(self.data(), other.data())
+    }
+
+    /// Returns the size of the encoded record. For a plain one, this does not touch its memory.
+    #[inline]
+    pub(super) fn encoded_len(&self) -> usize {
+        self.data().len()
+    }
+
+    /// Returns the logical size less what compression saves. It exceeds the record's size in a snapshot.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        (self.data().len() - self.key_start() + FLAT_BYTES) as u64
     }
 
     /// Returns the record's logical size, which is the same on all members: its key and value plus a fixed overhead.
     pub fn logical_bytes(&self) -> i64 {
-        const FLAT_BYTES: usize = 64;
-        i64::try_from(self.data.len() - self.key_start() + FLAT_BYTES).expect("a record fits in memory")
+        i64::try_from(self.key().len() + self.value_len() + FLAT_BYTES).expect("a record fits in memory")
     }
 
     /// Converts the record to a `KeyValue`. A deletion has only its key and revision (contract, section 1.2).
     pub fn to_key_value(&self) -> mvccpb::KeyValue {
+        let mut key_value = self.to_stored_key_value();
+        if self.as_compressed().is_some() {
+            key_value.value = self.value().into_owned().into();
+        }
+        key_value
+    }
+
+    #[inline]
+    fn to_stored_key_value(&self) -> mvccpb::KeyValue {
         let Numbers { create_revision, version, lease, .. } = self.visible_numbers();
         // They keep the record, so that a long value is not copied.
-        let data = Bytes::from_owner(self.data.clone());
+        let data = Bytes::from_owner(self.data().clone());
         mvccpb::KeyValue {
             key: data.slice(self.key_start()..self.value_start()),
             create_revision,
@@ -293,7 +400,7 @@ mod tests {
         let long = Contents { value: &long, ..put };
         for contents in [put, long, Contents { value: b"", ..put }, Contents::tombstone(b"key", at)] {
             let record = Record::new(&contents, lineage);
-            assert_eq!((record.contents(), record.lineage()), (contents, lineage));
+            assert_eq!((record.stored_contents(), record.lineage()), (contents, lineage));
             let kv = record.to_key_value();
             assert_eq!((&kv.key[..], &kv.value[..]), (contents.key, contents.value));
         }

@@ -234,7 +234,20 @@ impl StoreView {
 
     /// Returns the approximate memory that the keys and their history take on this member, in bytes. O(1).
     pub fn memory_bytes(&self) -> u64 {
-        self.logical_bytes().0.unsigned_abs()
+        /// A key's share of the index.
+        const KEY_BYTES: u64 = 48;
+        self.stored_bytes() + self.key_count() * KEY_BYTES
+    }
+
+    /// Returns the logical size with the history, less what compression saves on this member. It is an upper bound on
+    /// what the records take in a snapshot.
+    pub fn stored_bytes(&self) -> u64 {
+        self.store.mvcc.history.stored_bytes()
+    }
+
+    /// Returns the size of the newest records, which this member has not considered for compression yet.
+    pub fn unexamined_bytes(&self) -> u64 {
+        self.store.mvcc.history.unexamined_bytes()
     }
 
     /// Returns the state digest, which is equal on all members at the same applied index. O(1).

@@ -11,7 +11,7 @@ use crate::peer::{self, Speaker};
 use crate::proto::detcdpeer::frame::Body;
 use crate::proto::etcdserverpb as pb;
 use crate::snapshot::{SnapshotLoader, SnapshotWriter};
-use crate::state_machine::{Command, StateMachine};
+use crate::state_machine::{Command, Compressor, StateMachine};
 use crate::types::{ClusterId, LeaseId, NodeId, StreamId, Term};
 use crate::watch::WatchHub;
 use crate::{Instant, Member, NodeConfig, Outputs};
@@ -151,11 +151,19 @@ pub fn valid_frame(raft: Vec<u8>) -> Vec<u8> {
     peer::encode(&speaker, NodeId(1), Body::Raft(raft.into())).into()
 }
 
-/// Returns a valid input for [`checkpoint`], with chunks of about `chunk_bytes`.
+/// Returns a valid input for [`checkpoint`], with chunks of about `chunk_bytes`. If that is odd, the store has
+/// compressed values.
 pub fn valid_checkpoint(chunk_bytes: usize) -> Vec<u8> {
+    let mut machine = store();
+    for version in 0..3 * (chunk_bytes % 2) {
+        let value = format!("{:?} {version}", (1_000..1_030).collect::<Vec<_>>()).into();
+        let put = Some(pb::PutRequest { key: "c".into(), value, ..Default::default() });
+        machine.apply(machine.applied().next(), &Command::from(pb::InternalRaftRequest { put, ..Default::default() }));
+        machine.compress(&mut Compressor::new(0), u64::MAX);
+    }
     let conf_state = ConfState { voters: vec![NodeId(1)], ..Default::default() };
-    let meta = SnapshotMeta { index: store().applied(), term: Term(1), conf_state };
-    let mut writer = SnapshotWriter::new(store().view(), meta, store().view().cluster_id());
+    let meta = SnapshotMeta { index: machine.applied(), term: Term(1), conf_state };
+    let mut writer = SnapshotWriter::new(machine.view(), meta, machine.view().cluster_id());
     let mut bytes = vec![50];
     while let Some(chunk) = writer.next_chunk(chunk_bytes) {
         bytes.extend_from_slice(&chunk);

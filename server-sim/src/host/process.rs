@@ -178,6 +178,7 @@ impl Environment for Process {
             ($($field:ident)+) => { $(config.$field = planned.$field;)+ };
         }
         copy!(wal_segment_bytes wal_writes_in_flight_max wal_write_bytes_max wal_mark_interval_bytes wal_terms_ahead);
+        copy!(compresses_values compress_value_bytes_min compress_hot_bytes compress_step_bytes);
         copy!(log_bytes_max checkpoint_growth_percent checkpoint_chunk_bytes append_bytes_max appends_in_flight_max);
         copy!(forwards_in_flight_max calls_waiting_max apply_lag_max uncommitted_bytes_max scan_keys_max healthy_after);
         copy!(lease_checkpoint_interval auto_compaction watch_batch_bytes watch_fragment_bytes watch_slice_events);

@@ -99,6 +99,8 @@ flags! {
     "max-learners", "1", "Maximum number of learners in the cluster";
     "strict-reconfig-check", "true", "Reject membership changes that could cause quorum loss";
 
+    "compress-values", "true",
+        "Compress cold values in memory, checkpoints and snapshots. If false, compressed ones are expanded at startup";
     "max-txn-ops", "128", "Maximum number of operations in a transaction";
     "max-request-bytes", "1572864", "Maximum client request size in bytes. Values above 32 MiB are treated as 32 MiB";
     "max-concurrent-streams", "16384",
@@ -230,6 +232,7 @@ const SWITCHES: &[&str] = &[
     "enable-log-rotation",
     "force-new-cluster",
     "hold-cluster-version",
+    "compress-values",
     "initial-corrupt-check",
     "peer-auto-tls",
     "peer-client-cert-auth",

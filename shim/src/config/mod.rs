@@ -76,6 +76,8 @@ pub struct Config {
     pub seeks_promotion: bool,
     /// Whether this member keeps the cluster at its version until an operator finalizes the upgrade.
     pub holds_version: bool,
+    /// `--compress-values`.
+    pub compresses_values: bool,
     /// Whether to reject membership changes that could cause quorum loss.
     pub strict_reconfiguration: bool,
     /// The maximum number of learners in the cluster.
@@ -204,6 +206,7 @@ impl Config {
             forces_new_cluster: switch(given, "force-new-cluster")?,
             seeks_promotion: switch(given, "auto-promote-learner")?,
             holds_version: switch(given, "hold-cluster-version")?,
+            compresses_values: switch(given, "compress-values")?,
             strict_reconfiguration: switch(given, "strict-reconfig-check")?,
             learners_max: usize_of(number(given, "max-learners", 0, u64::from(u32::MAX))?),
             cluster_token: text(given, "initial-cluster-token").to_string(),
@@ -272,6 +275,7 @@ impl Config {
             may_found: self.has_valid_initial_cluster && !self.joins,
             seeks_promotion: self.seeks_promotion,
             holds_version: self.holds_version,
+            compresses_values: self.compresses_values,
             strict_reconfiguration: self.strict_reconfiguration,
             learners_max: self.learners_max,
             client_urls: self.advertise_client_urls.iter().map(Url::to_string).collect(),

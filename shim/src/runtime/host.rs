@@ -127,6 +127,14 @@ impl Host {
         processors.map_or(1, |processors| processors.get().div_ceil(2))
     }
 
+    /// Lowers the CPU priority of the calling thread. Only Linux has a priority for each thread.
+    pub(crate) fn lower_priority(&self) {
+        if cfg!(target_os = "linux") && self.simulated.is_none() {
+            // This fails if the whole process has a lower priority already.
+            let _ = rustix::process::setpriority_process(None, 10);
+        }
+    }
+
     /// Returns `usual`, unless a simulator has chosen another value for `limit`.
     pub(crate) fn limit(&self, limit: Limit, usual: usize) -> usize {
         self.simulated.as_ref().and_then(|environment| environment.limit(limit)).unwrap_or(usual)

@@ -86,7 +86,7 @@ impl ReportedRevision {
     fn take<'a>(&mut self, records: &mut &[&'a Record]) -> Result<(), Option<&'a Record>> {
         for (event, kv) in with_keys(&self.events) {
             let record = records.split_off_first().copied();
-            let same = record.filter(|record| shows(&record.contents(), event, kv)).ok_or(record)?;
+            let same = record.filter(|record| record.with_contents(|it| shows(it, event, kv))).ok_or(record)?;
             self.record = (self.events.len() == 1).then(|| same.clone());
         }
         Ok(())

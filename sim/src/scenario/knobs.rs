@@ -81,6 +81,14 @@ knobs! {
     checkpoint_chunk_bytes: 1..=GIB, Member(6), Small(5, [CHUNK_BYTES_MIN, 1 << 10], [CHUNK_BYTES_MIN, 16 << 10]);
     /// How many applied entries stay in memory for followers that lag behind.
     catchup_entries: 0..=u64::MAX, Member(7), Small(6, [0, 20], [0, 100]);
+    /// The size of the newest records, which are not compressed. Apply waits for compression at about twice this.
+    compress_hot_bytes: 0..=u64::MAX, Member(60), Sometimes(60, 400, [0, 4 << 10]);
+    /// Shorter values are not compressed.
+    compress_value_bytes_min: 0..=GIB, Member(61), Among(60, 370, [0, 100]);
+    /// The approximate size of the records that one step compresses.
+    compress_step_bytes: 1..=GIB, Member(62), Among(60, 400, [64, 2 << 10]);
+    /// If 0, a member compresses nothing, and decompresses the snapshots that it receives.
+    compress_values in compresses_values: 0..=1, Member(63), Among(60, 80, [0, 1]);
     /// The approximate maximum size of one append message to a follower.
     append_bytes_max: 1..=GIB, Member(8), Small(7, [64, 1 << 10], [64, 16 << 10]);
     /// The maximum number of unacknowledged append messages to one follower.

@@ -230,7 +230,15 @@ fn write_padded(id: u64, place: u64, bytes: u64, out: &mut Vec<u8>) {
     write_digits(id, out);
     out.push(b'.');
     write_digits(place, out);
+    let dots_end = out.len() + 16;
     out.resize(end.max(out.len()), b'.');
+    // Long values end in one of three texts, so that they compress only against each other, or in dots.
+    if !id.is_multiple_of(4) {
+        for (number, part) in (0..).zip(out.get_mut(dots_end..).unwrap_or_default().chunks_mut(8)) {
+            let text = nth(id % 4, number).to_le_bytes().map(|byte| b'a' + byte % 26);
+            part.copy_from_slice(&text[..part.len()]);
+        }
+    }
 }
 
 /// Key and value are parts of one message, as in what a server receives.

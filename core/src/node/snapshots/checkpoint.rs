@@ -100,10 +100,9 @@ impl Checkpoints {
     }
 }
 
-/// Returns the logical size of the state, which is equal on all members.
+/// Returns the size of the state as this member stores it.
 pub(super) fn stored_bytes(state: &StateMachine) -> u64 {
-    let (stored_bytes, _) = state.as_view().logical_bytes();
-    u64::try_from(stored_bytes).expect("nothing takes less than nothing")
+    state.as_view().stored_bytes()
 }
 
 impl Snapshots {

@@ -23,6 +23,7 @@ use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
 use crate::node::snapshots::window::CHUNKS_IN_FLIGHT_MAX;
 use crate::node::store::Store;
+use crate::node::store::compression::Compression;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::snapshot::{SnapshotError, SnapshotLoader, checkpoint_name};
@@ -115,8 +116,8 @@ impl Arriving {
 }
 
 impl Stage {
-    fn begun() -> Stage {
-        Stage::Fetching(Arriving::default())
+    fn begun(ctx: &NodeContext) -> Stage {
+        Stage::Fetching(Arriving { loader: Box::new(SnapshotLoader::for_member(&ctx.config)), ..Arriving::default() })
     }
 
     /// Passes the loaded state to the driver to drop, since it may be large.
@@ -236,6 +237,7 @@ impl Snapshots {
             let had = &fetch.announced;
             let same_leader = (had.from, had.leads_in) == (announced.from, announced.leads_in);
             if had.meta == announced.meta && (had.from == announced.from || fetch.is_whole) {
+                // If the sender has compressed more since, its chunks fail validation and the transfer restarts.
                 fetch.announced = announced;
                 return;
             }
@@ -257,7 +259,7 @@ impl Snapshots {
         self.checkpoint_abandon(log, out);
         let file = CheckpointFile::new(&announced.meta);
         let give_up_at = ctx.now + sender_timeout(ctx);
-        let fetch = Fetch { announced, file, next: 0, is_whole: false, stage: Stage::begun(), give_up_at };
+        let fetch = Fetch { announced, file, next: 0, is_whole: false, stage: Stage::begun(ctx), give_up_at };
         let Announced { from, meta, .. } = &fetch.announced;
         out.activity.events.push(Event::SnapshotFetchStarted { from: *from, index: meta.index });
         (self.receiving.fetch, self.receiving.retries) = (Some(fetch), 0);
@@ -395,7 +397,7 @@ impl Snapshots {
     /// Completes the file after all chunks are written, if they form the announced snapshot.
     fn received_whole(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_mut().expect("it was received");
-        let Stage::Fetching(Arriving { loader, .. }) = std::mem::replace(&mut fetch.stage, Stage::begun()) else {
+        let Stage::Fetching(Arriving { loader, .. }) = std::mem::replace(&mut fetch.stage, Stage::begun(ctx)) else {
             unreachable!("chunks were being written");
         };
         let loaded = loader.partial();
@@ -418,7 +420,7 @@ impl Snapshots {
         if log.consensus.contains(&fetch.announced.meta) {
             return self.receiving_cancel_redundant(ctx, log, out);
         }
-        let Stage::Finishing(state) = std::mem::replace(&mut fetch.stage, Stage::begun()) else {
+        let Stage::Finishing(state) = std::mem::replace(&mut fetch.stage, Stage::begun(ctx)) else {
             unreachable!("the file was being finished");
         };
         fetch.stage = Stage::Loaded(state);
@@ -502,6 +504,7 @@ impl Snapshots {
         let installed = self.receiving.installing.take_if(|installing| installing.write <= write);
         let Some(Installing { hard_state, meta, state, .. }) = installed else { return false };
         store.hashes.forget(out);
+        store.compression = Compression::new(&ctx.config);
         let before = std::mem::replace(&mut store.state, *state);
         out.effects.push(Effect::Discard(Garbage(before.view())));
         let state = store.state.digest();

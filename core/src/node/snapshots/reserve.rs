@@ -67,7 +67,7 @@ pub(crate) enum ReserveProgress {
     Gone,
 }
 
-/// Returns an upper bound on the size of the next checkpoint. A record's logical size exceeds its size in the file.
+/// Returns an upper bound on the size of the next checkpoint. A record's stored size exceeds its size in the file.
 fn checkpoint_bytes(store: &Store) -> u64 {
     let view = store.state.as_view();
     stored_bytes(&store.state) + view.lease_count() * LEASE_BYTES_MAX + view.auth().stored_bytes() + HEADER_BYTES_MAX

@@ -74,6 +74,7 @@ impl Store {
         // Only wakeups continue a sliced entry. With a slice for every input, heartbeats would queue behind requests.
         while (self.is_wakeup || !self.state.is_applying())
             && !self.is_slice_spent(ctx)
+            && (self.state.is_applying() || !self.compression.is_behind)
             && let Some(entry) = self.unapplied.pop_front()
         {
             let command = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known);

@@ -6,6 +6,7 @@
 pub(crate) mod apply;
 pub(crate) mod attributes;
 pub(crate) mod auto_compaction;
+pub(crate) mod compression;
 pub(crate) mod corruption_check;
 pub(crate) mod divergence;
 pub(crate) mod hashes;
@@ -28,6 +29,7 @@ use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::attributes::Attributes;
 use crate::node::store::auto_compaction::Compactor;
+use crate::node::store::compression::Compression;
 use crate::node::store::corruption_check::Comparison;
 use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
@@ -65,6 +67,7 @@ pub(crate) struct Store {
     /// The earliest time at which to propose a newer cluster version.
     next_raise: Instant,
     pub(crate) compactor: Compactor,
+    pub(crate) compression: Compression,
     pub(crate) hashes: Hashes,
     pub(crate) comparison: Comparison,
     pub(crate) divergence: DivergenceCheck,
@@ -92,6 +95,7 @@ impl Store {
             sweep: Sweep::default(),
             next_raise: Instant::default(),
             compactor: Compactor::new(config.auto_compaction, now),
+            compression: Compression::new(config),
             hashes: Hashes::default(),
             comparison: Comparison::new(config, now),
             divergence: DivergenceCheck::default(),

@@ -15,6 +15,9 @@ use crate::time::Instant;
 /// The minimum time between two slices.
 const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
+/// A slice removes about this much at most, because each plain value is hashed to update the state digest.
+const SLICE_BYTES_MAX: usize = 16 << 20;
+
 /// The pacing of the sweep's proposals.
 #[derive(Default)]
 pub(crate) struct Sweep {
@@ -38,7 +41,8 @@ impl Store {
         if self.next_sweep(ctx, clients, log).is_some_and(|at| at <= ctx.now) {
             // A slice that is refused is tried again, but not at once.
             self.sweep.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN);
-            let sweep = Some(etcd::SweepRequest { records: ctx.config.sweep_records });
+            let records = self.state.as_view().store.mvcc.sweep_batch(ctx.config.sweep_records, SLICE_BYTES_MAX);
+            let sweep = Some(etcd::SweepRequest { records });
             let entry = etcd::InternalRaftRequest { sweep, ..Default::default() };
             self.sweep.slice = clients.queue_internal(ctx, self.sweep.slice, entry, out);
         }

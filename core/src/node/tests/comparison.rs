@@ -43,9 +43,9 @@ fn spoil(cluster: &mut Cluster, at: usize, key: &str) {
     alter(cluster, at, |store| {
         let mut mvcc = Mvcc::with_scalars(store.mvcc.revision(), store.mvcc.compacted(), store.mvcc.sweep_next());
         for record in store.mvcc.records_after(None) {
-            let contents = record.contents();
+            let contents = record.stored_contents();
             let is_it = contents.key == key.as_bytes();
-            mvcc.restore(&Contents { value: if is_it { b"spoiled" } else { contents.value }, ..contents });
+            mvcc.append(&Contents { value: if is_it { b"spoiled" } else { contents.value }, ..contents }, None);
         }
         store.mvcc = mvcc;
     });

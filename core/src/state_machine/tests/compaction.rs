@@ -214,14 +214,14 @@ fn run(mvcc: &mut Mvcc, step: &Step, sweeps: bool) {
 fn all_at(mvcc: &Mvcc, at: ReadAt) -> Vec<Contents<'_>> {
     let mut records = Vec::new();
     mvcc.visit(&KeyRange::new(&bytes("\0"), &bytes("\0")), at, |record| {
-        records.push(record.contents());
+        records.push(record.stored_contents());
         true
     });
     records
 }
 
 fn events_from(mvcc: &Mvcc, first: Revision) -> Vec<Contents<'_>> {
-    mvcc.events(first, i64::MAX).map(|record| record.contents()).collect()
+    mvcc.events(first, i64::MAX).map(|record| record.stored_contents()).collect()
 }
 
 proptest! {
@@ -273,4 +273,15 @@ proptest! {
         let stored: Vec<_> = mvcc.records_after(None).map(|record| record.at()).collect();
         prop_assert_eq!(stored, expected);
     }
+}
+
+#[test]
+fn a_sweep_batch_ends_when_it_has_removed_enough_bytes() {
+    let mut mvcc = Mvcc::default();
+    for _ in 0..20 {
+        mvcc.put(b"k", Some(&[0; 1_000]), Some(0));
+        mvcc.commit();
+    }
+    mvcc.compact(21).expect("the revision exists");
+    assert_eq!([3_000, 100_000].map(|bytes_max| mvcc.sweep_batch(50, bytes_max)), [4, 50]);
 }

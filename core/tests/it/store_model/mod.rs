@@ -1,5 +1,6 @@
 //! Compares the store with a simple reference model of etcd, over random sequences of operations.
 
+mod compression;
 mod generate;
 mod model;
 mod overlaps;

@@ -25,12 +25,12 @@ fn meta(machine: &StateMachine) -> SnapshotMeta {
     }
 }
 
-fn write(machine: &StateMachine, chunk_bytes: usize) -> Vec<Vec<u8>> {
+pub fn write(machine: &StateMachine, chunk_bytes: usize) -> Vec<Vec<u8>> {
     let mut writer = SnapshotWriter::new(machine.view(), meta(machine), ClusterId(1));
     std::iter::from_fn(|| writer.next_chunk(chunk_bytes)).map(|chunk| chunk.to_vec()).collect()
 }
 
-fn load(bytes: &[u8], slice: usize) -> Result<(SnapshotMeta, StateMachine), SnapshotError> {
+pub fn load(bytes: &[u8], slice: usize) -> Result<(SnapshotMeta, StateMachine), SnapshotError> {
     let mut loader = SnapshotLoader::new();
     for slice in bytes.chunks(slice) {
         loader.feed(slice)?;
@@ -44,7 +44,7 @@ fn state(steps: &[Step]) -> (StateMachine, Model) {
     (machine, model)
 }
 
-fn run(steps: &[Step], machine: &mut StateMachine, model: &mut Model) {
+pub fn run(steps: &[Step], machine: &mut StateMachine, model: &mut Model) {
     for step in steps {
         let Some(command) = entry(machine, step) else { continue };
         machine.apply(machine.applied().next(), &command).result.ok();

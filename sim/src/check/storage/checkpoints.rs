@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use detcd_core::snapshot::{SnapshotLoader, parse_checkpoint_name};
 use detcd_core::types::LogIndex;
-use detcd_core::{NodeConfig, StoreView};
+use detcd_core::{DiskAction, DiskReply, NodeConfig, StoreView};
 
 use super::files::is_checkpoint;
 use super::state_bytes;
+use crate::disk::Disk;
 use crate::observe::StepEnd;
 
 /// The size that an entry counts for in addition to its data.
@@ -36,12 +38,26 @@ impl State {
 }
 
 /// The newest states that any member has checkpointed or sent, and from which a member may therefore restart.
+/// `None` stands for one that a member had compressed, so that its size differs between members.
 #[derive(Debug, Default)]
-pub(super) struct States(BTreeMap<LogIndex, State>);
+pub(super) struct States(BTreeMap<LogIndex, Option<State>>);
 
 impl States {
+    /// Returns the state at `index` from which a member has restarted, if it is known.
+    fn recovered(&self, config: &NodeConfig, index: LogIndex, disk: &Disk) -> Option<State> {
+        self.0.get(&index)?.or_else(|| {
+            let file = disk.files().find(|file| parse_checkpoint_name(file).is_some_and(|(_, at)| at == index))?;
+            let read = DiskAction::Read { file: file.into(), offset: 0, len: disk.size_of(file)? };
+            let Ok(DiskReply::Data(bytes)) = disk.clone().perform(read) else { return None };
+            let mut loader = SnapshotLoader::for_member(config);
+            loader.feed(&bytes).ok()?;
+            Some(State::of(&loader.finish().ok()?.1.view()))
+        })
+    }
+
     pub(super) fn remember(&mut self, view: &StoreView) {
-        self.0.insert(view.applied(), State::of(view));
+        let state = self.0.entry(view.applied()).or_insert(Some(State::of(view)));
+        state.take_if(|_| view.stored_bytes() != view.logical_bytes().0.unsigned_abs());
         if self.0.len() > STATES_MAX {
             self.0.pop_first();
         }
@@ -71,11 +87,11 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     /// Starts with the first step of a member that has recovered.
-    pub(super) fn new(replayed: Replayed, step: &StepEnd<'_>, states: &States) -> Checkpoints {
+    pub(super) fn new(config: &NodeConfig, replayed: Replayed, step: &StepEnd<'_>, states: &States) -> Checkpoints {
         let (index, log_bytes) = (replayed.after, replayed.bytes + replayed.entries * ENTRY_FLAT_BYTES);
         let is_first = !step.disk.files().any(is_checkpoint);
         let empty = State { index, bytes: 0, version: step.view.version() };
-        let newest = if is_first { Some(empty) } else { states.0.get(&index).copied() };
+        let newest = if is_first { Some(empty) } else { states.recovered(config, index, step.disk) };
         Checkpoints { log_bytes, newest: newest.map(|state| (state, 0)), writing: None, is_first }
     }
 

@@ -2,13 +2,14 @@
 //!
 //! The rules are those of ARCHITECTURE.md, "Storage", and of the fields of [`NodeConfig`]. `files` has those for WAL
 //! writes, obsolete files and the disk reserve, `checkpoints` says when a checkpoint is due, and `memory` bounds the
-//! in-memory log from both sides.
+//! in-memory log from both sides. `compression` bounds the values that wait to be compressed.
 //!
 //! No rule has a deadline in simulated time, so pauses, clock faults and slow disks need no excuse. What must happen is
 //! checked when the member is *at rest*: it has no disk operation in flight, is not receiving a snapshot, and has had
 //! time to recover from a full disk. Whatever it has left undone by then, it has forgotten.
 
 mod checkpoints;
+mod compression;
 mod files;
 mod memory;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use detcd_core::{DiskAction, Instant, Mark, NodeConfig, Note, Phase, StoreView};
 use raft::eraftpb::MessageType;
 
 use self::checkpoints::{Checkpoints, Replayed, States};
+use self::compression::Compression;
 use self::files::Files;
 use self::memory::Memory;
 use super::{CheckConfig, Checker, Interest, Violation};
@@ -41,9 +43,9 @@ const ENTRIES_MAX: usize = 50_000;
 /// The size of the data of each entry that any member has written to its WAL.
 type EntrySizes = BTreeMap<(LogIndex, Term), u64>;
 
-/// Returns the logical size of a store with its history.
+/// Returns the size of a store with its history, as its member stores it.
 fn state_bytes(view: &StoreView) -> u64 {
-    view.logical_bytes().0.unsigned_abs()
+    view.stored_bytes()
 }
 
 /// One incarnation of a member.
@@ -66,6 +68,7 @@ struct Running {
     files: Files,
     replayed: Option<Replayed>,
     checkpoints: Checkpoints,
+    compression: Compression,
     memory: Memory,
     /// The number of heartbeat intervals in which the member took a step, and the start of the next one.
     ticks: u64,
@@ -90,6 +93,7 @@ impl Running {
             files: Files::default(),
             replayed: None,
             checkpoints: Checkpoints::default(),
+            compression: Compression::default(),
             memory: Memory::default(),
             ticks: 0,
             next_tick: None,
@@ -113,7 +117,8 @@ impl Running {
             });
             let start = start.unwrap_or(step.log_base);
             let replayed = self.replayed.unwrap_or(Replayed { after: start, entries: 0, bytes: 0 });
-            (self.checkpoints, self.memory) = (Checkpoints::new(replayed, step, states), Memory::new(start));
+            (self.checkpoints, self.memory) =
+                (Checkpoints::new(&self.config, replayed, step, states), Memory::new(start));
         }
         if self.next_tick.is_none_or(|at| step.now >= at) {
             (self.ticks, self.next_tick) = (self.ticks + 1, Some(step.now + self.config.heartbeat_interval));
@@ -136,6 +141,7 @@ impl Running {
             self.take_note(note, step, sizes, states)?;
         }
         self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
+        self.compression.step_ended(&self.config, step)?;
         self.memory.step_ended(&self.config, step, self.lacks_sizes)
     }
 

@@ -1,0 +1,93 @@
+//! The encoding of MVCC records in a snapshot.
+//!
+//! ```text
+//! record   := position | create revision i64 | version i64 | lease i64 | key | value      up to `detcdck5`
+//! record6  := record | flags u8 | length u32 if COMPRESSED | base position if HAS_BASE    in `detcdck6`
+//! position := revision i64 | sub-revision u32
+//! ```
+//!
+//! A compressed value is a zstd frame, and its base is an earlier record of the snapshot.
+
+use std::borrow::Cow;
+
+use super::codec::{Decoder, Encoder, length};
+use crate::state_machine::compression::FRAMES_MAX;
+use crate::state_machine::record::{Contents, Frame, Position, Record};
+
+const COMPRESSED: u8 = 1;
+const HAS_BASE: u8 = 2;
+/// The record is compacted, and is only the base of later ones.
+const RETAINED: u8 = 4;
+
+pub(super) fn encode_position(chunk: &mut Encoder, at: Position) {
+    chunk.i64(at.revision);
+    chunk.u32(at.sub);
+}
+
+pub(super) fn decode_position(decoder: &mut Decoder<'_>) -> Option<Position> {
+    Some(Position { revision: decoder.i64()?, sub: decoder.u32()? })
+}
+
+pub(super) fn encode_record(chunk: &mut Encoder, record: &Record) {
+    let Contents { key, value, at, create_revision, version, lease } = record.stored_contents();
+    let mut head = [0; 40];
+    head[0..8].copy_from_slice(&at.revision.to_le_bytes());
+    head[8..12].copy_from_slice(&at.sub.to_le_bytes());
+    head[12..20].copy_from_slice(&create_revision.to_le_bytes());
+    head[20..28].copy_from_slice(&version.to_le_bytes());
+    head[28..36].copy_from_slice(&lease.to_le_bytes());
+    head[36..40].copy_from_slice(&length(key).to_le_bytes());
+    let pieces = [&head[..], key, &length(value).to_le_bytes(), value];
+    chunk.bytes.reserve(pieces.iter().map(|piece| piece.len()).sum());
+    pieces.into_iter().for_each(|piece| chunk.bytes.extend_from_slice(piece));
+}
+
+pub(super) fn decode_record<'a>(decoder: &mut Decoder<'a>) -> Option<Contents<'a>> {
+    let at = decode_position(decoder)?;
+    let create_revision = decoder.i64()?;
+    let version = decoder.i64()?;
+    let lease = decoder.i64()?;
+    let key = decoder.string()?;
+    let value = decoder.string()?;
+    Some(Contents { key, value, at, create_revision, version, lease })
+}
+
+/// Writes the fields that follow a record in `detcdck6`.
+pub(super) fn encode_form(chunk: &mut Encoder, record: &Record, is_retained: bool) {
+    let retained = if is_retained { RETAINED } else { 0 };
+    let Some(frame) = record.frame() else { return chunk.u8(retained) };
+    chunk.u8(retained | COMPRESSED | if frame.base.is_some() { HAS_BASE } else { 0 });
+    chunk.u32(u32::try_from(record.value_len()).expect("long values are not compressed"));
+    if let Some(base) = frame.base {
+        encode_position(chunk, base.at());
+    }
+}
+
+/// How a record's value is stored.
+pub(super) struct Form {
+    pub is_retained: bool,
+    /// The length of the value, if it is compressed.
+    len: Option<usize>,
+    pub base: Option<Record>,
+}
+
+impl Form {
+    /// Reads what [`encode_form`] wrote, and looks the base up with `find`.
+    pub fn decode(decoder: &mut Decoder<'_>, find: impl FnOnce(Position) -> Option<Record>) -> Option<Form> {
+        let flags =
+            decoder.u8().filter(|flags| [0, COMPRESSED, COMPRESSED | HAS_BASE].contains(&(flags & !RETAINED)))?;
+        let len = if flags & COMPRESSED != 0 { Some(decoder.u32()? as usize) } else { None };
+        let base = match flags & HAS_BASE {
+            0 => None,
+            _ => Some(find(decode_position(decoder)?).filter(|base| base.frames() < FRAMES_MAX)?),
+        };
+        Some(Form { is_retained: flags & RETAINED != 0, len, base })
+    }
+
+    /// Returns the value that `stored` stands for, and its frame if it is compressed, or `None` if that is corrupt.
+    pub fn expand<'a>(&'a self, stored: &'a [u8]) -> Option<(Cow<'a, [u8]>, Option<Frame<'a>>)> {
+        let Some(len) = self.len else { return Some((stored.into(), None)) };
+        let frame = Frame { bytes: stored, base: self.base.as_ref() };
+        (stored.len() < len).then_some((frame.decompress(len)?.into(), Some(frame)))
+    }
+}

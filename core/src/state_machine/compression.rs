@@ -1,0 +1,129 @@
+//! Compresses cold values. This is local to a member: it changes no digest, hash, logical size or response.
+//!
+//! The compressor examines each record once, in write order, and leaves it in one of these forms:
+//!
+//! - **Plain**, if it is short or incompressible, or if it becomes a *template* for similar values of other keys.
+//! - **Compressed** against the most similar template, or alone.
+//! - **A delta**: compressed against the key's *anchor*, which is its last version that is not a delta.
+//!
+//! So a read decompresses at most [`FRAMES_MAX`] frames, and a base precedes its dependents in the history and in
+//! snapshots. Deltas point backwards because the other direction would recompress a version when the next one arrives.
+//! The price is that a base can outlive its compaction ([`Bases`]).
+
+mod bases;
+pub(crate) mod codec;
+mod similarity;
+
+pub(crate) use self::bases::Bases;
+use self::codec::{Encoder, VALUE_BYTES_MAX};
+use self::similarity::{Sketch, Templates, looks_random, shares_samples};
+use super::history::History;
+use super::mvcc::Mvcc;
+use super::record::{Frame, Record};
+
+/// The maximum number of frames that reading one value decompresses.
+pub(crate) const FRAMES_MAX: usize = 2;
+
+/// The compressor of one store. See [`StateMachine::compress`](super::StateMachine::compress).
+pub struct Compressor {
+    value_bytes_min: usize,
+    encoder: Encoder,
+    templates: Templates,
+}
+
+/// The number of values that were stored in each compressed form.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Compressed {
+    /// Without a base.
+    pub alone: u64,
+    /// Against a similar value of another key.
+    pub by_template: u64,
+    /// Against an earlier version of their key.
+    pub as_delta: u64,
+}
+
+impl Compressor {
+    /// Creates a compressor that leaves values shorter than `value_bytes_min` plain.
+    pub fn new(value_bytes_min: usize) -> Compressor {
+        Compressor { value_bytes_min, encoder: Encoder::default(), templates: Templates::default() }
+    }
+
+    /// Examines the oldest `bytes` of the unexamined records, rounded up to a whole record.
+    pub(crate) fn run(&mut self, mvcc: &mut Mvcc, bytes: u64) -> Compressed {
+        let (min, mut compressed) = (self.value_bytes_min, Compressed::default());
+        let is_candidate = |it: &Record| it.encoded_len() >= min && (min..=VALUE_BYTES_MAX).contains(&it.value_len());
+        let until_bytes = mvcc.history.unexamined_bytes().saturating_sub(bytes);
+        while mvcc.history.unexamined_bytes() > until_bytes {
+            let record = mvcc.history.examine(mvcc.history.unexamined_bytes() - until_bytes, is_candidate);
+            let Some(record) = record.filter(is_candidate).and_then(|it| self.compress(&mvcc.history, &it)) else {
+                continue;
+            };
+            match record.base() {
+                None => compressed.alone += 1,
+                Some(base) if base.key() == record.key() => compressed.as_delta += 1,
+                Some(_) => compressed.by_template += 1,
+            }
+            mvcc.replace(&record);
+        }
+        compressed
+    }
+
+    /// Returns the compressed form of a record, or `None` if it stays plain.
+    fn compress(&mut self, history: &History, record: &Record) -> Option<Record> {
+        let contents = record.stored_contents();
+        let (value, is_random) = (contents.value, looks_random(contents.value));
+        let delta = anchor(history, record).and_then(|anchor| {
+            let base = Some(anchor.value()).filter(|base| !is_random || shares_samples(value, base))?;
+            Some((self.encoder.compress(value, &base)?, anchor))
+        });
+        let is_small = |(delta, anchor): &(Vec<u8>, &Record)| {
+            delta.len() <= anchor.frame().map_or(value.len() / 8, |frame| frame.bytes.len() / 2)
+        };
+        let (bytes, base) = if is_random || delta.as_ref().is_some_and(is_small) {
+            delta.map(|(delta, anchor)| (delta, Some(anchor)))?
+        } else {
+            let (whole, template) = self.compress_by_template(history, record)?;
+            // A new anchor is worth some bytes, because it makes the next deltas smaller.
+            let delta = delta.filter(|(delta, _)| delta.len() < whole.len() / 3 * 2);
+            delta.map_or((whole, template), |(delta, anchor)| (delta, Some(anchor)))
+        };
+        Some(Record::compressed(&contents, record.lineage(), Frame { bytes: &bytes, base }))
+    }
+
+    /// Returns a frame and its template, or `None` if the value is incompressible or has become a template itself.
+    fn compress_by_template<'a>(
+        &mut self,
+        history: &'a History,
+        record: &Record,
+    ) -> Option<(Vec<u8>, Option<&'a Record>)> {
+        let value = record.value();
+        // A snapshot may have replaced the store since the template was chosen.
+        let find = |at| history.base_at(at).filter(|base| base.frames() == 0 && is_suitable(base, record));
+        let sketch = Sketch::of(&value);
+        let nearest = self.templates.nearest(&sketch, |at| find(at).is_some());
+        if self.templates.is_due(&sketch, nearest.as_deref(), value.len()) {
+            self.templates.insert(record.at(), sketch);
+            return None;
+        }
+        let template = nearest.as_ref().and_then(|nearest| find(nearest.at));
+        let frame = self.encoder.compress(&value, &template.map(Record::value).unwrap_or_default());
+        self.templates.spend(&sketch, nearest.as_deref(), frame.as_ref().map_or(value.len(), Vec::len));
+        Some((frame?, template))
+    }
+}
+
+/// Returns the anchor of a record's key. A compacted one is not used, so that it is released with its dependents.
+fn anchor<'a>(history: &'a History, record: &Record) -> Option<&'a Record> {
+    let previous = history.get(record.lineage().previous)?;
+    let anchor = match previous.base() {
+        Some(base) if base.key() == record.key() => history.get(base.at())?,
+        _ => previous,
+    };
+    (!anchor.is_tombstone() && is_suitable(anchor, record)).then_some(anchor)
+}
+
+/// Returns whether `record` may depend on `base`. The limit on its length bounds the time of a read, and the memory that
+/// a short value can keep from being freed.
+fn is_suitable(base: &Record, record: &Record) -> bool {
+    base.at() < record.at() && base.frames() < FRAMES_MAX && base.value_len() <= 2 * record.value_len()
+}

@@ -1,0 +1,37 @@
+//! zstd frames, with another value as a raw dictionary.
+
+use zstd_safe::{CCtx, DCtx};
+
+/// Longer values stay plain, because one of them would exceed the time of a step. It also bounds what a corrupt
+/// snapshot can make the loader allocate.
+pub(crate) const VALUE_BYTES_MAX: usize = 4 << 20;
+
+/// Level 1 indexes too little of a large dictionary, and higher levels are several times slower.
+const LEVEL: i32 = 3;
+
+/// zstd parses a dictionary that starts with these bytes as a trained one (RFC 8878, section 5).
+const DICTIONARY_MAGIC: [u8; 4] = 0xEC30_A437_u32.to_le_bytes();
+
+/// A compression context, which is allocated on first use. Reusing it does not affect the output.
+#[derive(Default)]
+pub(super) struct Encoder(Option<CCtx<'static>>);
+
+impl Encoder {
+    /// Compresses `value` against `base`, which may be empty. Returns `None` unless that saves an eighth.
+    pub fn compress(&mut self, value: &[u8], base: &[u8]) -> Option<Vec<u8>> {
+        if base.starts_with(&DICTIONARY_MAGIC) {
+            return None;
+        }
+        let mut frame = Vec::with_capacity(zstd_safe::compress_bound(value.len()));
+        self.0.get_or_insert_with(CCtx::create).compress_using_dict(&mut frame, value, base, LEVEL).ok()?;
+        // The frame becomes the only copy, and a bug in the library would corrupt it on all members alike.
+        (frame.len() < value.len() / 8 * 7 && decompress(&frame, base, value.len())? == value).then_some(frame)
+    }
+}
+
+/// Returns the value in `frame`, or `None` if the frame is corrupt or the value is not `len` bytes long.
+pub(crate) fn decompress(frame: &[u8], base: &[u8], len: usize) -> Option<Vec<u8>> {
+    let mut value = Vec::with_capacity(len.min(VALUE_BYTES_MAX));
+    DCtx::create().decompress_using_dict(&mut value, frame, base).ok()?;
+    (value.len() == len).then_some(value)
+}

@@ -1,0 +1,39 @@
+//! The key counts of a subtree at the older revisions that were read most recently.
+//!
+//! Readers fill the cache through a shared reference. A count at a committed revision never changes, so no result
+//! depends on what is cached, or on which reader wins a race.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::types::Revision;
+
+/// The bits of a slot that hold the count; the others hold the revision. Larger subtrees add up their children.
+const COUNT_BITS: u32 = 20;
+
+/// The newest entry comes first. An empty slot reads as no keys at revision 0, which is true.
+#[derive(Debug, Default)]
+pub(super) struct CountCache([AtomicU64; 8]);
+
+impl Clone for CountCache {
+    fn clone(&self) -> CountCache {
+        CountCache(self.0.each_ref().map(|slot| AtomicU64::new(slot.load(Relaxed))))
+    }
+}
+
+impl CountCache {
+    /// Returns the count at `revision`, calling `count` unless it is cached.
+    pub fn get_or_insert(&self, revision: Revision, count: impl FnOnce() -> usize) -> usize {
+        let Some(tag) = revision.unsigned_abs().checked_mul(1 << COUNT_BITS) else { return count() };
+        if let Some(cached) = self.0.iter().map(|slot| slot.load(Relaxed) ^ tag).find(|rest| rest >> COUNT_BITS == 0) {
+            return cached as usize;
+        }
+        let count = count();
+        if count >> COUNT_BITS == 0 {
+            let mut entry = tag | count as u64;
+            for slot in &self.0 {
+                entry = slot.swap(entry, Relaxed);
+            }
+        }
+        count
+    }
+}
