@@ -116,6 +116,8 @@ marks! {
         CompressedAsDelta = "compression: a value as a delta",
         /// Committed entries waited because compression had fallen behind.
         ApplyWaitsForCompression = "compression: apply waits for it",
+        /// A follower dropped an append because too many committed entries were not applied yet.
+        AppendBehindApply = "apply: a follower with a backlog drops an append",
         /// A write would have reached the member's quota, and the NOSPACE alarm was proposed.
         QuotaReached = "quota: a write was refused",
         /// A member came close to its memory limit, and proposed an alarm.

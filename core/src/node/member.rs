@@ -1,7 +1,7 @@
 //! A serving member: its parts, and the order in which each step runs them.
 
 use crate::config::NodeConfig;
-use crate::consensus::{Consensus, Outgoing, Rejected, SoftState, Start, grants_vote};
+use crate::consensus::{Carried, Consensus, Outgoing, Rejected, SoftState, Start, carried, grants_vote};
 use crate::contract::{Caller, Status};
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
@@ -381,6 +381,11 @@ impl Member {
             out.mark(Mark::EntriesWithoutRoom);
             return;
         }
+        let is_backlogged = self.store.unapplied_bytes / 2 > self.ctx.config.log_bytes_max;
+        if is_backlogged && matches!(carried(&bytes), Carried::Entries(_)) {
+            // A follower that applies more slowly than its leader would queue without limit. The leader retries.
+            return out.mark(Mark::AppendBehindApply);
+        }
         match self.log.consensus.receive(from, &bytes) {
             Ok(()) | Err(Rejected::Busy) => {}
             Err(Rejected::Malformed(_)) => out.mark(Mark::MalformedRaftMessage),
@@ -543,6 +548,9 @@ impl Member {
         self.store.watches.pump(self.store.state.as_view(), &header, self.ctx.now, out);
         self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
+        if self.store.state.as_view().store.mvcc.history.has_compressed() || self.snapshots.receiving.is_compressed() {
+            self.log.writer.fence_older_releases();
+        }
         self.record_membership();
         self.log.writer.flush(&mut self.log.disk);
         self.log.report_disk_space(&self.ctx, false, out);
@@ -633,6 +641,7 @@ impl Member {
             for (round, index) in std::mem::take(&mut ready.reads) {
                 self.clients.on_read_index(round, index, out);
             }
+            self.store.unapplied_bytes += ready.committed.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
             self.store.unapplied.extend(std::mem::take(&mut ready.committed));
         }
         false

@@ -63,6 +63,7 @@ impl Replay {
     /// Applies the evicted entries that a read completes, and compresses the values that have become cold.
     pub(super) fn feed(&mut self, config: &NodeConfig, bytes: Bytes) -> Result<(), HaltReason> {
         self.reader.feed(bytes)?;
+        let bytes_before = self.loaded.state.as_view().unexamined_bytes();
         for entry in self.reader.take_entries() {
             let is_next = entry.index == self.loaded.state.applied().next() && self.loaded.is_behind(&self.recovered);
             // An entry of another term is overwritten later in the WAL.
@@ -75,7 +76,9 @@ impl Replay {
         }
         if let Some(bytes) = backlog_bytes(config, &self.loaded.state) {
             let compressor = self.compressor.get_or_insert_with(|| Compressor::new(config.compress_value_bytes_min));
-            self.loaded.state.compress(compressor, bytes);
+            // A backlog that the checkpoint already had is left to the running member.
+            let added_bytes = self.loaded.state.as_view().unexamined_bytes().saturating_sub(bytes_before);
+            self.loaded.state.compress(compressor, bytes.min(added_bytes));
         }
         Ok(())
     }

@@ -92,6 +92,11 @@ impl SnapshotLoader {
         self.progress.as_ref().map(|progress| &progress.header)
     }
 
+    /// Returns whether the header has been fed, and announces compressed values.
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.progress.as_ref().is_some_and(Progress::has_forms)
+    }
+
     /// Returns the number of the next expected chunk, counted from 0.
     pub fn next_chunk(&self) -> u64 {
         self.chunk
@@ -289,9 +294,13 @@ impl Progress {
         Some(())
     }
 
+    /// Returns whether the format is `detcdck6`, the only one with this position.
+    fn has_forms(&self) -> bool {
+        self.store.mvcc.history.compress_next != Position::default()
+    }
+
     fn records(&mut self, mut decoder: Decoder<'_>, expands: bool) -> Option<()> {
-        // Only `detcdck6` has this position.
-        let has_forms = self.store.mvcc.history.compress_next != Position::default();
+        let has_forms = self.has_forms();
         while !decoder.is_empty() {
             let stored = decode_record(&mut decoder)?;
             if has_forms { self.record_with_form(&stored, &mut decoder, expands)? } else { self.record(&stored, None)? }

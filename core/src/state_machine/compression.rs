@@ -122,8 +122,8 @@ fn anchor<'a>(history: &'a History, record: &Record) -> Option<&'a Record> {
     (!anchor.is_tombstone() && is_suitable(anchor, record)).then_some(anchor)
 }
 
-/// Returns whether `record` may depend on `base`. The limit on its length bounds the time of a read, and the memory that
-/// a short value can keep from being freed.
+/// Returns whether `record` may depend on `base`. The limit on its length bounds the time of a read, and the memory
+/// that a short value can keep from being freed.
 fn is_suitable(base: &Record, record: &Record) -> bool {
     base.at() < record.at() && base.frames() < FRAMES_MAX && base.value_len() <= 2 * record.value_len()
 }

@@ -29,6 +29,8 @@ const SLOT_BYTES: usize = 12 * 8;
 const MEMBERSHIP_BYTES: usize = 4 * 8;
 /// "detcdwal", the first number of a slot, little endian.
 const MAGIC: u64 = u64::from_le_bytes(*b"detcdwal");
+/// The first number of a fenced slot.
+const MAGIC_FENCED: u64 = u64::from_le_bytes(*b"detcdwl2");
 
 /// Returns the name of the watermark file.
 pub(super) fn watermark_file() -> FileName {
@@ -100,6 +102,9 @@ pub(super) struct Watermark {
     pub(super) lost_until: Term,
     /// The membership that the member last applied, if it was recorded.
     pub(super) membership: Option<Membership>,
+    /// Whether the directory may have a compressed checkpoint. Release 0.1.0 would take that for corruption, and
+    /// abandon the log to rebuild from its peers. It cannot read fenced slots, and halts without writing if both are.
+    pub(super) is_fenced: bool,
 }
 
 impl Watermark {
@@ -119,7 +124,7 @@ impl Watermark {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(SLOT_BYTES + MEMBERSHIP_BYTES);
         for number in [
-            MAGIC,
+            if self.is_fenced { MAGIC_FENCED } else { MAGIC },
             self.sequence,
             self.boot,
             self.first_segment,
@@ -148,7 +153,7 @@ impl Watermark {
         let (numbers, _) = numbers.as_chunks::<8>();
         let number = |at: usize| u64::from_le_bytes(numbers[at]);
         // Larger numbers are none of ours, and counting on from them could overflow.
-        let is_ours = number(0) == MAGIC && (1..11).all(|at| number(at) <= NUMBER_MAX);
+        let is_ours = [MAGIC, MAGIC_FENCED].contains(&number(0)) && (1..11).all(|at| number(at) <= NUMBER_MAX);
         is_ours.then(|| Watermark {
             sequence: number(1),
             boot: number(2),
@@ -163,6 +168,7 @@ impl Watermark {
             term_max: Term(number(9)),
             lost_until: Term(number(10)),
             membership: None,
+            is_fenced: number(0) == MAGIC_FENCED,
         })
     }
 }

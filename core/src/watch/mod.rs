@@ -301,6 +301,11 @@ impl WatchHub {
         !self.has_arrived() || !self.ready.is_empty() || !self.abandoned.is_empty()
     }
 
+    /// Returns whether a large revision is partly processed, and can be finished without waiting for a client.
+    pub(crate) fn is_collecting_revision(&self) -> bool {
+        self.unmet.is_some() || self.streams.values().any(|stream| stream.credit > 0 && stream.unfinished.is_some())
+    }
+
     /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
     fn has_arrived(&self) -> bool {
         self.cursor == self.head && self.announced.is_empty() && self.meeting.is_empty() && self.unmet.is_none()

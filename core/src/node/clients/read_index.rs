@@ -29,7 +29,7 @@ impl Clients {
         for (index, waiter) in self.reads.release(store.applied()) {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }
-        if store.is_slice_spent(ctx) {
+        if store.is_slice_spent(ctx) || store.compression.is_behind {
             self.renew_before_apply(ctx, log, store, out);
         }
     }

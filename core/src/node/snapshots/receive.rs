@@ -188,6 +188,11 @@ impl Receiving {
         }
     }
 
+    /// Returns whether the incoming snapshot has compressed values, as far as its header has arrived.
+    pub(crate) fn is_compressed(&self) -> bool {
+        matches!(&self.fetch, Some(Fetch { stage: Stage::Fetching(arriving), .. }) if arriving.loader.is_compressed())
+    }
+
     /// Returns whether a fully loaded snapshot waits to be installed.
     pub(crate) fn is_loaded(&self) -> bool {
         self.loaded().is_some()

@@ -50,6 +50,7 @@ impl Store {
     /// Drops the committed entries that a snapshot supersedes, including one that is partly applied.
     pub(crate) fn discard_unapplied(&mut self, out: &mut Outputs) {
         self.unapplied.clear();
+        self.unapplied_bytes = 0;
         if let Some(copy) = self.state.abandon_entry() {
             out.mark(Mark::SlicedEntryAbandoned);
             out.effects.push(Effect::Discard(Garbage(copy)));
@@ -102,8 +103,13 @@ impl Store {
                 // Watchers see what the compaction makes unreadable first, as far as a slice of their work goes; who
                 // is not served by then is canceled, as one whose client reads too slowly.
                 self.publish_applied(ctx, log, last.take(), out);
+                if self.watches.is_collecting_revision() {
+                    self.unapplied.push_front(entry);
+                    break;
+                }
             }
             self.apply(ctx, clients, log, &entry, &command, out);
+            self.unapplied_bytes -= entry.data.len() as u64;
             entries += 1;
             payload_bytes += entry.data.len() as u64;
             last = Some((entry.index, entry.term));

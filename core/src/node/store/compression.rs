@@ -20,7 +20,7 @@ pub(crate) struct Compression {
     /// The smallest backlog so far. Only growth beyond it pauses apply, so that the backlog after an upgrade does not.
     backlog_bytes_min: u64,
     /// Whether the current step must not start to apply an entry.
-    pub(super) is_behind: bool,
+    pub(crate) is_behind: bool,
 }
 
 impl Compression {

@@ -50,6 +50,8 @@ pub(crate) struct Store {
     pub(crate) state: StateMachine,
     /// Committed entries that are not applied yet.
     pub(crate) unapplied: VecDeque<Entry>,
+    /// The size of their data.
+    pub(crate) unapplied_bytes: u64,
     /// The number of keys that applied entries have scanned in the current step.
     pub(crate) scanned_keys: u64,
     pub(crate) watches: WatchHub,
@@ -81,6 +83,7 @@ impl Store {
         Store {
             state,
             unapplied: VecDeque::new(),
+            unapplied_bytes: 0,
             scanned_keys: 0,
             watches: WatchHub::new(config.watch_batch_bytes, config.watch_progress_interval)
                 .with_fragment_bytes(config.watch_fragment_bytes)

@@ -21,6 +21,8 @@ pub(crate) struct Evicted {
     evictable: LogIndex,
     /// The commit index and the last index at the start of the current round.
     round: (LogIndex, LogIndex),
+    /// The number of entries that the last eviction has left.
+    kept: usize,
 }
 
 impl Evicted {
@@ -51,6 +53,11 @@ impl Recovery {
     /// Evicts the oldest committed entries, as long as `kept_bytes` of newer ones remain. The last entry always does.
     pub(crate) fn evict(&mut self, kept_bytes: u64) {
         let log = &mut self.log;
+        // Each eviction scans the entries that stay, so it waits until there are enough new ones.
+        let new = log.entries.get(log.evicted.kept..).unwrap_or(&log.entries);
+        if new.iter().map(|entry| entry.data.len() as u64 + ENTRY_BYTES).sum::<u64>() < kept_bytes / 8 {
+            return;
+        }
         let mut bytes = 0;
         let surplus = log.entries.iter().rposition(|entry| {
             bytes += entry.data.len() as u64 + ENTRY_BYTES;
@@ -59,6 +66,7 @@ impl Recovery {
         let count = log.entries[..surplus.unwrap_or(0)].partition_point(|entry| entry.index <= log.evicted.evictable);
         log.first_index.0 += count as u64;
         log.entries.drain(..count).for_each(|entry| log.evicted.push(entry));
+        log.evicted.kept = log.entries.len();
     }
 
     /// Removes and returns the entries that have been read so far. Later records may still overwrite them.

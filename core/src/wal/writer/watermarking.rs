@@ -23,6 +23,8 @@ pub(super) struct Watermarks {
     writing: Option<Watermark>,
     /// The membership for the next watermark.
     membership: Option<Membership>,
+    /// Whether the next watermark is fenced even if the newest is not.
+    is_fenced: bool,
     /// The sequence number and position of the newest watermark issued to the disk.
     written: (u64, Position),
     /// Segments that do not count any more and whose files are still there, oldest first.
@@ -86,7 +88,13 @@ impl Writer {
             term_max: if term < newest.term_max { newest.term_max } else { Term(term.0 + self.config.terms_ahead) },
             lost_until: newest.lost_until,
             membership: self.watermarks.membership,
+            is_fenced: newest.is_fenced || self.watermarks.is_fenced,
         }
+    }
+
+    /// Fences both watermark slots, and all later watermarks, against releases without compressed checkpoints.
+    pub(crate) fn fence_older_releases(&mut self) {
+        self.watermarks.is_due |= !std::mem::replace(&mut self.watermarks.is_fenced, true);
     }
 
     /// Schedules an fsynced watermark with `membership`, if it differs from the recorded one and is newer. A restarted
@@ -147,6 +155,8 @@ impl Writer {
         if self.is_under_way(OpKind::Watermark) {
             return;
         }
+        // The watermark before this one is in the other slot.
+        self.watermarks.is_due |= self.watermarks.is_fenced && !self.watermarks.newest.is_fenced;
         self.watermarks.newest = self.watermarks.writing.take().expect("a mark was on its way");
         while let Some(segment) = self.watermarks.released.front()
             && segment.seq < self.watermarks.newest.first_segment

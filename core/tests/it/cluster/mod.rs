@@ -2,6 +2,7 @@
 
 mod callers;
 mod compaction;
+mod compression;
 mod costs;
 mod expiry;
 mod full_disks;

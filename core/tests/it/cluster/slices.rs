@@ -171,3 +171,21 @@ fn a_snapshot_replaces_a_partly_applied_entry() {
     cluster.ask(slow, put("last", "")).unwrap();
     assert_eq!(cluster.node(slow).status().state, cluster.node(leader).status().state);
 }
+
+#[test]
+fn a_compaction_waits_until_watchers_have_passed_a_large_revision() {
+    use detcd_core::StreamOp;
+
+    let (mut cluster, leader) = loaded(|config| (config.apply_slice_keys, config.watch_slice_events) = (KEYS, 4));
+    let create = pb::WatchCreateRequest { key: "unrelated".into(), ..Default::default() };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    for op in [StreamOp::Open, StreamOp::Credit(1 << 20), StreamOp::Request(pb::WatchRequest { request_union })] {
+        cluster.input(leader, Input::Stream { stream: detcd_core::types::StreamId(1), op });
+    }
+    cluster.ask(leader, Request::DeleteRange(delete_all(false))).unwrap();
+    cluster.ask(leader, put("a", "")).unwrap();
+    let revision = cluster.node(leader).view().revision();
+    cluster.ask(leader, Request::Compact(pb::CompactionRequest { revision, physical: false })).unwrap();
+    cluster.run_ms(1_000);
+    assert_eq!(cluster.node(leader).watcher_count(), 1);
+}

@@ -1,6 +1,6 @@
 //! A member compresses values only if it may, and never lets writers run far ahead of compression.
 
-use detcd_core::{NodeConfig, Note};
+use detcd_core::{Mark, NodeConfig, Note};
 
 use crate::observe::StepEnd;
 
@@ -12,11 +12,17 @@ const SINCE_VERSION: u64 = 5;
 pub(super) struct Compression {
     /// The size of the cold, unexamined records after the last step, and its minimum since the state was loaded.
     backlog_bytes: Option<(u64, u64)>,
+    /// Whether an entry is being applied in slices.
+    is_slicing: bool,
 }
 
 impl Compression {
     pub(super) fn step_ended(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
-        let view = step.view;
+        let (view, was_slicing) = (step.view, self.is_slicing);
+        for note in step.notes {
+            self.is_slicing &= !matches!(note, Note::Applied { .. });
+            self.is_slicing |= *note == Note::Mark(Mark::EntryInSlices.text());
+        }
         if !config.compresses_values || view.version() < SINCE_VERSION {
             if view.stored_bytes() != view.logical_bytes().0.unsigned_abs() {
                 return Err(format!("has compressed values that it must not have, at version {}", view.version()));
@@ -29,7 +35,9 @@ impl Compression {
         self.backlog_bytes = Some((now, min.min(now)));
         // An entry that takes several steps may still end.
         let applied = step.notes.iter().filter(|note| matches!(note, Note::Applied { .. })).count();
-        if applied > 1 && before - min > config.compress_hot_bytes.saturating_add(config.compress_step_bytes) {
+        if applied > usize::from(was_slicing)
+            && before - min > config.compress_hot_bytes.saturating_add(config.compress_step_bytes)
+        {
             return Err(format!("applies {applied} entries while {before} bytes wait for compression"));
         }
         Ok(())

@@ -128,6 +128,8 @@ impl World<'_> {
         }
         let is_too_old = match reason {
             HaltReason::Unknown { .. } => self.cluster.is_too_old(machine),
+            // Release 0.1.0 cannot read the watermarks of a member with compressed checkpoints.
+            HaltReason::Damaged { file, .. } if file == detcd_core::wal::MARKS_FILE => self.cluster.is_too_old(machine),
             other => matches!(other, HaltReason::TooOld { .. }),
         };
         if is_too_old && self.run.plan.nodes[machine].version < CLUSTER_VERSION {

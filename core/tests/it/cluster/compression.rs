@@ -1,0 +1,64 @@
+//! Tests compression in running members (docs/operating.md, "Compression").
+
+use detcd_core::wal::MARKS_FILE;
+
+use super::*;
+
+fn fill(cluster: &mut Cluster, at: usize) {
+    for number in 0..100 {
+        cluster.ask(at, put(&format!("k{}", number % 10), &format!("{number:2000}"))).unwrap();
+    }
+}
+
+fn is_compressed(cluster: &Cluster, at: usize) -> bool {
+    let view = cluster.node(at).view();
+    view.stored_bytes() < view.logical_bytes().0.unsigned_abs() / 4
+}
+
+fn fenced_slots(cluster: &Cluster, at: usize) -> usize {
+    cluster.disks[at][MARKS_FILE].windows(8).filter(|bytes| bytes == b"detcdwl2").count()
+}
+
+#[test]
+fn compressed_files_need_version_5_and_are_fenced_against_older_releases() {
+    for (version, slots) in [(4, 0), (5, 2)] {
+        let mut cluster = Cluster::new(3, |config| {
+            snapshots_soon(config);
+            (config.version, config.compress_hot_bytes, config.compress_step_bytes) = (version, 0, 1);
+        });
+        let leader = cluster.leader();
+        cluster.run_ms(1_000);
+        let plain = (leader + 1) % 3;
+        cluster.kill(plain);
+        fill(&mut cluster, leader);
+        cluster.config_mut(plain).compresses_values = false;
+        cluster.open(plain);
+        cluster.run_ms(10_000);
+        assert!(cluster.marked(plain, Mark::SnapshotInstalled));
+        assert_eq!((is_compressed(&cluster, leader), is_compressed(&cluster, plain)), (version == 5, false));
+        for at in 0..3 {
+            assert_eq!(fenced_slots(&cluster, at), slots);
+            cluster.kill(at);
+            cluster.open(at);
+            cluster.run_ms(5_000);
+            assert_eq!(value_of(cluster.ask(at, get("k3"))), Some(format!("{:2000}", 93)));
+        }
+    }
+}
+
+#[test]
+fn a_follower_that_compresses_slowly_limits_its_backlog_and_catches_up() {
+    let mut cluster = Cluster::new(3, |config| config.append_bytes_max = 20_000);
+    let leader = cluster.leader();
+    let slow = (leader + 1) % 3;
+    cluster.run_ms(1_000);
+    cluster.kill(slow);
+    fill(&mut cluster, leader);
+    let config = cluster.config_mut(slow);
+    (config.compress_hot_bytes, config.compress_step_bytes, config.log_bytes_max) = (0, 1, 4_000);
+    cluster.open(slow);
+    cluster.run_ms(5_000);
+    assert!(cluster.marked(slow, Mark::ApplyWaitsForCompression) && cluster.marked(slow, Mark::AppendBehindApply));
+    assert_eq!(cluster.node(slow).view().digest(), cluster.node(leader).view().digest());
+    assert!(is_compressed(&cluster, slow));
+}
