@@ -21,6 +21,7 @@ use crate::state_machine::{Asker, Put, Record, StoreView};
 /// A `Range`, `Txn` or `DeleteRange` whose response is being planned.
 #[derive(Debug)]
 pub struct Planner {
+    request_bytes: usize,
     /// A transaction that writes changes a private copy.
     store: Arc<Store>,
     header: pb::ResponseHeader,
@@ -95,12 +96,21 @@ impl Planner {
             ReadRequest::DeleteRange(delete) => Op::RequestDeleteRange(delete),
             other => panic!("only reads of keys are planned, not {other:?}"),
         };
-        Planner { store: view.store, header, steps: [Step::Op(op)].into(), open: Vec::new(), totals: Totals::default() }
+        Planner {
+            request_bytes: op.encoded_len(),
+            store: view.store,
+            header,
+            steps: [Step::Op(op)].into(),
+            open: Vec::new(),
+            totals: Totals::default(),
+        }
     }
 
-    /// Returns the memory that the plan takes so far, without what it shares with the store and the request.
+    /// Returns the memory that the request and its plan take so far, without what they share with the store.
     pub fn held_bytes(&self) -> usize {
-        self.steps.capacity() * size_of::<Step>() + self.open.iter().map(Encoder::held_bytes).sum::<usize>()
+        self.request_bytes
+            + self.steps.capacity() * size_of::<Step>()
+            + self.open.iter().map(Encoder::held_bytes).sum::<usize>()
     }
 
     /// Takes as many steps as `effort` allows.
@@ -132,7 +142,8 @@ impl Planner {
             Op::RequestDeleteRange(delete) => Ok(WRITE_COST * range::cost(mvcc, &keys_of(delete), keys_max)?),
             Op::RequestTxn(txn) => Ok(self.compare_cost(txn, keys_max)),
         };
-        let is_past = matches!(op, Op::RequestRange(range) if (1..mvcc.newest_revision()).contains(&range.revision));
+        let is_old = |revision| (1..mvcc.newest_revision()).contains(&revision);
+        let is_past = matches!(op, Op::RequestRange(range) if is_old(range.revision) && !range.range_end.is_empty());
         Ok(match effort {
             Effort::Step => Some(Effort::Keys(0)),
             Effort::Latest(_) if is_past => None,

@@ -133,7 +133,7 @@ impl JsonStream {
                 return Ok(Part::Message(if parts.is_some() { AFTER.into() } else { Bytes::new() }));
             };
             call.report.edit().sent_bytes += piece.len() as u64;
-            return gateway.bodies.hold(transcoder.convert(&piece).into()).map(Part::Message);
+            return gateway.hold_response(call, transcoder.convert(&piece).into()).map(Part::Message);
         }
         let Some(parts) = parts else { return Ok(Part::Finished) };
         let Part::Message(mut message) = parts.part().await? else { return Ok(Part::Finished) };
@@ -289,12 +289,24 @@ impl Gateway {
                     let stream = JsonStream { gateway: self, call, parts: None, long: Some(long) };
                     return Ok(JsonResponse::Stream(Box::new(stream)));
                 }
-                guard.run(async { self.bodies.hold(self.translate(&mut call, answer?).await) }).await
+                guard
+                    .run(async {
+                        let text = self.translate(&mut call, answer?).await;
+                        self.hold_response(&call, text)
+                    })
+                    .await
             }
             Err(status) => Err(status),
         };
         call.report.edit().code = text.as_ref().map_or_else(|status| status.code, |_| Code::Ok);
         text.map(JsonResponse::One)
+    }
+
+    /// Reserves memory for a response. For a write, "too many requests" would say that nothing was written.
+    fn hold_response(&self, call: &GatewayCall, text: Vec<u8>) -> Result<Bytes, Status> {
+        let is_read = call.row.path.contains("/Range") || call.row.path.ends_with("/Watch");
+        let timeout = || super::status::to_grpc(detcd_core::api::Status::Timeout);
+        self.bodies.hold(text).map_err(|refusal| if is_read { refusal } else { timeout() })
     }
 
     /// Calls the method. Also returns the requests that it does not take.

@@ -5,10 +5,12 @@ mod probe;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use detcd_core::{Input, Instant, MemoryUse};
 use detcd_wire::Memory;
+use rustix::io::Errno;
 
 use self::probe::Probe;
 use crate::disk::fs::fs;
@@ -32,12 +34,20 @@ const PURGE_BYTES: usize = 1 << 20;
 /// Measures the memory for as long as the node runs. `flag` is `--memory-limit-bytes`. This needs a dedicated thread,
 /// so that overload does not delay it.
 pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: MemoryMetrics, flag: i64) {
-    let read = |path: &Path| fs().read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let lacks_descriptors = AtomicBool::new(false);
+    let read = |path: &Path| {
+        let bytes = fs().read(path).inspect_err(|error| {
+            lacks_descriptors
+                .fetch_or(matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)), Relaxed);
+        });
+        Some(String::from_utf8_lossy(&bytes.ok()?).into_owned())
+    };
     let (probe, host) = (Probe::new(&read), calls.host());
     let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
     while calls.status().phase.takes_part() {
-        // A read fails while the process has no free file descriptor.
-        memory = probe.measure(&read, flag).unwrap_or(memory);
+        // A limit that could not be read must not pass for no limit.
+        lacks_descriptors.store(false, Relaxed);
+        memory = probe.measure(&read, flag).filter(|_| !lacks_descriptors.load(Relaxed)).unwrap_or(memory);
         host.blocked().await;
         calls.enqueue(Input::Memory(memory));
         let watchers = calls.published().watchers() as u64 * WATCHER_BYTES + calls.streams_open() as u64 * STREAM_BYTES;
