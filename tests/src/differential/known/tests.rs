@@ -70,6 +70,7 @@ const UNMET: &[(&str, &str)] = &[
     ("Calls that require a leader", "as before"),
     ("WAL corruption", "as before; the simulator damages them"),
     ("Full disks", "as before; the simulator fills them"),
+    ("Low memory", "etcd has no such alarm; the simulator injects it"),
 ];
 
 /// The names of the entries: the first cell of each row, in bold.
