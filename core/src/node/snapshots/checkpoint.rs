@@ -33,6 +33,10 @@ const LOG_FACTOR_MAX: u64 = 32;
 /// up after one.
 const LOG_FACTOR_SENDING: u64 = 8;
 
+/// The number of chunks in one write while compression has work. Each disk completion then waits behind slices of it,
+/// and with single chunks the WAL would grow to many times the size of the checkpoint.
+const CHUNKS_PER_WRITE_BUSY: usize = 8;
+
 /// The number of ticks before a checkpoint is retried after the disk was full.
 const RETRY_TICKS: u64 = 10;
 
@@ -128,9 +132,12 @@ impl Snapshots {
         log.writer.yield_room(self.checkpoints.writing.is_some() && self.reserve.is_gone());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
-            match writing.chunks.next_chunk(ctx.config.checkpoint_chunk_bytes) {
-                Some(chunk) => writing.file.push(chunk, &mut log.disk),
-                None => writing.file.finish(&mut log.disk),
+            let count = if store.next_compression(ctx).is_some() { CHUNKS_PER_WRITE_BUSY } else { 1 };
+            let chunks = (0..count).map_while(|_| writing.chunks.next_chunk(ctx.config.checkpoint_chunk_bytes));
+            match &chunks.collect::<Vec<_>>()[..] {
+                [chunk] => writing.file.push(chunk.clone(), &mut log.disk),
+                chunks @ [_, ..] => writing.file.push(chunks.concat().into(), &mut log.disk),
+                [] => writing.file.finish(&mut log.disk),
             }
         }
     }
