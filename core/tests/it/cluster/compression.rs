@@ -48,7 +48,7 @@ fn compressed_files_need_version_5_and_are_fenced_against_older_releases() {
 
 #[test]
 fn a_follower_that_compresses_slowly_limits_its_backlog_and_catches_up() {
-    let mut cluster = Cluster::new(3, |config| config.append_bytes_max = 20_000);
+    let mut cluster = Cluster::new(3, |config| (config.append_bytes_max, config.appends_in_flight_max) = (40_000, 1));
     let leader = cluster.leader();
     let slow = (leader + 1) % 3;
     cluster.run_ms(1_000);
