@@ -183,6 +183,21 @@ pub enum HaltReason {
         /// A description of the corruption.
         what: String,
     },
+    /// A file has a valid checksum, but cannot be decrypted or authenticated. Nothing was written.
+    Encryption {
+        /// The file.
+        file: String,
+        /// The byte offset of the record or chunk.
+        offset: u64,
+        /// The cause.
+        error: crate::encryption::KeyError,
+    },
+    /// Encryption was requested while the member holds a cluster version whose releases cannot read it. Nothing was
+    /// written.
+    EncryptionHeld {
+        /// The held cluster version.
+        version: u64,
+    },
     /// The data directory belongs to another member or cluster. Nothing was written.
     Foreign {
         /// A description of the mismatch.
@@ -237,6 +252,17 @@ impl fmt::Display for HaltReason {
             HaltReason::Damaged { file, offset, what } => {
                 write!(f, "data is damaged: {file} at offset {offset}: {what}; nothing was written")
             }
+            HaltReason::Encryption { file, offset: 0, error } => {
+                write!(f, "cannot read {file}: {error}; nothing was written")
+            }
+            HaltReason::Encryption { file, offset, error } => {
+                write!(f, "cannot read {file} at offset {offset}: {error}; nothing was written")
+            }
+            HaltReason::EncryptionHeld { version } => write!(
+                f,
+                "cannot enable encryption while cluster version {version} is held, because its release cannot read \
+                 encrypted files; nothing was written. Start without the key, and finalize the upgrade first"
+            ),
             HaltReason::Foreign { what } => write!(f, "data directory mismatch: {what}; nothing was written"),
             HaltReason::Bootstrapped { by } => {
                 write!(

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::contract::{Caller, Request};
+use crate::encryption::MasterKey;
 use crate::proto::etcdserverpb::WatchRequest;
 use crate::time::Instant;
 use crate::types::{CallId, DiskOp, HashId, NodeId, StreamId};
@@ -80,6 +81,9 @@ pub enum Input {
     },
     /// The driver has measured the member's memory. A member that never gets this input raises no NOMEMORY alarm.
     Memory(MemoryUse),
+    /// The active master key has changed; `None` turns encryption off. The node must have been opened with a keyring
+    /// ([`crate::Node::open_encrypted`]). It ignores this input while it is loading.
+    ActiveKey(Option<MasterKey>),
     /// Transfer leadership if this member is the leader, in preparation for a shutdown. The member keeps serving until
     /// [`Input::Stop`], so that there is already a new leader when its clients move to other members.
     #[doc(alias = "TransferLeadership")]

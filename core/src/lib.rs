@@ -19,6 +19,7 @@ mod contract;
 pub mod digest;
 pub mod disk_queue;
 pub mod effect;
+pub mod encryption;
 mod fields;
 pub mod in_order;
 pub mod input;

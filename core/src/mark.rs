@@ -162,6 +162,10 @@ marks! {
         LeaseCheckpointCleared = "lease: a checkpoint was cleared before a renewal",
         /// A leader with a stalled or full disk transferred leadership.
         LeaderWithoutDisk = "leader: handed on because its disk could not write",
+        /// A member changed its key while it was still rewriting its files for the previous change.
+        KeyChangedAgain = "encryption: the key changed during a rewrite",
+        /// All of a member's files match its active key.
+        RewriteComplete = "encryption: all files match the active key",
         /// A peer frame could not be decoded, or named the wrong cluster or member.
         MalformedFrame = "peer: a malformed frame was dropped" in tests,
         /// A peer sent a Raft message that no correct member would send.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::digest::Digest;
+use crate::encryption::EncryptionStatus;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId, Term};
 
@@ -142,6 +143,8 @@ pub struct NodeStatus {
     pub members: Digest,
     /// Whether the disk is full, so that the member only accepts writes that free space.
     pub is_disk_full: bool,
+    /// The status of encryption at rest.
+    pub encryption: EncryptionStatus,
 }
 
 impl NodeStatus {
@@ -163,6 +166,7 @@ impl NodeStatus {
             readiness: Readiness::CatchingUp,
             members: Digest(0),
             is_disk_full: false,
+            encryption: EncryptionStatus::default(),
         }
     }
 }

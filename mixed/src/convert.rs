@@ -51,8 +51,10 @@ macro_rules! convert {
 
 /// Implements the conversion of a struct, field by field.
 macro_rules! convert_fields {
-    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ }) => {
-        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To { $($field: $field.convert()),+ });
+    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ } $(and default $new:ident)*) => {
+        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To {
+            $($field: $field.convert(),)+ $($new: Default::default(),)*
+        });
     };
 }
 
@@ -147,7 +149,7 @@ convert_fields!(previous -> today, log::ConfState { voters, learners, voters_out
 convert_fields!(previous -> today, NodeStatus {
     phase, member, role, term, leader, commit, applied, last, durable, state, unheard, version, readiness, members,
     is_disk_full
-});
+} and default encryption);
 convert_variants!(previous -> today, Phase: Loading { read_bytes, total_bytes }, Repairing, Serving, Stopping, Halted);
 convert_variants!(previous -> today, Role: Follower, PreCandidate, Candidate, Leader);
 convert_variants!(previous -> today, Readiness: CatchingUp, CaughtUp, Ready);

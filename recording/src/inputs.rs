@@ -12,7 +12,8 @@ const ZEROS_MAX: usize = 16 << 20;
 
 pub(crate) fn put(to: &mut Vec<u8>, input: &Input) {
     match input {
-        Input::Wakeup => to.numbers([0]),
+        // A member with keys is replayed from its store alone, which does not depend on them.
+        Input::Wakeup | Input::ActiveKey(_) => to.numbers([0]),
         Input::Peer { from, frame } => {
             to.numbers([1, from.0]);
             to.blob(frame);

@@ -124,6 +124,12 @@ impl Recorder {
         self.beginning = Some(beginning);
     }
 
+    /// Leaves the start out, so that the recording begins with a checkpoint. Call it after [`Recorder::opens`] for a
+    /// node with encryption keys, without which it could not be opened again.
+    pub fn omit_start(&mut self) {
+        (self.block, self.is_behind) = (Vec::new(), true);
+    }
+
     /// Records an input. Call it just before the node's step, so that the input is in the recording if the step panics.
     pub fn takes(&mut self, now: Instant, input: &Input) {
         (self.now, self.is_in_step) = (now, true);
@@ -144,7 +150,7 @@ impl Recorder {
         let end = out.effects.iter().find(|effect| matches!(effect, Effect::Halt(_) | Effect::Stopped));
         let is_starting = was_loading || (!has_state && end.is_none());
         if is_starting && !self.is_behind && self.is_segment_full() {
-            (self.block, self.is_behind) = (Vec::new(), true);
+            self.omit_start();
             (self.warn)("this start takes over a quarter of --record-max-bytes: it is left out of the recording");
         }
         if let Some(end) = end {

@@ -13,7 +13,7 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 6;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 46] = [
+const INVARIANTS: [(&str, &str); 47] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
@@ -47,6 +47,7 @@ const INVARIANTS: [(&str, &str); 46] = [
     ("read-quorum", "A linearizable read is answered only after a quorum has confirmed a leader since it arrived."),
     ("readiness", "A member that reports ready or healthy has been heard by a peer, unless it is the only voter."),
     ("reconfiguration", "A membership change succeeds only if it is safe, and each refusal of one has a true cause."),
+    ("encryption", "A member with a key writes no plaintext, repeats no nonce, and rejects forged data."),
     ("recovery", "A backup restores the same data, and --force-new-cluster keeps every committed entry on the disk."),
     ("replicas-agree", "All members have the same state after applying the same entry."),
     ("requests", "A member serves each request as soon as it can, or fails it at its deadline with the true cause."),

@@ -22,6 +22,11 @@ pub fn websocket(data: &[u8]) -> bool {
     receive(data, &Writer::new(Vec::new()), chunks).now_or_never().expect("memory never blocks").is_ok()
 }
 
+/// Parses `data` as an encryption key file.
+pub fn key_file(data: &[u8]) -> bool {
+    crate::encryption::format::parse(data).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -30,6 +35,7 @@ mod tests {
     fn valid_input_reaches_the_end_of_each_parser() {
         let certified = rcgen::generate_simple_self_signed(["a".to_string()]).expect("a certificate");
         assert!(tls_file(certified.cert.der()) && !tls_file(b"0"));
+        assert!(key_file(b"plaintext") && !key_file(b"0"));
         assert!(websocket(b"\x81\x81\0\0\0\0a\x88\x80\0\0\0\0") && !websocket(b"\x81"));
     }
 }

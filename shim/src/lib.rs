@@ -21,6 +21,7 @@
 //! - `grpc/`: the client services and the JSON gateway.
 //! - `peers/`: the transport between members.
 //! - `disk/`: the data directory and file I/O.
+//! - `encryption/`: the master keys of encryption at rest.
 //! - `users/`: authentication and audit logging.
 //! - `observe/`: health endpoints, metrics, logging and systemd notifications.
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS"))]
@@ -29,6 +30,7 @@ mod bootstrap;
 mod commands;
 pub mod config;
 pub mod disk;
+pub mod encryption;
 #[doc(hidden)]
 pub mod fuzzing;
 mod grpc;

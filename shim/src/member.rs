@@ -9,6 +9,7 @@ use std::time::Duration;
 use detcd_core::api::{Caller, Request};
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::effect::{Garbage, HashWork};
+use detcd_core::encryption::{Encryption, EncryptionStatus};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Unheard};
 use detcd_recording::Recorder;
@@ -23,6 +24,7 @@ use crate::bootstrap::join::{JoinError, Joining};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError, Disk, Done};
+use crate::encryption::{self, Keys};
 use crate::grpc::{LargeReads, Routes, Services};
 use crate::net::client_port::{self, connections, memory};
 use crate::net::port::Port;
@@ -86,6 +88,9 @@ pub enum StartError {
     /// `--force-new-cluster` was rejected or failed.
     #[error(transparent)]
     ForceNewCluster(#[from] ForceError),
+    /// The encryption keys cannot be loaded.
+    #[error("{0}")]
+    Keys(String),
     /// The flight recorder cannot be started.
     #[error("{0}")]
     Recording(String),
@@ -122,6 +127,7 @@ impl Member {
         let tls = Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?;
         let dialer = Dialer::new(host.clone(), Tls::new(host.clone(), config.peer_tls.clone())?, &config);
         let users = Users::new(host.clone(), &config.users)?;
+        let keys = Keys::load_in_background(&host, config.encryption.clone()).await.map_err(StartError::Keys)?;
         let peer_ports = open(&host, "listen-peer-urls", &config.listen_peer_urls, &dialer.tls).await?;
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
@@ -129,30 +135,14 @@ impl Member {
         crate::disk::wal_dir::attach_existing(&config.data_dir, config.wal_dir.as_deref())?;
         force_new_cluster::check(&config)?;
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
-        let joining = match Joining::begin(&config, &dialer).await {
-            // As with `--initial-cluster-state new`, which also guards against a wiped directory.
-            Err(JoinError::LateFounder(_)) => {
-                config.joins = false;
-                Joining::begin(&config, &dialer).await?
-            }
-            joining => joining?,
-        };
-        crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
-        let dir = Arc::new(DataDir::open(&config.data_dir)?);
-        let mut node = config.node_config(host.seed()?);
-        host.simulated().inspect(|environment| environment.tune(&mut node));
-        etcdutl::convert(&config, &node, &dir)?;
-        if let Some(joining) = joining {
-            joining.save(&dir)?;
-            node = joining.configure(node);
-        }
-        force_new_cluster::begin(&config, &node, &dir, &dialer).await?;
+        let (dir, node) = prepare_directory(&mut config, &host, &keys, &dialer).await?;
         let inbox = Arc::new(Inbox::default());
         let (timeout, calls_max) = (node.request_timeout(), node.calls_waiting_max);
         let metrics = Metrics::new(&config);
         let observer = NodeObserver::new(host.clone(), metrics.node.clone(), &config);
         let outboxes = Outboxes::new(metrics.peers.clone());
         let observers = (observer, metrics.disk.clone());
+        let node = (node, keys.for_writing()?);
         let (published, end) = start_driver(&host, node, dir, &inbox, outboxes.clone(), observers, recorder)?;
 
         // A member that is still loading, or that will refuse its data, talks to nobody.
@@ -174,7 +164,7 @@ impl Member {
             (http::router(Arc::clone(&calls), metrics.clone()), memory(&host), connections(host.files_max()));
         let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
-        start_memory_monitor(&config, &calls, &memory, &metrics)?;
+        start_monitors(&config, &keys, &calls, &memory, &metrics)?;
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
         tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));
@@ -293,12 +283,40 @@ async fn open(host: &Host, flag: &'static str, urls: &[Url], tls: &Arc<Tls>) -> 
     Port::open_all(host, urls, tls).await.map_err(|(url, error)| StartError::Listen { flag, url, error })
 }
 
+/// Opens the data directory, and joins, converts or forces a cluster as needed. Returns the node's configuration.
+async fn prepare_directory(
+    config: &mut Config,
+    host: &Host,
+    keys: &Keys,
+    dialer: &Dialer,
+) -> Result<(Arc<DataDir>, NodeConfig), StartError> {
+    let joining = match Joining::begin(config, dialer).await {
+        // As with `--initial-cluster-state new`, which also guards against a wiped directory.
+        Err(JoinError::LateFounder(_)) => {
+            config.joins = false;
+            Joining::begin(config, dialer).await?
+        }
+        joining => joining?,
+    };
+    crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
+    let dir = Arc::new(DataDir::open(&config.data_dir)?);
+    let mut node = config.node_config(host.seed()?);
+    host.simulated().inspect(|environment| environment.tune(&mut node));
+    etcdutl::convert(config, &node, keys.for_writing()?, &dir)?;
+    if let Some(joining) = joining {
+        joining.save(&dir)?;
+        node = joining.configure(node);
+    }
+    force_new_cluster::begin(config, &node, keys.for_writing()?, &dir, dialer).await?;
+    Ok((dir, node))
+}
+
 type Running = (Arc<Published>, watch::Receiver<Option<End>>);
 
 /// Opens the node and gives it its thread.
 fn start_driver(
     host: &Host,
-    config: NodeConfig,
+    (config, encryption): (NodeConfig, Option<Encryption>),
     dir: Arc<DataDir>,
     inbox: &Arc<Inbox>,
     peers: Outboxes,
@@ -332,7 +350,7 @@ fn start_driver(
         observer,
     };
     let host = backend.host.clone();
-    let open = || Driver::open_recorded(config, listing, backend, recorder.zip(Some(epoch_ns)));
+    let open = || Driver::open_recorded(config, encryption, listing, backend, recorder.zip(Some(epoch_ns)));
     let driver =
         catch_unwind(AssertUnwindSafe(open)).map_err(|_| io::Error::other("the node failed during startup"))?;
     let published = driver.published();
@@ -348,20 +366,20 @@ fn start_driver(
     Ok((published, ended))
 }
 
-/// Starts the thread that measures the memory once the node has loaded its data. It ends with the node.
-fn start_memory_monitor(
+/// Starts the threads that measure the memory and reload the keys once the node has loaded. They end with the node.
+fn start_monitors(
     config: &Config,
+    keys: &Keys,
     calls: &Arc<Calls>,
     budget: &Arc<Memory>,
     metrics: &Metrics,
 ) -> io::Result<()> {
-    let mut status = calls.published().status();
     let task = monitor(Arc::clone(calls), Arc::clone(budget), metrics.node.memory.clone(), config.memory_limit_bytes);
-    calls.host().dedicated("memory", async move {
-        if status.wait_for(|status| !matches!(status.phase, Phase::Loading { .. })).await.is_ok() {
-            task.await;
-        }
-    })
+    calls.host().dedicated("memory", after_loading(calls.published().status(), task))?;
+    let Some(settings) = config.encryption.clone() else { return Ok(()) };
+    let task =
+        encryption::reload(settings, keys.keyring(), Arc::clone(calls), metrics.encryption.reload_failures.clone());
+    calls.host().dedicated("keys", after_loading(calls.published().status(), task))
 }
 
 /// Starts a thread that calls `work` with each value that is sent to the returned channel.
@@ -381,17 +399,22 @@ fn start_worker<T: Send + 'static>(
 
 /// Runs `task` once the node has loaded its data, or never if loading fails.
 async fn after_loading(mut status: watch::Receiver<NodeStatus>, task: impl Future<Output = ()>) {
-    if status.wait_for(|status| status.phase.takes_part()).await.is_ok() {
+    let has_loaded = |status: &NodeStatus| !matches!(status.phase, Phase::Loading { .. });
+    if status.wait_for(has_loaded).await.is_ok_and(|status| status.phase.takes_part()) {
         task.await;
     }
 }
 
-/// Counts leader changes, and logs the cluster version and the peers whose messages the member rejects.
+/// Counts leader changes, and logs the cluster version, the encryption status and rejected peers.
 async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version: bool) {
     let (mut status, mut led_by) = (published.status(), NodeId(0));
     let (mut logged_version, mut logged_rejection) = (0, None);
+    let mut logged_encryption = EncryptionStatus::default();
     loop {
-        let NodeStatus { phase, leader, unheard, version, .. } = *status.borrow_and_update();
+        let NodeStatus { phase, leader, unheard, version, encryption, .. } = *status.borrow_and_update();
+        if std::mem::replace(&mut logged_encryption, encryption) != encryption {
+            encryption::log_status(encryption);
+        }
         if let Some((peer, why)) = unheard.filter(|_| logged_rejection != unheard) {
             log_rejection(&published, peer, why);
         }

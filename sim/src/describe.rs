@@ -85,6 +85,8 @@ pub fn input(input: &Input, members: &Members) -> String {
         Input::DiskDone { op, result: Ok(_) } => format!("disk {op} is done"),
         Input::DiskDone { op, result: Err(error) } => format!("disk {op} failed: {error:?}"),
         Input::Hashed { id, hash } => format!("hash {id} is {hash:08x}"),
+        Input::ActiveKey(Some(key)) => format!("gets the encryption key {}", key.id()),
+        Input::ActiveKey(None) => "turns encryption off".into(),
         Input::Memory(memory) => format!("uses {} of {} bytes of memory", memory.used_bytes, memory.limit_bytes),
         Input::HandOn => "is to lead no longer".into(),
         Input::Stop => "is asked to stop".into(),

@@ -22,6 +22,7 @@ pub mod faults;
 pub mod history;
 pub mod impact;
 mod index_key;
+pub mod key_file;
 pub mod machine;
 pub mod mark;
 pub mod members;

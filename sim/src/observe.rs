@@ -13,6 +13,7 @@ use detcd_core::{DiskAction, Instant, NodeConfig, NodeStatus, Note, StoreView, S
 pub use self::frame::{PeerFrame, RaftHeader};
 use crate::disk::{Disk, WalRecord};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
+use crate::key_file::KeyFile;
 use crate::machine::MachineId;
 use crate::workload::locks::{LooksOn, Mutex};
 
@@ -102,6 +103,8 @@ pub enum IoEvent<'a> {
     /// The member has finished recovery, and runs with this configuration. [`IoEvent::Fsynced`] follows with the whole
     /// WAL.
     Recovered(&'a NodeConfig),
+    /// The member reads its key file, at its start or after a change.
+    Keys(&'a KeyFile),
     /// These WAL records would now survive a power loss. They follow the ones reported before.
     Fsynced(&'a [WalRecord]),
     /// The member has crashed or stopped. [`Observation::Crashed`] follows.

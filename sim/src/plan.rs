@@ -89,6 +89,11 @@ impl Plan {
         self.faults.iter().any(|fault| fault.kind == crate::scenario::FaultKind::LowMemory)
     }
 
+    /// Returns whether members have encryption keys. They keep them if the shrinker removes all key changes.
+    pub(crate) fn has_encryption(&self) -> bool {
+        self.templates.iter().any(|fault| fault.kind == crate::scenario::FaultKind::KeyChange)
+    }
+
     /// Returns whether every leader limits the scans and the growth that entries cause. The previous release does not.
     pub(crate) fn limits_work(&self) -> bool {
         self.rollout.releases.is_none()

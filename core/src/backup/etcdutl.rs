@@ -25,6 +25,7 @@ use super::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore_
 use super::write::{Perform, write_member};
 use crate::config::{Member, NodeConfig};
 use crate::effect::{DiskAction, HaltReason};
+use crate::encryption::Encryption;
 use crate::input::{DiskReply, Listing};
 use crate::log::Entry;
 use crate::snapshot::{CHECKPOINT_DIR, parse_checkpoint_name};
@@ -67,6 +68,8 @@ pub enum ConvertError {
     NotRestored,
     /// The database does not belong to the WAL, as when `etcdutl` was interrupted. Nothing was written.
     Unfinished,
+    /// The member rejects plaintext data. Nothing was written.
+    Plaintext,
     /// The database cannot be restored. Nothing was written.
     Store(RestoreError),
     /// A disk operation failed. The next start resumes the conversion.
@@ -79,6 +82,9 @@ impl fmt::Display for ConvertError {
         match self {
             ConvertError::NotRestored => write!(f, "etcd has run on it; {AGAIN}"),
             ConvertError::Unfinished => write!(f, "its database does not match its WAL; {AGAIN}"),
+            ConvertError::Plaintext => {
+                f.write_str("it is not encrypted, and --encryption-required is set; use `detcd restore`")
+            }
             ConvertError::Store(error) => write!(f, "{error}; {AGAIN}"),
             ConvertError::Disk(reason) => write!(f, "{reason}; the next start resumes the conversion"),
         }
@@ -111,6 +117,7 @@ pub fn may_be_restored(listing: &Listing) -> bool {
 /// Fails if the directory is not freshly restored, if the database is corrupt, or if a disk operation fails.
 pub fn convert(
     config: &NodeConfig,
+    encryption: Option<Encryption>,
     listing: &Listing,
     perform: Perform<'_>,
 ) -> Result<Option<Converted>, ConvertError> {
@@ -122,7 +129,7 @@ pub fn convert(
         // The database was taken away in mid-conversion. Cleaning up would leave a directory that looks new.
         return Err(ConvertError::Unfinished);
     }
-    let converted = if has(listing, DATABASE) { Some(rewrite(config, listing, perform)?) } else { None };
+    let converted = if has(listing, DATABASE) { Some(rewrite(config, encryption, listing, perform)?) } else { None };
     // An earlier start may have been killed before this fsync.
     sync_dir(CHECKPOINT_DIR, perform)?;
     let snapshots = listing.files.iter().map(|(file, _)| file.as_str()).filter(|file| is_etcds_snapshot(file));
@@ -136,9 +143,17 @@ pub fn convert(
 }
 
 /// Performs steps 1 to 4.
-fn rewrite(config: &NodeConfig, listing: &Listing, perform: Perform<'_>) -> Result<Converted, ConvertError> {
+fn rewrite(
+    config: &NodeConfig,
+    encryption: Option<Encryption>,
+    listing: &Listing,
+    perform: Perform<'_>,
+) -> Result<Converted, ConvertError> {
     if !may_be_restored(listing) {
         return Err(ConvertError::NotRestored);
+    }
+    if encryption.as_ref().is_some_and(|it| it.keyring.rejects_plaintext) {
+        return Err(ConvertError::Plaintext);
     }
     let is_resumed = has(listing, MARKER);
     let segment = if is_resumed { MARKER } else { SEGMENT };
@@ -162,7 +177,7 @@ fn rewrite(config: &NodeConfig, listing: &Listing, perform: Perform<'_>) -> Resu
     }
     sync_dir(WAL_DIR, perform)?;
     let view = state.view();
-    write_member(&config, &view, perform).map_err(ConvertError::Disk)?;
+    write_member(&config, encryption, &view, perform).map_err(ConvertError::Disk)?;
     sync_dir(WAL_DIR, perform)?;
     rename(DATABASE, CONVERTED_DATABASE, perform)?;
     Ok(Converted { node_id, cluster_id, members: config.members, revision: view.revision(), warnings })
@@ -236,10 +251,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_member_that_requires_encryption_converts_nothing() {
+        use crate::encryption::{Entropy, Keyring};
+        let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+        let listing = Listing { files: vec![(DATABASE.into(), 1), (SEGMENT.into(), 1)] };
+        let keyring = Keyring { rejects_plaintext: true, ..Keyring::default() };
+        let encryption = Some(Encryption { keyring, entropy: Entropy::new([0; 32]) });
+        assert_eq!(convert(&config, encryption, &listing, &mut |it| panic!("{it:?}")), Err(ConvertError::Plaintext));
+    }
+
+    #[test]
     fn a_conversion_whose_database_was_taken_away_is_refused() {
         let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
         let listing = Listing { files: vec![(MARKER.into(), 1)] };
-        let converted = convert(&config, &listing, &mut |action| panic!("{action:?}"));
+        let converted = convert(&config, None, &listing, &mut |action| panic!("{action:?}"));
         assert_eq!(converted, Err(ConvertError::Unfinished));
     }
 }

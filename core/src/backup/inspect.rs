@@ -5,9 +5,10 @@
 
 use crate::config::NodeConfig;
 use crate::effect::HaltReason;
+use crate::encryption::Keyring;
 use crate::input::Listing;
 use crate::log::SnapshotMeta;
-use crate::snapshot::{SnapshotError, SnapshotLoader, parse_checkpoint_name};
+use crate::snapshot::{CheckpointLoader, SnapshotError, SnapshotLoader, parse_checkpoint_name};
 use crate::state_machine::{Command, StateMachine, StoreView};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use crate::wal::{CutTail, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read_failed, salvage};
@@ -56,21 +57,21 @@ pub struct Newest {
 }
 
 /// Reads the WAL and checkpoints of the data directory in `listing`, and reports their contents and any damage.
-pub fn inspect(listing: &Listing, read: ReadFile<'_>) -> Inspected {
+pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Inspected {
     // Only an empty directory would be given these ids.
     let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
-    let (log, damage) = match Recovery::read(WalConfig::of(&config), listing, read) {
+    let (log, damage) = match Recovery::read(WalConfig::with_keyring(&config, keyring), listing, read) {
         Ok(recovered) => {
             let damage = lost(recovered.cut.as_ref(), recovered.lost_until);
             (Salvaged::from(recovered), damage)
         }
-        Err(reason) => (salvage(listing, read), Some(reason)),
+        Err(reason) => (salvage(listing, keyring, read), Some(reason)),
     };
     let mut checkpoints = Vec::new();
     let mut base = None;
     for (file, size_bytes) in &listing.files {
         let Some((term, index)) = parse_checkpoint_name(file) else { continue };
-        let loaded = load(file, *size_bytes, read).and_then(|(meta, state)| {
+        let loaded = load(file, *size_bytes, keyring, read).and_then(|(meta, state)| {
             let is_as_named = (meta.term, meta.index) == (term, index);
             if is_as_named { Ok((meta, state)) } else { Err(SnapshotError::NotASnapshot.in_file(file)) }
         });
@@ -103,9 +104,10 @@ pub(super) fn lost(cut: Option<&CutTail>, lost_until: Option<Term>) -> Option<Ha
 pub(super) fn load(
     file: &str,
     size_bytes: u64,
+    keyring: &Keyring,
     read: ReadFile<'_>,
 ) -> Result<(SnapshotMeta, StateMachine), HaltReason> {
-    let mut loader = SnapshotLoader::new();
+    let mut loader = CheckpointLoader::new(SnapshotLoader::new(), keyring);
     let mut offset = 0;
     while offset < size_bytes {
         let bytes = read(file, offset, READ_BYTES).map_err(|error| read_failed(file, error))?;

@@ -13,6 +13,7 @@ use super::inspect::{load, lost};
 use super::write::{Perform, write_state};
 use crate::config::NodeConfig;
 use crate::effect::HaltReason;
+use crate::encryption::{Encryption, Keyring, READABLE_SINCE};
 use crate::input::Listing;
 use crate::log::{ConfState, EntryKind, SnapshotMeta};
 use crate::proto::etcdserverpb as pb;
@@ -40,15 +41,20 @@ impl Survivor {
     /// # Errors
     /// Fails if the directory holds no member or a removed one, or is so damaged that acknowledged entries may be
     /// missing.
-    pub fn find(config: &NodeConfig, listing: &Listing, read: ReadFile<'_>) -> Result<Survivor, HaltReason> {
-        let log = Recovery::read(WalConfig::of(config), listing, read)?;
+    pub fn find(
+        config: &NodeConfig,
+        keyring: &Keyring,
+        listing: &Listing,
+        read: ReadFile<'_>,
+    ) -> Result<Survivor, HaltReason> {
+        let log = Recovery::read(WalConfig::with_keyring(config, keyring), listing, read)?;
         if let Some(damage) = lost(log.cut.as_ref(), log.lost_until) {
             return Err(damage);
         }
         if log.fresh || log.hard_state.commit == LogIndex(0) {
             return Err(HaltReason::Foreign { what: "it contains no cluster data".to_string() });
         }
-        let state = newest_state(&log, listing, read)?;
+        let state = newest_state(&log, keyring, listing, read)?;
         let this_member = state.as_view().members().find(|member| member.id == log.node_id.0).cloned();
         let this_member = this_member.ok_or(HaltReason::Removed)?;
         Ok(Survivor { log, state, this_member })
@@ -70,12 +76,18 @@ impl Survivor {
     }
 
     /// Rewrites the data directory so that the member next starts as a single-member cluster, and returns the state
-    /// that it will start with. The change is atomic if it is interrupted.
+    /// that it will start with. The change is atomic if it is interrupted. `encryption` is required if the
+    /// directory is encrypted.
     ///
     /// # Errors
-    /// Fails if a disk operation fails.
+    /// Fails if a disk operation fails, or if a held cluster version does not allow encryption.
     #[doc(alias = "force_new_cluster")]
-    pub fn go_on_alone(self, config: &NodeConfig, perform: Perform<'_>) -> Result<StoreView, HaltReason> {
+    pub fn go_on_alone(
+        self,
+        config: &NodeConfig,
+        encryption: Option<Encryption>,
+        perform: Perform<'_>,
+    ) -> Result<StoreView, HaltReason> {
         let Survivor { log, state, this_member } = self;
         let id = NodeId(this_member.id);
         let mut store = Store::clone(&state.as_view().store);
@@ -86,6 +98,10 @@ impl Survivor {
         let drawn = seed::draw(config.seed, &[id.0, log.boot, FOUNDING]);
         // The new incarnation ID needs version 2, even if the version is held.
         let version = if config.holds_version { store.settled.version.max(2) } else { config.version };
+        let has_key = encryption.as_ref().is_some_and(|it| it.keyring.active.is_some());
+        if has_key && version < READABLE_SINCE && !log.is_encrypted() {
+            return Err(HaltReason::EncryptionHeld { version });
+        }
         store.settled = Settled { version, founding: drawn >> 8 | 1 };
         store.applied = store.applied.next();
         let conf_state = ConfState { voters: vec![id], ..ConfState::default() };
@@ -93,19 +109,24 @@ impl Survivor {
         let view = StateMachine::from_store(store).view();
         // What the log says of itself goes on, whatever the flags say.
         let config = NodeConfig { node_id: log.node_id, cluster_id: log.cluster_id, ..config.clone() };
-        write_state(&config, &view, meta, log, perform)?;
+        write_state(&config, encryption, &view, meta, log, perform)?;
         Ok(view)
     }
 }
 
 /// Loads the member's newest checkpoint and applies all later entries of its WAL.
-fn newest_state(log: &Recovered, listing: &Listing, read: ReadFile<'_>) -> Result<StateMachine, HaltReason> {
+fn newest_state(
+    log: &Recovered,
+    keyring: &Keyring,
+    listing: &Listing,
+    read: ReadFile<'_>,
+) -> Result<StateMachine, HaltReason> {
     let file_of = |mark: &SnapshotMeta| {
         let name = checkpoint_name(mark.term, mark.index);
         listing.files.iter().find(|(file, _)| *file == name)
     };
     let mut state = match log.newest_checkpoint(|mark| file_of(mark).is_some()).and_then(file_of) {
-        Some((file, size_bytes)) => load(file, *size_bytes, read)?.1,
+        Some((file, size_bytes)) => load(file, *size_bytes, keyring, read)?.1,
         None if log.first_index > LogIndex(1) => {
             let newest = log.marks.last().cloned().unwrap_or_default();
             let what = "the WAL continues from this checkpoint, but the file is missing".to_string();

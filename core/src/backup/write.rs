@@ -7,9 +7,10 @@ use super::restore::beginning;
 use crate::config::NodeConfig;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Outputs};
+use crate::encryption::Encryption;
 use crate::input::{DiskError, DiskReply, Listing};
 use crate::log::{HardState, SnapshotMeta};
-use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE, SnapshotWriter, checkpoint_name};
+use crate::snapshot::{CHECKPOINT_DIR, CheckpointSealer, RESERVE_FILE, SEALED_MAGIC, SnapshotWriter, checkpoint_name};
 use crate::state_machine::StoreView;
 use crate::types::NodeId;
 use crate::wal::{Membership, Recovered, Recovery, WalConfig, Writer};
@@ -21,9 +22,14 @@ pub type Perform<'a> = &'a mut dyn FnMut(DiskAction) -> Result<DiskReply, DiskEr
 ///
 /// # Errors
 /// Fails if a disk operation fails.
-pub fn write_member(config: &NodeConfig, view: &StoreView, perform: Perform<'_>) -> Result<(), HaltReason> {
+pub fn write_member(
+    config: &NodeConfig,
+    encryption: Option<Encryption>,
+    view: &StoreView,
+    perform: Perform<'_>,
+) -> Result<(), HaltReason> {
     let nothing = Recovery::new(WalConfig::of(config), &Listing { files: Vec::new() }).finish()?;
-    write_state(config, view, beginning(config), nothing, perform)
+    write_state(config, encryption, view, beginning(config), nothing, perform)
 }
 
 /// Makes `log` continue from the state `view` at `meta`, which must be beyond its last entry and in a later term.
@@ -32,15 +38,19 @@ pub fn write_member(config: &NodeConfig, view: &StoreView, perform: Perform<'_>)
 /// Fails if a disk operation fails.
 pub(super) fn write_state(
     config: &NodeConfig,
+    encryption: Option<Encryption>,
     view: &StoreView,
     meta: SnapshotMeta,
     log: Recovered,
     perform: Perform<'_>,
 ) -> Result<(), HaltReason> {
-    write_checkpoint(config, view, &meta, perform)
+    let (keyring, mut entropy) = encryption.map(|it| (it.keyring, Some(it.entropy))).unwrap_or_default();
+    let active = keyring.key_at(view.version(), log.fresh || log.is_encrypted());
+    let key = active.as_ref().zip(entropy.as_mut()).map(|(master, entropy)| entropy.generate(master, SEALED_MAGIC));
+    write_checkpoint(config, CheckpointSealer::new(key), view, &meta, perform)
         .map_err(|error| HaltReason::of_disk("write the checkpoint".to_string(), &error))?;
     let mut queue = DiskQueue::default();
-    let mut writer = Writer::open(WalConfig::of(config), log.start, &mut queue);
+    let mut writer = Writer::open_encrypted(WalConfig::of(config), log.start, (active, entropy), &mut queue);
     let hard_state = HardState { term: meta.term, vote: NodeId(0), commit: meta.index };
     let is_repairable = meta.conf_state.elects_without(config.node_id);
     let membership = Membership { index: meta.index, is_repairable, founding: view.founding() };
@@ -69,6 +79,7 @@ pub(super) fn write_state(
 
 fn write_checkpoint(
     config: &NodeConfig,
+    mut sealer: CheckpointSealer,
     view: &StoreView,
     meta: &SnapshotMeta,
     perform: Perform<'_>,
@@ -78,6 +89,7 @@ fn write_checkpoint(
     let mut writer = SnapshotWriter::new(view.clone(), meta.clone(), view.cluster_id());
     let mut offset = 0;
     while let Some(bytes) = writer.next_chunk(config.checkpoint_chunk_bytes) {
+        let bytes = sealer.seal(bytes);
         let size_bytes = offset + bytes.len() as u64;
         let allocate = || DiskAction::Allocate { file: file.clone(), size_bytes };
         if let Err(DiskError::NoSpace) = perform(allocate()) {

@@ -2,6 +2,7 @@
 
 use crate::config::NodeConfig;
 use crate::effect::{DiskAction, Effect, HaltReason, Note, Outputs};
+use crate::encryption::{Encryption, Entropy, KEY_BYTES, Keyring};
 use crate::input::{DiskReply, Input, Listing};
 use crate::time::Instant;
 use crate::wal::ReadFile;
@@ -24,10 +25,12 @@ impl Node {
     /// Returns the outcome of starting a member with `config` on the files in `listing`, without modifying them.
     ///
     /// This runs the real recovery code, with `read` serving its reads, and stops before the first write.
-    pub fn try_open(config: NodeConfig, listing: Listing, read: ReadFile<'_>) -> Trial {
+    pub fn try_open(config: NodeConfig, keyring: &Keyring, listing: Listing, read: ReadFile<'_>) -> Trial {
         let now = Instant::default();
         let mut out = Outputs::default();
-        let mut node = Node::open(config, listing, now, &mut out);
+        // No write is performed, so the data keys need not be random.
+        let encryption = Encryption { keyring: keyring.clone(), entropy: Entropy::new([0; KEY_BYTES]) };
+        let mut node = Node::open_encrypted(config, Some(encryption), listing, now, &mut out);
         loop {
             assert!(!out.effects.is_empty(), "a member that is opened waits for its disk");
             match out.effects.remove(0) {

@@ -17,6 +17,7 @@ use crate::node::leadership_transfer::LeadershipTransfer;
 use crate::node::log::Log;
 use crate::node::peers::Peers;
 use crate::node::reconfiguration::DeferredMemberChange;
+use crate::node::rekeying::Rekeying;
 use crate::node::removal::Leaving;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint::Checkpoints;
@@ -48,6 +49,7 @@ pub(super) struct MemberStart {
     pub(super) is_founding: bool,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(super) damaged_files: Vec<FileName>,
+    pub(super) rekeying: Rekeying,
 }
 
 /// The reason why a member has terminated.
@@ -76,7 +78,8 @@ pub(super) struct Member {
     /// The pending requests to finalize an upgrade, with their timeouts.
     pub(super) finalizing: Vec<(CallId, Instant)>,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
-    damaged_files: Vec<FileName>,
+    pub(super) damaged_files: Vec<FileName>,
+    pub(super) rekeying: Rekeying,
     /// The proposal by which this member, as a learner, requests its own promotion.
     pub(super) promotion: InternalProposal,
     /// The soft state that `observe_soft_state` last saw.
@@ -115,6 +118,7 @@ impl Member {
             deferred_auth_changes: Vec::new(),
             finalizing: Vec::new(),
             damaged_files: start.damaged_files,
+            rekeying: start.rekeying,
             promotion: InternalProposal::default(),
         };
         member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
@@ -167,6 +171,7 @@ impl Member {
             Input::Memory(memory) => {
                 self.store.memory_measured(&self.ctx, &mut self.clients, memory, self.deferred.readiness(), out)
             }
+            Input::ActiveKey(key) => self.change_key(key, out),
             Input::HandOn => self.transfer_to_successor(),
             Input::Stop => self.begin_stop(out),
         }
@@ -196,6 +201,7 @@ impl Member {
             | Input::Stream { .. }
             | Input::Hashed { .. }
             | Input::Memory(_)
+            | Input::ActiveKey(_)
             | Input::HandOn
             | Input::Stop => {}
         }
@@ -426,6 +432,9 @@ impl Member {
                 }
             }
             Ok(_) => {
+                if result.is_ok() {
+                    self.rekeying.succeeded(op);
+                }
                 if let Err(reason) = self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out) {
                     self.halt(reason);
                 }
@@ -445,13 +454,20 @@ impl Member {
         out.notes.push(Note::Durable { index, term: durable_term, vote: durable_vote });
         if was_repairing && !self.log.consensus.is_repairing() {
             out.mark(Mark::RepairOver);
-            for file in self.damaged_files.drain(..).filter(|file| !self.snapshots.uses(file)) {
-                self.log.disk.issue(DiskAction::Remove { file });
-            }
+            self.remove_damaged_files();
             out.notes.push(Note::Phase(self.phase()));
         }
         if (durable_term, durable_vote) != (term, vote) && durable_vote != NodeId(0) {
             out.notes.push(Note::Voted { term: durable_term, candidate: durable_vote });
+        }
+    }
+
+    /// Removes the damaged files after a repair. One that has the name of a checkpoint in progress stays listed until
+    /// that has replaced it, or has been abandoned.
+    fn remove_damaged_files(&mut self) {
+        self.damaged_files.retain(|file| !self.snapshots.checkpoints.is_newest(file));
+        for file in self.damaged_files.extract_if(.., |file| !self.snapshots.uses(file)) {
+            self.log.disk.issue(DiskAction::Remove { file });
         }
     }
 
@@ -491,6 +507,9 @@ impl Member {
             let calls = &self.clients.calls;
             self.deferred.retain(|deferred| !matches!(deferred, Deferred::Call(call, _) if !calls.is_pending(*call)));
             self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+            if self.rewrite_needs_entry() {
+                self.store.republish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+            }
             self.poll_removal_status(out);
             if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
                 self.store.send_state_digest(&self.ctx, &self.log, None, out);
@@ -546,6 +565,7 @@ impl Member {
         self.store.leases.release_some();
         let header = self.store.header(&self.ctx, &self.log);
         self.store.watches.pump(self.store.state.as_view(), &header, self.ctx.now, out);
+        self.activate_key();
         self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
         if self.store.state.as_view().store.mvcc.history.has_compressed() || self.snapshots.receiving.is_compressed() {
@@ -553,6 +573,10 @@ impl Member {
         }
         self.record_membership();
         self.log.writer.flush(&mut self.log.disk);
+        if !self.damaged_files.is_empty() && !self.log.consensus.is_repairing() {
+            self.remove_damaged_files();
+        }
+        self.finish_rewrite(out);
         self.log.report_disk_space(&self.ctx, false, out);
         self.send_outgoing(out);
         self.log.disk.drain(out);

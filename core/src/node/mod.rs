@@ -23,6 +23,7 @@ mod member;
 mod opening;
 mod peers;
 mod reconfiguration;
+mod rekeying;
 mod removal;
 mod replay;
 mod snapshots;
@@ -35,6 +36,7 @@ mod watch_streams;
 use crate::config::NodeConfig;
 use crate::contract::Status;
 use crate::effect::{Effect, HaltReason, Note, Outputs};
+use crate::encryption::Encryption;
 use crate::input::{Input, Listing, StreamOp};
 use crate::node_status::{NodeStatus, Phase, Wakeup};
 use crate::state_machine::StoreView;
@@ -70,8 +72,19 @@ impl Node {
     ///
     /// The first disk actions are appended to `out`. Recovery continues as their results are passed to [`Node::step`].
     pub fn open(config: NodeConfig, listing: Listing, now: Instant, out: &mut Outputs) -> Node {
+        Node::open_encrypted(config, None, listing, now, out)
+    }
+
+    /// Like [`Node::open`], with optional encryption at rest.
+    pub fn open_encrypted(
+        config: NodeConfig,
+        encryption: Option<Encryption>,
+        listing: Listing,
+        now: Instant,
+        out: &mut Outputs,
+    ) -> Node {
         let mut node = Node { now, lifecycle: Lifecycle::Terminated, retry_at: now, last_view: StoreView::default() };
-        match Opening::begin(config, &listing, out) {
+        match Opening::begin(config, encryption, &listing, out) {
             Ok(opened) => node.become_opened(opened, out),
             Err(reason) => node.halt(reason, out),
         }
@@ -226,6 +239,7 @@ fn refuse(input: Input, out: &mut Outputs) {
         | Input::DiskDone { .. }
         | Input::Hashed { .. }
         | Input::Memory(_)
+        | Input::ActiveKey(_)
         | Input::HandOn
         | Input::Stop => {}
     }

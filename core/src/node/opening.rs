@@ -8,12 +8,15 @@ use crate::config::{Member, NodeConfig};
 use crate::consensus::Start;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, FileName, HaltReason, Note, Outputs};
+use crate::encryption::{Encryption, Entropy, Keyring};
 use crate::input::{DiskError, DiskReply, Listing};
 use crate::log::{ConfState, Entry, EntryKind, HardState, SnapshotMeta};
 use crate::mark::Mark;
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
-use crate::snapshot::{CHECKPOINT_DIR, SnapshotError, SnapshotLoader, checkpoint_name, parse_checkpoint_name};
+use crate::snapshot::{
+    CHECKPOINT_DIR, CheckpointLoader, SnapshotError, SnapshotLoader, checkpoint_name, parse_checkpoint_name,
+};
 use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries};
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
 use crate::wal::{Anew, CutTail, Membership, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
@@ -22,6 +25,7 @@ use super::deferred::ReadBarrier;
 use super::directory_id::{self, DirectoryId};
 use super::directory_owner;
 use super::member::MemberStart;
+use super::rekeying::{Rekeying, check_hold};
 use super::replay::{Loaded, Replay};
 use super::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
@@ -35,6 +39,10 @@ pub(super) struct Opening {
 /// The state that all stages of recovery share.
 struct Reading {
     config: NodeConfig,
+    keyring: Keyring,
+    /// The entropy of a node with a keyring, until the WAL writer takes it.
+    entropy: Option<Entropy>,
+    rekeying: Rekeying,
     /// This member's configured name.
     own_name: String,
     /// The IDs of the directory's ID files.
@@ -77,7 +85,7 @@ struct LoadingCheckpoint {
     meta: SnapshotMeta,
     size_bytes: u64,
     offset: u64,
-    loader: SnapshotLoader,
+    loader: CheckpointLoader,
 }
 
 struct OpeningWriter {
@@ -110,11 +118,18 @@ const READ_BYTES: u64 = 256 << 10;
 
 impl Opening {
     /// Starts recovery from the names and sizes of the files in the data directory.
-    pub(super) fn begin(config: NodeConfig, listing: &Listing, out: &mut Outputs) -> Result<Opened, HaltReason> {
+    pub(super) fn begin(
+        config: NodeConfig,
+        encryption: Option<Encryption>,
+        listing: &Listing,
+        out: &mut Outputs,
+    ) -> Result<Opened, HaltReason> {
         let own = config.members.iter().find(|member| member.id == config.node_id);
         let listed_name = &own.expect("a node is one of the members that it is told of").name;
         let own_name = config.name.as_ref().unwrap_or(listed_name).clone();
-        let recovery = Recovery::new(WalConfig::of(&config), listing);
+        let rekeying = encryption.as_ref().map(|it| Rekeying::to(it.keyring.active.clone())).unwrap_or_default();
+        let (keyring, entropy) = encryption.map(|it| (it.keyring, Some(it.entropy))).unwrap_or_default();
+        let recovery = Recovery::new(WalConfig::with_keyring(&config, &keyring), listing);
         let in_dir = |name: &str| name.strip_prefix(CHECKPOINT_DIR).is_some_and(|rest| rest.starts_with('/'));
         let checkpoint_files = listing.files.iter().filter(|(name, _)| in_dir(name));
         let segments = listing.files.iter().filter(|(name, _)| name.starts_with(WAL_DIR) && name.ends_with(".wal"));
@@ -130,6 +145,9 @@ impl Opening {
             read_bytes,
             total_bytes,
             config,
+            keyring,
+            entropy,
+            rekeying,
             own_name,
             directories: directory_id::numbers_of(listing),
         };
@@ -240,6 +258,7 @@ impl Opening {
             writer: opening.writer,
             disk: self.reading.disk,
             damaged_files: self.reading.damaged_files,
+            rekeying: self.reading.rekeying,
         }
     }
 }
@@ -283,6 +302,7 @@ impl Reading {
             Stage::Checkpoint(loading) => {
                 let anew = loading.recovered.anew();
                 let file = checkpoint_name(loading.meta.term, loading.meta.index);
+                let key = loading.loader.key();
                 let loaded = match loading.loader.finish() {
                     Ok((meta, _)) if (meta.index, meta.term) != (loading.meta.index, loading.meta.term) => {
                         Err(SnapshotError::NotASnapshot)
@@ -301,7 +321,9 @@ impl Reading {
                     );
                     return Err(HaltReason::Foreign { what });
                 }
-                self.after_state(loading.recovered, Loaded::new(Some(meta), state))
+                let mut loaded = Loaded::new(Some(meta), state);
+                loaded.checkpoints.newest_key = key;
+                self.after_state(loading.recovered, loaded)
             }
             Stage::Replay(replay) => {
                 let (recovered, loaded) = replay.finish(out)?;
@@ -328,7 +350,7 @@ impl Reading {
         if let Some(meta) = recovered.newest_checkpoint(|meta| size_of(meta).is_some()).cloned() {
             let size_bytes = size_of(&meta).expect("its file is there");
             self.total_bytes += size_bytes;
-            let loader = SnapshotLoader::for_member(&self.config);
+            let loader = CheckpointLoader::new(SnapshotLoader::for_member(&self.config), &self.keyring);
             let loading = LoadingCheckpoint { recovered, meta, size_bytes, offset: 0, loader };
             return Ok(Stage::Checkpoint(Box::new(loading)));
         }
@@ -351,7 +373,7 @@ impl Reading {
     /// Replays the entries after `loaded` that are not in memory, or opens the WAL if there are none.
     fn after_state(&mut self, recovered: Recovered, loaded: Loaded) -> Result<Stage, HaltReason> {
         if loaded.is_behind(&recovered) {
-            let reader = Recovery::new(WalConfig::of(&self.config), &self.listing);
+            let reader = Recovery::new(WalConfig::with_keyring(&self.config, &self.keyring), &self.listing);
             self.total_bytes += reader.progress().1;
             return Ok(Stage::Replay(Box::new(Replay::new(recovered, reader, loaded))));
         }
@@ -359,6 +381,12 @@ impl Reading {
             self.config.members = loaded.state.as_view().members().map(Member::from).collect();
         }
         self.check_name(&recovered, loaded.state.applied())?;
+        if self.keyring.active.is_some()
+            && has_founders(&recovered)
+            && !self.has_never_served(&recovered.entries, &loaded.state)
+        {
+            check_hold(&self.config, &recovered, &loaded.state)?;
+        }
         Ok(self.open_writer(recovered, loaded))
     }
 
@@ -499,7 +527,11 @@ impl Reading {
         }
         let read_barrier = self.read_barrier_of(&start);
         let is_founding = founds || !begins_with_nothing && self.has_never_served(&start.entries, &state);
-        let mut writer = Writer::open(WalConfig::of(&self.config), recovered.start, &mut self.disk);
+        // A member without data does not know the cluster version, and must not write its first snapshot in plaintext.
+        let is_new = is_founding || begins_with_nothing && !(recovered.is_anew() && self.config.holds_version);
+        let keys =
+            (self.keyring.key_at(state.as_view().version(), is_new || recovered.is_encrypted()), self.entropy.take());
+        let mut writer = Writer::open_encrypted(WalConfig::of(&self.config), recovered.start, keys, &mut self.disk);
         let wait_for = if founds {
             let bootstrap = bootstrap_entries(self.config.cluster_id, &self.config.members);
             writer.append(bootstrap, Some(start.hard_state), None)

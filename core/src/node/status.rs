@@ -2,6 +2,7 @@
 
 use crate::consensus::SoftState;
 use crate::contract::Status;
+use crate::encryption::EncryptionState;
 use crate::node::member::Member;
 use crate::node_status::{NodeStatus, Phase};
 use crate::proto::etcdserverpb as etcd;
@@ -27,6 +28,7 @@ impl Member {
             readiness: self.deferred.readiness(),
             members: self.store.state.as_view().members_digest(),
             is_disk_full: self.log.is_disk_full(),
+            encryption: self.rekeying.status(),
         }
     }
 
@@ -57,6 +59,7 @@ impl Member {
         let size = self.store.state.as_view().logical_bytes().0.max(1);
         let learners = &self.log.consensus.applied().conf_state.learners;
         let (version, is_held) = (self.store.state.as_view().version(), self.is_version_held());
+        let encryption = Some(status.encryption).filter(|it| it.state != EncryptionState::Disabled);
         etcd::StatusResponse {
             header: Some(self.store.header(&self.ctx, &self.log)),
             version: crate::contract::VERSION.to_string(),
@@ -78,6 +81,8 @@ impl Member {
                 version: crate::config::RELEASE.to_string(),
                 cluster_version: version,
                 supported_version: self.ctx.config.version,
+                encryption_state: encryption.map(|it| it.state.name().to_string()).unwrap_or_default(),
+                encryption_key: encryption.map(|it| it.key_name()).unwrap_or_default(),
             })),
         }
     }

@@ -404,14 +404,25 @@ fn section_of(kind: u8) -> Option<ChunkKind> {
 }
 
 /// A chunk that is all there.
-struct Chunk<'a> {
+pub(super) struct Chunk<'a> {
     payload: &'a [u8],
     /// The length of the whole chunk.
-    len: usize,
+    pub(super) len: usize,
+    pub(super) crc: u32,
 }
 
 /// Splits the chunk with this number off the beginning; `None` if it is not all there yet.
 fn split_chunk(bytes: &[u8], number: u64, offset: u64) -> Result<Option<Chunk<'_>>, SnapshotError> {
+    split_chained_chunk(bytes, number, offset, 0)
+}
+
+/// Like [`split_chunk`], for a chunk whose checksum continues `crc_before`.
+pub(super) fn split_chained_chunk(
+    bytes: &[u8],
+    number: u64,
+    offset: u64,
+    crc_before: u32,
+) -> Result<Option<Chunk<'_>>, SnapshotError> {
     let damaged = |what| SnapshotError::Damaged { chunk: number, offset, what };
     let mut decoder = Decoder::new(bytes);
     let Some(length) = decoder.u32() else { return Ok(None) };
@@ -426,10 +437,10 @@ fn split_chunk(bytes: &[u8], number: u64, offset: u64) -> Result<Option<Chunk<'_
     let Some(payload) = decoder.take(length) else { return Ok(None) };
     let Some(crc) = decoder.u32() else { return Ok(None) };
     let covered = CHUNK_HEAD_BYTES + length;
-    if crc32c::crc32c(&bytes[..covered]) != crc {
+    if crc32c::crc32c_append(crc_before, &bytes[..covered]) != crc {
         return Err(damaged("checksum mismatch"));
     }
-    Ok(Some(Chunk { payload, len: covered + CHUNK_TAIL_BYTES }))
+    Ok(Some(Chunk { payload, len: covered + CHUNK_TAIL_BYTES, crc }))
 }
 
 /// Returns the error for a first chunk that has a valid checksum, but cannot be decoded.

@@ -17,16 +17,20 @@ mod codec;
 mod file_name;
 mod load;
 mod records;
+mod sealed;
 mod write;
 
 use std::fmt;
 
 use crate::effect::HaltReason;
+use crate::encryption::KeyError;
 
 pub(crate) use file_name::RESERVE_FILE;
 pub use file_name::{CHECKPOINT_DIR, checkpoint_name, parse_checkpoint_name};
 pub(crate) use load::Assembly;
 pub use load::{SnapshotHeader, SnapshotLoader, read_header};
+pub use sealed::CheckpointLoader;
+pub(crate) use sealed::{CheckpointSealer, SEALED_MAGIC};
 pub use write::SnapshotWriter;
 
 pub use crate::log::SnapshotMeta;
@@ -81,6 +85,13 @@ pub enum SnapshotError {
         /// A description of the corruption.
         what: &'static str,
     },
+    /// A chunk has a valid checksum, but cannot be decrypted or authenticated.
+    Encryption {
+        /// The byte offset of the chunk.
+        offset: u64,
+        /// The cause.
+        error: KeyError,
+    },
     /// Every chunk is valid, but the loaded state does not match the trailer.
     Inconsistent {
         /// A description of the mismatch.
@@ -94,6 +105,9 @@ impl SnapshotError {
         if *self == SnapshotError::NewerFormat {
             // It must not be taken for corruption, which would start a repair.
             return HaltReason::TooOld { what: format!("{file} has a newer format") };
+        }
+        if let SnapshotError::Encryption { offset, error } = self.clone() {
+            return HaltReason::Encryption { file: file.to_owned(), offset, error };
         }
         let offset = if let SnapshotError::Damaged { offset, .. } = self { *offset } else { 0 };
         HaltReason::Damaged { file: file.to_owned(), offset, what: self.to_string() }
@@ -109,6 +123,7 @@ impl fmt::Display for SnapshotError {
             SnapshotError::Damaged { chunk, offset, what } => {
                 write!(f, "the snapshot is damaged in chunk {chunk} at offset {offset}: {what}")
             }
+            SnapshotError::Encryption { offset, error } => write!(f, "cannot read offset {offset}: {error}"),
             SnapshotError::Inconsistent { what } => write!(f, "the snapshot is inconsistent: {what}"),
         }
     }

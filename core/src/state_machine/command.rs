@@ -177,7 +177,7 @@ impl<'a> Command<'a> {
         })
     }
 
-    fn request(&self) -> Option<&pb::InternalRaftRequest> {
+    pub(crate) fn request(&self) -> Option<&pb::InternalRaftRequest> {
         match self {
             Command::Request(request) => Some(request),
             Command::Empty | Command::Put(_) | Command::ConfChange(_) => None,

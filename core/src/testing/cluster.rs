@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::api::{Request, Response, Status, read};
 use crate::effect::HashWork;
+use crate::encryption::{Encryption, Entropy, Keyring};
 use crate::types::{CallId, ClusterId, DiskOp, NodeId, StreamId};
 use crate::{
     DiskAction, DiskError, DiskReply, Effect, HaltReason, Input, Instant, Listing, Mark, Member, Node, NodeConfig,
@@ -43,6 +44,10 @@ pub struct Cluster {
     /// The identity with which requests are made.
     pub caller: crate::api::Caller,
     pub now_ms: u64,
+    /// The keyrings with which members are opened.
+    pub keyrings: BTreeMap<usize, Keyring>,
+    /// The number of starts with a keyring, from which their entropy is made.
+    boots: u128,
     /// Completions that are withheld, oldest first.
     pub withheld: Vec<VecDeque<Input>>,
     /// Completions to come, by their time and in the order in which they were asked for.
@@ -96,6 +101,8 @@ impl Cluster {
             inbox: VecDeque::new(),
             tells_removed: true,
             now_ms: 0,
+            keyrings: BTreeMap::new(),
+            boots: 0,
             caller: Default::default(),
             last_call: 0,
         };
@@ -109,7 +116,12 @@ impl Cluster {
         let mut out = Outputs::default();
         let now = Instant::from_millis(self.now_ms);
         (self.halted[at], self.stopped[at]) = (None, false);
-        self.nodes[at] = Some(Node::open(self.configs[at].clone(), Listing { files }, now, &mut out));
+        let encryption = self.keyrings.get(&at).cloned().map(|keyring| {
+            self.boots += 1;
+            Encryption { keyring, entropy: Entropy::new(std::array::from_fn(|at| self.boots.to_le_bytes()[at % 16])) }
+        });
+        self.nodes[at] =
+            Some(Node::open_encrypted(self.configs[at].clone(), encryption, Listing { files }, now, &mut out));
         self.perform(at, out);
     }
 

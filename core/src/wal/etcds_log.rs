@@ -144,6 +144,7 @@ impl Reader {
         let malformed = || "record has a valid checksum but an invalid payload".to_string();
         match kind {
             RecordKind::Crc => {}
+            RecordKind::Key => return Err(malformed()),
             RecordKind::Metadata => self.owner = decode_metadata(data),
             RecordKind::Entry => self.take_entry(decode_entry(data).ok_or_else(malformed)?)?,
             RecordKind::HardState => {

@@ -66,6 +66,7 @@ pub(crate) mod etcds_log;
 mod payload;
 mod record;
 mod recover;
+mod sealed;
 mod segment;
 mod watermark;
 mod writer;
@@ -74,6 +75,7 @@ mod writer;
 mod tests;
 
 use crate::config::NodeConfig;
+use crate::encryption::Keyring;
 use crate::types::{ClusterId, NodeId};
 
 pub use crate::types::WriteId;
@@ -116,6 +118,8 @@ pub struct WalConfig {
     pub terms_ahead: u64,
     /// The maximum size of one read during recovery, in bytes.
     pub read_bytes_max: u64,
+    /// The master keys with which recovery decrypts.
+    pub keyring: Keyring,
 }
 
 impl WalConfig {
@@ -131,7 +135,13 @@ impl WalConfig {
             mark_interval_bytes: config.wal_mark_interval_bytes,
             terms_ahead: config.wal_terms_ahead,
             read_bytes_max: 256 << 10,
+            keyring: Keyring::default(),
         }
+    }
+
+    /// Like [`WalConfig::of`], for a WAL that may be encrypted.
+    pub fn with_keyring(config: &NodeConfig, keyring: &Keyring) -> WalConfig {
+        WalConfig { keyring: keyring.clone(), ..WalConfig::of(config) }
     }
 
     /// How many bytes at the end of the log may be written and not yet durable: what may be in flight, and one record.

@@ -93,7 +93,7 @@ fn put_message(out: &mut Vec<u8>, running_crc: &mut u32, kind: RecordKind, messa
 }
 
 /// Everything of an entry that comes before its data, in the encoding of [`raftpb::Entry`].
-fn entry_head(entry: &Entry) -> Head<ENTRY_HEAD_BYTES_MAX> {
+pub(super) fn entry_head(entry: &Entry) -> Head<ENTRY_HEAD_BYTES_MAX> {
     let mut head = Head::new();
     head.always(
         1,
@@ -109,11 +109,11 @@ fn entry_head(entry: &Entry) -> Head<ENTRY_HEAD_BYTES_MAX> {
     head
 }
 
-fn hard_state_message(state: &HardState) -> raftpb::HardState {
+pub(super) fn hard_state_message(state: &HardState) -> raftpb::HardState {
     raftpb::HardState { term: Some(state.term.0), vote: Some(state.vote.0), commit: Some(state.commit.0) }
 }
 
-fn snapshot_message(snapshot: &SnapshotMeta) -> raftpb::SnapshotMark {
+pub(super) fn snapshot_message(snapshot: &SnapshotMeta) -> raftpb::SnapshotMark {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let conf_state = (snapshot.index > LogIndex(0)).then(|| raftpb::ConfState {
         voters: ids(&snapshot.conf_state.voters),

@@ -32,6 +32,9 @@ pub(super) enum RecordKind {
     Crc = 4,
     /// A snapshot record, which states that a checkpoint is durable.
     Snapshot = 5,
+    /// The wrapped data key of the records that follow. etcd has no such type. No single bit flip turns this number
+    /// into another type's.
+    Key = 56,
 }
 
 impl RecordKind {
@@ -42,6 +45,7 @@ impl RecordKind {
             3 => Some(RecordKind::HardState),
             4 => Some(RecordKind::Crc),
             5 => Some(RecordKind::Snapshot),
+            56 => Some(RecordKind::Key),
             _ => None,
         }
     }

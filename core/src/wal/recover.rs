@@ -5,6 +5,7 @@
 //! the tail is truncated and the loss is reported. See [`super`] for the rules and the call order.
 
 mod anew;
+mod decryption;
 mod evicted;
 mod log;
 mod salvage;
@@ -20,12 +21,14 @@ use crate::log::{Entry, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
 use super::payload::put_header;
+use super::sealed::header_overhead_bytes;
 use super::segment::{SegmentName, segments_of};
 use super::watermark::{WATERMARK_FILE_BYTES, Watermark, WatermarksRead, read_watermarks, watermark_file};
 use super::writer::{FIRST_SEGMENT, TailStart, WriterStart};
 use super::{WAL_DIR, WalConfig};
 
 pub(crate) use anew::Anew;
+use decryption::Decryption;
 use evicted::Evicted;
 use log::LogBuilder;
 pub use salvage::{LogPart, Salvaged, salvage};
@@ -108,6 +111,11 @@ pub struct CutTail {
 }
 
 impl Recovered {
+    /// Returns whether the member was writing encrypted records.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.start.watermark.key.is_some()
+    }
+
     /// Returns the index of the last entry, or of the checkpoint that the log continues from if it has no entries.
     pub fn last_index(&self) -> LogIndex {
         LogIndex(self.first_index.0 - 1 + self.entries.len() as u64)
@@ -155,6 +163,7 @@ impl Recovery {
         leftovers.sort();
         let has_watermark_file = files.clone().any(|file| *file == *watermark_file());
         let segments = segments_of(listing);
+        let log = LogBuilder { decryption: Decryption::new(config.keyring.clone()), ..LogBuilder::default() };
         let mut recovery = Recovery {
             config,
             leftovers,
@@ -162,7 +171,7 @@ impl Recovery {
             segments,
             watermarks: None,
             gap: None,
-            log: LogBuilder::default(),
+            log,
             stage: RecoveryStage::Watermarks,
             asked: None,
             read_bytes: 0,
@@ -205,7 +214,8 @@ impl Recovery {
             RecoveryStage::Segment(at, reader) => {
                 let at = *at;
                 let outcome = reader.feed(&bytes, is_end, &mut self.log);
-                match self.gap.take().map_or(outcome, Err)? {
+                let gap = self.gap.take().filter(|_| !matches!(outcome, Err(HaltReason::Encryption { .. })));
+                match gap.map_or(outcome, Err)? {
                     SegmentOutcome::More => Ok(()),
                     SegmentOutcome::End(tail, rot) if at + 1 == self.segments.len() => self.take_tail(tail, rot),
                     SegmentOutcome::End(..) => {
@@ -232,6 +242,10 @@ impl Recovery {
         let Some(watermarks) = read_watermarks(bytes) else {
             return Err(damaged(&watermark_file(), 0, "both durability watermark slots are corrupt"));
         };
+        // Before any segment is read: damage may hide its key record, and must not start a repair with a wrong key.
+        if let Some(Err(error)) = watermarks.newest.key.map(|key| self.config.keyring.get(key)) {
+            return Err(HaltReason::Encryption { file: WAL_DIR.into(), offset: 0, error });
+        }
         self.watermarks = Some(watermarks);
         self.drop_released(watermarks.newest.first_segment);
         match self.check_names(&watermarks.newest) {
@@ -308,7 +322,9 @@ impl Recovery {
         let mut header = Vec::new();
         let (node_id, cluster_id) = self.log.owner.unwrap_or((self.config.node_id, self.config.cluster_id));
         put_header(&mut header, &mut 0, node_id, cluster_id, true, HardState::default());
-        if is_first && self.log.is_untouched() && tail.offset.max(tail.torn.end) <= header.len() as u64 {
+        let overhead_bytes = self.log.decryption.in_use().tail.map_or(0, |_| header_overhead_bytes());
+        if is_first && self.log.is_untouched() && tail.offset.max(tail.torn.end) <= header.len() as u64 + overhead_bytes
+        {
             return Ok(());
         }
         Err(damaged(&watermark_file(), 0, "the durability watermark file is missing"))
@@ -353,6 +369,7 @@ impl Recovery {
             records_loss: watermark.lost_until > watermarks.newest.lost_until,
             hard_state: log.hard_state,
             recorded_state,
+            keys: log.decryption.in_use(),
             last_index: log.last_index(),
             trailing_snapshot: log.trailing_snapshot,
             last_entry: log

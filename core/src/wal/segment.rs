@@ -107,6 +107,11 @@ impl Segments {
         self.file = Some(name.file());
     }
 
+    /// Removes and returns the segments before `kept`.
+    pub(super) fn drain_before(&mut self, kept: SegmentName) -> impl Iterator<Item = SegmentName> + '_ {
+        self.names.drain(..self.names.partition_point(|name| name.seq < kept.seq))
+    }
+
     /// Removes and returns the oldest segment if the next one starts at or before `index`.
     pub(super) fn pop_before(&mut self, index: LogIndex) -> Option<SegmentName> {
         let holds_nothing_else = self.names.get(1).is_some_and(|second| second.index <= index);

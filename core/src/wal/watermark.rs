@@ -9,12 +9,14 @@
 //! valid; all watermarks up to and including the next fsynced one go to the other slot.
 //!
 //! Each slot is followed, in the same sector, by a [`Membership`] and a checksum of both. Release 0.1.0
-//! overwrites only the slot, which invalidates the membership.
+//! overwrites only the slot, which invalidates the membership. In an encrypted WAL, the ID of the master key and
+//! another checksum come next.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::effect::FileName;
+use crate::encryption::KeyId;
 use crate::types::{LogIndex, Term};
 
 use super::{MARKS_FILE, NUMBER_MAX};
@@ -31,6 +33,10 @@ const MEMBERSHIP_BYTES: usize = 4 * 8;
 const MAGIC: u64 = u64::from_le_bytes(*b"detcdwal");
 /// The first number of a fenced slot.
 const MAGIC_FENCED: u64 = u64::from_le_bytes(*b"detcdwl2");
+/// The first number of a slot of an encrypted WAL. It implies the fence.
+const MAGIC_ENCRYPTED: u64 = u64::from_le_bytes(*b"detcdwl3");
+/// The offset of the master key's ID from the start of a slot.
+const KEY_OFFSET: usize = SLOT_BYTES + MEMBERSHIP_BYTES;
 
 /// Returns the name of the watermark file.
 pub(super) fn watermark_file() -> FileName {
@@ -105,6 +111,8 @@ pub(super) struct Watermark {
     /// Whether the directory may have a compressed checkpoint. Release 0.1.0 would take that for corruption, and
     /// abandon the log to rebuild from its peers. It cannot read fenced slots, and halts without writing if both are.
     pub(super) is_fenced: bool,
+    /// The master key with which the member writes.
+    pub(super) key: Option<KeyId>,
 }
 
 impl Watermark {
@@ -123,8 +131,9 @@ impl Watermark {
     /// Encodes the watermark as the bytes of a slot.
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(SLOT_BYTES + MEMBERSHIP_BYTES);
+        let plain_magic = if self.is_fenced { MAGIC_FENCED } else { MAGIC };
         for number in [
-            if self.is_fenced { MAGIC_FENCED } else { MAGIC },
+            if self.key.is_some() { MAGIC_ENCRYPTED } else { plain_magic },
             self.sequence,
             self.boot,
             self.first_segment,
@@ -142,6 +151,11 @@ impl Watermark {
         if let Some(membership) = &self.membership {
             membership.encode(&mut out);
         }
+        if let Some(KeyId(key)) = self.key {
+            out.resize(KEY_OFFSET, 0);
+            out.put_u64_le(key);
+            out.put_u64_le(xxh3_64(&key.to_le_bytes()));
+        }
         out.freeze()
     }
 
@@ -153,7 +167,9 @@ impl Watermark {
         let (numbers, _) = numbers.as_chunks::<8>();
         let number = |at: usize| u64::from_le_bytes(numbers[at]);
         // Larger numbers are none of ours, and counting on from them could overflow.
-        let is_ours = [MAGIC, MAGIC_FENCED].contains(&number(0)) && (1..11).all(|at| number(at) <= NUMBER_MAX);
+        let is_ours =
+            [MAGIC, MAGIC_FENCED, MAGIC_ENCRYPTED].contains(&number(0)) && (1..11).all(|at| number(at) <= NUMBER_MAX);
+        let key = if number(0) == MAGIC_ENCRYPTED { Some(decode_key(slot)?) } else { None };
         is_ours.then(|| Watermark {
             sequence: number(1),
             boot: number(2),
@@ -168,9 +184,15 @@ impl Watermark {
             term_max: Term(number(9)),
             lost_until: Term(number(10)),
             membership: None,
-            is_fenced: number(0) == MAGIC_FENCED,
+            is_fenced: number(0) != MAGIC,
+            key,
         })
     }
+}
+
+fn decode_key(slot: &[u8]) -> Option<KeyId> {
+    let [key, checksum, ..] = slot.get(KEY_OFFSET..)?.as_chunks::<8>().0 else { return None };
+    (xxh3_64(key).to_le_bytes() == *checksum).then(|| KeyId(u64::from_le_bytes(*key)))
 }
 
 /// The decoded watermark file.

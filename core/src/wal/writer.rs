@@ -7,6 +7,7 @@
 mod cut;
 mod opening;
 mod releasing;
+mod sealing;
 mod watermarking;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +30,8 @@ use cut::NextSegment;
 use opening::Stage;
 pub use opening::WriterStart;
 pub(super) use opening::{FIRST_SEGMENT, TailStart};
+pub(super) use sealing::KeysInUse;
+use sealing::Sealing;
 use watermarking::Watermarks;
 
 /// What changed in the WAL as a result of a disk completion.
@@ -88,6 +91,7 @@ pub struct Writer {
     /// The next segment asks for no room: somebody else needs it more.
     yields: bool,
     watermarks: Watermarks,
+    sealing: Sealing,
     /// While it opens: what has to be zeroed in the current segment.
     torn: Range<u64>,
     /// While it opens: the records at its end that have to be written again.
@@ -310,9 +314,10 @@ impl Writer {
     /// Issues writes and fsyncs for the pending records, as far as the in-flight limits allow. Call it at the end of
     /// each step. Records that do not fit stay pending.
     pub fn flush(&mut self, disk: &mut DiskQueue) {
+        self.rotate_if_stale(disk);
         while self.wants_write() && self.writes.len() < self.config.writes_in_flight_max {
             let first = &self.pending[0];
-            let first_bytes = first.bytes_max;
+            let first_bytes = first.bytes_max + self.sealing.overhead_bytes(&first.payload);
             if self.is_barred(&first.payload) {
                 break;
             }
@@ -346,7 +351,7 @@ impl Writer {
 
     fn wants_write(&self) -> bool {
         let is_due = self.issued_id < self.last_id || self.stopping || self.rest_is_due;
-        self.is_ready() && is_due && !self.pending.is_empty() && !self.next.is_cutting()
+        self.is_ready() && is_due && !self.pending.is_empty() && !self.next.is_cutting() && !self.waits_for_fence()
     }
 
     /// Returns the size limit of the next write, which keeps the bytes in flight within the limit that recovery
@@ -367,10 +372,11 @@ impl Writer {
         let mut ends_with_entry = false;
         while let Some(pending) = self.pending.front() {
             let bytes_max = pending.bytes_max;
-            if out.len() as u64 + bytes_max > limit_bytes || self.is_barred(&pending.payload) {
+            let end_max = out.len() as u64 + bytes_max + self.sealing.overhead_bytes(&pending.payload);
+            if end_max > limit_bytes || self.is_barred(&pending.payload) {
                 break;
             }
-            pending.payload.put(&mut out, &mut self.current.crc);
+            self.sealing.put(&pending.payload, self.segments.last(), &mut self.current, &mut out);
             match &pending.payload {
                 Payload::Entry(entry) => {
                     self.last_index = entry.index;
@@ -453,7 +459,10 @@ impl Writer {
             (Err(DiskError::NoSpace), OpKind::AllocateNext) => self.next.deny(),
             (Err(DiskError::NoSpace), OpKind::Stage { allocate_bytes: 1.. }) => self.deny_stage(done),
             // A released segment that stays is removed when the node is opened again.
-            (Err(_), OpKind::Release) => self.on_stage_done(disk),
+            (Err(_), OpKind::Release) => {
+                self.sealing.has_leftover = true;
+                self.on_stage_done(disk);
+            }
             (Err(error), _) => return Err(halt(&done, error)),
         }
         if self.stopping {

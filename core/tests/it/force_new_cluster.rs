@@ -47,7 +47,7 @@ fn survivor(cluster: &mut Cluster, at: usize) -> Result<(Survivor, Vec<u64>), Ha
         DiskReply::Data(bytes) => Ok(bytes),
         DiskReply::Done => unreachable!("a read gives data"),
     };
-    let survivor = Survivor::find(&config, &listing, &read)?;
+    let survivor = Survivor::find(&config, &Default::default(), &listing, &read)?;
     let others = survivor.others().map(|member| member.id).collect();
     Ok((survivor, others))
 }
@@ -56,7 +56,7 @@ fn survivor(cluster: &mut Cluster, at: usize) -> Result<(Survivor, Vec<u64>), Ha
 pub fn force(cluster: &mut Cluster, at: usize, actions: usize) -> Result<StoreView, HaltReason> {
     let (survivor, _) = survivor(cluster, at)?;
     let (config, mut left) = (cluster.config_mut(at).clone(), actions);
-    survivor.go_on_alone(&config, &mut |action| {
+    survivor.go_on_alone(&config, None, &mut |action| {
         left = left.checked_sub(1).ok_or(DiskError::Io("it was killed".to_string()))?;
         Ok(cluster.disk(at, action))
     })
@@ -261,7 +261,7 @@ fn on_a_full_disk_it_goes_on_with_the_room_that_it_had_kept_for_the_next_checkpo
     assert!(cluster.disks[1].contains_key(RESERVE));
     let (survivor, _) = survivor(&mut cluster, 1).expect("it is whole");
     let config = cluster.config_mut(1).clone();
-    let went_on = survivor.go_on_alone(&config, &mut |action| {
+    let went_on = survivor.go_on_alone(&config, None, &mut |action| {
         let is_full = cluster.disks[1].contains_key(RESERVE);
         if is_full && matches!(action, DiskAction::Allocate { .. }) {
             return Err(DiskError::NoSpace);

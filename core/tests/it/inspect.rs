@@ -12,20 +12,20 @@ use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskAction, DiskError, DiskReply, HaltReason, Listing, Node, NodeConfig, Note, Trial, seed};
 
-type Disk = BTreeMap<String, Vec<u8>>;
+pub type Disk = BTreeMap<String, Vec<u8>>;
 
-fn listing(disk: &Disk) -> Listing {
+pub fn listing(disk: &Disk) -> Listing {
     Listing { files: disk.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect() }
 }
 
-fn read(disk: &Disk, file: &str, offset: u64, len: u64) -> Bytes {
+pub fn read(disk: &Disk, file: &str, offset: u64, len: u64) -> Bytes {
     let bytes = &disk[file];
     let start = bytes.len().min(offset as usize);
     Bytes::copy_from_slice(&bytes[start..bytes.len().min(start + len as usize)])
 }
 
 fn inspected(disk: &Disk) -> Inspected {
-    inspect(&listing(disk), &|file, offset, len| Ok(read(disk, file, offset, len)))
+    inspect(&listing(disk), &Default::default(), &|file, offset, len| Ok(read(disk, file, offset, len)))
 }
 
 /// Members that wrote some keys, with leases, a compaction and checkpoints.
@@ -104,7 +104,7 @@ fn a_disk_without_room_for_the_log_is_told_when_a_member_is_written() {
         DiskAction::Allocate { file, .. } if file.starts_with("member/wal/") => Err(DiskError::NoSpace),
         _ => Ok(DiskReply::Done),
     };
-    let written = write_member(&config, &view, &mut perform);
+    let written = write_member(&config, None, &view, &mut perform);
     assert!(matches!(written, Err(HaltReason::Disk { error, .. }) if error == "no space left on device"));
 }
 
@@ -139,7 +139,9 @@ fn whatever_is_damaged_what_is_found_was_there_and_is_all_there_if_a_member_star
             let newest = found.newest.map(|newest| (newest.view.applied(), newest.view.digest()));
             assert!(newest.is_none_or(|newest| states.contains(&newest)), "{damage}: {newest:?} never was");
             let config = cluster.config_mut(0).clone();
-            match Node::try_open(config, listing(&disk), &|file, offset, len| Ok(read(&disk, file, offset, len))) {
+            match Node::try_open(config, &Default::default(), listing(&disk), &|file, offset, len| {
+                Ok(read(&disk, file, offset, len))
+            }) {
                 Trial::Halts(reason) | Trial::BeginsAnew(reason) => {
                     let is_told = found.damage.is_some() || found.checkpoints.iter().any(|file| file.damage.is_some());
                     assert!(is_told, "{damage}: {reason}");

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod decoding;
+mod encryption;
 mod force_new_cluster;
 mod identity;
 mod inspect;

@@ -57,7 +57,8 @@ fn a_held_upgrade_is_rolled_back_repeated_and_finalized_at_any_member() {
         }
         let held = status(&mut cluster, asked);
         let version = env!("CARGO_PKG_VERSION").into();
-        let expected = pb::DetcdStatus { version, cluster_version: old, supported_version: CLUSTER_VERSION };
+        let expected =
+            pb::DetcdStatus { version, cluster_version: old, supported_version: CLUSTER_VERSION, ..Default::default() };
         assert_eq!(held.detcd, Some(Box::new(expected)));
         assert!(held.downgrade_info.unwrap().enabled);
         finalize(&mut cluster, asked).unwrap();

@@ -47,7 +47,10 @@ message! {
         storage_version = "storageVersion", db_size_quota = "dbSizeQuota", downgrade_info = "downgradeInfo",
         detcd,
     }
-    pb::DetcdStatus { version, cluster_version = "clusterVersion", supported_version = "supportedVersion" }
+    pb::DetcdStatus {
+        version, cluster_version = "clusterVersion", supported_version = "supportedVersion",
+        encryption_state = "encryptionState", encryption_key = "encryptionKey"
+    }
     pb::DowngradeInfo { enabled, target_version = "targetVersion" }
     pb::AlarmRequest {
         action as pb::alarm_request::AlarmAction, member_id = "memberID", alarm as pb::AlarmType,

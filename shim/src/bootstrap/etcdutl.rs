@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use detcd_core::NodeConfig;
 use detcd_core::backup::etcdutl::{self, ConvertError, Converted, DATABASE};
+use detcd_core::encryption::Encryption;
 
 use crate::config::Config;
 use crate::disk::fs::{File, LockMode, OpenMode, fs};
@@ -34,14 +35,19 @@ pub enum RestoredDirError {
 ///
 /// # Errors
 /// Fails for any other etcd data directory, and if the conversion fails.
-pub fn convert(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>) -> Result<(), RestoredDirError> {
+pub fn convert(
+    config: &Config,
+    node: &NodeConfig,
+    encryption: Option<Encryption>,
+    dir: &Arc<DataDir>,
+) -> Result<(), RestoredDirError> {
     let listing = dir.listing()?;
     if !etcdutl::is_pending(&listing) {
         return Ok(());
     }
     let path = config.data_dir.clone();
     let _locked = lock_database(dir, &path)?;
-    match etcdutl::convert(node, &listing, &mut performer(Arc::clone(dir))) {
+    match etcdutl::convert(node, encryption, &listing, &mut performer(Arc::clone(dir))) {
         Ok(Some(converted)) => log(config, &converted),
         Ok(None) => {}
         Err(ConvertError::NotRestored) => return Err(DataDirError::Etcds(path).into()),

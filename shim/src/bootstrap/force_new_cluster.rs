@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_core::backup::Survivor;
+use detcd_core::encryption::Encryption;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig};
@@ -69,7 +70,13 @@ pub fn check(config: &Config) -> Result<(), ForceError> {
 ///
 /// # Errors
 /// Fails if another member is reachable, or if the data directory cannot be read or written.
-pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result<(), ForceError> {
+pub async fn begin(
+    config: &Config,
+    node: &NodeConfig,
+    encryption: Option<Encryption>,
+    dir: &Arc<DataDir>,
+    dialer: &Dialer,
+) -> Result<(), ForceError> {
     if !config.forces_new_cluster {
         return Ok(dir.set_forced(false)?);
     }
@@ -80,7 +87,7 @@ pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, diale
         );
         return Ok(());
     }
-    let others = force(node, dir, dialer).await?;
+    let others = force(node, encryption, dir, dialer).await?;
     dir.set_forced(true)?;
     if others.is_empty() {
         tracing::warn!("--force-new-cluster has no effect: this member is already the only one; remove the flag");
@@ -95,7 +102,12 @@ pub async fn begin(config: &Config, node: &NodeConfig, dir: &Arc<DataDir>, diale
 }
 
 /// Makes the member the only one, if it is not; gives who were the others.
-async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result<Vec<String>, ForceError> {
+async fn force(
+    node: &NodeConfig,
+    encryption: Option<Encryption>,
+    dir: &Arc<DataDir>,
+    dialer: &Dialer,
+) -> Result<Vec<String>, ForceError> {
     let perform = RefCell::new(performer(Arc::clone(dir)));
     let read = |file: &str, offset, len| {
         let read = DiskAction::Read { file: file.into(), offset, len };
@@ -104,7 +116,8 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
             DiskReply::Done => unreachable!("a read gives data"),
         }
     };
-    let survivor = Survivor::find(node, &dir.listing()?, &read).map_err(ForceError::Halted)?;
+    let keyring = encryption.as_ref().map(|it| it.keyring.clone()).unwrap_or_default();
+    let survivor = Survivor::find(node, &keyring, &dir.listing()?, &read).map_err(ForceError::Halted)?;
     let others: Vec<pb::Member> = survivor.others().cloned().collect();
     if others.is_empty() {
         return Ok(Vec::new());
@@ -114,7 +127,7 @@ async fn force(node: &NodeConfig, dir: &Arc<DataDir>, dialer: &Dialer) -> Result
     }
     let checks: Vec<_> = others.iter().map(|other| check_unreachable(survivor.cluster_id(), other, dialer)).collect();
     futures_util::future::try_join_all(checks).await?;
-    survivor.go_on_alone(node, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
+    survivor.go_on_alone(node, encryption, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
     Ok(others
         .iter()
         .map(|other| if other.name.is_empty() { NodeId(other.id).to_string() } else { other.name.clone() })

@@ -12,6 +12,8 @@ use crate::config::Config;
 use crate::config::flags::FlagValues;
 use crate::disk::fs::{File, OpenMode, fs};
 use crate::disk::{DataDir, ReadOnlyDir, performer, wal_dir};
+use crate::encryption::Keys;
+use crate::runtime::host::Host;
 
 /// A backup ends with the SHA-256 of all before, which makes its length odd.
 const CHECKSUM_BYTES: u64 = 32;
@@ -50,6 +52,8 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     if args.source_wal_dir.is_some() && !fs().is_dir(&args.file) {
         return Err("--source-wal-dir: applies only to the data directory of a stopped etcd".into());
     }
+    let keys = Keys::load(Host::start(), config.encryption.as_ref())?;
+    let encryption = keys.for_writing().map_err(|error| error.to_string())?;
     let node = config.node_config(0);
     let cannot = |why: String| format!("cannot restore {}: {why}", args.file.display());
     let (Restored { state, warnings }, remark) = if fs().is_dir(&args.file) {
@@ -63,7 +67,7 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
     let mut perform = performer(Arc::new(opened));
     let view = state.view();
-    backup::write_member(&node, &view, &mut perform).map_err(|reason| {
+    backup::write_member(&node, encryption, &view, &mut perform).map_err(|reason| {
         // The directory was empty, and is so when it is tried again.
         drop(fs().remove_dir_all(&config.data_dir.join("member")));
         config.wal_dir.iter().for_each(|wal| wal_dir::clear(wal));

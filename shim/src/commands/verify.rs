@@ -6,12 +6,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use detcd_core::backup::{BackupWriter, Inspected, Newest, inspect};
+use detcd_core::encryption::{KeyError, Keyring};
 use detcd_core::types::{ClusterId, NodeId};
-use detcd_core::{Member, Node, NodeConfig, Trial};
+use detcd_core::{HaltReason, Member, Node, NodeConfig, Trial};
 use sha2::{Digest as _, Sha256};
 
 use crate::disk::fs::{OpenMode, fs};
 use crate::disk::{ReadOnlyDir, durable};
+use crate::encryption::KeySource;
 use report::{Problem, Report};
 
 /// How much of a backup is made at once.
@@ -26,6 +28,10 @@ pub struct Verify {
     pub wal_dir: Option<PathBuf>,
     /// The file in which to save a backup of the newest recoverable state.
     pub save: Option<PathBuf>,
+    /// The value of `--encryption-key-file`.
+    pub key_file: Option<String>,
+    /// The value of `--encryption-key-command`.
+    pub key_command: Option<String>,
     /// Whether to report in JSON.
     pub as_json: bool,
 }
@@ -42,8 +48,8 @@ pub struct Verified {
 /// Checks a data directory without modifying it, and saves a backup if `args.save` is set.
 ///
 /// # Errors
-/// Returns a one-line message if the directory does not belong to a stopped detcd member, or if the backup cannot be
-/// written. Damage is not an error: it is described in the report.
+/// Returns a one-line message if the directory does not belong to a stopped detcd member, if a key is missing, or if
+/// the backup cannot be written. Damage is not an error: it is described in the report.
 pub fn verify(args: &Verify) -> Result<Verified, String> {
     let path = args.dir.display();
     let dir = ReadOnlyDir::open_with_wal(&args.dir, args.wal_dir.as_deref())?;
@@ -56,8 +62,15 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     if let Some(file) = args.save.as_ref().filter(|file| dir.would_hold(file)) {
         return Err(format!("--save: {} must be outside the data directory", file.display()));
     }
-    let found = inspect(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
-    let problem = match (recovery_outcome(&dir, &found), &found.damage) {
+    let source = KeySource::of_flags(args.key_file.as_deref(), args.key_command.as_deref());
+    let source = source.map_err(|why| format!("--encryption-key-file: {why}"))?;
+    let keyring = source.map(|source| source.read()).transpose()?.unwrap_or_default();
+    let found = inspect(&dir.listing, &keyring, &|file, offset, len| dir.read(file, offset, len));
+    // Without the key, a backup would silently lack data.
+    if let Some(missing) = missing_key(&found) {
+        return Err(format!("cannot read {path}: {missing}"));
+    }
+    let problem = match (recovery_outcome(&dir, &keyring, &found), &found.damage) {
         (Trial::Halts(reason), _) => Some(Problem::Refused(reason)),
         (Trial::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
         (Trial::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
@@ -76,8 +89,17 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     Ok(Verified { text, is_undamaged })
 }
 
+/// Returns the error for a master key that the WAL or the newest checkpoint needs, if it was not given.
+fn missing_key(found: &Inspected) -> Option<&KeyError> {
+    let mut reasons = found.damage.iter().chain(found.checkpoints.first().and_then(|file| file.damage.as_ref()));
+    found.log.missing_key.as_ref().or(reasons.find_map(|reason| match reason {
+        HaltReason::Encryption { error: missing @ KeyError::Missing { .. }, .. } => Some(missing),
+        _ => None,
+    }))
+}
+
 /// Runs the member's startup recovery read-only and returns its outcome.
-fn recovery_outcome(dir: &ReadOnlyDir, found: &Inspected) -> Trial {
+fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, found: &Inspected) -> Trial {
     let (id, cluster_id) = found.log.owner.unwrap_or((NodeId(0), ClusterId(0)));
     let mut members: Vec<Member> =
         found.newest.iter().flat_map(|newest| newest.view.members()).map(Member::from).collect();
@@ -85,7 +107,7 @@ fn recovery_outcome(dir: &ReadOnlyDir, found: &Inspected) -> Trial {
         members.push(Member { id, name: String::new(), peer_urls: Vec::new() });
     }
     let config = NodeConfig { may_found: false, ..NodeConfig::with_etcd_defaults(cluster_id, id, members, 0) };
-    Node::try_open(config, dir.listing.clone(), &|file, offset, len| dir.read(file, offset, len))
+    Node::try_open(config, keyring, dir.listing.clone(), &|file, offset, len| dir.read(file, offset, len))
 }
 
 /// Writes the same file as `etcdctl snapshot save`: a database and its checksum.

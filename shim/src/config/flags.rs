@@ -200,6 +200,13 @@ flags! {
     "listen-metrics-urls", "",
         "Comma-separated list of additional URLs that serve only /metrics, /version and the health endpoints";
 
+    "encryption-key-file", "",
+        "Path to the master key that encrypts the WAL and checkpoints: 32 raw bytes, or one key per line in hex or \
+         base64, the active one first. Changes take effect without a restart";
+    "encryption-key-command", "", "Shell command that prints the contents of such a key file, for example from a KMS";
+    "encryption-key-command-interval", "1m0s",
+        "Time between runs of --encryption-key-command. 0 runs it only at startup";
+    "encryption-required", "false", "Refuse to start on plaintext data, which is not authenticated";
     "record", "",
         "Directory in which to record every input of this member and a summary of its outputs, for debugging with \
          detcd-replay";
@@ -209,7 +216,7 @@ flags! {
 }
 
 /// The headings in `--help`, each with the first flag of its section.
-const SECTIONS: [(&str, &str); 10] = [
+const SECTIONS: [(&str, &str); 11] = [
     ("config-file", "Member"),
     ("initial-advertise-peer-urls", "Clustering"),
     ("max-txn-ops", "Client requests"),
@@ -219,6 +226,7 @@ const SECTIONS: [(&str, &str); 10] = [
     ("self-signed-cert-validity", "TLS"),
     ("auth-token", "Auth"),
     ("log-level", "Logging and monitoring"),
+    ("encryption-key-file", "Encryption at rest"),
     ("record", "Flight recorder"),
 ];
 
@@ -230,6 +238,7 @@ const SWITCHES: &[&str] = &[
     "compact-hash-check-enabled",
     "enable-grpc-gateway",
     "enable-log-rotation",
+    "encryption-required",
     "force-new-cluster",
     "hold-cluster-version",
     "compress-values",
@@ -515,6 +524,8 @@ fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsE
         match name {
             "save" => args.save = Some(value_of("save", "Path of the backup file to write")?.into()),
             "wal-dir" => args.wal_dir = Some(value_of("wal-dir", "Path to the member's WAL directory")?.into()),
+            "encryption-key-file" => args.key_file = Some(value_of("encryption-key-file", "Path to the key file")?),
+            "encryption-key-command" => args.key_command = Some(value_of("encryption-key-command", "Shell command")?),
             "write-out" | "w" => {
                 let format = value_of("write-out", "Output format: simple or json")?;
                 args.as_json = match format.as_str() {
@@ -637,7 +648,7 @@ pub fn switch(value: &str) -> Option<bool> {
 }
 
 /// The part of `--help` that lists the subcommands' flags.
-const SUBCOMMANDS: &str = "Flags of detcd restore (it also takes --name, --data-dir, --wal-dir and --initial-*):
+const SUBCOMMANDS: &str = "Flags of detcd restore (also --name, --data-dir, --wal-dir, --initial-* and --encryption-*):
   --skip-hash-check 'false'
     Do not verify the backup's checksum. Required for a db file copied from an etcd data directory.
   --bump-revision '0'
@@ -652,6 +663,8 @@ Flags of detcd verify:
     Write a backup of the newest recoverable state to this file, even if the data directory is damaged.
   --wal-dir ''
     Read the WAL from this directory. Needed only if the symlink member/wal does not lead to it.
+  --encryption-key-file '', --encryption-key-command ''
+    The member's keys, if its data is encrypted. A saved backup is not encrypted.
   -w, --write-out 'simple'
     Output format: simple or json.
 

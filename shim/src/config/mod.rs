@@ -27,6 +27,7 @@ use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::peering::Peering;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, wal_dir};
+use crate::encryption::EncryptionConfig;
 use crate::net::cors::Access;
 use crate::net::tls::TlsConfig;
 use crate::observe::log_outputs::LogConfig;
@@ -132,6 +133,8 @@ pub struct Config {
     pub peer_tls: TlsConfig,
     /// The authentication settings.
     pub users: UsersConfig,
+    /// The settings of encryption at rest, or `None` if there is no key source.
+    pub encryption: Option<EncryptionConfig>,
     /// The flight recorder's settings, or `None` if it is off.
     pub record: Option<RecordConfig>,
     /// How long a simple auth token stays valid after its last use.
@@ -183,6 +186,7 @@ impl Config {
             peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
             users: security::users(given)?,
             record: record(given)?,
+            encryption: security::encryption(given)?,
             token_ttl: security::token_ttl(given)?,
             tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
             initial_cluster: founders,

@@ -1,11 +1,12 @@
-//! Validates the TLS and authentication flags.
+//! Validates the flags for TLS, authentication and encryption at rest.
 
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Config, ConfigError, invalid, names, number, switch, text, u32_of};
+use super::{Config, ConfigError, duration, invalid, names, number, switch, text, u32_of};
 use crate::config::flags::FlagValues;
 use crate::config::urls::Url;
+use crate::encryption::{EncryptionConfig, KeySource};
 use crate::net::tls::{FlagFile, Pair, Suites, TlsConfig, Versions};
 use crate::users::{JwtConfig, UsersConfig};
 
@@ -43,6 +44,29 @@ const MEMBERS: Side = Side {
     hostnames: "peer-cert-allowed-hostname",
     common_names: "peer-cert-allowed-cn",
 };
+
+/// How often `--encryption-key-file` is read.
+const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the settings of encryption at rest.
+pub(super) fn encryption(given: &FlagValues) -> Result<Option<EncryptionConfig>, ConfigError> {
+    const INTERVAL: &str = "encryption-key-command-interval";
+    let source = KeySource::of_flags(given.get("encryption-key-file"), given.get("encryption-key-command"));
+    let source = source.map_err(|why| invalid("encryption-key-file", why))?;
+    let reload_interval = match source {
+        Some(KeySource::Command(_)) => duration(given, INTERVAL)?,
+        _ if given.get(INTERVAL).is_some() => return Err(invalid(INTERVAL, "requires --encryption-key-command")),
+        _ => KEY_FILE_INTERVAL,
+    };
+    let is_required = switch(given, "encryption-required")?;
+    if is_required && source.is_none() {
+        return Err(invalid("encryption-required", "requires --encryption-key-file or --encryption-key-command"));
+    }
+    if source.is_some() && given.get("record").is_some() && given.get("record-public-key").is_none() {
+        return Err(invalid("record", "requires --record-public-key on a member with encryption at rest"));
+    }
+    Ok(source.map(|source| EncryptionConfig { source, reload_interval, is_required }))
+}
 
 /// Reads the TLS settings for the client and metrics ports at `urls`.
 pub(super) fn with_clients(given: &FlagValues, data_dir: &Path, urls: &[Url]) -> Result<TlsConfig, ConfigError> {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::effect::{Garbage, HashWork};
+use detcd_core::encryption::Encryption;
 use detcd_core::types::{CallId, DiskOp, NodeId, StreamId};
 use detcd_core::{
     DiskAction, Effect, HaltReason, Input, Instant, Listing, Node, NodeConfig, NodeStatus, Note, Outputs, StoreView,
@@ -180,13 +181,14 @@ pub struct Driver<B> {
 impl<B: IoBackend> Driver<B> {
     /// Opens the node on the files in `listing`. Its first effects are dispatched by [`Driver::run`].
     pub fn open(config: NodeConfig, listing: Listing, backend: B) -> Driver<B> {
-        Driver::open_recorded(config, listing, backend, None)
+        Driver::open_recorded(config, None, listing, backend, None)
     }
 
-    /// Opens the node like [`Driver::open`], with an optional flight recorder that records every step. The `u64` is the
+    /// Opens the node like [`Driver::open`], with optional encryption and flight recorder. The `u64` is the
     /// Unix time in nanoseconds at which the backend's clock read 0.
     pub fn open_recorded(
         mut config: NodeConfig,
+        encryption: Option<Encryption>,
         listing: Listing,
         backend: B,
         recorder: Option<(Recorder, u64)>,
@@ -203,9 +205,12 @@ impl<B: IoBackend> Driver<B> {
                 steps: 0,
                 source: SOURCE.into(),
             });
+            if encryption.is_some() {
+                recorder.omit_start();
+            }
             recorder
         });
-        let node = Node::open(config, listing, now, &mut outputs);
+        let node = Node::open_encrypted(config, encryption, listing, now, &mut outputs);
         let (view, status) = (node.view(), node.status());
         Driver {
             published: Arc::new(Published::new(view.clone(), status)),

@@ -32,7 +32,7 @@ pub enum Kind {
     Caller,
     /// A lock worker does something that is not visible in its requests.
     Lock,
-    /// A member finishes recovery or leaves its disk behind, or WAL records become durable.
+    /// A member reads its keys, finishes recovery or leaves its disk behind, or WAL records become durable.
     Wal,
     /// A member starts a disk operation, or learns of its completion.
     Disk,
@@ -95,9 +95,10 @@ impl Kind {
                 event: IoEvent::StreamInput { .. } | IoEvent::Pushed { .. } | IoEvent::StreamEnded(_),
                 ..
             } => Kind::Stream,
-            Observation::Io { event: IoEvent::Recovered(_) | IoEvent::Fsynced(_) | IoEvent::Down { .. }, .. } => {
-                Kind::Wal
-            }
+            Observation::Io {
+                event: IoEvent::Keys(_) | IoEvent::Recovered(_) | IoEvent::Fsynced(_) | IoEvent::Down { .. },
+                ..
+            } => Kind::Wal,
             Observation::Io { event: IoEvent::DiskIssued { .. } | IoEvent::DiskDone { .. }, .. } => Kind::Disk,
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
             Observation::Io { event: IoEvent::ReceivedOther { .. } | IoEvent::LinkChanged { .. }, .. } => Kind::Frame,

@@ -18,6 +18,7 @@ pub mod drills;
 pub mod durability;
 mod elapsed;
 pub mod elections;
+pub mod encryption;
 pub mod errors;
 mod excuses;
 mod fsynced_terms;
@@ -109,6 +110,8 @@ pub struct CheckConfig {
     pub has_full_disks: bool,
     /// Whether a member may be low on memory, so that it raises and clears a NOMEMORY alarm by itself.
     pub has_low_memory: bool,
+    /// Whether members may have encryption keys.
+    pub has_encryption: bool,
     /// How long an unused simple token stays valid, or `None` if the run has no users.
     pub token_ttl: Option<Nanos>,
     /// The auto-compaction mode of each member, or `None` if it is unknown.
@@ -135,6 +138,7 @@ impl CheckConfig {
             has_quota: false,
             has_full_disks: false,
             has_low_memory: false,
+            has_encryption: false,
             token_ttl: None,
             auto_compactions: Some(PerMachine::new(machines, |_| AutoCompaction::Off)),
             txn_ops_max: 128,
@@ -185,6 +189,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(commit_rule::CommitRule::new(config)),
         Box::new(acknowledgements::Acknowledgements::new(config)),
         Box::new(read_quorum::ReadQuorum::new(config)),
+        Box::new(encryption::Encryption::new(config)),
         Box::new(errors::Errors::new(config)),
         Box::new(recovery::Recovery::new(config)),
     ];

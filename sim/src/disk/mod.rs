@@ -293,6 +293,11 @@ impl Disk {
         self.names.keys().map(|name| &**name)
     }
 
+    /// Reads what the running system sees of a file, which is nothing if it does not exist.
+    pub(crate) fn peek(&self, file: &str, offset: u64, len: u64) -> Bytes {
+        self.names.get(file).map(|inode| self.inodes[inode].live.read(offset, len)).unwrap_or_default()
+    }
+
     /// Returns the size of a file in bytes, if it exists.
     pub fn size_of(&self, file: &str) -> Option<u64> {
         self.names.get(file).map(|inode| self.inodes[inode].live.len())

@@ -13,8 +13,8 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     let kinds = 3 + below(nth(draw, 0), 5);
     let mut specs = vec![certain_blow(nth(draw, 1), nodes)];
     let mut pool: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_core_level()).collect();
-    // Only runs with alarms get this one, from `low_memory`.
-    pool.retain(|kind| *kind != FaultKind::LowMemory);
+    // These come from `low_memory` and `key_changes`.
+    pool.retain(|kind| !matches!(kind, FaultKind::LowMemory | FaultKind::KeyChange));
     for n in 0..kinds {
         let pick = nth(draw, 10 + n);
         let kind = pool.swap_remove(usize::try_from(below(pick, pool.len() as u64)).expect("a short list"));
@@ -107,6 +107,11 @@ pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<Fault
 /// Draws the template of members that are low on memory now and then.
 pub(crate) fn low_memory(draw: u64) -> FaultSpec {
     FaultSpec { duration_ms: Some(Span::new(100, 3_000)), ..template(FaultKind::LowMemory, draw) }
+}
+
+/// Draws the template of key changes, from rare to so frequent that they overlap.
+pub(crate) fn key_changes(draw: u64) -> FaultSpec {
+    FaultSpec { per_minute: Some(Span::fixed(one_of(draw, &[4, 20, 120]))), ..template(FaultKind::KeyChange, draw) }
 }
 
 /// Draws the template of a restart of all members, one after the other.

@@ -29,6 +29,8 @@ impl Scenario {
                 let is_low = has_alarms(weather) && focus != Focus::FullDisks && permille(draw, 600);
                 let mut faults = focus.faults(weather, nodes);
                 faults.extend(is_low.then(|| swarm_faults::low_memory(nth(draw, 0))));
+                let is_encrypted = self.releases.is_none() && permille(nth(draw, 1), 330);
+                faults.extend(is_encrypted.then(|| swarm_faults::key_changes(nth(draw, 2))));
                 faults
             });
             settled.members = settled.members.or_else(|| focus.members(weather));

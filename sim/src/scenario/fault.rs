@@ -112,6 +112,9 @@ kinds! {
     ClientCut = "client-cut";
     /// The member's memory is nearly used up, so it must raise an alarm that rejects writes until the fault ends.
     LowMemory = "low-memory";
+    /// The member gets another master key, or turns encryption off. In a run with this fault, most members start
+    /// encrypted.
+    KeyChange = "key-change";
     /// Server level. Connections of the member are reset at a random byte: `strength` permille of those that are open,
     /// and of those that are opened during the fault.
     ConnectionReset = "connection-reset", strength 1..=1_000;
@@ -159,7 +162,7 @@ impl FaultKind {
     /// Returns whether the server level can inject this kind without a user's program.
     pub fn is_of_server_level(self) -> bool {
         self.damage().is_none()
-            && !matches!(self, FaultKind::LateWakeups | FaultKind::LowMemory)
+            && !matches!(self, FaultKind::LateWakeups | FaultKind::LowMemory | FaultKind::KeyChange)
             && !self.is_for_programs()
     }
 
@@ -187,7 +190,7 @@ impl FaultKind {
 
     /// Returns whether this kind takes effect instantly and so has no duration.
     pub fn is_instant(self) -> bool {
-        matches!(self, FaultKind::ClockStep | FaultKind::LeaderChange)
+        matches!(self, FaultKind::ClockStep | FaultKind::KeyChange | FaultKind::LeaderChange)
     }
 }
 

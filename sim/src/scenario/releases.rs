@@ -36,6 +36,9 @@ impl Scenario {
         if self.members.as_ref().is_some_and(|members| members.old_members.max > 0) {
             return Err(("old_members", "`old_members` is not supported with a `[releases]` section".into()));
         }
+        if self.faults.iter().flatten().any(|fault| fault.kind == super::FaultKind::KeyChange) {
+            return Err(("releases", "`key-change` is not supported with a `[releases]` section".into()));
+        }
         check(releases.fields())
     }
 }

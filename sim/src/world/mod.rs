@@ -198,6 +198,7 @@ impl<'a> World<'a> {
             Event::Wake { machine, token } => self.wake(machine, token),
             Event::Frame { from, to, frame } => self.frame_arrives(from, to, frame),
             Event::MemoryDue { machine, boot } => self.measure_memory(machine, boot),
+            Event::KeysDue { machine } => self.reload_keys(machine),
             Event::LinkHint { machine, peer, up } => self.hint_arrives(machine, peer, up),
             Event::DiskDone { machine, boot, op, reply, durable } => self.disk_done(machine, boot, op, reply, durable),
             Event::ReadDue { machine, boot, call, read } => self.read_due(machine, boot, call, &read),
@@ -293,6 +294,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
     let is_full = plan.faults.iter().any(|fault| fault.kind == FaultKind::NoSpace);
     CheckConfig {
         has_quota: plan.has_quota() || plan.has_low_memory(),
+        has_encryption: plan.has_encryption(),
         has_low_memory: plan.has_low_memory(),
         has_full_disks: is_full,
         token_ttl: plan.users.as_ref().map(|users| detcd_core::time::nanos(users.token_ttl)),

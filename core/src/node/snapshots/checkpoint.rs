@@ -6,6 +6,7 @@
 //! `scenarios/bugs/snap-wal-order` reverses this order.
 
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
+use crate::encryption::KeyId;
 use crate::input::{DiskError, DiskReply};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
@@ -15,7 +16,7 @@ use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
 use crate::node::snapshots::reserve::ReserveProgress;
 use crate::node::store::Store;
-use crate::snapshot::{SnapshotWriter, checkpoint_name};
+use crate::snapshot::{SEALED_MAGIC, SnapshotWriter, checkpoint_name};
 use crate::state_machine::StateMachine;
 use crate::types::{DiskOp, LogIndex, WriteId};
 use crate::wal::Claim;
@@ -56,6 +57,10 @@ pub(crate) struct Checkpoints {
     writing: Option<Writing>,
     /// A durable checkpoint file whose WAL snapshot record is not durable yet.
     pending_record: Option<(WriteId, SnapshotMeta)>,
+    /// The master key of `newest`, or `None` for plaintext.
+    pub(crate) newest_key: Option<KeyId>,
+    /// The same for the file of `pending_record`.
+    pub(super) pending_key: Option<KeyId>,
 }
 
 struct Writing {
@@ -80,6 +85,8 @@ impl Checkpoints {
             not_before_tick: 0,
             writing: None,
             pending_record: None,
+            newest_key: None,
+            pending_key: None,
         }
     }
 
@@ -99,6 +106,28 @@ impl Checkpoints {
         self.newest.iter().chain(self.pending_record.as_ref().map(|(_, meta)| meta)).chain(writing)
     }
 
+    /// Returns whether a restart would load this file.
+    pub(crate) fn is_newest(&self, file: &str) -> bool {
+        self.newest.as_ref().is_some_and(|meta| checkpoint_name(meta.term, meta.index) == file)
+    }
+
+    /// Returns the master keys of the checkpoints that [`Checkpoints::kept`] returns.
+    pub(super) fn keys(&self) -> impl Iterator<Item = Option<KeyId>> {
+        let newest = self.newest.iter().map(|_| self.newest_key);
+        let pending = self.pending_record.iter().map(|_| self.pending_key);
+        newest.chain(pending).chain(self.writing.iter().map(|writing| writing.file.key()))
+    }
+
+    /// Returns the applied index from which a checkpoint replaces the files that do not match the active master key.
+    /// Returns `None` if there are none, or if the WAL has to rotate first.
+    pub(crate) fn rewrite_at(&self, log: &Log) -> Option<LogIndex> {
+        let next = self.newest_index.next();
+        if log.writer.has_stale_segments() {
+            return log.writer.stale_until().map(|index| index.max(next));
+        }
+        (self.newest.is_some() && self.newest_key != log.writer.active_key()).then_some(next)
+    }
+
     fn is_busy(&self) -> bool {
         self.writing.is_some() || self.pending_record.is_some()
     }
@@ -116,7 +145,7 @@ impl Snapshots {
         if self.checkpoint_is_due(ctx, log, store) {
             let meta = store.applied_meta(log);
             let chunks = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
-            let file = CheckpointFile::new(&meta);
+            let file = CheckpointFile::new(&meta, log.writer.generate_key(SEALED_MAGIC));
             let before = (self.checkpoints.state_bytes, self.checkpoints.applied_bytes);
             self.checkpoints.writing = Some(Writing { meta, chunks, file, before });
             self.checkpoints.began(&store.state);
@@ -161,7 +190,8 @@ impl Snapshots {
         let shrunk =
             log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
         let wanted = raised || long && (grown || huge) || since > 0 && (cramped || shrunk || !log.writer.has_room());
-        may && wanted && log.ticks >= not_before_tick && log.writer.has_room_for(0, Claim::Relief)
+        let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
+        may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_room_for(0, Claim::Relief)
     }
 
     /// Drops applied entries from memory when the log exceeds its limits. They stay in the WAL until a checkpoint
@@ -226,6 +256,7 @@ impl Snapshots {
                 }
                 FileProgress::Complete => {
                     let written = self.checkpoints.writing.take().expect("looked at");
+                    self.checkpoints.pending_key = written.file.key();
                     out.effects.push(Effect::Discard(Garbage(written.chunks.into_view())));
                     self.append_snapshot_record(ctx, log, written.meta);
                     return Ok(());
@@ -286,6 +317,7 @@ impl Snapshots {
             log.disk.issue(DiskAction::Remove { file: checkpoint_name(older.term, older.index).into() });
         }
         self.checkpoints.newest_index = meta.index;
+        self.checkpoints.newest_key = self.checkpoints.pending_key;
         log.writer.release_before(meta.index.next(), &mut log.disk);
         out.mark(Mark::CheckpointDurable);
     }

@@ -5,9 +5,10 @@ use bytes::Bytes;
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, FileName, HaltReason};
+use crate::encryption::{KeyId, WriteKey};
 use crate::input::{DiskError, DiskReply};
 use crate::log::SnapshotMeta;
-use crate::snapshot::{CHECKPOINT_DIR, checkpoint_name};
+use crate::snapshot::{CHECKPOINT_DIR, CheckpointSealer, checkpoint_name};
 use crate::types::DiskOp;
 
 /// A checkpoint file being written.
@@ -16,6 +17,7 @@ pub(crate) struct CheckpointFile {
     name: FileName,
     offset: u64,
     stage: Stage,
+    sealer: CheckpointSealer,
 }
 
 enum Stage {
@@ -48,9 +50,15 @@ pub(crate) enum FileProgress {
 
 impl CheckpointFile {
     /// Creates a writer for the checkpoint that `meta` identifies. Does not touch the disk yet.
-    pub(crate) fn new(meta: &SnapshotMeta) -> CheckpointFile {
+    pub(crate) fn new(meta: &SnapshotMeta, key: Option<WriteKey>) -> CheckpointFile {
         let name = checkpoint_name(meta.term, meta.index);
-        CheckpointFile { tmp: FileName::from(format!("{name}.tmp")), name: name.into(), offset: 0, stage: Stage::Idle }
+        let (tmp, sealer) = (FileName::from(format!("{name}.tmp")), CheckpointSealer::new(key));
+        CheckpointFile { tmp, name: name.into(), offset: 0, stage: Stage::Idle, sealer }
+    }
+
+    /// Returns the file's master key, or `None` if it is plaintext.
+    pub(crate) fn key(&self) -> Option<KeyId> {
+        self.sealer.key()
     }
 
     /// Returns the number of bytes written so far.
@@ -66,6 +74,7 @@ impl CheckpointFile {
     /// Starts appending a chunk. The file must be idle.
     pub(crate) fn push(&mut self, chunk: Bytes, disk: &mut DiskQueue) {
         assert!(self.is_idle(), "one chunk at a time");
+        let chunk = self.sealer.seal(chunk);
         self.allocate(chunk, disk);
     }
 
@@ -166,7 +175,7 @@ mod tests {
     #[test]
     fn a_file_that_is_abandoned_during_its_rename_is_removed_under_its_final_name() {
         let (mut disk, mut out) = (DiskQueue::default(), Outputs::default());
-        let mut file = CheckpointFile::new(&SnapshotMeta::default());
+        let mut file = CheckpointFile::new(&SnapshotMeta::default(), None);
         let remove = DiskAction::Remove { file: file.name.clone() };
         file.finish(&mut disk);
         assert_eq!(file.disk_done(DiskOp(1), &Ok(DiskReply::Done), &mut disk), Ok(FileProgress::Busy));

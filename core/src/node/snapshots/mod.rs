@@ -7,6 +7,7 @@ pub(crate) mod reserve;
 pub(crate) mod send;
 pub(crate) mod window;
 
+use crate::encryption::KeyId;
 use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node::snapshots::receive::Receiving;
 use crate::node::snapshots::reserve::Reserve;
@@ -26,6 +27,11 @@ impl Snapshots {
     pub(crate) fn new(checkpoints: Checkpoints) -> Snapshots {
         let (sending, receiving) = (Sending::default(), Receiving::default());
         Snapshots { checkpoints, sending, receiving, reserve: Reserve::default() }
+    }
+
+    /// Returns whether all current and incoming checkpoints have this master key.
+    pub(crate) fn all_match(&self, key: Option<KeyId>) -> bool {
+        self.checkpoints.keys().chain(self.receiving.key()).all(|used| used == key)
     }
 
     /// Returns whether a current or incoming checkpoint has this file name, which an older, damaged file may also have

@@ -14,6 +14,7 @@ use crate::activity::Event;
 use crate::consensus::RaftReady;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Note, Outputs};
+use crate::encryption::KeyId;
 use crate::input::{DiskError, DiskReply};
 use crate::log::{HardState, SnapshotMeta};
 use crate::mark::Mark;
@@ -26,7 +27,7 @@ use crate::node::store::Store;
 use crate::node::store::compression::Compression;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
-use crate::snapshot::{SnapshotError, SnapshotLoader, checkpoint_name};
+use crate::snapshot::{SEALED_MAGIC, SnapshotError, SnapshotLoader, checkpoint_name};
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 use crate::types::{DiskOp, NodeId, Term, WriteId};
@@ -103,6 +104,11 @@ struct Arriving {
 }
 
 impl Receiving {
+    /// Returns the master key of the incoming snapshot's file, if there is such a file.
+    pub(super) fn key(&self) -> Option<Option<KeyId>> {
+        self.fetch.as_ref().map(|fetch| fetch.file.key())
+    }
+
     /// Returns the metadata of the snapshot that is being fetched.
     pub(super) fn fetched(&self) -> Option<&SnapshotMeta> {
         self.fetch.as_ref().map(|fetch| &fetch.announced.meta)
@@ -262,7 +268,7 @@ impl Snapshots {
 
     fn receiving_begin(&mut self, ctx: &NodeContext, log: &mut Log, announced: Announced, out: &mut Outputs) {
         self.checkpoint_abandon(log, out);
-        let file = CheckpointFile::new(&announced.meta);
+        let file = CheckpointFile::new(&announced.meta, log.writer.generate_key(SEALED_MAGIC));
         let give_up_at = ctx.now + sender_timeout(ctx);
         let fetch = Fetch { announced, file, next: 0, is_whole: false, stage: Stage::begun(ctx), give_up_at };
         let Announced { from, meta, .. } = &fetch.announced;
@@ -492,6 +498,7 @@ impl Snapshots {
         let write = log.writer.append([], hard_state, Some(meta.clone()));
         log.writes.begin(write, ctx.now);
         self.checkpoint_replaced(log, &state, write, meta.clone(), out);
+        self.checkpoints.pending_key = fetch.file.key();
         self.receiving.installing = Some(Installing { write, hard_state, from: fetch.announced.from, meta, state });
         log.consensus.submitted_to_wal(ready, Some(write));
     }

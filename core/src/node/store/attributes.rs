@@ -47,6 +47,31 @@ impl Store {
             self.attributes.done_in = version;
             return;
         }
+        self.propose_attributes(ctx, clients, log, directory, out);
+    }
+
+    /// Proposes the published attributes again. The entry changes nothing, but advances the log of an idle cluster.
+    pub(crate) fn republish_attributes(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        out: &mut Outputs,
+    ) {
+        let view = self.state.as_view();
+        if self.attributes.done_in == view.version() && !ctx.is_stopping {
+            self.propose_attributes(ctx, clients, log, view.directory_of(ctx.config.node_id), out);
+        }
+    }
+
+    fn propose_attributes(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        directory: u64,
+        out: &mut Outputs,
+    ) {
         let leader = log.consensus.soft_state().leader;
         if leader == NodeId(0) || clients.is_under_way(ctx, self.attributes.proposal) {
             return;
@@ -54,7 +79,7 @@ impl Store {
         let entry = etcd::InternalRaftRequest {
             cluster_member_attr_set: Some(etcd::ClusterMemberAttrSetRequest {
                 member_id: ctx.config.node_id.0,
-                member_attributes: Some(wanted),
+                member_attributes: Some(ctx.attributes()),
                 directory,
             }),
             ..Default::default()

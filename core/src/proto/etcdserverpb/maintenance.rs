@@ -51,7 +51,7 @@ pub struct StatusResponse {
     pub detcd: Option<Box<DetcdStatus>>,
 }
 
-/// detcd's own versions. The other fields of the status have those of the etcd API.
+/// detcd's own status. The other version fields of the response have the version of the etcd API.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct DetcdStatus {
     /// The version of the member's binary.
@@ -65,6 +65,14 @@ pub struct DetcdStatus {
     #[prost(uint64, tag = "3")]
     #[doc(alias = "supportedVersion")]
     pub supported_version: u64,
+    /// `blocked`, `rewriting` or `complete`; empty without encryption at rest.
+    #[prost(string, tag = "4")]
+    #[doc(alias = "encryptionState")]
+    pub encryption_state: String,
+    /// The ID of the active master key, or `plaintext`; empty without encryption at rest.
+    #[prost(string, tag = "5")]
+    #[doc(alias = "encryptionKey")]
+    pub encryption_key: String,
 }
 
 /// etcd reports a downgrade in progress here. detcd reports a held cluster version, which allows one.

@@ -11,7 +11,7 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
 use super::super::segment::SegmentName;
 use super::super::watermark::{Membership, Watermark, WatermarksRead};
-use super::super::writer::{TailStart, WriterStart};
+use super::super::writer::{KeysInUse, TailStart, WriterStart};
 use super::{Evicted, Recovered, Recovery};
 
 /// The information from a corrupt WAL that is needed to start an empty one in its place.
@@ -105,6 +105,7 @@ impl Anew {
             tail: TailStart::default(),
             watermark: Watermark { lost_until: lost, ..watermark },
             records_loss: false,
+            keys: KeysInUse::default(),
             hard_state,
             recorded_state: HardState::default(),
             last_index: LogIndex(0),

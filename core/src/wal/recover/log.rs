@@ -9,7 +9,7 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use super::super::payload::{decode_entry, decode_hard_state, decode_metadata, decode_snapshot};
 use super::super::record::RecordKind;
 use super::super::segment::SegmentName;
-use super::{Evicted, damaged};
+use super::{Decryption, Evicted, damaged};
 
 /// The log as recovered so far.
 #[derive(Debug)]
@@ -18,6 +18,7 @@ pub(super) struct LogBuilder {
     pub(super) owner: Option<(NodeId, ClusterId)>,
     /// The running checksum.
     pub(super) crc: u32,
+    pub(super) decryption: Decryption,
     pub(super) hard_state: HardState,
     /// Where `entries` begins, even if it is empty.
     pub(super) first_index: LogIndex,
@@ -35,6 +36,7 @@ impl Default for LogBuilder {
         LogBuilder {
             owner: None,
             crc: 0,
+            decryption: Decryption::default(),
             hard_state: HardState::default(),
             first_index: LogIndex(1),
             entries: Vec::new(),
@@ -100,6 +102,7 @@ impl LogBuilder {
         match kind {
             RecordKind::Crc if data.is_empty() => Ok(()),
             RecordKind::Crc => Err(malformed()),
+            RecordKind::Key => Ok(()),
             RecordKind::Metadata => self.take_owner(decode_metadata(data).ok_or_else(malformed)?, location),
             RecordKind::Entry => self.take_entry(decode_entry(data).ok_or_else(malformed)?, location),
             RecordKind::HardState => self.take_hard_state(decode_hard_state(data).ok_or_else(malformed)?, location),

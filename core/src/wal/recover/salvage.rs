@@ -6,12 +6,14 @@
 
 use bytes::Bytes;
 
+use crate::encryption::{KeyError, Keyring, Position, ReadKey};
 use crate::input::Listing;
 use crate::log::{Entry, HardState};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
 use super::super::payload::{decode_entry, decode_metadata};
 use super::super::record::{Frame, RecordKind, parse_frame, two_records_at};
+use super::super::sealed;
 use super::super::segment::{SegmentName, segments_of};
 use super::log::{LogBuilder, RecordLocation};
 use super::{ReadFile, Recovered};
@@ -23,6 +25,8 @@ pub struct Salvaged {
     pub owner: Option<(NodeId, ClusterId)>,
     /// The runs of valid records between the corrupt areas, in order.
     pub parts: Vec<LogPart>,
+    /// A master key that an intact key record needs, and that was not given.
+    pub missing_key: Option<KeyError>,
 }
 
 /// A run of valid records in a WAL.
@@ -41,7 +45,7 @@ impl From<Recovered> for Salvaged {
     fn from(log: Recovered) -> Salvaged {
         let Recovered { node_id, cluster_id, first_index, entries, hard_state, fresh, .. } = log;
         let parts = if fresh { Vec::new() } else { vec![LogPart { first_index, entries, hard_state }] };
-        Salvaged { owner: (!fresh).then_some((node_id, cluster_id)), parts }
+        Salvaged { owner: (!fresh).then_some((node_id, cluster_id)), parts, missing_key: None }
     }
 }
 
@@ -66,11 +70,12 @@ impl Salvaged {
 }
 
 /// Reads every record that can be validated, from all segments in the listing.
-pub fn salvage(listing: &Listing, read: ReadFile<'_>) -> Salvaged {
-    let mut search = Search::default();
+pub fn salvage(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Salvaged {
+    let mut search = Search { keyring: keyring.clone(), ..Search::default() };
     for (name, size_bytes) in segments_of(listing) {
         // One that cannot be read is damaged as a whole.
         let bytes = read(&name.file(), 0, size_bytes).unwrap_or_default();
+        search.find_keys(&bytes);
         search.segment(name, &bytes);
     }
     search.end_part();
@@ -90,15 +95,45 @@ fn owner_of(segment: &Bytes) -> Option<(NodeId, ClusterId)> {
 
 #[derive(Default)]
 struct Search {
+    keyring: Keyring,
     found: Salvaged,
     part: LogBuilder,
     /// The running checksum, while it is known.
     crc: Option<u32>,
     /// Whether the part was found by searching, and nothing has proved yet that it is no value's.
     is_doubtful: bool,
+    /// The data keys in the current segment, the most recently used one first.
+    keys: Vec<ReadKey>,
+    /// The offset of the first of their records. Plaintext is accepted only before it.
+    encrypted_from: Option<u64>,
 }
 
 impl Search {
+    /// Collects all intact key records of a segment. A damaged one may have a copy further on.
+    fn find_keys(&mut self, bytes: &[u8]) {
+        (self.keys, self.encrypted_from) = (Vec::new(), None);
+        for at in (0..bytes.len()).step_by(8) {
+            if let Frame::Record { kind: RecordKind::Key, data, .. } = parse_frame(&bytes[at..])
+                && let Ok(key) = sealed::unwrap_key(&self.keyring, &bytes[at..][data])
+            {
+                self.keys.push(key);
+                self.encrypted_from.get_or_insert(at as u64);
+            }
+        }
+    }
+
+    /// Returns a record's payload, decrypted with whichever key authenticates it.
+    fn open(&mut self, at: Position, data: Bytes) -> Option<Bytes> {
+        for (position, key) in self.keys.iter().enumerate() {
+            let mut copy = data.to_vec();
+            if let Ok(length) = sealed::open(key, at, &mut copy) {
+                self.keys.swap(0, position);
+                return Some(Bytes::from(copy).slice(..length));
+            }
+        }
+        self.encrypted_from.is_none_or(|from| at.offset < from).then_some(data)
+    }
+
     fn segment(&mut self, name: SegmentName, bytes: &Bytes) {
         let (file, owner) = (name.file(), owner_of(bytes));
         if let Some(owner) = owner
@@ -141,6 +176,12 @@ impl Search {
         if crc32c::crc32c_append(before, &data) != crc {
             return false;
         }
+        if kind == RecordKind::Key
+            && let Err(missing @ KeyError::Missing { .. }) = sealed::unwrap_key(&self.keyring, &data)
+        {
+            self.found.missing_key = Some(missing);
+        }
+        let Some(data) = self.open(Position { offset: location.offset, crc: before }, data) else { return false };
         if kind == RecordKind::Entry && self.part.entries.is_empty() {
             // Where the part begins is seen here at the earliest.
             let Some(entry) = decode_entry(data.clone()) else { return false };

@@ -24,7 +24,7 @@ pub(super) enum SegmentOutcome {
 #[derive(Debug)]
 pub(super) struct SegmentReader {
     file: FileName,
-    seq: u64,
+    name: SegmentName,
     size_bytes: u64,
     is_first: bool,
     is_last: bool,
@@ -63,7 +63,7 @@ impl SegmentReader {
     ) -> SegmentReader {
         SegmentReader {
             file: name.file(),
-            seq: name.seq,
+            name,
             size_bytes,
             is_first,
             is_last,
@@ -147,7 +147,7 @@ impl SegmentReader {
         frame_bytes: usize,
         log: &mut LogBuilder,
     ) -> Result<bool, HaltReason> {
-        let is_start = self.is_first && self.seq > 0 && self.records == 0;
+        let is_start = self.is_first && self.name.seq > 0 && self.records == 0;
         if is_start && kind == RecordKind::Crc {
             log.crc = crc;
         }
@@ -162,14 +162,18 @@ impl SegmentReader {
         if !fits {
             return Err(self.location().damaged("unexpected record type"));
         }
-        let frame = self.unread.split_to(frame_bytes).freeze();
-        log.crc = crc;
+        let mut frame = self.unread.split_to(frame_bytes);
+        let crc_before = std::mem::replace(&mut log.crc, crc);
         if self.is_last
-            && self.watermark.is_none_or(|watermark| watermark.durable.segment != self.seq || self.is_watermark_passed)
+            && self
+                .watermark
+                .is_none_or(|watermark| watermark.durable.segment != self.name.seq || self.is_watermark_passed)
         {
             self.unproven.extend_from_slice(&frame);
         }
-        log.take(kind, data_of(&frame, data), self.location())?;
+        let segment = (log.owner.unwrap_or_default(), self.name);
+        let length = log.decryption.open((kind, &mut frame[data.clone()]), crc_before, segment, self.location())?;
+        log.take(kind, data_of(&frame.freeze(), data.start..data.start + length), self.location())?;
         self.records += 1;
         self.offset += frame_bytes as u64;
         self.needs_bytes = FRAME_BYTES;
@@ -179,7 +183,7 @@ impl SegmentReader {
     /// Checks that the watermark points at a record boundary, and names the last entry before it.
     fn check_watermark(&mut self, log: &LogBuilder) -> Result<(), HaltReason> {
         let Some(Watermark { durable, .. }) = self.watermark else { return Ok(()) };
-        if durable.segment != self.seq || self.offset < durable.offset {
+        if durable.segment != self.name.seq || self.offset < durable.offset {
             return Ok(());
         }
         let known = (durable.last_index, durable.last_term);
@@ -210,7 +214,7 @@ impl SegmentReader {
             return Err(self.location().damaged(&format!("{what} in the segment header")));
         }
         if let Some(Watermark { durable, .. }) = self.watermark
-            && durable.segment == self.seq
+            && durable.segment == self.name.seq
             && self.offset < durable.offset
         {
             let what = format!("{what}, but the log was durable up to offset {}", durable.offset);

@@ -93,6 +93,7 @@ fn no_changed_byte_of_a_record_goes_unseen() {
                 RecordKind::Metadata => payload::decode_metadata(data).is_some(),
                 RecordKind::Entry => payload::decode_entry(data).is_some(),
                 RecordKind::HardState => payload::decode_hard_state(data).is_some(),
+                RecordKind::Key => data.starts_with(crate::wal::sealed::KEY_MAGIC),
                 RecordKind::Crc => data.is_empty(),
                 RecordKind::Snapshot => payload::decode_snapshot(data).is_some(),
             };

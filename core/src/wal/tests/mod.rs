@@ -32,6 +32,7 @@ fn small_config() -> WalConfig {
         mark_interval_bytes: 700,
         terms_ahead: 16,
         read_bytes_max: 333,
+        keyring: Default::default(),
     }
 }
 

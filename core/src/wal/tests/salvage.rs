@@ -6,7 +6,7 @@ use crate::wal::{Salvaged, salvage};
 
 fn found(disk: &ModelDisk) -> Salvaged {
     let read = |file: &str, _: u64, _: u64| Ok(Bytes::from(disk.content(file)));
-    salvage(&disk.listing(), &read)
+    salvage(&disk.listing(), &Default::default(), &read)
 }
 
 /// A stopped log of these entries, all known to be committed but for the last.

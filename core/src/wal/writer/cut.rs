@@ -10,11 +10,11 @@ use bytes::Bytes;
 use crate::disk_queue::DiskQueue;
 use crate::effect::DiskAction;
 
-use super::super::payload::{header_bytes_max, put_header};
+use super::super::payload::header_bytes_max;
 use super::super::segment::{SegmentName, temporary_file};
 use super::super::watermark::Position;
 use super::super::{SECTOR_BYTES, WAL_DIR};
-use super::{Current, OpKind, WalConfig, Writer};
+use super::{Current, OpKind, Writer};
 
 /// The state of the next segment's preparation.
 #[derive(Debug, Default)]
@@ -45,6 +45,10 @@ enum NextState {
 }
 
 impl NextSegment {
+    pub(super) fn is_allocated(&self) -> bool {
+        matches!(self.state, NextState::Ready)
+    }
+
     pub(super) fn is_denied(&self) -> bool {
         matches!(self.state, NextState::Denied)
     }
@@ -92,7 +96,8 @@ impl Writer {
 
     /// Starts a rotation if the next segment is allocated and can hold `record_bytes`; otherwise allocates it.
     pub(super) fn begin_cut(&mut self, record_bytes: u64, disk: &mut DiskQueue) {
-        let needed_bytes = (header_bytes_max() + record_bytes).next_multiple_of(SECTOR_BYTES);
+        let header_bytes = header_bytes_max() + self.sealing.header_overhead_bytes();
+        let needed_bytes = (header_bytes + record_bytes).next_multiple_of(SECTOR_BYTES);
         match self.next.state {
             NextState::Absent => self.next.size_bytes = self.segment_bytes().max(needed_bytes),
             NextState::Ready if needed_bytes > self.next.size_bytes => self.next.size_bytes = needed_bytes,
@@ -108,9 +113,7 @@ impl Writer {
         }
         let name = SegmentName { seq: self.current_segment().seq + 1, index: self.last_index.next() };
         let mut crc = self.current.crc;
-        let mut header = Vec::new();
-        let WalConfig { node_id, cluster_id, .. } = self.config;
-        put_header(&mut header, &mut crc, node_id, cluster_id, false, self.written_state);
+        let header = self.sealing.header(name, &mut crc, Some(self.written_state));
         let begun = Current { size_bytes: self.next.size_bytes, offset: header.len() as u64, crc };
         let file = temporary_file(name.seq);
         let action = DiskAction::Append { file: file.clone(), offset: 0, bytes: Bytes::from(header) };
@@ -148,5 +151,6 @@ impl Writer {
         self.watermarks.durable = Position { segment: name.seq, offset: begun.offset, ..self.watermarks.durable };
         self.watermarks.is_due = true;
         self.current = begun;
+        self.sealing.enter_next_segment();
     }
 }

@@ -9,16 +9,17 @@ use bytes::Bytes;
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, FileName};
+use crate::encryption::{Entropy, MasterKey};
 use crate::log::HardState;
 use crate::types::{DiskOp, LogIndex, Term, WriteId};
 
-use super::super::payload::{Payload, header_bytes_max, put_header};
+use super::super::payload::{Payload, header_bytes_max};
 use super::super::segment::{SegmentName, Segments, temporary_file};
 use super::super::watermark::{Position, WATERMARK_FILE_BYTES, Watermark, watermark_file, watermark_temporary_file};
 use super::super::{SECTOR_BYTES, WAL_DIR, WalConfig};
 use super::cut::NextSegment;
 use super::watermarking::Watermarks;
-use super::{Current, Op, OpKind, Writer};
+use super::{Current, KeysInUse, Op, OpKind, Sealing, Writer};
 
 /// A torn tail is zeroed with writes of this many bytes.
 const ZEROS_BYTES: u64 = 64 << 10;
@@ -49,6 +50,8 @@ pub struct WriterStart {
     pub(in super::super) hard_state: HardState,
     /// The newest hard state that has a record. `hard_state` may be higher, from entries and snapshot records.
     pub(in super::super) recorded_state: HardState,
+    /// The master keys of the recovered records.
+    pub(in super::super) keys: KeysInUse,
     /// The last index of the log.
     pub(in super::super) last_index: LogIndex,
     /// The last entry record of the log.
@@ -105,7 +108,18 @@ impl Writer {
     /// Starts opening the WAL from the results of recovery. Appends are buffered until [`Writer::is_open`]. The driver
     /// must create a file's parent directory when it creates the file.
     pub fn open(config: WalConfig, start: WriterStart, disk: &mut DiskQueue) -> Writer {
+        Writer::open_encrypted(config, start, (None, None), disk)
+    }
+
+    /// Like [`Writer::open`], with the active master key and the entropy of a node that has a keyring.
+    pub(crate) fn open_encrypted(
+        config: WalConfig,
+        start: WriterStart,
+        keys: (Option<MasterKey>, Option<Entropy>),
+        disk: &mut DiskQueue,
+    ) -> Writer {
         let mut writer = Writer {
+            sealing: Sealing::new((config.node_id, config.cluster_id), start.keys, keys),
             config,
             boot: start.boot,
             ops: BTreeMap::new(),
@@ -297,10 +311,9 @@ impl Writer {
 
     /// Writes the first segment's header and the first watermark, both under temporary names.
     fn create(&mut self, disk: &mut DiskQueue) {
-        let mut header = Vec::new();
         let mut crc = 0;
-        let WalConfig { node_id, cluster_id, .. } = self.config;
-        put_header(&mut header, &mut crc, node_id, cluster_id, true, HardState::default());
+        let header = self.sealing.header(self.first_segment, &mut crc, None);
+        self.sealing.enter_next_segment();
         let size_bytes = self.segment_bytes().max(header_bytes_max().next_multiple_of(SECTOR_BYTES));
         self.current = Current { size_bytes, offset: header.len() as u64, crc };
         self.segments.push(self.first_segment);

@@ -18,6 +18,7 @@ impl Writer {
         {
             self.watermarks.release(released);
         }
+        self.release_stale(index);
         self.advance(disk);
     }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::DiskAction;
+use crate::encryption::KeyId;
 use crate::types::{LogIndex, Term};
 
 use super::super::payload::Payload;
@@ -25,6 +26,8 @@ pub(super) struct Watermarks {
     membership: Option<Membership>,
     /// Whether the next watermark is fenced even if the newest is not.
     is_fenced: bool,
+    /// The master key in the other slot than that of `newest`.
+    other_key: Option<KeyId>,
     /// The sequence number and position of the newest watermark issued to the disk.
     written: (u64, Position),
     /// Segments that do not count any more and whose files are still there, oldest first.
@@ -46,7 +49,7 @@ impl Watermarks {
 
     /// Sets the first watermark of a new WAL.
     pub(super) fn begin(&mut self, watermark: Watermark) {
-        self.newest = watermark;
+        (self.newest, self.other_key) = (watermark, watermark.key);
         self.written = (watermark.sequence, watermark.durable);
     }
 
@@ -62,6 +65,16 @@ impl Watermarks {
 
     pub(super) fn is_writing(&self) -> bool {
         self.writing.is_some()
+    }
+
+    /// Returns the master keys that the slots may name after a crash.
+    pub(super) fn keys(&self) -> [Option<KeyId>; 3] {
+        [self.newest.key, self.other_key, self.writing.as_ref().unwrap_or(&self.newest).key]
+    }
+
+    /// Returns whether a released segment still waits for its removal to be issued.
+    pub(super) fn has_released(&self) -> bool {
+        !self.released.is_empty()
     }
 
     pub(super) fn release(&mut self, segment: SegmentName) {
@@ -89,6 +102,7 @@ impl Writer {
             lost_until: newest.lost_until,
             membership: self.watermarks.membership,
             is_fenced: newest.is_fenced || self.watermarks.is_fenced,
+            key: self.sealing.key_in_use(),
         }
     }
 
@@ -117,6 +131,7 @@ impl Writer {
     /// Writes a watermark if one is due and none is in flight.
     pub(super) fn advance_watermarks(&mut self, disk: &mut DiskQueue) {
         let is_due = self.watermarks.is_due
+            || self.watermarks.keys() != [self.sealing.key_in_use(); 3]
             || self.watermarks.is_interval_over(self.config.mark_interval_bytes)
             || self.pending.front().is_some_and(|pending| self.is_barred(&pending.payload));
         if is_due && !self.watermarks.is_writing() {
@@ -157,6 +172,7 @@ impl Writer {
         }
         // The watermark before this one is in the other slot.
         self.watermarks.is_due |= self.watermarks.is_fenced && !self.watermarks.newest.is_fenced;
+        self.watermarks.other_key = self.watermarks.newest.key;
         self.watermarks.newest = self.watermarks.writing.take().expect("a mark was on its way");
         while let Some(segment) = self.watermarks.released.front()
             && segment.seq < self.watermarks.newest.first_segment

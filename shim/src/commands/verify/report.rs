@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_damage_is_told_with_its_place_and_what_becomes_of_it() {
-        let found = inspect(&Listing::default(), &|_, _, _| Err(DiskError::NoSpace));
+        let found = inspect(&Listing::default(), &Default::default(), &|_, _, _| Err(DiskError::NoSpace));
         let report = |problem| Report { dir: Path::new("m1.etcd"), found: &found, problem: Some(problem), saved: None };
         let damage = HaltReason::Damaged { file: "f".into(), offset: 7, what: "it is torn".into() };
         let refused = report(Problem::Refused(damage.clone()));

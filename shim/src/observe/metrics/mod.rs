@@ -3,6 +3,7 @@
 
 mod calls;
 mod disk;
+mod encryption;
 mod large_reads;
 mod memory;
 mod node;
@@ -40,6 +41,8 @@ pub struct Metrics {
     registry: Registry,
     /// The latencies of disk operations.
     pub disk: DiskMetrics,
+    /// The metrics of encryption at rest.
+    pub encryption: encryption::EncryptionMetrics,
     /// The metrics that the node's thread updates.
     pub node: NodeMetrics,
     /// The metrics for peer traffic.
@@ -176,6 +179,7 @@ impl Metrics {
         }
         Metrics {
             disk: DiskMetrics::new(&registry),
+            encryption: encryption::EncryptionMetrics::new(&registry),
             node: NodeMetrics::new(&registry),
             probes,
             peers: PeerMetrics::new(&registry),
@@ -238,6 +242,7 @@ impl Metrics {
         ] {
             gauge.set(value);
         }
+        self.encryption.set(status.encryption);
         // The ID in the data directory, which need not be the one that the flags give.
         if status.member != NodeId(0) {
             gauges.id.with_label_values(&[status.member.to_string()]).set(1);

@@ -22,6 +22,7 @@ use detcd_core::{NodeConfig, NodeStatus, Note, Phase, StoreView};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::describe;
 use crate::disk::{Disk, WalRecord};
+use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
 use crate::weather::{nth, permille};
@@ -41,6 +42,7 @@ struct Member {
     /// The end of its durable WAL.
     fsynced: VecDeque<(LogIndex, Term)>,
     is_damaged: bool,
+    keys: KeyFile,
 }
 
 /// Runs recovery drills on the stores and disks that members leave behind.
@@ -96,11 +98,11 @@ impl Recovery {
         let (disk, status, before) = left;
         let member = &self.members[machine];
         let Some(config) = &member.config else { return Ok(()) };
-        let restored = procedures::back_up_and_restore(before, status.term, config, nth(draw, 1));
+        let restored = procedures::back_up_and_restore(before, status.term, config, &member.keys, nth(draw, 1));
         compare_restored(before, &restored.map_err(|why| format!("after a restore of its backup, {why}"))?)?;
         let forced = match member.is_damaged {
             true => Ok(None),
-            false => procedures::force_new_cluster(disk.clone(), config, nth(draw, 2)),
+            false => procedures::force_new_cluster(disk.clone(), config, &member.keys, nth(draw, 2)),
         };
         match forced.map_err(|why| format!("with --force-new-cluster, {why}"))? {
             Some(forced) => compare_forced(before, &forced, self.durable_revision(machine, status.durable)),
@@ -187,6 +189,7 @@ impl Checker for Recovery {
                 self.members[machine].config = Some(config.clone());
                 self.members[machine].fsynced.clear();
             }
+            Observation::Io { machine, event: IoEvent::Keys(keys) } => self.members[machine].keys = keys.clone(),
             Observation::Io { machine, event: IoEvent::Fsynced(records) } => self.fsynced(machine, records),
             Observation::Io { machine, event: IoEvent::Down { disk, status, view } } => {
                 let draw = nth(seen.at, machine.word());

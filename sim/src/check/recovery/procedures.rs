@@ -1,15 +1,14 @@
 //! Restores a backup or forces a new cluster on a simulated disk, as the server does, and starts the member on it.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use detcd_core::backup::{BackupWriter, Revisions, Survivor, restore, write_member};
+use detcd_core::encryption::Encryption;
 use detcd_core::types::Term;
-use detcd_core::{
-    DiskAction, DiskError, DiskReply, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, Outputs, StoreView,
-};
+use detcd_core::{DiskError, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, Outputs, StoreView};
 
 use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
+use crate::key_file::KeyFile;
 use crate::weather::{below, nth};
 
 const POWER_LOSS: CrashOdds = CrashOdds { keeps_permille: 500, tears_permille: 500, grain_bytes: SECTOR_BYTES };
@@ -23,6 +22,7 @@ pub(super) fn back_up_and_restore(
     view: &StoreView,
     term: Term,
     config: &NodeConfig,
+    keys: &KeyFile,
     draw: u64,
 ) -> Result<StoreView, String> {
     let mut writer = BackupWriter::new(view.clone(), term);
@@ -37,17 +37,26 @@ pub(super) fn back_up_and_restore(
     let read = |offset, len| Some(file.get(usize::try_from(offset).ok()?..)?.get(..len)?.to_vec());
     let state = restore(&read, &config, Revisions::default()).map_err(|error| error.to_string())?;
     let mut disk = Disk::default();
-    write_member(&config, &state.view(), &mut |action| disk.perform(action)).map_err(|why| why.to_string())?;
+    write_member(&config, Some(keys.encryption(nth(draw, 3))), &state.view(), &mut |action| disk.perform(action))
+        .map_err(|why| why.to_string())?;
     disk.crash(POWER_LOSS, nth(draw, 0));
-    start_alone(config, &mut disk)
+    start_alone(config, keys.encryption(nth(draw, 4)), &mut disk)
 }
 
 /// Forces a new cluster, with a power loss during the first attempt and after the second, and returns the store that
 /// the member starts with. Returns `None` if the disk has no other members, or does not list its own member.
-pub(super) fn force_new_cluster(mut disk: Disk, config: &NodeConfig, draw: u64) -> Result<Option<StoreView>, String> {
+pub(super) fn force_new_cluster(
+    mut disk: Disk,
+    config: &NodeConfig,
+    keys: &KeyFile,
+    draw: u64,
+) -> Result<Option<StoreView>, String> {
     disk.fail_next(None);
+    // A member that holds its version may refuse a key.
+    let config = &NodeConfig { holds_version: config.holds_version && keys.active.is_none(), ..config.clone() };
     for (attempt, mut actions_left) in [(1, below(draw, INTERRUPTED_WITHIN)), (2, u64::MAX)] {
-        let survivor = match find(&mut disk, config) {
+        let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
+        let survivor = match Survivor::find(config, &keys.keyring(), &disk.listing(), &read) {
             Ok(survivor) => survivor,
             Err(HaltReason::Removed | HaltReason::Foreign { .. }) => return Ok(None),
             Err(why) => return Err(format!("it refuses its disk: {why}")),
@@ -58,7 +67,7 @@ pub(super) fn force_new_cluster(mut disk: Disk, config: &NodeConfig, draw: u64) 
             }
             break;
         }
-        let forced = survivor.go_on_alone(config, &mut |action| {
+        let forced = survivor.go_on_alone(config, Some(keys.encryption(nth(draw, 4 + attempt))), &mut |action| {
             actions_left = actions_left.checked_sub(1).ok_or_else(|| DiskError::Io("power loss".into()))?;
             disk.perform(action)
         });
@@ -69,25 +78,13 @@ pub(super) fn force_new_cluster(mut disk: Disk, config: &NodeConfig, draw: u64) 
             Err(why) => return Err(format!("it fails: {why}")),
         }
     }
-    start_alone(config.clone(), &mut disk).map(Some)
-}
-
-fn find(disk: &mut Disk, config: &NodeConfig) -> Result<Survivor, HaltReason> {
-    let listing = disk.listing();
-    let disk = RefCell::new(disk);
-    Survivor::find(config, &listing, &|file, offset, len| {
-        let read = DiskAction::Read { file: file.into(), offset, len };
-        match disk.borrow_mut().perform(read)? {
-            DiskReply::Data(bytes) => Ok(bytes),
-            DiskReply::Done => unreachable!("a read returns data"),
-        }
-    })
+    start_alone(config.clone(), keys.encryption(nth(draw, 4)), &mut disk).map(Some)
 }
 
 /// Runs a member without peers until it has applied a new entry. Returns the store that it recovered.
-fn start_alone(config: NodeConfig, disk: &mut Disk) -> Result<StoreView, String> {
+fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> Result<StoreView, String> {
     let (mut now, mut out, mut effects) = (Instant::default(), Outputs::default(), VecDeque::new());
-    let mut node = Node::open(config, disk.listing(), now, &mut out);
+    let mut node = Node::open_encrypted(config, Some(encryption), disk.listing(), now, &mut out);
     let mut recovered = None;
     for _ in 0..STEPS_MAX {
         effects.extend(out.effects.drain(..));

@@ -24,7 +24,8 @@ fn store(values: &[&'static str]) -> StoreView {
 #[test]
 fn a_restored_store_must_have_the_same_keys_and_history() {
     let before = store(&["a", "b"]);
-    let restored = procedures::back_up_and_restore(&before, Term(2), &config(), 1).expect("restored");
+    let restored =
+        procedures::back_up_and_restore(&before, Term(2), &config(), &KeyFile::default(), 1).expect("restored");
     assert_eq!(compare_restored(&before, &restored), Ok(()));
     assert!(compare_restored(&before, &store(&["a", "c"])).is_err_and(|why| why.ends_with("different keys")));
     assert!(compare_restored(&before, &store(&["c", "b"])).is_err_and(|why| why.ends_with("different history")));

@@ -1,13 +1,14 @@
 //! A member writes a checkpoint when one is due, and only then.
 //!
 //! One is due when the cluster version has risen, or when the log since the last one is long enough and has grown by
-//! the configured share of the state. A full disk justifies earlier ones.
+//! the configured share of the state. A full disk justifies earlier ones, and a change of the encryption key one.
 
 use std::collections::BTreeMap;
 
-use detcd_core::snapshot::{SnapshotLoader, parse_checkpoint_name};
+use detcd_core::encryption::{EncryptionState, EncryptionStatus, Keyring};
+use detcd_core::snapshot::{CheckpointLoader, SnapshotLoader, parse_checkpoint_name};
 use detcd_core::types::LogIndex;
-use detcd_core::{DiskAction, DiskReply, NodeConfig, StoreView};
+use detcd_core::{NodeConfig, StoreView};
 
 use super::files::is_checkpoint;
 use super::state_bytes;
@@ -44,13 +45,11 @@ pub(super) struct States(BTreeMap<LogIndex, Option<State>>);
 
 impl States {
     /// Returns the state at `index` from which a member has restarted, if it is known.
-    fn recovered(&self, config: &NodeConfig, index: LogIndex, disk: &Disk) -> Option<State> {
+    fn recovered(&self, (config, keyring): (&NodeConfig, &Keyring), index: LogIndex, disk: &Disk) -> Option<State> {
         self.0.get(&index)?.or_else(|| {
             let file = disk.files().find(|file| parse_checkpoint_name(file).is_some_and(|(_, at)| at == index))?;
-            let read = DiskAction::Read { file: file.into(), offset: 0, len: disk.size_of(file)? };
-            let Ok(DiskReply::Data(bytes)) = disk.clone().perform(read) else { return None };
-            let mut loader = SnapshotLoader::for_member(config);
-            loader.feed(&bytes).ok()?;
+            let mut loader = CheckpointLoader::new(SnapshotLoader::for_member(config), keyring);
+            loader.feed(&disk.peek(file, 0, disk.size_of(file)?)).ok()?;
             Some(State::of(&loader.finish().ok()?.1.view()))
         })
     }
@@ -83,16 +82,30 @@ pub(super) struct Checkpoints {
     writing: Option<(State, u64)>,
     /// Whether the member started without a checkpoint, so that its initial version may be lower than in `newest`.
     is_first: bool,
+    encryption: EncryptionStatus,
+    /// Whether the current key change may still take a checkpoint.
+    may_rewrite: bool,
 }
 
 impl Checkpoints {
     /// Starts with the first step of a member that has recovered.
-    pub(super) fn new(config: &NodeConfig, replayed: Replayed, step: &StepEnd<'_>, states: &States) -> Checkpoints {
+    pub(super) fn new(
+        config: (&NodeConfig, &Keyring),
+        replayed: Replayed,
+        step: &StepEnd<'_>,
+        states: &States,
+    ) -> Checkpoints {
         let (index, log_bytes) = (replayed.after, replayed.bytes + replayed.entries * ENTRY_FLAT_BYTES);
         let is_first = !step.disk.files().any(is_checkpoint);
         let empty = State { index, bytes: 0, version: step.view.version() };
         let newest = if is_first { Some(empty) } else { states.recovered(config, index, step.disk) };
-        Checkpoints { log_bytes, newest: newest.map(|state| (state, 0)), writing: None, is_first }
+        Checkpoints { log_bytes, newest: newest.map(|state| (state, 0)), is_first, ..Checkpoints::default() }
+    }
+
+    pub(super) fn follow_encryption(&mut self, status: EncryptionStatus) {
+        if std::mem::replace(&mut self.encryption, status) != status {
+            self.may_rewrite = status.state == EncryptionState::Rewriting;
+        }
     }
 
     pub(super) fn is_writing(&self) -> bool {
@@ -107,7 +120,9 @@ impl Checkpoints {
     pub(super) fn begun(&mut self, config: &NodeConfig, view: &StoreView, is_excused: bool) -> Result<(), String> {
         let is_repeated = self.writing.replace((State::of(view), self.log_bytes)).is_some();
         match self.progress(config, view) {
-            Some((false, since)) if !is_excused && !is_repeated && !self.is_first => {
+            Some((false, since))
+                if !is_excused && !is_repeated && !self.is_first && !std::mem::take(&mut self.may_rewrite) =>
+            {
                 Err(format!("begins a checkpoint that is not due, {since}"))
             }
             _ => Ok(()),

@@ -18,6 +18,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use detcd_core::activity::Event;
+use detcd_core::encryption::Keyring;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskAction, Instant, Mark, NodeConfig, Note, Phase, StoreView};
 use raft::eraftpb::MessageType;
@@ -58,6 +59,7 @@ struct Incarnation {
     /// Whether recovery has discarded corrupt data.
     has_lost_data: bool,
     replayed: Option<Replayed>,
+    keyring: Keyring,
     running: Option<Running>,
 }
 
@@ -65,6 +67,7 @@ struct Incarnation {
 #[derive(Debug)]
 struct Running {
     config: NodeConfig,
+    keyring: Keyring,
     files: Files,
     replayed: Option<Replayed>,
     checkpoints: Checkpoints,
@@ -90,6 +93,7 @@ impl Running {
     fn new(config: &NodeConfig, is_full: bool) -> Running {
         Running {
             config: config.clone(),
+            keyring: Keyring::default(),
             files: Files::default(),
             replayed: None,
             checkpoints: Checkpoints::default(),
@@ -118,11 +122,12 @@ impl Running {
             let start = start.unwrap_or(step.log_base);
             let replayed = self.replayed.unwrap_or(Replayed { after: start, entries: 0, bytes: 0 });
             (self.checkpoints, self.memory) =
-                (Checkpoints::new(&self.config, replayed, step, states), Memory::new(start));
+                (Checkpoints::new((&self.config, &self.keyring), replayed, step, states), Memory::new(start));
         }
         if self.next_tick.is_none_or(|at| step.now >= at) {
             (self.ticks, self.next_tick) = (self.ticks + 1, Some(step.now + self.config.heartbeat_interval));
         }
+        self.checkpoints.follow_encryption(step.status.encryption);
         for event in step.events {
             match event {
                 Event::SnapshotFetchStarted { .. } => self.receiving += 1,
@@ -261,8 +266,13 @@ impl Storage {
     fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
         let member = &mut self.members[machine];
         match (event, &mut member.running) {
+            (IoEvent::Keys(keys), _) => member.keyring = keys.keyring(),
             (IoEvent::Recovered(config), running) => {
-                *running = Some(Running { replayed: member.replayed, ..Running::new(config, member.was_refused) })
+                *running = Some(Running {
+                    replayed: member.replayed,
+                    keyring: member.keyring.clone(),
+                    ..Running::new(config, member.was_refused)
+                })
             }
             (IoEvent::DiskIssued { op, action, disk }, _) => return self.issued(machine, op.0, action, disk),
             (IoEvent::DiskDone { op, is_refused }, running) => {

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use detcd_core::config::CLUSTER_VERSION;
-use detcd_core::{HaltReason, Input, Outputs};
+use detcd_core::{HaltReason, Input, Node, Outputs};
 
 use super::membership::MachineState;
 use crate::check::ViolationKind;
@@ -56,7 +56,12 @@ impl World<'_> {
         self.run.record.say(|| format!("starts{release} on {} files", listing.files.len()));
         self.run.observe(Observation::Opened { machine });
         let mut out = Outputs::default();
-        match catch_unwind(AssertUnwindSafe(|| open(config, listing, now, &mut out))) {
+        let encryption = self.encryption_at_start(machine, draw);
+        let open = || match encryption {
+            None => open(config, listing, now, &mut out),
+            Some(_) => Box::new(Node::open_encrypted(config, encryption, listing, now, &mut out)),
+        };
+        match catch_unwind(AssertUnwindSafe(open)) {
             Ok(node) => {
                 self.cluster[machine].process.node = Some(node);
                 self.stepped(machine, &mut out);
@@ -125,6 +130,9 @@ impl World<'_> {
                 self.check_exit(machine);
                 return self.leaves(machine);
             }
+        }
+        if matches!(reason, HaltReason::EncryptionHeld { .. }) && self.run.plan.nodes[machine].holds_version {
+            return self.withdraw_key(machine);
         }
         let is_too_old = match reason {
             HaltReason::Unknown { .. } => self.cluster.is_too_old(machine),

@@ -154,6 +154,7 @@ impl World<'_> {
 
     /// Learns from a step of a member that left it otherwise than it was.
     fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
+        self.retire_keys(machine, status.encryption);
         self.plan_probe(machine, status);
         self.note_cluster_version(status.version);
         let host = &mut self.cluster[machine];

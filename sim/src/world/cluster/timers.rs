@@ -80,6 +80,7 @@ impl Cluster {
             Event::Wake { machine, .. }
             | Event::ReadDue { machine, .. }
             | Event::HashDue { machine, .. }
+            | Event::KeysDue { machine }
             | Event::MemoryDue { machine, .. }
             | Event::LinkHint { machine, .. }
             | Event::Arrive { machine, .. }

@@ -35,6 +35,7 @@ impl World<'_> {
         match kind {
             Kind::PowerLoss => self.cluster.hosts.iter().any(|host| host.is_up()),
             Kind::Crash | Kind::Restart | Kind::Pause | Kind::ClientCut => self.cluster[machine].is_up(),
+            Kind::KeyChange => self.cluster[machine].keys.is_some(),
             Kind::LateWakeups | Kind::ClockSkew | Kind::ClockStep | Kind::LowMemory => self.cluster[machine].is_up(),
             _ => kind.damage().is_some(),
         }

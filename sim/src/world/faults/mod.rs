@@ -5,6 +5,7 @@ pub(super) mod crash_point;
 pub(super) mod crash_trigger;
 mod disk_damage;
 mod effectiveness;
+mod key_change;
 mod low_memory;
 pub(super) mod nemesis;
 mod partition;

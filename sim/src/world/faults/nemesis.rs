@@ -102,6 +102,8 @@ impl World<'_> {
         let met = (!self.meets_at_once(fault.kind, machine)).then(|| self.met(fault.kind, machine));
         if fault.kind == FaultKind::ClockStep {
             self.cluster.step_clock(&mut self.run, machine, fault.strength * MS);
+        } else if fault.kind == FaultKind::KeyChange {
+            self.change_key(machine, fault.draw);
         } else {
             let Some(struck) = self.strike(machine, index) else {
                 self.run.record.say(|| "which changes nothing".into());
@@ -116,7 +118,10 @@ impl World<'_> {
         if fault.kind.is_instant() {
             self.count_fault(index);
         }
-        self.core_changes();
+        // A key change excuses no delay.
+        if fault.kind != FaultKind::KeyChange {
+            self.core_changes();
+        }
     }
 
     /// Returns the machine that was drawn for a fault, or `None` if the fault affects the whole cluster.

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use detcd_core::api::Request;
+use detcd_core::encryption::EncryptionState;
 use detcd_core::proto::etcdserverpb::AlarmType;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::wal::WAL_DIR;
@@ -217,6 +218,12 @@ impl World<'_> {
         if view.alarms().iter().any(|alarm| alarm.alarm == i32::from(AlarmType::Nomemory)) {
             return Some("has a NOMEMORY alarm, although no member is low on memory");
         }
+        let encryption = host.process.status.encryption;
+        if encryption.state == EncryptionState::Rewriting
+            || host.keys.as_ref().is_some_and(|keys| keys.active_id() != encryption.key)
+        {
+            return Some("has not rewritten its files for its encryption key");
+        }
         let is_preallocated = |file: &&str| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
         let preallocated = host.drive.disk.files().filter(is_preallocated).count();
         (preallocated > 1).then_some("keeps a WAL segment that it will never use")
@@ -301,6 +308,7 @@ mod tests {
             members: Digest(0),
             readiness: Readiness::Ready,
             is_disk_full: false,
+            encryption: Default::default(),
         }
     }
 

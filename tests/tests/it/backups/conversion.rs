@@ -184,7 +184,7 @@ fn a_conversion_gives_the_same_member_after_any_crashes_at_any_points() {
             }
             Ok(reply)
         };
-        convert(&config, &before, &mut perform).unwrap_or_else(|error| panic!("{error}: {before:?}"));
+        convert(&config, None, &before, &mut perform).unwrap_or_else(|error| panic!("{error}: {before:?}"));
         let mut after = disk.files();
         // The WAL's spare segment is not fsynced. Recovery removes it unread.
         after.remove("member/wal/0000000000000001.tmp");
@@ -196,7 +196,7 @@ fn a_conversion_gives_the_same_member_after_any_crashes_at_any_points() {
     let files = expected.expect("one conversion was not interrupted");
     let read = |file: &str, offset: u64, len: u64| -> Result<Bytes, DiskError> { Ok(slice(&files[file], offset, len)) };
     assert_eq!(files.len(), 3, "a checkpoint, a segment and the watermark: {:?}", listing(&files));
-    assert_eq!(Node::try_open(config, listing(&files), &read), Trial::GoesOn);
-    let view = inspect(&listing(&files), &read).newest.expect("a state").view;
+    assert_eq!(Node::try_open(config, &Default::default(), listing(&files), &read), Trial::GoesOn);
+    let view = inspect(&listing(&files), &Default::default(), &read).newest.expect("a state").view;
     assert!(view.get(&"key".into()).is_some() && view.members().count() == 3);
 }

@@ -6,6 +6,8 @@ use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{block_on, launch};
 use etcd_client::{Client, GetOptions};
 
+use crate::security::encryption::{contains, set_keys, wait_for_key};
+
 /// Whatever its ports are now, these make a member the one that wrote the data.
 const ITS_FLAGS: [&str; 3] = [
     "--initial-advertise-peer-urls=http://127.0.0.1:23800",
@@ -21,15 +23,39 @@ async fn value(client: &mut Client, key: &str, options: GetOptions) -> Option<St
     found.kvs().first().map(|kv| kv.value_str().expect("text").to_owned())
 }
 
-fn on_the_data_of(commit: &str) -> Cluster {
+fn unpack(commit: &str) -> Cluster {
     let flags = ITS_FLAGS.map(String::from).to_vec();
     let options = ClusterOptions { program: launch::detcd(), members: 1, flags };
-    let mut cluster = Cluster::prepare(&options).expect("a folder and ports");
+    let cluster = Cluster::prepare(&options).expect("a folder and ports");
     let packed = format!("{}/released/{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let unpacked = Command::new("tar").args(["-xzf", &packed, "-C"]).arg(cluster.folder()).status();
     assert!(unpacked.expect("tar runs").success());
+    cluster
+}
+
+fn on_the_data_of(commit: &str) -> Cluster {
+    let mut cluster = unpack(commit);
     cluster.start_all().expect("it opens");
     cluster
+}
+
+#[test]
+fn released_data_is_encrypted_in_place() {
+    let samples = [("7734d58", 57, 1_800_721_919), ("279a85a", 31, 1_597_214_159), ("c66c50c", 31, 2_818_814_028)];
+    for (commit, revision, hash) in samples {
+        let mut cluster = unpack(commit);
+        let dir = cluster.members()[0].data_dir();
+        let leaks = || ["127.0.0.1", "leased", "compressible"].iter().any(|text| contains(&dir, text));
+        assert!(leaks());
+        set_keys(&mut cluster, &[1]);
+        cluster.start_all().expect("it opens");
+        wait_for_key(&cluster, 1);
+        assert!(!leaks(), "{commit}");
+        cluster.kill(0);
+        cluster.restart(0).expect("it opens again");
+        let found = block_on(async { Client::connect(cluster.endpoints(), None).await?.hash_kv(revision).await });
+        assert_eq!(found.expect("it answers").hash(), hash, "{commit}");
+    }
 }
 
 /// A sole member wrote it: a checkpoint, entries before and after it, two leases, a compaction, a transaction. Then it

@@ -32,7 +32,7 @@ fn get(cluster: &Cluster, member: usize, path: &str) -> String {
 }
 
 /// Returns the sum of the series of a metric whose labels contain all of `labels`.
-fn metric(cluster: &Cluster, member: usize, name: &str, labels: &[&str]) -> f64 {
+pub fn metric(cluster: &Cluster, member: usize, name: &str, labels: &[&str]) -> f64 {
     let page = get(cluster, member, "/metrics");
     let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
     let series = series.filter(|line| labels.iter().all(|label| line.contains(label)));

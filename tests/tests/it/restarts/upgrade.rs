@@ -5,13 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use detcd_core::config::CLUSTER_VERSION;
-use detcd_tests::cluster::{Cluster, ClusterOptions};
+use detcd_tests::cluster::{Cluster, ClusterOptions, image};
 use detcd_tests::{etcd, launch};
 use etcd_client::Client;
 use serde_json::Value;
 
 use crate::restarts::rolling::{count, under_load};
 use crate::restarts::{WITHIN, block_on, wait_for};
+use crate::security::encryption::{assert_refused, contains, set_flags, set_keys, wait_for_key};
 
 /// The hash of everything on each member, while nobody writes.
 async fn hashes(urls: &[String]) -> Vec<u32> {
@@ -83,6 +84,42 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
     cluster.restart(0).expect("it has its data");
     let all = block_on(hashes(&cluster.endpoints()));
     assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
+}
+
+#[test]
+fn an_upgraded_member_is_encrypted_in_place_and_the_earlier_release_leaves_it_alone() {
+    let Some(released) = std::env::var_os("DETCD_RELEASED_BIN").map(PathBuf::from) else {
+        return etcd::skipped("encryption after an upgrade: DETCD_RELEASED_BIN names no earlier detcd");
+    };
+    let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
+    settled_version(&cluster);
+    block_on(async { Client::connect(cluster.endpoints(), None).await?.put("k", "planted", None).await })
+        .expect("a put");
+    let (dir, before) = (cluster.members()[0].data_dir(), block_on(hashes(&cluster.endpoints())));
+    cluster.set_program(launch::detcd());
+    cluster.terminate(0).expect("it stops");
+    let flag = set_keys(&mut cluster, &[1]);
+    let arguments = cluster.members()[0].arguments().to_vec();
+    set_flags(&mut cluster, &[&flag, "--hold-cluster-version"]);
+    assert_refused(&mut cluster, "cannot enable encryption");
+    cluster.set_arguments(0, arguments);
+    cluster.restart(0).expect("it has its data");
+    wait_for("a warning", || cluster.members()[0].log().contains("encryption is blocked"));
+    for at in 1..3 {
+        assert!(contains(&dir, "planted"));
+        cluster.terminate(at).expect("it stops");
+        cluster.restart(at).expect("it has its data");
+    }
+    wait_for_key(&cluster, 1);
+    assert!(!contains(&dir, "planted"));
+    assert_eq!(block_on(hashes(&cluster.endpoints())), before);
+
+    cluster.terminate(0).expect("it stops");
+    let files = image(&dir).expect("readable");
+    cluster.set_program(released);
+    set_flags(&mut cluster, &[]);
+    assert_refused(&mut cluster, "durable.marks");
+    assert!(image(&dir).expect("readable") == files);
 }
 
 /// Restarts the members one by one with `program`, and with `--hold-cluster-version` if that is the current build.

@@ -2,6 +2,7 @@
 
 mod certificate_verdicts;
 mod certificates;
+pub mod encryption;
 mod recordings;
 mod tokens;
 

@@ -13,6 +13,7 @@ use service::Service;
 use wakeups::Wakeups;
 
 use crate::clock::Clock;
+use crate::key_file::KeyFile;
 
 pub(in crate::world) struct Host {
     pub clock: Clock,
@@ -23,6 +24,8 @@ pub(in crate::world) struct Host {
     pub faults: HostFaults,
     /// The newest cluster version that the previous release supports, if that release is installed.
     pub previous_release: Option<u64>,
+    /// The key file, in a run with encryption.
+    pub keys: Option<KeyFile>,
 }
 
 impl Host {
@@ -36,6 +39,7 @@ impl Host {
             service: Service::default(),
             faults: HostFaults::default(),
             previous_release: None,
+            keys: None,
         }
     }
 

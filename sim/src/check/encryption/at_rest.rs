@@ -1,0 +1,80 @@
+//! Checks the disk of a member that reports a complete rewrite.
+
+use std::cell::Cell;
+
+use detcd_core::encryption::{KeyId, Keyring};
+use detcd_core::{HaltReason, Node, NodeConfig, Trial};
+
+use super::format::{Format, TAG_BYTES};
+use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
+use crate::faults::swarm::one_of;
+use crate::key_file::KeyFile;
+use crate::weather::nth;
+
+/// The CRC-32C polynomial. XOR with it changes data, but not its checksum.
+const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
+
+/// How much is read after the last record of a file, where a torn write would remain.
+const TAIL_BYTES: u64 = 16 << 10;
+
+/// Checks that all data is under `key`, both now and after a power loss that undoes everything it can.
+pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String> {
+    let mut crashed = disk.clone();
+    crashed.crash(CrashOdds { keeps_permille: 0, tears_permille: 0, grain_bytes: SECTOR_BYTES }, 0);
+    for (disk, when) in [(disk, ""), (&crashed, "after a power loss, ")] {
+        for file in disk.files() {
+            let Some(format) = Format::of(file) else { continue };
+            let (mut used, mut end) = (None, 0);
+            for message in format.read(disk, file) {
+                used = message.envelope().map(|envelope| KeyId(envelope.master)).or(used);
+                end += message.bytes as u64;
+                if used != key && !message.is_preamble() {
+                    let what = if used.is_some() { "data under a previous key" } else { "plaintext" };
+                    return Err(format!("reports a complete rewrite, but {when}{file} has {what}"));
+                }
+            }
+            if disk.peek(file, end, TAIL_BYTES).iter().fold(0, |any, byte| any | byte) != 0 {
+                return Err(format!("reports a complete rewrite, but {when}{file} has data after its last record"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that recovery halts, before any write, on a wrong key and on a forged tag in each file.
+pub(super) fn check_refusals(disk: &Disk, config: &NodeConfig, keyring: &Keyring, draw: u64) -> Result<(), String> {
+    let is_refusal = |trial| matches!(trial, Trial::Halts(HaltReason::Encryption { .. }));
+    let wrong = KeyFile { active: one_of(draw, &[None, Some(0)]), ..KeyFile::default() }.keyring();
+    // The loss of all segments must not hide that the key is wrong.
+    let is_lost = |file: &str| file.ends_with(".wal") && nth(draw, 1).is_multiple_of(2);
+    let read = |file: &str, offset, len| Ok(disk.peek(file, offset, if is_lost(file) { 0 } else { len }));
+    if !is_refusal(Node::try_open(config.clone(), &wrong, disk.listing(), &read)) {
+        return Err("would not refuse to start with a wrong key".into());
+    }
+    for (suffix, format) in [(".wal", Format::Wal), (".ckpt", Format::Checkpoint)] {
+        let Some(forged) = disk.files().find(|file| file.ends_with(suffix)) else { continue };
+        let tags: Vec<u64> = format
+            .read(disk, forged)
+            .filter(|it| !it.is_preamble())
+            .map(|message| message.data_end - TAG_BYTES as u64)
+            .collect();
+        if tags.is_empty() {
+            continue;
+        }
+        let (tag, was_read) = (one_of(nth(draw, 0), &tags), Cell::new(false));
+        let read = |file: &str, offset, len| {
+            let mut bytes = Vec::from(disk.peek(file, offset, len));
+            for (at, mask) in (tag..).zip(POLYNOMIAL).filter(|_| file == forged) {
+                if let Some(byte) = at.checked_sub(offset).and_then(|at| bytes.get_mut(usize::try_from(at).ok()?)) {
+                    *byte ^= mask;
+                    was_read.set(true);
+                }
+            }
+            Ok(bytes.into())
+        };
+        if !is_refusal(Node::try_open(config.clone(), keyring, disk.listing(), &read)) && was_read.get() {
+            return Err(format!("would not refuse to start with a forged tag in {forged}"));
+        }
+    }
+    Ok(())
+}
