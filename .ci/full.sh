@@ -30,9 +30,13 @@ section_catalogue() {
     $sim run --seeds 0..40 --out target/ci/failures
     $sim run --seeds 0..5 --verify-determinism --out target/ci/failures
     heading "crash points"
-    local node
+    local node seed
     for node in 1 2 3; do
         $sim crashpoints scenarios/tests/crashpoints.toml --seed 1 --node $node --max 5000 \
+            --out target/ci/failures
+    done
+    for seed in 1 2 3; do
+        $sim crashpoints scenarios/tests/key-change-crashpoints.toml --seed $seed --node 1 --max 5000 \
             --out target/ci/failures
     done
 }
@@ -137,6 +141,7 @@ section_clients() {
     needs_etcd
     local missing=() built=target/clients
     command -v curl >/dev/null || missing+=(curl)
+    command -v age >/dev/null || missing+=(age)
     command -v javac >/dev/null || missing+=(default-jdk-headless)
     command -v mvn >/dev/null || missing+=(maven)
     command -v npm >/dev/null || missing+=(nodejs npm)

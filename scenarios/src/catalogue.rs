@@ -72,6 +72,7 @@ embedded! {
     "sluggish-disks"
     "disk-errors"
     "rotten-disks"
+    "key-changes"
     "emptied-disks"
     "changing-members"
     "interrupted-changes"
