@@ -34,6 +34,8 @@ pub(super) struct SegmentReader {
     /// What is read and not yet taken; it starts at `offset` of the file.
     unread: BytesMut,
     offset: u64,
+    /// The number of zeros that were read after `unread`. A tail has megabytes of them, which are not worth copying.
+    zeros: usize,
     /// How many bytes of `unread` would show what stands at `offset`.
     needs_bytes: u64,
     /// Whether the reader has passed the offset in the durability watermark.
@@ -71,6 +73,7 @@ impl SegmentReader {
             records: 0,
             unread: BytesMut::new(),
             offset: 0,
+            zeros: 0,
             needs_bytes: FRAME_BYTES,
             is_watermark_passed: false,
             unproven: BytesMut::new(),
@@ -80,8 +83,16 @@ impl SegmentReader {
 
     /// Returns the byte range to read next.
     pub(super) fn next_range(&self, bytes_max: u64) -> std::ops::Range<u64> {
-        let start = self.offset + self.unread.len() as u64;
+        let start = self.offset + self.unread_bytes();
         start..self.size_bytes.min(start + bytes_max.max(1)).max(start)
+    }
+
+    fn unread_bytes(&self) -> u64 {
+        (self.unread.len() + self.zeros) as u64
+    }
+
+    fn append_zeros(&mut self) {
+        self.unread.resize(self.unread.len() + std::mem::take(&mut self.zeros), 0);
     }
 
     /// Parses the next bytes. `is_end` means that the file ends after them, although it was listed as longer.
@@ -91,9 +102,14 @@ impl SegmentReader {
         is_end: bool,
         log: &mut LogBuilder,
     ) -> Result<SegmentOutcome, HaltReason> {
-        self.unread.extend_from_slice(bytes);
+        if self.tail.is_some() && last_nonzero(bytes).is_none() {
+            self.zeros += bytes.len();
+        } else {
+            self.append_zeros();
+            self.unread.extend_from_slice(bytes);
+        }
         if is_end {
-            self.size_bytes = self.offset + self.unread.len() as u64;
+            self.size_bytes = self.offset + self.unread_bytes();
         }
         if self.tail.is_none() {
             match self.take_records(log)? {
@@ -229,16 +245,21 @@ impl SegmentReader {
     /// Finds the last non-zero byte of the tail, and classifies the tail. The scan stops at the end of the file, or
     /// after more consecutive zeros than the in-flight limit.
     fn look_at_tail(&mut self, log: &LogBuilder) -> Result<SegmentOutcome, HaltReason> {
+        let unread_bytes = self.unread_bytes();
         let tail = self.tail.as_mut().expect("the tail is being read");
-        let fresh = &self.unread[tail.seen_bytes as usize..];
-        if let Some(at) = fresh.iter().rposition(|&byte| byte != 0) {
+        let fresh = self.unread.get(tail.seen_bytes as usize..).unwrap_or_default();
+        if let Some(at) = last_nonzero(fresh) {
             tail.used_bytes = tail.seen_bytes + at as u64 + 1;
         }
-        tail.seen_bytes = self.unread.len() as u64;
+        tail.seen_bytes = unread_bytes;
         let in_flight_bytes_max = self.watermark.map_or(u64::MAX, |watermark| watermark.in_flight_bytes_max);
         let is_end = self.offset + tail.seen_bytes >= self.size_bytes;
         if !is_end && tail.seen_bytes - tail.used_bytes <= in_flight_bytes_max {
             return Ok(SegmentOutcome::More);
+        }
+        if tail.used_bytes > in_flight_bytes_max {
+            // The records that `check_tail` looks for may end with zeros.
+            self.append_zeros();
         }
         self.check_tail(in_flight_bytes_max)?;
         let tail = self.tail.as_ref().expect("the tail was read");
@@ -269,6 +290,13 @@ impl SegmentReader {
         }
         Ok(())
     }
+}
+
+/// Returns the position of the last byte that is not zero. It compares whole blocks, which is many times faster.
+fn last_nonzero(bytes: &[u8]) -> Option<usize> {
+    const ZEROS: &[u8] = &[0; 1 << 10];
+    let (number, block) = bytes.chunks(ZEROS.len()).enumerate().rfind(|(_, block)| !ZEROS.starts_with(block))?;
+    Some(number * ZEROS.len() + block.iter().rposition(|byte| *byte != 0)?)
 }
 
 /// Why no record was taken.
