@@ -275,6 +275,13 @@ impl Disk {
         }
     }
 
+    /// Returns the disk as it would be after a power loss that keeps no unsynced change.
+    pub(crate) fn only_durable(&self) -> Disk {
+        let mut disk = Disk { unsynced_names: Vec::new(), ..self.clone() };
+        disk.crash(CrashOdds { keeps_permille: 0, tears_permille: 0, grain_bytes: SECTOR_BYTES }, 0);
+        disk
+    }
+
     /// Returns the names and sizes of all files, which a node receives at startup.
     pub fn listing(&self) -> Listing {
         let size = |inode: &u64| self.inodes[inode].live.len();

@@ -6,7 +6,7 @@ use detcd_core::encryption::{KeyId, Keyring};
 use detcd_core::{HaltReason, Node, NodeConfig, Trial};
 
 use super::format::{Format, TAG_BYTES};
-use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
+use crate::disk::Disk;
 use crate::faults::swarm::one_of;
 use crate::key_file::KeyFile;
 use crate::weather::nth;
@@ -19,9 +19,7 @@ const TAIL_BYTES: u64 = 16 << 10;
 
 /// Checks that all data is under `key`, both now and after a power loss that undoes everything it can.
 pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String> {
-    let mut crashed = disk.clone();
-    crashed.crash(CrashOdds { keeps_permille: 0, tears_permille: 0, grain_bytes: SECTOR_BYTES }, 0);
-    for (disk, when) in [(disk, ""), (&crashed, "after a power loss, ")] {
+    for (disk, when) in [(disk, ""), (&disk.only_durable(), "after a power loss, ")] {
         for file in disk.files() {
             let Some(format) = Format::of(file) else { continue };
             let (mut used, mut end) = (None, 0);
