@@ -139,6 +139,14 @@ impl Node {
         }
     }
 
+    /// Returns the calls whose writes are proposed and not applied yet, each with the data of its entry.
+    pub fn proposals(&self) -> Vec<(crate::types::CallId, bytes::Bytes)> {
+        match &self.lifecycle {
+            Lifecycle::Serving(member) => member.clients.proposals.by_call().collect(),
+            Lifecycle::Opening(_) | Lifecycle::Terminated => Vec::new(),
+        }
+    }
+
     /// Returns the number of watchers that the member currently serves.
     pub fn watcher_count(&self) -> usize {
         match &self.lifecycle {

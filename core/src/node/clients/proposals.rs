@@ -107,6 +107,11 @@ impl Proposals {
         self.open.get(sequence)
     }
 
+    /// Returns the data of each proposal that a call waits for.
+    pub(crate) fn by_call(&self) -> impl Iterator<Item = (CallId, Bytes)> {
+        self.open.iter().filter_map(|(_, proposal)| Some((proposal.call?, proposal.data.clone())))
+    }
+
     /// Changes the state of a proposal.
     pub(crate) fn set_state(&mut self, sequence: u64, state: ProposalState) {
         self.transition(sequence, state);
