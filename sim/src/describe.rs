@@ -1,24 +1,24 @@
 //! Human-readable descriptions of events, for traces and violation messages.
 
-use std::fmt::Debug;
-
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::detcdpeer::{Frame, forward_request::What, frame::Body};
-use detcd_core::proto::etcdserverpb::{InternalRaftRequest, WatchResponse};
+use detcd_core::proto::etcdserverpb::compare::{CompareResult, TargetUnion};
+use detcd_core::proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest, WatchResponse, request_op};
 use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::NodeId;
 use detcd_core::watch::WatchMessage;
-use detcd_core::{DiskAction, Effect, Input, Note, StreamOp};
+use detcd_core::{DiskAction, Effect, Input, NodeStatus, Note, Phase, StreamOp};
 use prost::Message as _;
 use raft::eraftpb;
 
 use crate::history::Outcome;
 use crate::machine::MachineId;
 use crate::members::Members;
-use crate::terse::{key, terse};
+use crate::terse::key;
+pub use crate::terse::terse;
 
 /// Describes a disk action.
-pub(crate) fn action(action: &DiskAction) -> String {
+pub fn action(action: &DiskAction) -> String {
     match action {
         DiskAction::Allocate { file, size_bytes } => format!("allocate {file} to {size_bytes}"),
         DiskAction::Append { file, offset, bytes } => format!("write {} bytes to {file} at {offset}", bytes.len()),
@@ -26,7 +26,7 @@ pub(crate) fn action(action: &DiskAction) -> String {
         DiskAction::Rename { from, to } => format!("rename {from} to {to}"),
         DiskAction::Remove { file } => format!("remove {file}"),
         DiskAction::Sync { file } => format!("sync {file}"),
-        DiskAction::SyncDir { dir } => format!("sync directory {dir:?}"),
+        DiskAction::SyncDir { dir } => format!("sync directory {dir}"),
     }
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn action(action: &DiskAction) -> String {
 pub(crate) fn answer(answer: &Result<Response, Status>) -> String {
     match answer {
         Ok(response) => terse(response),
-        Err(status) => format!("{status:?}"),
+        Err(status) => format!("\"{status}\""),
     }
 }
 
@@ -42,14 +42,46 @@ pub(crate) fn answer(answer: &Result<Response, Status>) -> String {
 pub fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Ok(response) => terse(response),
-        Outcome::Failed(status) => format!("failed, {status:?}"),
+        Outcome::Failed(status) => format!("failed, \"{status}\""),
         Outcome::Unknown => "no answer, it may or may not be done".into(),
     }
 }
 
 /// Describes a client request.
 pub fn request(request: &Request) -> String {
-    terse(request)
+    if let Request::Txn(request) = request { txn(request) } else { terse(request) }
+}
+
+fn txn(request: &TxnRequest) -> String {
+    let op = |op: &RequestOp| match &op.request {
+        Some(request_op::Request::RequestTxn(nested)) => txn(nested),
+        other => terse(other),
+    };
+    let parts = [
+        ("if", some(&request.compare, compare)),
+        ("then", some(&request.success, op)),
+        ("else", some(&request.failure, op)),
+    ];
+    let parts = parts.iter().filter(|(_, part)| !part.is_empty()).map(|(word, part)| format!("{word} {part}"));
+    format!("Txn {{{}}}", parts.collect::<Vec<_>>().join(" "))
+}
+
+/// Describes a comparison of a transaction as etcdctl writes it: `mod("a") > 3`.
+pub(crate) fn compare(compare: &Compare) -> String {
+    use TargetUnion::{CreateRevision, Lease, ModRevision, Value, Version};
+    let sign = match compare.result() {
+        CompareResult::Equal => "=",
+        CompareResult::Greater => ">",
+        CompareResult::Less => "<",
+        CompareResult::NotEqual => "!=",
+    };
+    let operand = match &compare.target_union {
+        Some(Version(number) | CreateRevision(number) | ModRevision(number) | Lease(number)) => number.to_string(),
+        Some(Value(value)) => terse(value),
+        None => "nothing".into(),
+    };
+    let end = if compare.range_end.is_empty() { String::new() } else { format!("..{}", key(&compare.range_end)) };
+    format!("{}({}{end}) {sign} {operand}", compare.target().as_str_name().to_lowercase(), key(&compare.key))
 }
 
 /// Summarizes a batch of watch responses.
@@ -83,7 +115,7 @@ pub fn input(input: &Input, members: &Members) -> String {
         }
         Input::Stream { stream, op: StreamOp::Close } => format!("stream {stream} closes"),
         Input::DiskDone { op, result: Ok(_) } => format!("disk {op} is done"),
-        Input::DiskDone { op, result: Err(error) } => format!("disk {op} failed: {error:?}"),
+        Input::DiskDone { op, result: Err(error) } => format!("disk {op} failed: {}", terse(error)),
         Input::Hashed { id, hash } => format!("hash {id} is {hash:08x}"),
         Input::Memory(memory) => format!("uses {} of {} bytes of memory", memory.used_bytes, memory.limit_bytes),
         Input::HandOn => "is to lead no longer".into(),
@@ -107,10 +139,24 @@ pub fn effect(effect: &Effect, members: &Members) -> Option<String> {
     })
 }
 
-/// Returns the `Debug` output of `what`, with member IDs replaced by member names.
-pub(crate) fn with_names(what: &impl Debug, members: &Members) -> String {
-    let name = |text: String, member: NodeId| text.replace(&format!("{member:?}"), &members.name(member).to_string());
-    members.ids().fold(format!("{what:?}").replace(&format!("{:?}", NodeId(0)), "nobody"), name)
+fn names(ids: &[NodeId], members: &Members) -> String {
+    format!("[{}]", ids.iter().map(|id| members.name(*id).to_string()).collect::<Vec<_>>().join(", "))
+}
+
+/// Returns the name of a phase.
+pub(crate) fn phase(phase: Phase) -> String {
+    format!("{phase:?}").split(' ').take(1).collect()
+}
+
+/// Describes the Raft state of a member.
+pub(crate) fn status(status: &NodeStatus, members: &Members) -> String {
+    let NodeStatus { role, term, last, durable, commit, applied, state, .. } = status;
+    let leader = if status.leader.0 == 0 { "nobody".into() } else { members.name(status.leader).to_string() };
+    format!(
+        "{role:?} in term {term} under {leader} (last {last}, durable {durable}, commit {commit}, applied {applied}, \
+         digest {:06x})",
+        state.0 >> 104
+    )
 }
 
 /// What a frame between members says.
@@ -184,10 +230,10 @@ pub fn note(note: &Note, members: &Members) -> String {
         Note::Role { role, term, .. } => format!("is {role:?} in term {term}"),
         Note::Voted { term, candidate } => format!("votes for {} in term {term}", members.name(*candidate)),
         Note::Judged { entry: data, refusal: None, .. } => format!("does {}", entry(data)),
-        Note::Judged { entry: data, refusal: Some(why), .. } => format!("refuses {}: {why:?}", entry(data)),
-        Note::Phase(phase) => format!("is {phase:?}").split(" {").take(1).collect(),
+        Note::Judged { entry: data, refusal: Some(why), .. } => format!("refuses {}: \"{why}\"", entry(data)),
+        Note::Phase(new) => format!("is {}", phase(*new)),
         Note::Configured { index, conf } => {
-            let [voters, learners] = [&conf.voters, &conf.learners].map(|all| with_names(all, members));
+            let [voters, learners] = [&conf.voters, &conf.learners].map(|all| names(all, members));
             format!("has voters {voters} and learners {learners} as of entry {index}").replace(" and learners []", "")
         }
         Note::CompactionProposed { revision, .. } => format!("proposes by itself to compact revision {revision}"),
@@ -195,7 +241,32 @@ pub fn note(note: &Note, members: &Members) -> String {
         Note::Installed { index, term, .. } => format!("has taken over the snapshot of {index}/{term}"),
         Note::Damaged(what) => format!("finds that {what}"),
         Note::Mark(mark) => format!("({mark})"),
-        other => format!("({})", with_names(other, members)),
+        Note::ReadConfirmed { call, term } => format!("has call {call} confirmed in term {term}"),
+        Note::LeaseGranted { lease, .. } => format!("grants lease {}", lease.0),
+        Note::LeaseExpired { lease, .. } => format!("finds lease {} expired, and proposes to revoke it", lease.0),
+        Note::LeaseRenewed { lease } => format!("renews lease {}", lease.0),
+        Note::LeaseCheckpointProposed { lease, remaining_s: 0 } => {
+            format!("proposes to clear the checkpoint of lease {}", lease.0)
+        }
+        Note::LeaseCheckpointProposed { lease, remaining_s } => {
+            format!("proposes a checkpoint of {remaining_s} s for lease {}", lease.0)
+        }
+        Note::LeaseProposalPostponed => "postpones a lease expiry or checkpoint".into(),
+        Note::LeaseCheckpointed { lease, remaining_s: 0, .. } => format!("clears the checkpoint of lease {}", lease.0),
+        Note::LeaseCheckpointed { lease, remaining_s, .. } => {
+            format!("applies a checkpoint of {remaining_s} s for lease {}", lease.0)
+        }
+        Note::LeaseGone { lease, .. } => format!("revokes lease {}", lease.0),
+        Note::Scanned { keys } => format!("scans {keys} keys"),
+        Note::Deleted { keys } => format!("deletes {keys} keys"),
+        Note::Compacted { revision, proposer, .. } => {
+            format!("compacts at revision {revision}, as {} proposed", members.name(*proposer))
+        }
+        Note::MembersDiffer { revision, corrupt } => {
+            format!("finds that the hashes of {} differ at revision {revision}", names(corrupt, members))
+        }
+        Note::StateDiffers { member } => format!("finds that the state of {} differs", members.name(*member)),
+        other => terse(other),
     }
 }
 

@@ -8,13 +8,15 @@ use bytes::Bytes;
 const DEFAULTS: [&str; 9] = ["0", "Key", "MsgHup", "false", "None", "\"\"", "[]", "{}", ""];
 /// Fields that are equal in all responses of a run, or irrelevant to clients.
 const DULL: [&str; 2] = ["cluster_id", "raft_term"];
+/// Fields whose values say what they are.
+const UNLABELLED: [&str; 5] = ["request", "response", "request_union", "target_union", "what"];
 const STRING_MAX: usize = 24;
 /// People search for keys, and those of one program often differ only at their ends.
 const NAMES: [&str; 4] = ["key", "keys", "range_end", "name"];
 const TEXT_MAX: usize = 400;
 
 /// Formats `what` compactly: `Put(PutRequest { key: b"a", lease: 0 })` becomes `Put {key="a"}`.
-pub(crate) fn terse(what: &impl Debug) -> String {
+pub fn terse(what: &impl Debug) -> String {
     cut(&value(&mut format!("{what:?}").as_str(), STRING_MAX), TEXT_MAX)
 }
 
@@ -35,13 +37,23 @@ fn value(rest: &mut &str, most: usize) -> String {
     match opening {
         None => word.trim_matches('.').to_string(),
         Some('"') => format!("\"{}\"", cut(string(rest), most)),
+        Some('{') if matches!(word, "RequestOp" | "ResponseOp") => list(rest, most),
         Some('{') => format!("{{{}}}", list(rest, most)),
         Some('[') => format!("[{}]", list(rest, most)),
         Some('(') if word == "Some" || word.is_empty() => list(rest, most),
-        Some('(') => format!("{word} {}", list(rest, most)),
+        Some('(') => {
+            let name = word.trim_start_matches("Request").trim_start_matches("Response");
+            match list(rest, most) {
+                // A message without fields is printed as the name of its type.
+                inner if inner.contains(name) && inner.chars().all(char::is_alphabetic) => name.to_string(),
+                inner => format!("{name} {inner}"),
+            }
+        }
         Some(_) => match value(rest, if NAMES.contains(&word) { TEXT_MAX } else { STRING_MAX }) {
             told if DEFAULTS.contains(&told.as_str()) || DULL.contains(&word) => String::new(),
-            told => format!("{word}={told}"),
+            told if UNLABELLED.contains(&word) => told,
+            told if word == "header" => told.trim_matches(['{', '}']).to_string(),
+            told => format!("{}={told}", word.replace("ur_ls", "urls")),
         },
     }
 }

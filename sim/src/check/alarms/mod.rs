@@ -233,22 +233,25 @@ impl Alarms {
         let lacks = |of: &i32| (kind == 0 || kind == *of) && told.iter().all(|alarm| alarm.0 != *of);
         let mut refused = self.refused_since.iter().filter(|(_, since)| **since <= invoked);
         if let Some((of, _)) = refused.find(|(of, _)| lacks(of)) {
-            return Err(format!("a list has no {}, for which a write was refused before", kind_name(*of)));
+            return Err(format!(
+                "an alarm list has no {}, although a write was already refused because of it",
+                kind_name(*of)
+            ));
         }
         for alarm in &told {
             if kind != 0 && alarm.0 != kind {
-                return Err(format!("a list of another kind has {}", show(*alarm, &self.members)));
+                return Err(format!("an alarm list of another kind has {}", show(*alarm, &self.members)));
             }
             let known = self.known(*alarm);
             if known.off_since.is_some_and(|since| since <= invoked) {
-                return Err(format!("a list has {}, which was off all the while", show(*alarm, &self.members)));
+                return Err(format!("an alarm list has {}, which was off all the while", show(*alarm, &self.members)));
             }
             known.was_on(invoked, now);
         }
         let missing = |alarm: &Alarm| (kind == 0 || alarm.0 == kind) && !told.contains(alarm);
         for (alarm, known) in self.alarms.iter_mut().filter(|(alarm, _)| missing(alarm)) {
             if known.on_since.is_some_and(|since| since <= invoked) {
-                return Err(format!("a list lacks {}, which was on all the while", show(*alarm, &self.members)));
+                return Err(format!("an alarm list lacks {}, which was on all the while", show(*alarm, &self.members)));
             }
             known.was_off(invoked, now);
         }

@@ -91,7 +91,7 @@ fn nothing_is_refused_without_a_reason() {
 #[test]
 fn who_is_refused_finds_an_alarm_until_somebody_may_have_put_it_off() {
     let refused = [put(1), failed(1, NO_SPACE)];
-    let lacks = Err("a list has no NOSPACE, for which a write was refused before".to_string());
+    let lacks = Err("an alarm list has no NOSPACE, although a write was already refused because of it".to_string());
     for (more, verdict) in [
         (vec![list(2), done(2, &[])], lacks.clone()),
         (vec![list(2), done(2, SPACE)], Ok(())),
@@ -130,9 +130,9 @@ fn lists_have_what_is_on_and_nothing_else() {
     let begun = [on(1), done(1, SPACE), list(2)];
     let with = |event| [&begun[..], &[event]].concat();
     assert_eq!(judge(false, &with(done(2, SPACE))), Ok(()));
-    let lacks = "a list lacks NOSPACE of member 7, which was on all the while";
+    let lacks = "an alarm list lacks NOSPACE of member 7, which was on all the while";
     assert_eq!(judge(false, &with(done(2, &[]))), Err(lacks.into()));
-    let has = "a list has NOSPACE of member 7, which was off all the while";
+    let has = "an alarm list has NOSPACE of member 7, which was off all the while";
     assert_eq!(judge(false, &[list(1), done(1, SPACE)]), Err(has.into()));
     assert_eq!(judge(true, &[list(1), done(1, SPACE)]), Ok(()), "members whose quota is reached raise it themselves");
     let again = [list(1), done(1, SPACE), list(2), done(2, &[])];

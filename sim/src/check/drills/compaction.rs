@@ -31,13 +31,16 @@ pub(super) fn automatic(draw: u64) -> Result<(), String> {
         let view = cluster.view(cluster.leader);
         if view.compacted() > compacted {
             if compacted_at.replace(tick).is_some_and(|before| tick - before < period_ticks) {
-                return Err(format!("{mode:?} compacts twice within its interval"));
+                return Err(format!("{} compacts twice within its interval", crate::terse::terse(&mode)));
             }
             compacted = view.compacted();
         }
         let revisions = view.revision() - compacted;
         if revisions > *retained.end() || compacted > 1 && revisions < *retained.start() {
-            return Err(format!("{mode:?} retains {revisions} revisions, one per {TICK:?}, instead of {retained:?}"));
+            let (mode, (least, most)) = (crate::terse::terse(&mode), retained.into_inner());
+            return Err(format!(
+                "{mode} retains {revisions} revisions, one per {TICK:?}, instead of {least} to {most}"
+            ));
         }
     }
     Ok(())

@@ -31,7 +31,8 @@ fn expect(cluster: &mut Cluster, place: usize, steps: &[(u64, bool)]) -> Result<
         }
         let error = cluster.ask((place + 1) % 3, Request::Put(put("k", "")))?.err();
         if error != is_active.then_some(Status::NoMemory) {
-            return Err(format!("a put ends with {error:?} at {percent} % of the limit"));
+            let end = error.map_or("succeeds".into(), |error| format!("fails with \"{error}\""));
+            return Err(format!("a put {end} at {percent} % of the limit"));
         }
     }
     Ok(())

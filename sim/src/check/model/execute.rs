@@ -270,11 +270,22 @@ impl Run<'_> {
         found.all(|kv| compare_one(compare, kv))
     }
 
+    /// Says why a transaction had to take the other branch.
+    fn wrong_branch(&self, txn: &pb::TxnRequest) -> String {
+        let Some(compare) = txn.compare.iter().find(|compare| !self.compare(compare)) else {
+            return "it took the failure branch, but all its comparisons are true".into();
+        };
+        let range = KeyRange::new(&compare.key, &compare.range_end);
+        let key = self.store.range(&range, self.base).find(|kv| !compare_one(compare, kv));
+        let key = key.map_or("an absent key".into(), show_kv);
+        format!("it took the success branch, but {} is false for {key}", crate::describe::compare(compare))
+    }
+
     fn txn(&mut self, txn: &pb::TxnRequest, told: Option<&pb::TxnResponse>) -> Result<(), Refused> {
         let (held, ops) = self.branch(txn);
         if let Some(told) = told {
             if told.succeeded != held {
-                return Err(Refused::Otherwise(format!("its compares gave {held}, not {}", told.succeeded)));
+                return Err(Refused::Otherwise(self.wrong_branch(txn)));
             }
             if told.responses.len() != ops.len() {
                 let count = told.responses.len();

@@ -153,10 +153,9 @@ impl Permissions {
         let model = &self.epochs[self.epoch_at(view.applied())].model;
         let (has, wanted) = ((view.auth().is_enabled(), view.auth().revision()), (model.is_enabled, model.revision()));
         if has != wanted {
-            return Err(format!(
-                "at entry {}, switch and revision of users are {has:?}, not {wanted:?}",
-                view.applied()
-            ));
+            let [has, wanted] = [has, wanted]
+                .map(|(is_on, revision)| format!("{} with auth revision {revision}", if is_on { "on" } else { "off" }));
+            return Err(format!("at entry {}, authentication is {has}, not {wanted}", view.applied()));
         }
         Ok(())
     }
@@ -184,7 +183,7 @@ impl Permissions {
         let (told, wanted) =
             (refusal.filter(|why| entry.auth.is_some() || why.refuses_caller()), next.as_ref().err().copied());
         if told != wanted {
-            let what = entry.auth.as_ref().map_or("a revocation".to_string(), |change| format!("{change:?}"));
+            let what = entry.auth.as_ref().map_or("a revocation".to_string(), crate::terse::terse);
             return Err(format!(
                 "entry {index} ({what}) of {} was {}, and had to be {}",
                 who(&caller),

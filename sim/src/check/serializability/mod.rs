@@ -231,6 +231,9 @@ impl Serializability {
                     self.compacted_possible.remove(&(compact.revision, op));
                 }
                 self.check_refusal(op, &operation, *status, self.witness == RevisionSource::Live)?;
+                if may_write(&operation.request) {
+                    self.ownership.add_finished(op, operation, Err(*status));
+                }
             }
             Outcome::Unknown => self.outcome_unknown(op, *operation),
         }
@@ -252,7 +255,7 @@ impl Serializability {
         self.leases.answered(op, self.seq, &operation.request, response);
         self.returned_max.raise(header, Some(op));
         if header <= self.store.head() {
-            return self.judge(op, &operation, response, header);
+            return self.judge(op, operation, response, header);
         }
         match self.witness {
             RevisionSource::Live => Err(format!(
@@ -273,7 +276,7 @@ impl Serializability {
         self.store.append(revision, events)?;
         self.ownership.add_revision(self.seq, ends_lease);
         for deferred in self.deferred.remove(&revision).unwrap_or_default() {
-            self.judge(deferred.op, &deferred.operation, &deferred.response, revision)?;
+            self.judge(deferred.op, deferred.operation, &deferred.response, revision)?;
         }
         for suspect in std::mem::take(&mut self.suspects) {
             self.check_refusal(suspect.op, &suspect.operation, suspect.status, false)?;
@@ -282,9 +285,19 @@ impl Serializability {
     }
 
     /// Judges an answer whose header's revision exists.
-    fn judge(&mut self, op: OpId, operation: &Operation, response: &Response, header: Revision) -> Result<(), String> {
-        let judged = self.check_answer(op, operation, response, header);
-        judged.map_err(|what| format!("operation {} ({}): {what}", op.0, operation.summary(&self.members)))
+    fn judge(
+        &mut self,
+        op: OpId,
+        operation: Box<Operation>,
+        response: &Response,
+        header: Revision,
+    ) -> Result<(), String> {
+        let judged = self.check_answer(op, &operation, response, header);
+        judged.map_err(|what| format!("operation {} ({}): {what}", op.0, operation.summary(&self.members)))?;
+        if has_effect(response) {
+            self.ownership.add_finished(op, operation, Ok(header));
+        }
+        Ok(())
     }
 
     fn check_answer(
@@ -450,7 +463,9 @@ impl Serializability {
 }
 
 fn differs(header: Revision, done: &[Event], told: &[Event]) -> String {
-    format!("it claims revision {header}, which did something else ({} events, not {})", told.len(), done.len())
+    let same = done.iter().zip(told).take_while(|(one, other)| one == other).count();
+    let [done, told] = [done, told].map(|all| all.get(same..=same).map_or("nothing".into(), crate::describe::events));
+    format!("it claims revision {header}, which did something else: {told} instead of {done}")
 }
 
 impl Checker for Serializability {

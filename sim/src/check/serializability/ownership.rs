@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use detcd_core::api::Request;
+use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::Revision;
@@ -18,6 +18,9 @@ use pb::request_op::Request as Op;
 use super::operation::{Operation, may_write};
 use crate::check::model::{KeyRange, NEVER_COMPACTED, Store, execute, show_kv};
 use crate::history::OpId;
+
+/// How many finished writes are kept, only to explain a revision without an owner.
+const FINISHED_MAX: usize = 512;
 
 #[derive(Debug)]
 struct Unsettled {
@@ -77,6 +80,8 @@ pub(super) struct Ownership {
     taken: BTreeSet<(WriteKey, OpId)>,
     /// Revisions whose ownership hangs on states that are forgotten.
     unjudged: u64,
+    /// The latest writes that can own no further revision, each with its revision or its error.
+    finished: VecDeque<(OpId, Box<Operation>, Result<Revision, Status>)>,
 }
 
 impl Ownership {
@@ -146,7 +151,7 @@ impl Ownership {
                 .iter()
                 .flat_map(|write_key| in_index(&self.free, write_key).chain(in_index(&self.taken, write_key)));
             if alternatives.take(2).all(|other| other == op) {
-                self.forget(op);
+                self.forget(op, revision);
             } else {
                 self.take(op, revision, seq);
             }
@@ -163,7 +168,8 @@ impl Ownership {
                 let first = store.events(revision).first().and_then(|event| event.kv.as_ref());
                 let shown = first.map_or(String::new(), show_kv);
                 let taken = self.needed_elsewhere(revision, seq, &tried, store, steps);
-                Err(format!("revision {revision} belongs to no operation: {shown}{taken}"))
+                let blamed = self.blame(revision, seq, store).filter(|_| taken.is_empty());
+                Err(blamed.unwrap_or_else(|| format!("revision {revision} belongs to no operation: {shown}{taken}")))
             }
         }
     }
@@ -182,12 +188,8 @@ impl Ownership {
     }
 
     fn fits(&self, op: OpId, revision: Revision, seq: u64, store: &Store, steps: &mut u64) -> bool {
-        let operation = &self.unknown[&op].operation;
         *steps += 1;
-        operation.invoked < seq
-            && operation.floor < revision
-            && execute(store, revision - 1, NEVER_COMPACTED, &operation.request, None)
-                .is_ok_and(|done| done.events == store.events(revision))
+        would_make(&self.unknown[&op].operation, revision, seq, store)
     }
 
     /// Gives the revision to an operation that has another one, which finds another owner.
@@ -272,12 +274,43 @@ impl Ownership {
         }
     }
 
-    fn forget(&mut self, op: OpId) {
+    fn forget(&mut self, op: OpId, revision: Revision) {
         if let Some(unknown) = self.unknown.remove(&op) {
             for write_key in write_keys(&unknown.operation.request) {
                 self.free.remove(&(write_key, op));
             }
+            self.add_finished(op, Box::new(unknown.operation), Ok(revision));
         }
+    }
+
+    /// Remembers a write that has made this revision, or has failed.
+    pub(super) fn add_finished(&mut self, op: OpId, operation: Box<Operation>, result: Result<Revision, Status>) {
+        if self.finished.len() == FINISHED_MAX {
+            self.finished.pop_front();
+        }
+        self.finished.push_back((op, operation, result));
+    }
+
+    /// Explains a revision without an owner by the only finished write that puts its value, if there is one.
+    fn blame(&self, revision: Revision, seq: u64, store: &Store) -> Option<String> {
+        let puts_it = |write: &WriteKey| {
+            let (WriteKey::Put(key, value) | WriteKey::TxnPut(key, value)) = write else { return false };
+            store.events(revision).iter().flat_map(|event| &event.kv).any(|kv| kv.key == key && kv.value == value)
+        };
+        let mut suspects = self.finished.iter().filter(|(_, operation, _)| {
+            write_keys(&operation.request).iter().any(puts_it) && would_make(operation, revision, seq, store)
+        });
+        let (OpId(op), _, result) = suspects.next().filter(|_| suspects.next().is_none())?;
+        Some(match *result {
+            Ok(own) => {
+                format!(
+                    "operation {op} was applied twice, at revisions {} and {}",
+                    own.min(revision),
+                    own.max(revision)
+                )
+            }
+            Err(status) => format!("operation {op} was applied at revision {revision}, but failed with \"{status}\""),
+        })
     }
 
     /// Where to look for whoever may have made the revision: where those are that can do least.
@@ -311,6 +344,13 @@ impl Ownership {
         };
         events.iter().take(8).map(of).min_by_key(candidates).unwrap_or_default()
     }
+}
+
+fn would_make(operation: &Operation, revision: Revision, seq: u64, store: &Store) -> bool {
+    operation.invoked < seq
+        && operation.floor < revision
+        && execute(store, revision - 1, NEVER_COMPACTED, &operation.request, None)
+            .is_ok_and(|done| done.events == store.events(revision))
 }
 
 fn in_index<'a>(index: &'a BTreeSet<(WriteKey, OpId)>, write_key: &WriteKey) -> impl Iterator<Item = OpId> + use<'a> {

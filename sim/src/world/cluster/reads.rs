@@ -43,9 +43,13 @@ impl World<'_> {
             }
             _ => None,
         };
-        let Ok((result, chunks)) = catch_unwind(AssertUnwindSafe(|| execute(read, chunk_bytes))) else {
-            let detail = format!("{machine} panicked while it executed a read: {:?}", read.request);
-            return self.run.fail(ViolationKind::Crash, "no-panic", detail);
+        let (result, chunks) = match catch_unwind(AssertUnwindSafe(|| execute(read, chunk_bytes))) {
+            Ok(done) => done,
+            Err(payload) => {
+                self.run.record.say(|| format!("call {call} reads {}", describe::terse(&read.request)));
+                let detail = format!("{machine} panicked while it executed a read: {}", describe::panic(&*payload));
+                return self.run.fail(ViolationKind::Crash, "no-panic", detail);
+            }
         };
         if chunks > 1 {
             self.run.mark(Mark::RangeInChunks);

@@ -78,7 +78,12 @@ impl World<'_> {
         self.cluster[machine].faults.trigger =
             Some(CrashTrigger { index, moment, lets_pass, draw: nth(fault.draw, 4) });
         self.nemesis.delayed.insert(index, DelayedCrash::For(machine));
-        self.run.record.say(|| format!("which waits for {machine}: {moment:?}"));
+        let action = match moment {
+            Moment::Log => "writes its WAL",
+            Moment::Name => "changes a directory",
+            Moment::Snapshot => "writes a checkpoint",
+        };
+        self.run.record.say(|| format!("which waits until {machine} {action}"));
         let at = (self.run.now() + TRIGGER_TIMEOUT_NS).min(self.run.plan.heal_at.saturating_sub(1)).max(self.run.now());
         self.run.at(at, Event::FaultStart { index });
         true

@@ -206,20 +206,22 @@ impl World<'_> {
     }
 
     /// Describes what a fault has left wrong with a member that has caught up, if anything.
-    fn lasting_damage(&self, machine: MachineId) -> Option<&'static str> {
+    fn lasting_damage(&self, machine: MachineId) -> Option<String> {
         let (host, config) = (&self.cluster[machine], &self.run.plan.nodes[machine]);
         let view = host.process.node.as_ref()?.view();
         let listed = view.members().find(|member| member.id == config.node_id.0)?;
         let own = config.members.iter().find(|member| member.id == config.node_id)?;
         if listed.name != own.name || listed.client_ur_ls != config.client_urls {
-            return Some("is not listed with its name and client URLs");
+            let [is, own] = [(&listed.name, &listed.client_ur_ls), (&own.name, &config.client_urls)]
+                .map(|(name, urls)| format!("\"{name}\" at \"{}\"", urls.join(",")));
+            return Some(format!("is in the member list as {is} instead of {own}"));
         }
         if view.alarms().iter().any(|alarm| alarm.alarm == i32::from(AlarmType::Nomemory)) {
-            return Some("has a NOMEMORY alarm, although no member is low on memory");
+            return Some("has a NOMEMORY alarm, although no member is low on memory".into());
         }
         let is_preallocated = |file: &&str| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
         let preallocated = host.drive.disk.files().filter(is_preallocated).count();
-        (preallocated > 1).then_some("keeps a WAL segment that it will never use")
+        (preallocated > 1).then(|| "keeps a WAL segment that it will never use".into())
     }
 
     /// The first thing that is not yet as it has to be.
@@ -229,7 +231,7 @@ impl World<'_> {
         for &machine in &core {
             let phase = self.cluster[machine].process.status.phase;
             if phase != Phase::Serving {
-                return Some(format!("{machine} is {phase:?}"));
+                return Some(format!("{machine} is {}", describe::phase(phase)));
             }
         }
         let leads = |machine: &MachineId| self.cluster[*machine].process.status.role == Role::Leader;
@@ -244,11 +246,15 @@ impl World<'_> {
         for &machine in &core {
             let status = self.cluster[machine].process.status;
             if !follows(&status, &head, had) {
-                let told = |status: &NodeStatus| describe::with_names(status, &self.cluster.members);
+                let told = |status: &NodeStatus| describe::status(status, &self.cluster.members);
                 let (its, theirs) = (told(&status), told(&head));
-                return Some(format!("{machine} differs from the leader {leader}: {its} {theirs}"));
+                return Some(format!(
+                    "{machine} differs from the leader {leader}: it is {its}, and {leader} is {theirs}"
+                ));
             }
-            if let Some(flaw) = self.lasting_damage(machine).or_else(|| self.missing_identity(machine)) {
+            if let Some(flaw) =
+                self.lasting_damage(machine).or_else(|| self.missing_identity(machine).map(String::from))
+            {
                 return Some(format!("{machine} {flaw}"));
             }
         }

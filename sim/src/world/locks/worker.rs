@@ -329,7 +329,7 @@ impl ClientSide<'_, '_> {
         self.run.begin(20, None);
         self.run.record.number(u64::from(worker));
         self.run.record.number(own.unsigned_abs());
-        self.run.record.say(|| format!("c{asks} owns {:?} by revision {own}", turn.mutex.key));
+        self.run.record.say(|| format!("c{asks} owns {} by revision {own}", crate::terse::key(&turn.mutex.key)));
         self.run.observe(Observation::Lock(LockEvent::Owns { mutex: &turn.mutex, created: own, worker: turn.by }));
         let hold_ns = turn.round.hold_ns(&self.run.plan.workload.locks);
         let keeps = HoldPlan { until: self.run.now() + hold_ns, writes: turn.round.writes() };

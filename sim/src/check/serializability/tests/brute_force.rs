@@ -274,6 +274,12 @@ fn names_the_smallest_set(history: &[HistoryEvent], verdict: &str) -> usize {
     if ops.is_empty() && !verdict.contains("belongs to no operation") {
         return 0; // What the witness told is no etcd's, whoever asked for it.
     }
+    if verdict.contains(" was applied ") {
+        let revisions = ["revision ", "revisions ", " and "].into_iter().flat_map(|word| numbers_after(verdict, word));
+        let claimed = revisions.map(u64::cast_signed).collect();
+        assert!(ops.len() == 1 && !Search::about(history, &ops, &claimed, true).possible(), "{verdict}\n{history:#?}");
+        return 1;
+    }
     let mut claimed = BTreeSet::new();
     if verdict.contains("belongs to no operation") {
         claimed = numbers_after(verdict, "revision ");

@@ -105,7 +105,9 @@ fn an_operation_of_unknown_outcome_may_take_effect_much_later_but_only_once() {
     history.extend([put_answered(2, 2), revision(&[kv("a", 2, 3, 2)])]);
     assert_eq!(judge(&history), Ok(()));
     history.push(revision(&[kv("a", 2, 4, 3)]));
-    assert!(refusal(&history).contains("belongs to no operation"));
+    assert_eq!(refusal(&history), "operation 1 was applied twice, at revisions 3 and 4");
+    *history.last_mut().expect("it was just pushed") = revision(&[kv("b", 2, 4, 3)]);
+    assert_eq!(refusal(&history), "operation 2 was applied twice, at revisions 2 and 4");
 }
 
 #[test]
@@ -160,7 +162,7 @@ fn an_exchange_that_leads_nowhere_does_not_rule_out_whom_it_met() {
 #[test]
 fn a_failed_write_never_owns_a_revision() {
     let history = [put(1, "k", "a"), revision(&[kv("a", 2, 2, 1)]), failed(1, Status::NoLeader)];
-    assert!(refusal(&history).contains("belongs to no operation"));
+    assert!(refusal(&history).starts_with("operation 1 was applied at revision 2, but failed with"));
 }
 
 #[test]
