@@ -47,6 +47,8 @@ pub struct Step {
     pub status: NodeStatus,
     /// The member's store after the step.
     pub view: StoreView,
+    /// The pending proposals after the step, as in [`Node::proposals`]. Empty if only the store is replayed.
+    pub proposals: Vec<(detcd_core::types::CallId, bytes::Bytes)>,
     /// The panic message, if the step panicked.
     pub panic: Option<String>,
 }
@@ -194,12 +196,17 @@ impl Player {
         let was = outcome::take(then.clone().unwrap_or_default()).ok_or_else(|| self.disorder())?;
         let since = self.since.clone().ok_or_else(|| self.disorder())?;
         (self.steps, self.status) = (self.steps.saturating_add(1), was.status.unwrap_or(self.status));
-        let (out, view) = Default::default();
+        let (out, view, proposals) = Default::default();
         let missing = std::mem::take(&mut self.missing);
-        let mut step = Step { since, missing, now, what, was, out, status: self.status, view, panic: None };
+        let mut step = Step { since, missing, now, what, was, out, status: self.status, view, proposals, panic: None };
         step.panic = match (caught(|| self.again(&mut step, then.as_ref())), then) {
             (Ok(Err(stop)), _) => return Err(stop),
-            (Ok(Ok(())), Some(_)) => return Ok(step),
+            (Ok(Ok(())), Some(_)) => {
+                if let Member::Whole(node) = &self.member {
+                    step.proposals = node.proposals();
+                }
+                return Ok(step);
+            }
             (Err(words), Some(_)) => {
                 return Err(self.diverged(&format!("the replay panics, but the member did not: {words}")));
             }

@@ -1,6 +1,7 @@
 //! Decodes a peer frame into structured data for traces and reports.
 
-use detcd_core::proto::detcdpeer::{Frame, forward_request::What, frame::Body};
+use detcd_core::digest::Digest;
+use detcd_core::proto::detcdpeer::{Frame, forward_reply, forward_request::What, frame::Body};
 use prost::Message as _;
 use raft::eraftpb;
 use serde::Serialize;
@@ -26,6 +27,48 @@ struct Entry {
     index: u64,
     term: u64,
     asks: String,
+}
+
+/// The data that a peer frame carries or acknowledges.
+#[derive(Debug)]
+pub enum Payload {
+    /// Forwarded proposals, by their sequence numbers and the digests of their data.
+    Proposals(Vec<(u64, Digest)>),
+    /// A forwarded request with this sequence number: about this lease, or else for a read index.
+    Request(u64, Option<i64>),
+    /// The leader's reply to the request or proposal with this sequence number.
+    Reply(u64, Option<forward_reply::What>),
+    /// Entries, by index and term.
+    Entries(Vec<(u64, u64)>),
+    /// The acknowledgement of the log up to this index.
+    Acknowledged(u64),
+}
+
+impl Payload {
+    /// Decodes `frame`. Returns `None` for other frames, such as heartbeats and votes.
+    pub fn of(frame: &bytes::Bytes) -> Option<Payload> {
+        match Frame::decode(frame.clone()).ok()?.body? {
+            Body::Raft(bytes) => {
+                let mut message = eraftpb::Message::default();
+                protobuf::Message::merge_from_bytes(&mut message, &bytes).ok()?;
+                if message.msg_type() == eraftpb::MessageType::MsgAppendResponse && !message.reject {
+                    return Some(Payload::Acknowledged(message.index));
+                }
+                let entries = message.entries.iter().map(|it| (it.index, it.term));
+                (!message.entries.is_empty()).then(|| Payload::Entries(entries.collect()))
+            }
+            Body::Forward(request) => Some(match request.what? {
+                What::Propose(batch) => {
+                    Payload::Proposals(batch.proposals.iter().map(|it| (it.sequence, Digest::of(&it.data))).collect())
+                }
+                What::ReadIndex(_) => Payload::Request(request.sequence, None),
+                What::LeaseKeepAlive(lease) => Payload::Request(request.sequence, Some(lease.id)),
+                What::LeaseTimeToLive(lease) => Payload::Request(request.sequence, Some(lease.id)),
+            }),
+            Body::ForwardReply(reply) => Some(Payload::Reply(reply.sequence, reply.what)),
+            _ => None,
+        }
+    }
 }
 
 impl Contents {

@@ -1,11 +1,13 @@
 //! Structured data about each event of a traced run. All timelines, reports and explanations are built from it.
 
 use bytes::Bytes;
+use detcd_core::api::Status;
 use detcd_core::proto::mvccpb::Event;
-use detcd_core::types::{NodeId, Revision};
-use detcd_core::{NodeStatus, Note};
+use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision, Term};
+use detcd_core::{DiskAction, Effect, Input, NodeStatus, Note};
 
-use crate::history::HistoryEvent;
+use crate::disk::{LostChange, WalRecord, written_records};
+use crate::history::{HistoryEvent, OpId};
 use crate::machine::MachineId;
 use crate::members::Members;
 use crate::scenario::FaultKind;
@@ -64,9 +66,61 @@ pub struct Facts {
     pub died: Vec<MachineId>,
     /// The directed links that a partition cuts in this event.
     pub cut: Vec<(MachineId, MachineId)>,
+    /// What happened to calls, messages and files, in order.
+    pub io: Vec<Io>,
+}
+
+/// An input or output of a member, by which reports follow operations, entries and files through a run.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Io {
+    /// An attempt of this operation arrived as this call.
+    Called(CallId, OpId),
+    /// The call waits for an entry with this data. Each step repeats this until the entry is applied.
+    Proposed(CallId, Bytes),
+    /// The call may read the store as of this index.
+    Read(CallId, LogIndex),
+    /// The call was answered, with this error if any.
+    Answered(CallId, Option<Status>),
+    /// The client gave up on the call.
+    Canceled(CallId),
+    /// This frame was sent to a peer.
+    Sent(MachineId, Bytes),
+    /// The network dropped the frame that was just sent.
+    Dropped,
+    /// A disk action was issued, which writes these entries to the WAL.
+    Disk(DiskOp, DiskAction, Vec<(LogIndex, Term)>),
+    /// A disk action completed, and whether it succeeded.
+    DiskDone(DiskOp, bool),
+    /// A power loss of this machine undid a change.
+    Lost(MachineId, LostChange),
 }
 
 impl Facts {
+    /// Records an input of the member.
+    pub fn input(&mut self, input: &Input) {
+        match input {
+            Input::Cancel { call } => self.io.push(Io::Canceled(*call)),
+            Input::DiskDone { op, result } => self.io.push(Io::DiskDone(*op, result.is_ok())),
+            _ => {}
+        }
+    }
+
+    /// Records the pending proposals of the member after its step.
+    pub fn proposals(&mut self, proposals: impl IntoIterator<Item = (CallId, Bytes)>) {
+        self.io.extend(proposals.into_iter().map(|(call, data)| Io::Proposed(call, data)));
+    }
+
+    /// Records an effect of the member.
+    pub fn effect(&mut self, effect: &Effect, members: &Members) {
+        self.io.extend(match effect {
+            Effect::Send { to, frame, .. } => members.machine_of(*to).map(|to| Io::Sent(to, frame.clone())),
+            Effect::Reply { call, result } => Some(Io::Answered(*call, result.as_ref().err().copied())),
+            Effect::Read { call, view, .. } => Some(Io::Read(*call, view.applied())),
+            Effect::Disk { op, action } => Some(Io::Disk(*op, action.clone(), entries_in(action))),
+            _ => None,
+        });
+    }
+
     /// Records the voters in the member's configuration.
     pub fn has_voters(&mut self, voters: impl Iterator<Item = NodeId>, members: &Members) {
         let name = |id: NodeId| members.machine_of(id).map_or_else(|| id.to_string(), |machine| machine.to_string());
@@ -80,6 +134,16 @@ impl Facts {
             self.has_voters(conf.voters.iter().copied(), members);
         }
         self.notes.push(note.clone());
+    }
+}
+
+fn entries_in(action: &DiskAction) -> Vec<(LogIndex, Term)> {
+    let entry = |(record, _)| if let WalRecord::Entry(index, term) = record { Some((index, term)) } else { None };
+    match action {
+        DiskAction::Append { file, bytes, .. } if file.ends_with(".wal") => {
+            written_records(bytes).filter_map(entry).collect()
+        }
+        _ => Vec::new(),
     }
 }
 

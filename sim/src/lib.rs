@@ -11,6 +11,7 @@
 //!
 //! This crate uses no sockets, real files or gRPC, and contains neither the scenario catalogue nor a command line.
 
+pub mod abstract_state;
 pub mod check;
 pub mod clock;
 pub mod contents;

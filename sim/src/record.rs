@@ -9,7 +9,9 @@ use detcd_core::digest::Digest;
 use detcd_core::{DiskAction, Effect, NodeStatus, Note, Role};
 use prost::Message;
 
-use crate::facts::{Facts, kind_of};
+use crate::abstract_state::States;
+use crate::disk::Disk;
+use crate::facts::{Facts, Io, kind_of};
 use crate::history::HistoryEvent;
 use crate::impact::Meter;
 use crate::machine::MachineId;
@@ -34,6 +36,9 @@ pub struct Record<'a> {
     pub parting: Option<Parting>,
     /// Measures the impact of the faults.
     pub meter: Meter,
+    /// The abstract states so far.
+    pub states: States,
+    now: u64,
     expected: Option<DigestTrail>,
     sink: Option<Sink<'a>>,
     buffer: Vec<u8>,
@@ -57,6 +62,8 @@ impl<'a> Record<'a> {
             events: 0,
             parting: None,
             meter: Meter::default(),
+            states: States::default(),
+            now: 0,
             expected: options.expected.clone(),
             worded: if sink.is_some() { options.worded.clone().unwrap_or(0..u64::MAX) } else { 0..0 },
             has_words: false,
@@ -97,6 +104,22 @@ impl<'a> Record<'a> {
         self.fact(|facts| facts.fault = Some((number, kind, is_active)));
     }
 
+    /// Notes that the member on `machine` crashes or stops in the current event.
+    pub fn died(&mut self, machine: MachineId) {
+        self.states.update(self.now, machine, None);
+        self.fact(|facts| facts.died.push(machine));
+    }
+
+    /// Lets `crash` cut the power of the disk of `machine`. A traced run notes what that has undone.
+    pub fn power_loss(&mut self, machine: MachineId, disk: &mut Disk, crash: impl FnOnce(&mut Disk)) {
+        let before = self.sink.is_some().then(|| disk.clone());
+        crash(disk);
+        for change in before.iter().flat_map(|before| disk.lost_since(before)) {
+            self.say(|| format!("the crash of {machine} {change}"));
+            self.fact(|facts| facts.io.push(Io::Lost(machine, change)));
+        }
+    }
+
     /// An event begins at `now`, and what was before it is over. `tag` tells its kind.
     pub fn begin(&mut self, now: u64, tag: u8, machine: Option<MachineId>) {
         self.end(now);
@@ -106,7 +129,7 @@ impl<'a> Record<'a> {
         head[24] = tag;
         head[25..].copy_from_slice(&machine.map_or(u64::MAX, |machine| machine.word()).to_le_bytes());
         self.buffer.put_slice(&head);
-        (self.machine, self.has_words) = (machine, self.worded.contains(&now));
+        (self.now, self.machine, self.has_words) = (now, machine, self.worded.contains(&now));
         self.fact(|facts| facts.kind = kind_of(tag));
     }
 
@@ -124,6 +147,9 @@ impl<'a> Record<'a> {
     /// How a member stands after the event.
     pub fn status(&mut self, status: &NodeStatus) {
         self.fact(|facts| facts.status = Some(*status));
+        if let Some(machine) = self.machine {
+            self.states.update(self.now, machine, Some(status));
+        }
         let leads = u64::from(status.role == Role::Leader);
         let (state_low, state_high) = (status.state.0 as u64, (status.state.0 >> 64) as u64);
         let state_bytes = size_of_val(&status.state.0) as u64;
@@ -156,6 +182,9 @@ impl<'a> Record<'a> {
 
     /// What a member notes of the event, for a human only.
     pub fn notes(&mut self, notes: &[Note], members: &Members) {
+        if let Some(machine) = self.machine {
+            self.states.add_marks(self.now, machine, notes);
+        }
         if self.sink.is_some() {
             notes.iter().for_each(|note| self.facts.note(note, members));
             notes.iter().for_each(|note| self.say(|| crate::describe::note(note, members)));
@@ -225,6 +254,7 @@ impl<'a> Record<'a> {
 
     /// An effect, as part of the event.
     pub fn effect(&mut self, effect: &Effect, members: &Members) {
+        self.fact(|facts| facts.effect(effect, members));
         if self.has_words
             && let Some(text) = crate::describe::effect(effect, members)
         {

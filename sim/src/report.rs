@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use detcd_core::digest::Digest;
 use serde::{Deserialize, Serialize};
 
+use crate::abstract_state::StateId;
 use crate::check::{Violation, ViolationKind};
 use crate::drive::Drive;
 use crate::facts::Facts;
@@ -124,6 +125,8 @@ pub struct RunReport {
     pub knobs: BTreeMap<String, Span>,
     /// How often each coverage mark was hit.
     pub marks: BTreeMap<&'static str, u64>,
+    /// The abstract states that the run reached, each with the time in nanoseconds at which it first did.
+    pub states: BTreeMap<StateId, u64>,
     /// The `[expect]` conditions of the scenario that the run did not meet.
     pub shortfalls: Vec<String>,
     /// Set, with the reason, if the run ended without converging because quorum was permanently lost. That is not a

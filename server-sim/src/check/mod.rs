@@ -199,7 +199,7 @@ impl<'a> Checkers<'a> {
             Event::Ended(machine, cause) => {
                 self.begin(now, FAULT, Some(machine));
                 self.record.say(|| cause);
-                self.record.fact(|facts| facts.died.push(machine));
+                self.record.died(machine);
                 self.append(now, What::Died(self.members[machine].alias))?;
             }
             Event::Logged(machine, line) => self.logged.push(format!("{machine} logs: {line}")),
@@ -356,6 +356,7 @@ impl<'a> Checkers<'a> {
             leader_changes: self.leader_changes,
             messages: self.messages,
             marks: self.marks,
+            states: self.record.states.reached,
             impact: self.record.meter.finish(world.now()),
             costs: Costs::of(
                 self.messages,

@@ -4,6 +4,7 @@
 //! torn at sector boundaries. Each directory change may be undone until its directory has been synced.
 
 mod damage;
+mod loss;
 mod outcome;
 mod rope;
 mod wal;
@@ -18,6 +19,7 @@ use detcd_core::{DiskAction, DiskError, DiskReply, Listing};
 use crate::weather::{nth, permille};
 pub(crate) use damage::MARKS_FILE;
 pub use damage::{Damage, Damaged};
+pub use loss::{Loss, LostChange};
 pub use outcome::{Image, images};
 use rope::Rope;
 pub use wal::WalRecord;

@@ -165,6 +165,19 @@ mod tests {
     }
 
     #[test]
+    fn a_crash_reports_what_it_lost_and_tore() {
+        let lost = |image: &[u64]| {
+            let mut crashed = disk();
+            crashed.crash_to(image, 512);
+            crashed.lost_since(&disk()).iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+        };
+        assert_eq!(lost(&[1, 3, 1]), "");
+        assert_eq!(lost(&[0, 3, 1]), "loses the unsynced directory entry of d/new");
+        assert_eq!(lost(&[1, 0, 1]), "loses the unsynced write of 1024 bytes to d/old at 0");
+        assert_eq!(lost(&[1, 2, 1]), "tears the unsynced write of 1024 bytes to d/old at 0");
+    }
+
+    #[test]
     fn few_outcomes_are_all_tried() {
         let (images, total) = images(&[1, 2, 1], 16, 7);
         assert_eq!((images.len(), total), (16, 16));

@@ -271,6 +271,7 @@ impl<'a> World<'a> {
             costs: Costs::of(stats.messages, stats.message_bytes, drives),
             knobs: plan.knobs(),
             marks: stats.coverage.counts,
+            states: record.states.reached,
             shortfalls: Vec::new(),
             entitled: self.convergence.entitled,
             verdict: checkers.violation.map_or(Verdict::Ok, Verdict::Broken),

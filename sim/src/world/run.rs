@@ -49,7 +49,7 @@ impl Run<'_> {
     /// Passes an observation to the checkers.
     pub fn observe(&mut self, what: Observation<'_>) {
         if let Observation::Crashed { machine } = what {
-            self.record.fact(|facts| facts.died.push(machine));
+            self.record.died(machine);
         }
         self.checkers.dispatch(&Observed { at: self.time.now(), what });
     }

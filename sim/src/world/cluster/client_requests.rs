@@ -7,6 +7,7 @@ use detcd_core::types::CallId;
 use detcd_core::{Input, Phase};
 
 use super::host::Caller;
+use crate::facts::Io;
 use crate::history::OpId;
 use crate::machine::MachineId;
 use crate::observe::{CallerRequest, Observation};
@@ -47,6 +48,7 @@ impl World<'_> {
         let call = host.service.new_call();
         host.service.calls.insert(call, Caller { client, attempt, arrived_at: self.run.now() });
         self.run.record.say(|| format!("call {call} of c{client}"));
+        self.run.record.fact(|facts| facts.io.push(Io::Called(call, op)));
         let applied = self.cluster[machine].process.status.applied;
         self.run.observe(Observation::Asks { caller: &caller, what: CallerRequest::Call { op, applied } });
         if self.reads_unconfirmed(machine, call, &caller, &request) {

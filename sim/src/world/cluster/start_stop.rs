@@ -78,18 +78,20 @@ impl World<'_> {
         let odds = self.run.plan.disk.crash;
         if !self.cluster[machine].is_up() {
             if death == Death::Power {
-                self.cluster[machine].drive.disk.crash(odds, draw);
+                self.run
+                    .record
+                    .power_loss(machine, &mut self.cluster[machine].drive.disk, |disk| disk.crash(odds, draw));
             }
             return;
         }
-        self.run.record.say(|| format!("{machine} dies ({death:?})"));
+        self.run.record.say(|| format!("{machine} {}", if death == Death::Power { "loses power" } else { "exits" }));
         self.break_connections(machine, death == Death::Process);
         let host = &mut self.cluster[machine];
         let (status, view) =
             (host.process.status, host.process.node.as_ref().map(|node| node.view()).unwrap_or_default());
         host.die(self.run.now());
         if death == Death::Power {
-            host.drive.disk.crash(odds, draw);
+            self.run.record.power_loss(machine, &mut host.drive.disk, |disk| disk.crash(odds, draw));
         }
         let event = IoEvent::Down { disk: &host.drive.disk, status: &status, view: &view };
         self.run.observe(Observation::Io { machine, event });

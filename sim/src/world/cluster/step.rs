@@ -12,6 +12,7 @@ use detcd_core::{
 use crate::check::ViolationKind;
 use crate::describe;
 use crate::disk::{Durable, WalReader};
+use crate::facts::Io;
 use crate::machine::MachineId;
 use crate::observe::{IoEvent, Notes, Observation, PeerFrame, StepEnd};
 use crate::report::MessageKey;
@@ -81,6 +82,7 @@ impl World<'_> {
         let mut out = std::mem::take(&mut self.outputs);
         out.clear();
         self.run.record.say(|| describe::input(&input, &self.cluster.members));
+        self.run.record.fact(|facts| facts.input(&input));
         let frame = if let Input::Peer { frame, .. } = &input { PeerFrame::decode(frame) } else { None };
         self.run.observe_input(machine, &input, frame.as_ref());
         if let Some(node) = node.current() {
@@ -105,6 +107,7 @@ impl World<'_> {
         let is_idle = out.notes.is_empty() && host.process.is_unchanged(&status, &view);
         self.run.record.status(&status);
         self.run.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
+        self.run.record.fact(|facts| facts.proposals(node.current().into_iter().flat_map(|node| node.proposals())));
         let notes = if is_idle { Notes::of_idle_step() } else { Notes::new(&out.notes) };
         self.report_fsyncs(machine, status.phase);
         if !is_idle {
@@ -231,6 +234,7 @@ impl World<'_> {
         if fate.lost || self.cluster.network.is_cut(from, to) {
             self.message_is_lost(from, to);
             self.run.record.fact(|facts| facts.lost.push(to));
+            self.run.record.fact(|facts| facts.io.push(Io::Dropped));
             self.run.record.say(|| "which is lost".into());
             return;
         }

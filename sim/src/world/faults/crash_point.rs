@@ -113,7 +113,9 @@ impl World<'_> {
         let host = &mut self.cluster[machine];
         host.die(self.run.now());
         host.process.let_everything_go();
-        host.drive.disk.crash_to(image, self.run.plan.disk.crash.grain_bytes);
+        self.run.record.power_loss(machine, &mut host.drive.disk, |disk| {
+            disk.crash_to(image, self.run.plan.disk.crash.grain_bytes)
+        });
         host.faults.downs += 1;
         self.run.observe(Observation::Crashed { machine });
         self.cluster.hint_peers(&mut self.run, machine, false);

@@ -12,6 +12,7 @@ use prost::Message;
 
 use super::server_state::{Answer, ConversationState, State, client_of, outcome_of};
 use crate::describe;
+use crate::facts::Io;
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::mark::Mark;
@@ -142,6 +143,7 @@ impl World<'_> {
         self.run.record.number(call.0);
         self.run.record.request(&request);
         self.run.record.say(|| format!("conversation {number} begins op {}: {}", op.0, describe::request(&request)));
+        self.run.record.fact(|facts| facts.io.push(Io::Called(call, op)));
         let invoked = HistoryEvent::Invoke { op, client: client_of(number), request };
         self.run.history(&invoked);
         let HistoryEvent::Invoke { request, .. } = invoked else { unreachable!("made above") };
@@ -294,7 +296,7 @@ impl World<'_> {
         let left = held.leave();
         self.run.begin(25, Some(machine));
         self.run.record.number(number);
-        self.run.record.say(|| format!("the client of conversation {number} has gone: {left:?}"));
+        self.run.record.say(|| format!("the client of conversation {number} has gone: {}", describe::terse(&left)));
         if let Left::Undecided(pending) = left {
             return self.hold(machine, number, State::Pending(pending), talk);
         }
