@@ -1,7 +1,7 @@
 //! Ctrl-C handling: the first SIGINT asks long-running work to stop cleanly, and the second terminates the process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Once};
 
 use signal_hook::consts::SIGINT;
 use signal_hook::flag;
@@ -14,8 +14,12 @@ static IS_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 /// Installs the SIGINT hook, so that the first Ctrl-C only sets the flag that [`is_requested`] returns. If the hook
 /// cannot be installed, Ctrl-C keeps terminating the process.
 pub fn catch() {
-    let second = flag::register_conditional_default(SIGINT, Arc::clone(&IS_REQUESTED));
-    let _ = second.and_then(|_| flag::register(SIGINT, Arc::clone(&IS_REQUESTED)));
+    // A second hook would take the first Ctrl-C for the second.
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let second = flag::register_conditional_default(SIGINT, Arc::clone(&IS_REQUESTED));
+        let _ = second.and_then(|_| flag::register(SIGINT, Arc::clone(&IS_REQUESTED)));
+    });
 }
 
 /// Returns whether Ctrl-C has been pressed since [`catch`] was called.
