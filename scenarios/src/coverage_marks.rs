@@ -7,6 +7,11 @@ pub fn known() -> impl Iterator<Item = &'static str> {
     members.chain(detcd_sim::mark::Mark::ALL.iter().map(|mark| mark.text()))
 }
 
+/// Returns the names of the marks that a simulation can reach, which excludes those that only tests bring about.
+pub fn reachable() -> impl Iterator<Item = &'static str> {
+    known().filter(|name| !detcd_core::Mark::ALL.iter().any(|mark| mark.is_only_in_tests() && mark.text() == *name))
+}
+
 /// Checks that a coverage mark with this name exists.
 ///
 /// # Errors

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::campaign::discovery::Discovery;
 use crate::campaign::results::{Commit, RunRecord};
 use crate::campaign::run_result::Verdict;
 use crate::campaign::runner::replay_command;
 use crate::campaign::signature::grouped_by;
 use crate::campaign::summary::{AtLeast, Summary};
+use crate::coverage_marks;
 
 /// A campaign is inconclusive if fewer than this percentage of a scenario's runs met its `[expect]` section.
 const COUNTING_PERCENT_MIN: u64 = 50;
@@ -49,6 +51,8 @@ pub struct Group {
 /// The accumulated results of a campaign.
 #[derive(Debug, Default)]
 pub struct Aggregate {
+    /// The abstract states of the runs.
+    pub discovery: Discovery,
     summary: Summary,
     marks: BTreeMap<String, u64>,
     groups: BTreeMap<String, Group>,
@@ -169,11 +173,12 @@ impl Aggregate {
         groups
     }
 
-    /// Formats the summary as text. Failures that occurred only once are included only if `with_single` is set, because
-    /// the caller may have printed them already.
-    pub fn text(&self, with_single: bool) -> String {
+    /// Formats the summary as text. The coverage, and the failures that occurred only once, which the caller may have
+    /// printed already, are included only if `is_full` is set.
+    pub fn text(&self, is_full: bool) -> String {
         let mut text = self.summary.table();
-        for group in self.groups().into_iter().filter(|group| with_single || group.count > 1) {
+        text.extend(is_full.then(|| self.coverage()));
+        for group in self.groups().into_iter().filter(|group| is_full || group.count > 1) {
             let Group { signature, count, commit, scenario, seed, events, .. } = group;
             text.push_str(&format!("\n{count} x {signature}\n  {scenario} (seed {seed}, {events} events), {commit}\n"));
             if let Some(detail) = &group.detail {
@@ -192,10 +197,24 @@ impl Aggregate {
         text
     }
 
+    fn unreached_marks(&self) -> Vec<&'static str> {
+        coverage_marks::reachable().filter(|mark| !self.marks.contains_key(*mark)).collect()
+    }
+
+    /// Lists the coverage marks that no run reached, and plots how fast new abstract states still come.
+    fn coverage(&self) -> String {
+        let unreached = self.unreached_marks();
+        let list: String = unreached.iter().map(|mark| format!("  {mark}\n")).collect();
+        let all = coverage_marks::reachable().count();
+        format!("\n{} of {all} coverage marks were not reached\n{list}{}", unreached.len(), self.discovery.plot())
+    }
+
     /// Returns the summary as JSON.
     pub fn json(&self) -> Value {
         let mut value = self.summary.json();
         value["marks"] = json!(self.marks);
+        value["unreached_marks"] = json!(self.unreached_marks());
+        value["states"] = self.discovery.json();
         value["failures"] = json!(self.groups());
         value["lacking"] = json!(self.lacking);
         value["notes"] = json!(self.notes);

@@ -9,6 +9,7 @@
 pub mod aggregate;
 pub mod canary;
 mod canary_checker;
+pub mod discovery;
 pub mod merge_inputs;
 pub mod plan;
 pub mod results;

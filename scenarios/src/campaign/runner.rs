@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use detcd_history::verdict::describe_violation;
+use detcd_sim::abstract_state::StateId;
 use detcd_sim::check::{CheckConfig, Checker, Violation, ViolationKind};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::{self, RunReport, TraceLine};
@@ -30,6 +31,8 @@ pub struct RunOutcome {
     pub shortfalls: Vec<String>,
     /// The number of times that each coverage mark was hit.
     pub marks: BTreeMap<&'static str, u64>,
+    /// The abstract states that the run reached.
+    pub states: Vec<StateId>,
     /// The impact, the costs and the knobs.
     pub measured: Measurements,
     /// If the run failed, a message for the user with the violation and the command that reproduces it.
@@ -86,8 +89,9 @@ fn finish_run(
     };
     let (shortfalls, marks) = (report.shortfalls.clone(), report.marks.clone());
     let measured = Measurements { impact: report.impact.clone(), costs: report.costs, knobs: report.knobs.clone() };
+    let states = report.states.keys().copied().collect();
     row.detail = report.entitled.clone();
-    let Some(ending) = ending else { return RunOutcome { row, shortfalls, marks, measured, notice: None } };
+    let Some(ending) = ending else { return RunOutcome { row, shortfalls, marks, states, measured, notice: None } };
     row.verdict = ending.kind;
     row.checker = Some(ending.checker.clone());
     row.detail = Some(ending.detail.clone());
@@ -101,7 +105,7 @@ fn finish_run(
         }
         Err(error) => format!("{said}\n  its failure file could not be written: {error}"),
     };
-    RunOutcome { row, shortfalls, marks, measured, notice: Some(notice) }
+    RunOutcome { row, shortfalls, marks, states, measured, notice: Some(notice) }
 }
 
 /// Simulates `source` on `seed` and returns the report. A panic in the simulator itself is reported as a crash verdict,

@@ -7,6 +7,7 @@ use std::path::Path;
 use detcd_history::input;
 
 use crate::campaign::aggregate::Aggregate;
+use crate::campaign::discovery;
 use crate::campaign::merge_inputs::MergeInputs;
 use crate::campaign::results::{Commit, Line, SessionHeader, is_torn};
 use crate::cli::args::MergeArgs;
@@ -35,6 +36,7 @@ fn add_file(aggregate: &mut Aggregate, inputs: &mut MergeInputs, path: &Path) ->
     let mut from = File::open(path).and_then(input::decoded).map_err(|error| wrong(&error))?;
     let mut commit = Commit::default();
     let (mut begun, mut planted): (Option<Box<SessionHeader>>, Option<bool>) = (None, None);
+    let stored = path.parent().map(discovery::read).unwrap_or_default();
     let mut text = Vec::new();
     for number in 1_u64.. {
         input::line(&mut from, &mut text).map_err(|error| wrong(&error))?;
@@ -53,7 +55,10 @@ fn add_file(aggregate: &mut Aggregate, inputs: &mut MergeInputs, path: &Path) ->
             }
             Line::Run(record) => match record.planted {
                 Some(reported) => planted = Some(planted.unwrap_or(false) || reported),
-                None if inputs.is_new(&record.row) => drop(aggregate.add(&record, &commit)),
+                None if inputs.is_new(&record.row) => {
+                    aggregate.add(&record, &commit);
+                    aggregate.discovery.add_stored(&stored, &record.row.digest);
+                }
                 None => {}
             },
         }

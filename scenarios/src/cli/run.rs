@@ -11,6 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::campaign::aggregate::Aggregate;
 use crate::campaign::canary;
+use crate::campaign::discovery;
 use crate::campaign::plan::Plan;
 use crate::campaign::results::{self, Commit, Line, SessionHeader};
 use crate::campaign::results_file::{PastResults, ResultsFile};
@@ -68,6 +69,8 @@ pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
     kept.map_err(|error| UsageError(format!("--campaign {}: {error}", directory.display())))?;
     let mut reporter = Reporter::new(args, &sources, &plan);
     reporter.load_past(&past);
+    let stored = discovery::read(directory);
+    past.runs().for_each(|record| reporter.aggregate.discovery.add_stored(&stored, &record.row.digest));
     (reporter.results_file, reporter.commit) = (Some(results_file), commit);
     reporter.run_canary(&past, &out)?;
     Ok(execute(args, &sources, &plan, &out, reporter).exit_status())
@@ -187,6 +190,7 @@ struct Reporter {
     aggregate: Aggregate,
     commit: Commit,
     results_file: Option<ResultsFile>,
+    campaign: Option<PathBuf>,
     /// The unmet `[expect]` requirements that were already printed, per scenario.
     reported_shortfalls: BTreeSet<String>,
 }
@@ -202,6 +206,7 @@ impl Reporter {
             aggregate,
             commit: Commit::of_this_build(),
             results_file: None,
+            campaign: args.campaign.clone(),
             reported_shortfalls: BTreeSet::new(),
         }
     }
@@ -236,10 +241,7 @@ impl Reporter {
 
     /// Appends a run to the campaign's results file. Exits the process if the file cannot be written.
     fn keep(&mut self, record: &results::RunRecord) {
-        if let Some(Err(error)) = self.results_file.as_mut().map(|results_file| results_file.keep(record)) {
-            let _ = writeln!(io::stderr(), "detcd-sim: cannot write the campaign's results: {error}");
-            std::process::exit(i32::from(EXIT_USAGE));
-        }
+        exit_if_unwritten(self.results_file.as_mut().map_or(Ok(()), |results_file| results_file.keep(record)));
     }
 
     /// Prints a message for the user: to stdout, or to stderr with `--json`.
@@ -264,6 +266,10 @@ impl Reporter {
 
     fn add(&mut self, outcome: &RunOutcome) {
         let record = results::RunRecord::of(outcome);
+        if let Some(directory) = &self.campaign {
+            let new = self.aggregate.discovery.add(&outcome.states);
+            exit_if_unwritten(discovery::append(directory, &record.row.digest, &new));
+        }
         self.keep(&record);
         let is_new = self.aggregate.add(&record, &self.commit);
         if self.json {
@@ -303,6 +309,13 @@ impl Reporter {
         }
         self.say(self.aggregate.text(is_campaign).trim_end());
         self.aggregate
+    }
+}
+
+fn exit_if_unwritten(written: io::Result<()>) {
+    if let Err(error) = written {
+        let _ = writeln!(io::stderr(), "detcd-sim: cannot write the campaign's results: {error}");
+        std::process::exit(i32::from(EXIT_USAGE));
     }
 }
 

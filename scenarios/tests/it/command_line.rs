@@ -284,7 +284,9 @@ fn an_interrupted_campaign_goes_on_where_it_was_and_comes_to_the_same() {
         assert_eq!(status(&output), 0, "{}{}", text(&output.stdout), text(&output.stderr));
         text(&output.stdout)
     };
-    run(&["--seeds", "0..8", "--campaign", "whole"]);
+    let coverage = |said: &str| said.split_once("marks were not reached").expect("a list, then a plot").1.to_string();
+    let uninterrupted = coverage(&run(&["--seeds", "0..8", "--campaign", "whole"]));
+    assert!(uninterrupted.contains("wal: a torn tail was cut") && uninterrupted.contains("abstract states"));
     let said = run(&["--seeds", "0..8", "--campaign", "parts"]);
     assert!(said.contains("the canary failure was reported"), "{said}");
     // Somebody pulls the plug: three runs stay, and half of the next.
@@ -293,6 +295,7 @@ fn an_interrupted_campaign_goes_on_where_it_was_and_comes_to_the_same() {
     let whole: usize = results.lines().take(5).map(|line| line.len() + 1).sum();
     fs::write(&path, &results[..whole + 40]).expect("written");
     let said = run(&["--campaign", "parts", "--jobs", "3"]);
+    assert_eq!(coverage(&said), uninterrupted);
     assert!(!said.contains("canary"), "once is enough: {said}");
     assert!(said.lines().any(|line| line.starts_with("brief") && line.contains(" 8 ")), "{said}");
     assert_eq!(kept(folder.path(), "parts"), kept(folder.path(), "whole"));
@@ -389,6 +392,7 @@ fn shards_are_merged_into_what_the_whole_would_have_been() {
     for field in ["runs", "counting", "ops", "faults", "events", "sim_ms", "liveness", "marks", "verdict", "lacking"] {
         assert_eq!(parts[field], whole[field], "{field}");
     }
+    assert!(parts["states"]["total"] == whole["states"]["total"] && whole["states"]["total"].as_u64() > Some(5));
     assert_eq!(parts["runs"], 12);
     assert!(parts["marks"].is_object());
     assert_eq!(parts["notes"], serde_json::json!([]));
