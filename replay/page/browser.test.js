@@ -22,9 +22,13 @@ const selected = () => page.textContent("#event h2");
 const events = async () => +(await page.textContent("#count")).split(" of ")[1];
 
 test("the shrunk run comes first, with the violation, and the full one behind it", async () => {
-  assert.match(await page.textContent("h1"), /violated at/);
+  assert.match(await page.textContent("#invariant"), /violated at/);
   assert.equal(await page.textContent("[aria-pressed=true]"), "Shrunk run");
-  assert.ok((await page.textContent("#expected p")) && (await page.textContent("#actual p")));
+  assert.ok((await page.textContent("h1")) && (await page.locator("#story .Main").count()));
+  assert.ok((await page.locator("#curve circle").count()) > 2 && (await page.textContent("#conclusion")));
+  const opened = await picture();
+  await page.click("#whole");
+  assert.ok((await picture()) !== opened);
   assert.ok(await page.locator(".row.way").count());
   const few = await events();
   await page.click("text=Full run");
@@ -38,6 +42,7 @@ test("the impact has the outages, the latencies and the knobs", async () => {
 });
 
 test("the lanes are drawn, and zoom in and out again", async () => {
+  await page.click("#whole");
   const whole = await picture();
   await page.click("#in");
   assert.ok((await picture()) !== whole);
@@ -46,6 +51,8 @@ test("the lanes are drawn, and zoom in and out again", async () => {
 });
 
 test("a click selects, and keys go back and forth", async () => {
+  await page.click("#violation");
+  await page.click("#whole");
   const last = await selected();
   await page.click("canvas");
   const middle = await selected();

@@ -1,8 +1,13 @@
 // The report's entry point: tracks the displayed run, the event filter and the selected event.
 
 /** @import { Run } from "./run.js" */
+import { showCurve } from "./curve.js";
 import { Lanes } from "./lanes.js";
 import { byId, make, showImpact, showList, showMoment, showVerdict } from "./panes.js";
+import { decisiveEvent } from "./run.js";
+
+/** The lanes open on the steps of the story that are this close to the selected event, in microseconds. */
+const NEAR = { before: 100_000, after: 500_000 };
 
 const search = /** @type {HTMLInputElement} */ (byId("search"));
 const [filter, member] = /** @type {HTMLSelectElement[]} */ ([byId("filter"), byId("member")]);
@@ -35,12 +40,17 @@ function showRun(run) {
   byId("in").onclick = () => lanes.zoom(0.5);
   byId("out").onclick = () => lanes.zoom(2);
   byId("whole").onclick = () => lanes.show(0, Infinity);
-  byId("violation").onclick = () => {
-    let first = last;
-    while (run.way.includes(run.cause[first] ?? -1)) first = run.cause[first] ?? first;
-    lanes.show(Infinity, Math.max(run.at[last] - run.at[first], 1000) * 1.3);
-    select(last);
+  const steps = run.story.filter((row) => row[3] !== "Context").map(([event]) => event);
+  const focus = (/** @type {number} */ event) => {
+    const [earliest, latest] = [run.at[event] - NEAR.before, run.at[event] + NEAR.after];
+    const times = [event, ...steps].map((it) => run.at[it]).filter((at) => earliest < at && at < latest);
+    const [from, to] = [Math.min(...times), Math.max(...times)];
+    const margin = Math.max((to - from) * 0.15, 1000);
+    lanes.show(from - margin, to - from + 2 * margin);
+    select(event);
   };
+  byId("violation").onclick = () => focus(last);
+  byId("decision").onclick = () => focus(decisiveEvent(run) ?? last);
   byId("events").onscroll = () => showList(run, listed, selected, false);
   search.oninput = filter.onchange = member.onchange = list;
   window.onresize = matchMedia("(prefers-color-scheme: dark)").onchange = () => select();
@@ -65,14 +75,16 @@ function showRun(run) {
   const members = run.members.map((it, lane) => new Option(it.name, `${lane}`));
   member.replaceChildren(new Option("All members", ""), ...members);
   showVerdict(run);
+  showCurve(run);
   showImpact(run);
   list();
   lanes.span = Infinity;
-  select();
+  if (run.ending) focus(decisiveEvent(run) ?? steps.at(-1) ?? last);
+  else select();
 }
 
 const legend = {
-  way: "causal chain",
+  way: "data path",
   message: "message (zoom in)",
   cut: "× message lost",
   unsynced: "log not fsynced",

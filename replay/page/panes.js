@@ -22,22 +22,28 @@ const leadingTo = (event, element) => {
 };
 
 /** @type {(run: Run, event: number, text: string, word?: string) => HTMLElement} */
-const link = (run, event, text, word = "") =>
+export const link = (run, event, text, word = "") =>
   leadingTo(event, make("button", "link", make("span", "faint", `${word}${when(run, event)} `), text.slice(0, 320)));
 
 /** @param {Run} run */
 export function showVerdict(run) {
   const { ending } = run;
   const verdict = ending ? `${ending.checker} violated at ${Math.floor(ending.at_ns / 1000) / 1000} ms` : run.said;
-  document.title = byId("verdict").textContent = verdict;
+  document.title = verdict;
+  byId("verdict").textContent = run.headline ?? verdict;
+  byId("invariant").textContent = ending && `${verdict}. Invariant: ${run.invariant}`;
   byId("title").textContent = `${run.title}, ${run.first > 1 ? "the last " : ""}${run.at.length} events`;
   byId("warning").hidden = !run.warning;
   byId("warning").textContent = `Warning: ${run.warning}`;
   byId("about").hidden = !run.scenario;
   byId("scenario").textContent = run.scenario;
   byId("sides").hidden = byId("violation").hidden = !ending;
-  byId("expected").replaceChildren(make("p", "", run.invariant), ...run.expected.map((row) => link(run, ...row)));
-  byId("actual").replaceChildren(make("p", "", ending?.detail ?? ""), ...run.actual.map((row) => link(run, ...row)));
+  const rows = run.story.map(([event, members, text, part]) => {
+    const cells = [when(run, event), members.replaceAll(",", " "), text];
+    const spans = cells.map((cell, column) => make("span", column ? "" : "faint", cell));
+    return leadingTo(event, make("button", `link ${part}`, ...spans));
+  });
+  byId("story").replaceChildren(...rows);
 }
 
 /** @param {Run} run */

@@ -8,6 +8,7 @@
  * @typedef {Outages & {kind: string, machine: string | null, start_ms: number, duration_ms: number}} FaultImpact
  * @typedef {Record<"write_latency_us" | "read_latency_us" | "watch_lag_us", Percentiles>} Latencies
  * @typedef {Record<"failed" | "indeterminate" | "leases_lost", number>} Losses
+ * @typedef {{runs: number, points: {at_ns: number, failed: number}[], event: number | null, conclusion: string}} Curve
  * @typedef {object} Run
  * @property {string} title
  * @property {string} said
@@ -18,9 +19,10 @@
  * @property {{checker: string, kind: string, detail: string, at_ns: number} | null} ending
  * @property {number} first  The number of its first event.
  * @property {string} invariant
- * @property {[number, string][]} expected
- * @property {[number, string][]} actual
- * @property {number[]} way
+ * @property {string | null} headline  The message of the violation, with short IDs.
+ * @property {[number, string, string, string][]} story  The event, members, text and part of each row.
+ * @property {Curve | null} curve  As `bisect --json` prints it.
+ * @property {number[]} way  The data path.
  * @property {number[]} outline
  * @property {number[]} at  In microseconds. This and the next four have something for each event.
  * @property {(number | null)[]} lane
@@ -58,3 +60,6 @@ export const when = (run, event) => `${(run.at[event] / 1000).toFixed(3)} ms`;
 
 /** @type {(run: Run, event: number) => string} */
 export const where = (run, event) => run.members[run.lane[event] ?? -1]?.name ?? "--";
+
+/** @type {(run: Run) => number | null} */
+export const decisiveEvent = ({ curve, first }) => (curve?.event ? curve.event - first : null);

@@ -9,6 +9,7 @@ use detcd_scenarios::seeds::{SeedRange, parse_seed, parse_seeds};
 use detcd_sim::facts::KINDS;
 use detcd_sim::machine::MachineId;
 
+use crate::short_ids::Id;
 use crate::subjects::Subject;
 
 /// Replay, shrink and inspect a deterministic simulator run, or a recording of real detcd members
@@ -37,6 +38,8 @@ pub enum Command {
     Explain(ViewArgs),
     /// Find the latest fault, operation or message whose removal makes the run pass, and show where the runs diverge
     Diff(DiffArgs),
+    /// Plot the probability of a failure against the time from which the run is reseeded, and find where it jumps
+    Bisect(BisectArgs),
     /// Write a self-contained HTML report of a run; for a failure it has both the shrunk and the full run
     Report(ReportArgs),
     /// Step forwards and backwards through a run in an interactive terminal view
@@ -45,7 +48,7 @@ pub enum Command {
     State(StateArgs),
 }
 
-/// Arguments that select the run to replay. Every subcommand but `shrink` takes them.
+/// Arguments that select the run to replay. Every subcommand but `shrink` and `bisect` takes them.
 #[derive(Args, Clone, Debug, Default)]
 pub struct RunSelector {
     /// The run: a failure file written by `detcd-sim run`, SCENARIO:SEED, a client history, a directory written by
@@ -124,7 +127,31 @@ pub struct ReportArgs {
     /// Do not shrink; report only the given run
     #[arg(long, conflicts_with = "for_time")]
     pub no_shrink: bool,
+    /// Time limit for the curve of `bisect`, which the report shows for the shrunk run
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s")]
+    pub bisect_for: Duration,
 }
+
+/// Arguments of `detcd-replay bisect`.
+#[derive(Args, Debug)]
+pub struct BisectArgs {
+    /// The failing run: a failure file, preferably a shrunk one, or SCENARIO:SEED
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Number of reseeded runs for each point of the curve
+    #[arg(long, value_name = "N", default_value_t = BISECT_RUNS)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub runs: u64,
+    /// Stop after this time, or on Ctrl-C, and show the points so far
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub for_time: Duration,
+    /// Print the result as one JSON object
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// The default number of reseeded runs for each point of a curve.
+pub(crate) const BISECT_RUNS: u64 = 32;
 
 /// Arguments of `detcd-replay state`.
 #[derive(Args, Debug)]
@@ -182,39 +209,40 @@ pub struct TraceArgs {
     /// Show only events of these kinds (comma-separated)
     #[arg(long, value_delimiter = ',', value_parser = KINDS.map(|(name, _)| name))]
     pub kind: Vec<String>,
-    /// Show only the client operation with this number, and its path through the cluster. --op, --watcher, --key and
+    /// Show only what happens to the client operation with this number or short name. --op, --watcher, --key and
     /// --lease can be repeated and combined; an event is shown if it matches any of them
-    #[arg(long, value_name = "N")]
-    pub op: Vec<u64>,
-    /// Show only events of the watcher with this number
-    #[arg(long, value_name = "N")]
-    pub watcher: Vec<u64>,
+    #[arg(long, value_name = "N", value_parser = parse_op)]
+    pub op: Vec<Id>,
+    /// Show only events of the watcher with this number or short name
+    #[arg(long, value_name = "N", value_parser = parse_watcher)]
+    pub watcher: Vec<Id>,
     /// Show only requests, writes and watch events that involve this key
     #[arg(long)]
     pub key: Vec<String>,
-    /// Show only events that involve this lease. Give the ID in decimal, as traces print it, or prefix 0x to the
+    /// Show only events that involve this lease. Give its short name or its decimal ID, or prefix 0x to the
     /// hexadecimal ID that etcdctl and violation messages print
     #[arg(long, value_name = "ID", value_parser = parse_lease, allow_hyphen_values = true)]
-    pub lease: Vec<i64>,
+    pub lease: Vec<Id>,
     /// Print each event as one JSON object per line
     #[arg(long)]
     pub json: bool,
 }
 
-impl TraceArgs {
-    /// Returns the keys, operations, watchers and leases to filter events by. An empty list means no filter.
-    pub fn subjects(&self) -> Vec<Subject> {
-        let mut all: Vec<_> = self.key.iter().map(|key| Subject::Keys(key.clone().into(), Vec::new())).collect();
-        all.extend(self.op.iter().copied().map(Subject::Op));
-        all.extend(self.watcher.iter().copied().map(Subject::Watcher));
-        all.extend(self.lease.iter().copied().map(Subject::Lease));
-        all
-    }
+fn parse_op(text: &str) -> Result<Id, &'static str> {
+    let full = text.parse().ok().map(|id| Id::Full(Subject::Op(id)));
+    full.or(Id::short('o', text)).ok_or("expected the number of an operation, or a short name such as o1")
 }
 
-fn parse_lease(text: &str) -> Result<i64, &'static str> {
+fn parse_watcher(text: &str) -> Result<Id, &'static str> {
+    let full = text.parse().ok().map(|id| Id::Full(Subject::Watcher(id)));
+    full.or(Id::short('w', text)).ok_or("expected the number of a watcher, or a short name such as w1")
+}
+
+fn parse_lease(text: &str) -> Result<Id, &'static str> {
     let hexadecimal = |digits| u64::from_str_radix(digits, 16).map(u64::cast_signed);
-    text.strip_prefix("0x").map_or_else(|| text.parse(), hexadecimal).map_err(
-        |_| "expected a decimal lease ID such as 255, or 0x followed by the hexadecimal ID that etcdctl prints",
+    let full = text.strip_prefix("0x").map_or_else(|| text.parse(), hexadecimal).map(|id| Id::Full(Subject::Lease(id)));
+    full.ok().or(Id::short('L', text)).ok_or(
+        "expected a decimal lease ID such as 255, 0x followed by the hexadecimal ID that etcdctl prints, or a short \
+         name such as L1",
     )
 }

@@ -36,7 +36,7 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
     Origin::Simulated(Box::new(Simulated { options, ..(**run).clone() })).play(
         failing[0].at..u64::MAX,
         &mut |line| {
-            passing.extend((line.event >= failing[0].event).then(|| line.clone()));
+            passing.extend((line.event >= failing[0].event).then(|| timeline.ids.line(line)));
         },
     )?;
     let common = failing.iter().zip(&passing).take_while(|(one, other)| one.digest == other.digest).count();
@@ -73,7 +73,9 @@ fn neighbours(run: &Simulated, timeline: &Timeline, end: u64, removal: Removal) 
         }
         Removal::Operation => {
             for op in plan.ops.iter().rev().filter(|op| op.at <= end) {
-                add(format!("operation {} ({:?})", op.id, op.kind), &|less| less.removed_ops.extend([op.id]));
+                add(format!("operation {}", timeline.ids.shorten(&op.id.to_string())), &|less| {
+                    less.removed_ops.extend([op.id])
+                });
             }
         }
         Removal::Message => {

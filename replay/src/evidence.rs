@@ -1,16 +1,10 @@
-//! Collects the evidence for a violation: the invariant, the expected and actual behaviour, and the causal chain.
+//! Collects the evidence for a violation: the invariant, what its message names, and what happened to that.
 
 use std::collections::BTreeSet;
 
-use detcd_scenarios::row::Verdict;
-use detcd_sim::describe;
-use detcd_sim::history::HistoryEvent;
-use detcd_sim::report::TraceLine;
-
+use crate::story::{self, Part, Row};
 use crate::subjects::Subject;
-use crate::timeline::{Timeline, changes_cluster};
-
-const ROWS_MAX: usize = 6;
+use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
 const INVARIANTS: [(&str, &str); 46] = [
@@ -62,117 +56,40 @@ const INVARIANTS: [(&str, &str); 46] = [
     ("work", "A step scans a bounded number of keys, and small requests cannot take the store far beyond its quota."),
 ];
 
-/// The index of an event, and a statement about it.
-pub(crate) type Row = (usize, String);
-
 /// What the views show about a violation. All fields are empty for a run that passes.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
     pub invariant: &'static str,
-    /// The operations, watchers and leases that the violation names.
+    /// The operations, watchers and leases that the violation is about.
     pub named: BTreeSet<Subject>,
-    /// The requests of those operations and watchers, and the revisions that changed their keys.
-    pub expected: Vec<Row>,
-    /// The responses that they received.
-    pub actual: Vec<Row>,
-    /// The indexes of the events that led to the violation.
-    pub causal_chain: BTreeSet<usize>,
+    /// The most telling steps that led to the violation, in order. They fit on a screen.
+    pub story: Vec<Row>,
+    /// The indexes of all events that touch the offending data.
+    pub data_path: BTreeSet<usize>,
 }
 
 impl Evidence {
     pub fn of(timeline: &Timeline) -> Evidence {
-        let (Some(ending), last) = (&timeline.ending, timeline.lines.len() - 1) else { return Evidence::default() };
+        let Some(ending) = &timeline.ending else { return Evidence::default() };
         let invariant = INVARIANTS.iter().find(|(checker, _)| *checker == ending.checker);
         let invariant =
             invariant.map_or("The simulator itself runs without an internal error.", |(_, invariant)| invariant);
         // A program's own message names no operation, but its first mistake does.
         let warning = timeline.lines.iter().find_map(|line| line.text.strip_prefix(detcd_sim::facts::WARNING));
-        let named = named_in(if ending.checker == "program" { warning.unwrap_or_default() } else { &ending.detail });
-        let mut evidence = Evidence { invariant, named, ..Evidence::default() };
-        evidence.gather(timeline);
-        if evidence.actual.is_empty() {
-            evidence.gather_by_others(timeline, &ending.detail);
-        }
-        // What did not happen has no last step.
-        let ends = evidence.actual.last().map(|row| row.0).into_iter();
-        let ends = ends.chain((ending.kind != Verdict::Liveness).then_some(last));
-        let rows = evidence.expected.iter().chain(&evidence.actual).map(|row| row.0);
-        evidence.causal_chain = ends.flat_map(|end| timeline.causes(end)).chain(rows).collect();
-        // Of a disk's steps that only lead to its next one, there are dozens at each start.
-        evidence
-            .causal_chain
-            .retain(|at| *at == last || timeline.lines[*at].facts.kind != "disk" || has_notes(&timeline.lines[*at]));
-        let is_asked = |cause: usize| evidence.expected.iter().any(|row| row.0 == cause);
-        let arrives = |index: &usize| matches!(timeline.lines[*index].facts.kind, "call" | "stream");
-        evidence
-            .causal_chain
-            .extend((0..=last).filter(arrives).filter(|index| timeline.cause(*index).is_some_and(is_asked)));
-        evidence
+        let detail = if ending.checker == "program" { warning.unwrap_or_default() } else { &ending.detail };
+        let mut named = named_in(detail);
+        named.extend(story::words(detail).filter_map(|word| timeline.ids.subjects.get(word).cloned()));
+        let rows = story::rows(timeline, ending, &mut named);
+        let story = story::summary(rows.clone());
+        let own = rows.iter().filter(|row| matches!(row.part, Part::Main | Part::Routine));
+        let data_path = own.chain(story.iter().filter(|row| row.part == Part::Related)).map(|row| row.event).collect();
+        Evidence { invariant, named, story, data_path }
     }
-
-    /// Fallback when no response is involved: shows the Lock or Election call in which the violation appeared, or else
-    /// the faults, restarts and elections of the members that its message names.
-    fn gather_by_others(&mut self, timeline: &Timeline, detail: &str) {
-        let conversation = timeline.lines.last().and_then(|line| line.facts.conversation);
-        let is_named = |name: String| detail.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
-        let row = |(index, line): (usize, &TraceLine)| match (conversation, line.machine) {
-            (Some(_), _) => (line.facts.conversation == conversation).then(|| (index, line.text.clone())),
-            (None, at) => at
-                .filter(|at| changes_cluster(line) && is_named(at.to_string()))
-                .map(|at| (index, format!("{at} {}", line.text))),
-        };
-        self.actual = timeline.lines.iter().enumerate().rev().filter_map(row).take(ROWS_MAX).collect();
-        self.actual.reverse();
-    }
-
-    fn gather(&mut self, timeline: &Timeline) {
-        let (mut theirs, mut keys, mut revisions) = (self.named.clone(), Vec::new(), Vec::new());
-        let history =
-            timeline.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
-        for (index, event) in history {
-            let about = Subject::requested_in(event);
-            let is_theirs = about.iter().any(|one| self.named.contains(one));
-            if is_theirs {
-                theirs.extend(about.first().cloned());
-                keys.extend(about);
-            }
-            match event {
-                HistoryEvent::Invoke { op, request, .. } if is_theirs => {
-                    self.expected.push((index, format!("operation {} requests: {}", op.0, describe::request(request))));
-                }
-                HistoryEvent::WatchOpen { .. } if is_theirs => {
-                    self.expected.push((index, timeline.lines[index].text.clone()))
-                }
-                HistoryEvent::Return { op, outcome } if theirs.contains(&Subject::Op(op.0)) => {
-                    self.actual.push((index, format!("operation {} returns: {}", op.0, describe::outcome(outcome))));
-                }
-                HistoryEvent::WatchReceive { watcher, response } if theirs.contains(&Subject::Watcher(watcher.0)) => {
-                    self.actual
-                        .push((index, format!("watcher {} receives: {}", watcher.0, describe::watched(response))));
-                }
-                HistoryEvent::Revision { revision, events } => revisions.push((index, revision, events)),
-                _ => {}
-            }
-        }
-        let is_theirs = |key: &[u8]| keys.iter().any(|one| one.meets(&Subject::Keys(key.to_vec(), Vec::new())));
-        revisions.retain(|(.., events)| events.iter().flat_map(|event| &event.kv).any(|kv| is_theirs(&kv.key)));
-        for rows in [&mut self.expected, &mut self.actual] {
-            rows.drain(..rows.len().saturating_sub(ROWS_MAX));
-        }
-        for (index, revision, events) in &revisions[revisions.len().saturating_sub(ROWS_MAX)..] {
-            self.expected.push((*index, format!("revision {revision}: {}", describe::events(events))));
-        }
-        self.expected.sort_by_key(|row| row.0);
-    }
-}
-
-fn has_notes(line: &TraceLine) -> bool {
-    line.facts.notes.iter().any(|note| !matches!(note, detcd_core::Note::Mark(_)))
 }
 
 /// Extracts the operations, watchers and leases that a checker's message names.
-fn named_in(detail: &str) -> BTreeSet<Subject> {
-    let words: Vec<&str> = detail.split(|c: char| !c.is_ascii_alphanumeric()).collect();
+pub(crate) fn named_in(detail: &str) -> BTreeSet<Subject> {
+    let words: Vec<&str> = story::words(detail).collect();
     let subject = |pair: &[&str]| match pair[0] {
         "operation" => pair[1].parse().ok().map(Subject::Op),
         "watcher" => pair[1].parse().ok().map(Subject::Watcher),

@@ -23,13 +23,14 @@ const FAULTS_MAX: usize = 8;
 /// Fails if the run cannot be loaded or replayed.
 pub fn explain(args: &ViewArgs) -> Result<String, UsageError> {
     let timeline = Timeline::of(&Origin::of(&args.which)?, args.to_ms)?;
-    let (Evidence { invariant, named, causal_chain, .. }, lines) = (Evidence::of(&timeline), &timeline.lines);
+    let (Evidence { invariant, named, story, .. }, lines) = (Evidence::of(&timeline), &timeline.lines);
     let mut page = format!("{}: {}\n", timeline.title, timeline.said);
     page.extend(timeline.ending.iter().map(|_| format!("Invariant: {invariant}\n")));
+    page.extend(story.first().map(|_| "\nWhat happened\n"));
+    page.extend(story.iter().map(|row| row.line(&timeline) + "\n"));
     page += &impact(&timeline);
     page += &section("Faults, restarts and leader changes", lines.iter().filter(|line| changes_cluster(line)), 16);
     page += &section("Client requests, responses and revisions", client_events(&timeline, named), CLIENT_EVENTS_MAX);
-    page += &section("Causal chain of the violation", causal_chain.iter().map(|index| &lines[*index]), 16);
     Ok(format!(
         "{page}\nMember state after the last event\n{}",
         timeline.moments.table(lines.len() - 1, false).join("\n")

@@ -38,7 +38,7 @@ pub(crate) fn intervals(timeline: &Timeline, evidence: &Evidence) -> Vec<Interva
         let kind = if evidence.named.contains(&who) { "way" } else { kind };
         if !label.is_empty() {
             open.insert(who, all.len());
-            all.push(Interval { from: at, to: None, label, kind });
+            all.push(Interval { from: at, to: None, label: timeline.ids.shorten(&label), kind });
         } else if let Some(index) = open.remove(&who) {
             (all[index].to, all[index].kind) = (Some(at), kind);
         }

@@ -7,10 +7,12 @@
 //! Simulation and checkers are in `detcd-sim`, and campaigns in `detcd-scenarios`. This crate does no network I/O.
 
 pub mod args;
+pub mod bisect;
 pub mod diff;
 mod evidence;
 pub mod explain;
 pub mod flight;
+mod flow;
 pub mod history;
 mod intervals;
 pub mod moments;
@@ -20,7 +22,9 @@ pub mod program;
 pub mod replay;
 pub mod report;
 pub mod reseed;
+pub mod short_ids;
 pub mod shrink;
+mod story;
 pub mod subjects;
 mod timeline;
 pub mod trace;

@@ -15,6 +15,7 @@ use crate::args::RunSelector;
 use crate::flight::Flight;
 use crate::history::{self, History};
 use crate::replay::{Recorded, Replayed, other_build};
+use crate::short_ids::ShortIds;
 
 /// Nanoseconds per millisecond.
 pub(crate) const MS: u64 = 1_000_000;
@@ -146,6 +147,11 @@ impl Origin {
             Origin::Flight(flight) => flight.warning(),
             Origin::Observed(run) => run.warning.clone(),
         }
+    }
+
+    /// Returns an empty table for the short names of its IDs.
+    pub(crate) fn short_ids(&self) -> ShortIds {
+        ShortIds::new(matches!(self, Origin::Simulated(_)))
     }
 
     /// Returns a title for display: the scenario and seed, or the recorded members and the start time.

@@ -8,7 +8,7 @@ use crate::args::{Cli, Command, RunSelector, ShrinkArgs};
 use crate::flight::{Flight, SHRUNK};
 use crate::origin::warn;
 use crate::replay::{Recorded, Replayed, other_build};
-use crate::{diff, explain, moments, report, reseed, trace, tui};
+use crate::{bisect, diff, explain, moments, report, reseed, trace, tui};
 use detcd_scenarios::extension::program_prefix;
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::{interrupt, trial};
@@ -44,6 +44,7 @@ pub fn main() -> ExitCode {
         }
         Command::Shrink(args) => shrink(&args),
         Command::Explain(args) => explain::explain(&args).map(print_page),
+        Command::Bisect(args) => bisect::bisect(&args).map(print_page),
         Command::State(args) => moments::state(&args).map(print_page),
         Command::Report(args) => report::report(&args).map(print_page),
         Command::Tui(args) => tui::tui(&args).map(|()| ExitCode::SUCCESS),

@@ -9,7 +9,8 @@ use std::path::Path;
 use detcd_scenarios::usage::UsageError;
 use serde_json::{Value, json};
 
-use crate::args::ReportArgs;
+use crate::args::{BISECT_RUNS, ReportArgs};
+use crate::bisect::Curve;
 use crate::evidence::Evidence;
 use crate::intervals::{Interval, intervals};
 use crate::moments::{COLUMNS, Span, cells, written};
@@ -20,10 +21,11 @@ use crate::timeline::{Timeline, is_key_event};
 const PAGE: &str = include_str!("../page/page.html");
 const STYLE: &str = include_str!("../page/page.css");
 /// The page's JavaScript modules, each listed after the modules that it imports.
-const MODULES: [&str; 4] = [
+const MODULES: [&str; 5] = [
     include_str!("../page/run.js"),
     include_str!("../page/lanes.js"),
     include_str!("../page/panes.js"),
+    include_str!("../page/curve.js"),
     include_str!("../page/page.js"),
 ];
 const BEGINNING: &str = "<!doctype html>\n<!-- detcd-replay report -->";
@@ -40,7 +42,10 @@ pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
         true => vec![(origin.name(), Timeline::of(&origin, args.view.to_ms)?)],
         false => pair::timelines(&origin, &args.view, Some(args.for_time))?,
     };
-    write(&args.html, &page(&timelines), !matches!(origin, Origin::Simulated(_))).map_err(unwritten)?;
+    let first = &timelines[0].1;
+    let shrunk = first.run.as_ref().filter(|run| run.source.scenario.only.is_some() && run.options.turn.is_none());
+    let curve = shrunk.and_then(|run| Curve::of(run, first, BISECT_RUNS, args.bisect_for));
+    write(&args.html, &page(&timelines, curve), !matches!(origin, Origin::Simulated(_))).map_err(unwritten)?;
     let summaries = timelines
         .iter()
         .map(|(name, timeline)| format!("{name}, {} events: {}\n", timeline.lines.len(), timeline.said));
@@ -53,16 +58,17 @@ pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
 /// Fails like [`report`].
 pub fn write_report(runs: &[Origin], html: &Path) -> Result<(), UsageError> {
     let timelines = runs.iter().map(|run| Ok((run.name(), Timeline::of(run, None)?)));
-    let page = page(&timelines.collect::<Result<Vec<_>, UsageError>>()?);
+    let page = page(&timelines.collect::<Result<Vec<_>, UsageError>>()?, None);
     let written = check_output_path(html).and_then(|()| write(html, &page, false));
     written.map_err(|error| UsageError(format!("{}: {error}", html.display())))
 }
 
-fn page(timelines: &[(&str, Timeline)]) -> String {
+/// `curve` is that of the first run.
+fn page(timelines: &[(&str, Timeline)], mut curve: Option<Curve>) -> String {
     let mut page = PAGE.replace("<style></style>", &format!("<style>\n{STYLE}</style>"));
     for (name, timeline) in timelines {
         // No key or value may end the element.
-        let data = data(timeline).replace('<', "\\u003c");
+        let data = data(timeline, curve.take()).replace('<', "\\u003c");
         page += &format!("<script type=\"application/json\" title=\"{name}\">{data}</script>\n");
     }
     let code = MODULES.iter().flat_map(|module| module.split_inclusive('\n')).filter(|it| !it.starts_with("import "));
@@ -90,7 +96,7 @@ fn write(path: &Path, page: &str, is_private: bool) -> io::Result<()> {
     file.write_all(page.as_bytes())
 }
 
-fn data(timeline: &Timeline) -> String {
+fn data(timeline: &Timeline, curve: Option<Curve>) -> String {
     let (evidence, moments, lines) = (Evidence::of(timeline), &timeline.moments, &timeline.lines);
     let machines: Vec<_> = moments.members.keys().collect();
     let lane = |machine| machines.binary_search(&machine).ok();
@@ -108,11 +114,16 @@ fn data(timeline: &Timeline) -> String {
     let operations = intervals(timeline, &evidence)
         .into_iter()
         .map(|Interval { from, to, label, kind }| json!({"from": from, "to": to, "label": label, "kind": kind}));
-    let Evidence { invariant, expected, actual, causal_chain, .. } = &evidence;
-    let outline = (0..lines.len()).filter(|at| is_key_event(&lines[*at]) || causal_chain.contains(at));
+    let Evidence { invariant, story, data_path, .. } = &evidence;
+    let story: Value =
+        story.iter().map(|row| json!([row.event, row.place(), row.text, format!("{:?}", row.part)])).collect();
+    let short = |text: String| timeline.ids.shorten(&text);
+    let writes = moments.writes.iter().map(|(at, event)| (at, written(event)));
+    let writes: Value = writes.map(|(at, (key, value))| json!([at, [short(key), value.map(short)]])).collect();
+    let outline = (0..lines.len()).filter(|at| is_key_event(&lines[*at]) || data_path.contains(at));
     let all = json!({
         "title": timeline.title, "said": timeline.said, "ending": timeline.ending, "first": lines[0].event,
-        "invariant": invariant, "expected": expected, "actual": actual, "way": causal_chain,
+        "invariant": invariant, "story": story, "way": data_path, "curve": curve.map(|it| it.json(timeline)),
         "scenario": timeline.scenario, "outline": outline.collect::<Value>(),
         "at": column(&|at| (lines[at].at / 1_000).into()),
         "lane": column(&|at| lines[at].machine.as_ref().and_then(lane).into()),
@@ -122,7 +133,7 @@ fn data(timeline: &Timeline) -> String {
         "columns": COLUMNS, "members": moments.members.iter().map(member).collect::<Value>(),
         "faults": faults.collect::<Value>(), "operations": operations.collect::<Value>(), "warning": timeline.warning,
         "lost": lost.collect::<Value>(), "impact": timeline.impact, "knobs": timeline.knobs,
-        "writes": moments.writes.iter().map(|(at, event)| json!([at, written(event)])).collect::<Value>(),
+        "writes": writes, "headline": timeline.ending.clone().map(|it| short(it.detail)),
     });
     all.to_string()
 }

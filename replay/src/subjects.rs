@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{TxnRequest, request_op};
-use detcd_core::proto::mvccpb::Event;
+use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::report::TraceLine;
 
@@ -22,6 +22,11 @@ pub enum Subject {
 }
 
 impl Subject {
+    /// Returns the number of the operation, if it is one.
+    pub(crate) fn op(&self) -> Option<u64> {
+        if let Subject::Op(op) = self { Some(*op) } else { None }
+    }
+
     /// Returns the operation or watcher that `event` starts, followed by the keys and leases in its request.
     pub(crate) fn requested_in(event: &HistoryEvent) -> Vec<Subject> {
         match event {
@@ -53,10 +58,18 @@ pub struct Subjects {
 impl Subjects {
     /// Returns the subjects of `line`. Call it for every event of the run, in order.
     pub fn of(&mut self, line: &TraceLine) -> BTreeSet<Subject> {
-        use detcd_core::Note::{LeaseExpired, LeaseGone, LeaseGranted};
+        use detcd_core::Note::{
+            LeaseCheckpointProposed, LeaseCheckpointed, LeaseExpired, LeaseGone, LeaseGranted, LeaseRenewed,
+        };
         let mut all: BTreeSet<Subject> = line.facts.history.iter().flat_map(|event| self.of_history(event)).collect();
         for note in &line.facts.notes {
-            if let LeaseGranted { lease, .. } | LeaseExpired { lease, .. } | LeaseGone { lease, .. } = note {
+            if let LeaseGranted { lease, .. }
+            | LeaseExpired { lease, .. }
+            | LeaseGone { lease, .. }
+            | LeaseRenewed { lease }
+            | LeaseCheckpointProposed { lease, .. }
+            | LeaseCheckpointed { lease, .. } = note
+            {
                 all.insert(Subject::Lease(lease.0));
             }
         }
@@ -104,15 +117,33 @@ fn of_request(request: &Request) -> Vec<Subject> {
     }
 }
 
-fn of_txn(txn: &TxnRequest) -> Vec<Subject> {
-    let parts = txn.success.iter().chain(&txn.failure).flat_map(|op| op.request.clone()).map(|op| match op {
+fn parts(txn: &TxnRequest) -> impl Iterator<Item = Request> {
+    txn.success.iter().chain(&txn.failure).flat_map(|op| op.request.clone()).map(|op| match op {
         request_op::Request::RequestRange(range) => Request::Range(range),
         request_op::Request::RequestPut(put) => Request::Put(put),
         request_op::Request::RequestDeleteRange(delete) => Request::DeleteRange(delete),
         request_op::Request::RequestTxn(nested) => Request::Txn(nested),
-    });
+    })
+}
+
+fn of_txn(txn: &TxnRequest) -> Vec<Subject> {
     let compared = txn.compare.iter().map(|compare| keys(&compare.key, &compare.range_end));
-    compared.chain(parts.flat_map(|part| of_request(&part))).collect()
+    compared.chain(parts(txn).flat_map(|part| of_request(&part))).collect()
+}
+
+/// Returns whether `request` has a write for each of the events of a revision.
+pub(crate) fn may_cause(request: &Request, events: &[Event]) -> bool {
+    events.iter().all(|event| match (request, event.r#type(), &event.kv) {
+        (Request::Put(put), EventType::Put, Some(kv)) => {
+            put.key == kv.key && (put.ignore_value || put.value == kv.value)
+        }
+        (Request::DeleteRange(it), EventType::Delete, Some(kv)) => {
+            keys(&it.key, &it.range_end).meets(&keys(&kv.key, &[]))
+        }
+        (Request::LeaseRevoke(_), EventType::Delete, _) => true,
+        (Request::Txn(txn), ..) => parts(txn).any(|part| may_cause(&part, std::slice::from_ref(event))),
+        _ => false,
+    })
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use detcd_sim::plan::Plan;
 use detcd_sim::report::TraceLine;
 
 use crate::moments::StateHistory;
-use crate::origin::{MS, Origin, window};
+use crate::origin::{MS, Origin, Simulated, window};
+use crate::short_ids::ShortIds;
 use crate::subjects::{Subject, Subjects};
 use crate::trace::text_of;
 
@@ -21,15 +22,18 @@ const EVENTS_MAX: usize = 300_000;
 /// The events of a run, the cluster state at each of them, and the verdict.
 pub(crate) struct Timeline {
     pub title: String,
+    /// What repeats the run, if it is simulated.
+    pub run: Option<Box<Simulated>>,
     pub warning: Option<String>,
     /// The scenario as TOML; empty for a recording.
     pub scenario: String,
-    /// The events in order; never empty.
+    /// The events in order, with short IDs in their texts; never empty.
     pub lines: Vec<TraceLine>,
     /// The operations, watchers, keys and leases that each event involves.
     pub about: Vec<BTreeSet<Subject>>,
     /// The state of members, faults and keys at each event.
     pub moments: StateHistory,
+    pub ids: ShortIds,
     pub ending: Option<Ending>,
     /// The verdict, formatted for display.
     pub said: String,
@@ -58,7 +62,7 @@ impl Timeline {
         let start = *times.get(first).ok_or_else(|| UsageError(format!("{} has no events", origin.title())))?;
         let (mut lines, mut about, mut subjects) = (Vec::new(), Vec::new(), Subjects::default());
         let (mut moments, mut left_out) = (StateHistory::default(), 0);
-        let (mut meter, mut now) = (Meter::default(), 0);
+        let (mut meter, mut now, mut ids) = (Meter::default(), 0, origin.short_ids());
         origin.play(start..end, &mut |line| {
             // The clocks of real members may disagree.
             now = line.at.max(now);
@@ -69,10 +73,11 @@ impl Timeline {
                 moments.forget();
             }
             moments.take(line);
+            ids.learn(&its, line.facts.conversation);
             if is_left_out {
                 left_out += 1;
             } else {
-                lines.push(line.clone());
+                lines.push(ids.line(line));
                 about.push(its);
             }
         })?;
@@ -91,23 +96,26 @@ impl Timeline {
             Origin::Flight(_) => (String::new(), None),
         };
         let (title, warning, impact) = (origin.title(), origin.warning(), meter.finish(now));
-        Ok(Timeline { title, warning, scenario, lines, about, moments, ending, said, impact, knobs })
+        let run = if let Origin::Simulated(run) = origin { Some(run.clone()) } else { None };
+        Ok(Timeline {
+            title,
+            run,
+            warning,
+            scenario,
+            lines,
+            about,
+            moments,
+            ending,
+            said: ids.shorten(&said),
+            ids,
+            impact,
+            knobs,
+        })
     }
 
     /// Returns the index of the event that caused the event at `index`.
     pub fn cause(&self, index: usize) -> Option<usize> {
         self.lines[index].facts.cause?.checked_sub(self.lines[0].event).map(|index| index as usize)
-    }
-
-    /// Returns an event and its chain of causes, latest first, back to the timer, client or fault that started it.
-    pub fn causes(&self, index: usize) -> impl Iterator<Item = usize> {
-        let cause = |index: &usize| {
-            self.cause(*index).filter(|cause| {
-                let (line, cause) = (&self.lines[*index], &self.lines[*cause]);
-                line.facts.kind != "timer" || line.at - cause.at < MS
-            })
-        };
-        std::iter::successors(Some(index), cause).take(40)
     }
 }
 
@@ -151,7 +159,7 @@ pub(crate) fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a Tra
 mod tests {
     use super::*;
     use crate::args::RunSelector;
-    use crate::origin::{Observed, Simulated};
+    use crate::origin::Observed;
 
     #[test]
     fn the_impact_of_observed_events_is_that_of_their_run_even_if_few_are_kept() {

@@ -1,6 +1,6 @@
 //! `detcd-replay trace`: prints the events of a run, one per line, as text or JSON.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use detcd_core::Note;
@@ -14,7 +14,9 @@ use detcd_sim::report::TraceLine;
 use serde_json::json;
 
 use crate::args::TraceArgs;
+use crate::flow::{Flow, Step, Wanted};
 use crate::origin::{self, Origin};
+use crate::short_ids::Id;
 use crate::subjects::{Subject, Subjects};
 
 /// Filters events by time and machine.
@@ -53,17 +55,26 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     let window =
         Window { from_ms: args.from_ms, to_ms: args.to_ms, machine: args.node, with_clients: args.with_clients };
     let mut to = io::BufWriter::new(to);
-    let (wanted, mut subjects) = (args.subjects(), Subjects::default());
-    let causal_paths = if args.op.is_empty() { BTreeSet::new() } else { causal_paths(&origin, &args.op) };
+    let (mut wanted, mut subjects, mut ids) = (wanted(args, &origin)?, Subjects::default(), origin.short_ids());
+    let is_filtered = !wanted.is_empty();
+    let ops: BTreeSet<_> = wanted.iter().filter_map(Subject::op).collect();
+    wanted.retain(|it| it.op().is_none());
+    let mut flow = Flow::new(Wanted { ops: ops.clone(), ..Wanted::default() });
     let ending = origin.play(origin::window(args.from_ms, args.to_ms), &mut |line| {
-        let about = subjects.of(line);
-        let is_about = wanted.is_empty() || wanted.iter().any(|one| about.iter().any(|other| one.meets(other)));
+        let mut about = subjects.of(line);
+        ids.learn(&about, line.facts.conversation);
+        let steps = if ops.is_empty() { Vec::new() } else { flow.take(line) };
+        let is_about = !is_filtered || wanted.iter().any(|one| about.iter().any(|other| one.meets(other)));
         let is_of_kind = args.kind.is_empty() || args.kind.iter().any(|kind| kind == line.facts.kind);
         // A gap may hide anything.
         let is_gap = line.facts.missing > 0;
-        let is_wanted =
-            window.shows(line) && (is_gap || is_of_kind && (is_about || causal_paths.contains(&line.event)));
-        if is_wanted && writeln!(to, "{}", if args.json { json_of(line, &about) } else { text_of(line) }).is_err() {
+        if !(window.shows(line) && (is_gap || is_of_kind && (is_about || !steps.is_empty()))) {
+            return;
+        }
+        let part = (!is_gap && !is_about).then(|| part_of(line, steps, &ops, &flow));
+        about.retain(|it| part.is_none() || it.op().is_none_or(|op| ops.contains(&op)));
+        let line = part.as_ref().unwrap_or(line);
+        if writeln!(to, "{}", if args.json { json_of(line, &about) } else { ids.shorten(&text_of(line)) }).is_err() {
             // Nobody reads any more, as after `head`.
             std::process::exit(0);
         }
@@ -78,25 +89,31 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     })
 }
 
-/// Returns the events on the causal path from the request to the response of each of these operations.
-fn causal_paths(origin: &Origin, ops: &[u64]) -> BTreeSet<u64> {
-    let (mut causes, mut begun, mut causal_paths) = (vec![None], BTreeMap::new(), BTreeSet::new());
-    let _reported_by_the_main_replay = origin.play(u64::MAX..u64::MAX, &mut |line| {
-        causes.push(line.facts.cause);
-        for event in &line.facts.history {
-            match event {
-                HistoryEvent::Invoke { op, .. } if ops.contains(&op.0) => drop(begun.insert(*op, line.event)),
-                HistoryEvent::Return { op, .. } if let Some(first) = begun.get(op) => {
-                    let path = std::iter::successors(line.facts.cause, |event| causes[*event as usize]);
-                    causal_paths.extend(path.take_while(|event| event > first));
-                }
-                _ => {}
-            }
-        }
-        // Its arrival, from where it may have travelled with another one.
-        causal_paths.extend(begun.values().filter(|first| line.facts.cause == Some(**first)).map(|_| line.event));
+/// Returns the keys, operations, watchers and leases to filter events by. Short names take a replay to resolve.
+fn wanted(args: &TraceArgs, origin: &Origin) -> Result<Vec<Subject>, UsageError> {
+    let (given, mut ids) = (args.op.iter().chain(&args.watcher).chain(&args.lease), origin.short_ids());
+    if given.clone().any(|id| matches!(id, Id::Short(_))) {
+        let mut subjects = Subjects::default();
+        origin.play(u64::MAX..u64::MAX, &mut |line| ids.learn(&subjects.of(line), line.facts.conversation))?;
+    }
+    let unknown = |name| UsageError(format!("{} has nothing with the short name {name}", origin.title()));
+    let subjects = given.map(|id| match id {
+        Id::Full(subject) => Ok(subject.clone()),
+        Id::Short(name) => ids.subjects.get(name).cloned().ok_or_else(|| unknown(name)),
     });
-    causal_paths
+    subjects.chain(args.key.iter().map(|key| Ok(Subject::Keys(key.clone().into(), Vec::new())))).collect()
+}
+
+/// Reduces an event, which may handle a whole batch, to the steps of these operations.
+fn part_of(line: &TraceLine, steps: Vec<Step>, ops: &BTreeSet<u64>, flow: &Flow) -> TraceLine {
+    let text = steps.into_iter().map(|step| step.text).collect::<Vec<_>>().join("; ");
+    let mut part = TraceLine { text, ..line.clone() };
+    part.facts.history.retain(|event| match event {
+        HistoryEvent::Invoke { op, .. } | HistoryEvent::Return { op, .. } => ops.contains(&op.0),
+        HistoryEvent::Revision { revision, .. } => flow.revisions.get(revision).is_some_and(|op| ops.contains(op)),
+        _ => false,
+    });
+    part
 }
 
 fn json_of(line: &TraceLine, about: &BTreeSet<Subject>) -> String {

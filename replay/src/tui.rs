@@ -1,24 +1,28 @@
 //! `detcd-replay tui`: an interactive terminal view that steps forwards and backwards through a run.
 
+use std::cell::Cell;
 use std::io::{self, Write as _};
 
-use console::{Key, Term, style, truncate_str};
+use console::{Key, Style, Term, style, truncate_str};
 use detcd_scenarios::usage::UsageError;
 
 use crate::args::ViewArgs;
 use crate::evidence::Evidence;
 use crate::intervals::{Interval, intervals};
-use crate::moments::cells;
+use crate::moments::{COLUMNS, cells};
 use crate::origin::{MS, Origin};
 use crate::pair;
 use crate::timeline::{Timeline, is_key_event};
 use crate::trace::text_of;
 
 const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN find  t ms  v view  r run  q";
-const FILTERS: [&str; 3] = ["key events", "all events", "causal chain"];
-const VIEWS: [&str; 4] = ["events", "operations", "keys", "expected and actual"];
+const FILTERS: [&str; 3] = ["key events", "all events", "data path"];
+const VIEWS: [&str; 4] = ["events", "operations", "keys", "what happened"];
 const EVIDENCE: usize = 3;
-const DETAIL_ROWS: usize = 4;
+/// The lanes and the table of members give way if they leave fewer rows than this.
+const VIEW_ROWS_MIN: usize = 8;
+/// The width of the time and the member in a line of a trace.
+const INDENT: usize = 22;
 
 struct Screen {
     timeline: Timeline,
@@ -31,6 +35,10 @@ struct Screen {
     zoom: u32,
     /// One of [`VIEWS`].
     view: usize,
+    /// How many rows of the story, the keys or the selected event are scrolled past.
+    scroll: usize,
+    /// The rows that the last screen showed of it, if more follow.
+    page: Cell<Option<usize>>,
     /// The key that asked for a text, and what is typed so far.
     typing: Option<(char, String)>,
     sought: String,
@@ -80,23 +88,50 @@ pub fn tui(args: &ViewArgs) -> Result<(), UsageError> {
     show(&mut AlternateScreen(term)).map_err(|error| UsageError(format!("terminal I/O failed: {error}")))
 }
 
-fn wrapped(text: &str, width: usize) -> Vec<String> {
-    text.chars().collect::<Vec<_>>().chunks(width.max(1)).map(String::from_iter).collect()
+/// Breaks a text into rows, between words where possible. All rows but the first are indented.
+fn wrapped(text: &str, width: usize, indent: usize) -> Vec<String> {
+    let (mut rows, mut rest, mut margin) = (Vec::new(), text, 0);
+    while let Some((full, _)) = rest.char_indices().nth((width - margin).max(1)) {
+        let end = rest[..full].rfind(' ').filter(|space| *space > full / 2).unwrap_or(full);
+        rows.push(format!("{:margin$}{}", "", &rest[..end]));
+        (rest, margin) = (rest[end..].trim_start(), indent.min(width / 3));
+    }
+    rows.push(format!("{:margin$}{rest}", ""));
+    rows
+}
+
+/// Moves the columns of the member table that do not fit into a second table.
+fn split_columns(table: Vec<String>, width: usize) -> [Vec<String>; 2] {
+    if table.iter().all(|row| row.chars().count() <= width) {
+        return [table, Vec::new()];
+    }
+    let starts = COLUMNS.map(|column| table[0].find(column).unwrap_or(0));
+    let cut = starts.into_iter().rfind(|start| *start <= width).unwrap_or(starts[0]);
+    let left = table.iter().map(|row| row.chars().take(cut).collect());
+    let right = table.iter().map(|row| row.chars().take(starts[0]).chain(row.chars().skip(cut)).collect::<String>());
+    [left.collect(), right.flat_map(|row| wrapped(&row, width, starts[0])).collect()]
+}
+
+fn legend() -> [String; 2] {
+    let [leader, follower, cut, path] = [style("L").green(), style("-").blue(), style("red").red(), style("*").red()];
+    [
+        format!("     {leader} leader  {follower} follower  p pre-candidate  c candidate  l loading  r repairing"),
+        format!("     h halted  u unknown  blank: down  {cut}: link cut  {path} data path  > selected"),
+    ]
 }
 
 impl Screen {
     fn new(timeline: Timeline) -> Screen {
         let (evidence, selected) = (Evidence::of(&timeline), timeline.lines.len() - 1);
         let (intervals, remark) = (intervals(&timeline, &evidence), timeline.warning.clone());
-        let (filter, zoom, view, typing, sought) = Default::default();
-        Screen { timeline, evidence, intervals, selected, filter, zoom, view, typing, sought, remark }
+        let (filter, zoom, view, scroll, page, typing, sought) = Default::default();
+        Screen { timeline, evidence, intervals, selected, filter, zoom, view, scroll, page, typing, sought, remark }
     }
 
     /// The events that the filter lets through, from the selected one on in one direction.
     fn listed(&self, is_forwards: bool) -> impl Iterator<Item = usize> {
         let is_listed = |at: &usize| {
-            self.evidence.causal_chain.contains(at)
-                || [is_key_event(&self.timeline.lines[*at]), true, false][self.filter]
+            self.evidence.data_path.contains(at) || [is_key_event(&self.timeline.lines[*at]), true, false][self.filter]
         };
         self.onwards(is_forwards).filter(is_listed)
     }
@@ -131,6 +166,7 @@ impl Screen {
             (self.timeline.lines[self.selected].at, self.window().1 / 50, self.timeline.lines.len() - 1);
         let mut to = None;
         self.remark = None;
+        self.scroll = self.page.take().filter(|_| key == Key::Char(' ')).map_or(0, |rows| self.scroll + rows);
         match (self.typing.take(), key) {
             (_, Key::CtrlC) | (None, Key::Char('q')) => return false,
             (Some(('t', ms)), Key::Enter) => {
@@ -222,77 +258,85 @@ impl Screen {
     }
 
     /// What was written last comes first.
-    fn keys(&self, height: usize) -> Vec<String> {
+    fn keys(&self, width: usize) -> Vec<String> {
         let mut keys: Vec<_> = self.timeline.moments.keys_with_indexes(self.selected).collect();
         keys.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
-        if keys.len() > height {
-            keys[height - 1].1 =
-                format!("  and {} more; `detcd-replay state` prints all keys", keys.len() - height + 1);
-        }
-        keys.into_iter()
-            .map(|(at, row)| if at == self.selected { style(row).reverse().to_string() } else { row })
+        let rows = |(at, key): (usize, String)| {
+            let look = if at == self.selected { Style::new().reverse() } else { Style::new() };
+            wrapped(&self.timeline.ids.shorten(&key), width, 4).into_iter().map(move |it| look.apply_to(it).to_string())
+        };
+        keys.into_iter().flat_map(rows).collect()
+    }
+
+    fn story(&self, width: usize) -> Vec<String> {
+        let Evidence { invariant, story, .. } = &self.evidence;
+        let head = self.timeline.ending.iter().flat_map(|_| wrapped(&format!("Invariant: {invariant}"), width, 2));
+        head.chain(story.iter().flat_map(|row| wrapped(&format!(" {}", row.line(&self.timeline)), width, INDENT)))
             .collect()
     }
 
-    fn sides(&self, width: usize) -> Vec<String> {
-        let Evidence { invariant, expected, actual, .. } = &self.evidence;
-        let sides = [(format!("Expected: {invariant}"), expected), (format!("Actual: {}", self.timeline.said), actual)];
-        let side = |(head, rows): (String, &Vec<(usize, String)>)| {
-            [wrapped(&head, width), rows.iter().map(|row| format!("  {}", row.1)).collect()].concat()
-        };
-        sides.map(side).concat()
+    /// Returns the current page of rows that may be more than `height`.
+    fn paged(&self, mut rows: Vec<String>, height: usize) -> Vec<String> {
+        rows.drain(..self.scroll.min(rows.len()));
+        self.page.set((rows.len() > height).then_some(height - 1));
+        if rows.len() > height {
+            rows.truncate(height - 1);
+            rows.push(style("  space shows more").dim().to_string());
+        }
+        rows
     }
 
-    fn list(&self, height: usize) -> Vec<String> {
-        let after: Vec<usize> = self.listed(true).take(height).collect();
-        let before: Vec<usize> = self.listed(false).take(height - 1 - after.len().min(height / 2)).collect();
-        let row = |at: usize| {
-            let mark = if at == self.selected {
-                '>'
-            } else if self.evidence.causal_chain.contains(&at) {
-                '*'
-            } else {
-                ' '
+    /// The selected event, and as many whole events around it as fit.
+    fn list(&self, height: usize, width: usize) -> Vec<String> {
+        let event = |at: usize| -> Vec<String> {
+            let (mark, look) = match at {
+                _ if at == self.selected => ('>', Style::new().reverse()),
+                _ if self.evidence.data_path.contains(&at) => ('*', Style::new().red()),
+                _ => (' ', Style::new()),
             };
-            let row = style(format!("{mark}{}", text_of(&self.timeline.lines[at])));
-            match mark {
-                '>' => row.reverse(),
-                '*' => row.red(),
-                _ => row,
-            }
-            .to_string()
+            let rows = wrapped(&format!("{mark}{}", text_of(&self.timeline.lines[at])), width, INDENT);
+            rows.into_iter().map(|row| look.apply_to(row).to_string()).collect()
         };
-        before.into_iter().rev().chain([self.selected]).chain(after).map(row).collect()
+        let mut rows = self.paged(event(self.selected), height);
+        let mut sides = [false, true].map(|is_forwards| self.listed(is_forwards).map(event).peekable());
+        for side in (0..2 * height).map(|turn| turn % 2) {
+            if let Some(more) = sides[side].next_if(|more| rows.len() + more.len() <= height) {
+                let at = side * rows.len();
+                rows.splice(at..at, more);
+            }
+        }
+        rows
     }
 
     fn rows(&self, height: usize, width: usize) -> Vec<String> {
         let ((from, span), line) = (self.window(), &self.timeline.lines[self.selected]);
-        let rule = |text: String| style(format!("{:─<width$}", format!("── {text} "))).dim().to_string();
-        let mut rows = vec![style(format!("{}: {}", self.timeline.title, self.timeline.said)).bold().to_string()];
-        let table = self.timeline.moments.table(self.selected, true);
-        if height >= 2 * table.len() + DETAIL_ROWS + 6 {
-            rows.extend(self.lanes(width));
-        }
-        rows.extend(table);
-        let name = if self.view == 0 { FILTERS[self.filter] } else { VIEWS[self.view] };
-        rows.push(rule(format!("{name}; timeline from {} to {} ms", from / MS, (from + span) / MS)));
-        let end = height.saturating_sub(DETAIL_ROWS + 2).max(rows.len() + 1);
-        rows.extend(match VIEWS[self.view] {
-            "events" => self.list(end - rows.len()),
-            "operations" => self.operations(end - rows.len(), width),
-            "keys" => self.keys(end - rows.len()),
-            _ => self.sides(width),
-        });
-        if self.view != EVIDENCE {
-            rows.resize(end, String::new());
-            rows.push(rule(format!("event {}", line.event)));
-            rows.extend(wrapped(&line.text, width));
-        }
-        rows.resize(height.saturating_sub(1), String::new());
+        let title = wrapped(&format!("{}: {}", self.timeline.title, self.timeline.said), width, 2);
+        let mut rows: Vec<_> = title.iter().map(|row| style(row).bold().to_string()).collect();
         let typed =
             self.typing.as_ref().map(|(key, text)| format!("{}: {text}", if *key == 't' { "ms" } else { "find" }));
-        rows.push(typed.or(self.remark.clone()).unwrap_or(KEYS.into()));
-        rows.iter().map(|row| truncate_str(row, width, "").into_owned()).collect()
+        let footer = wrapped(&typed.or(self.remark.clone()).unwrap_or(KEYS.into()), width, 0);
+        let end = height.saturating_sub(footer.len());
+        let mut table = self.timeline.moments.table(self.selected, true);
+        let faults = wrapped(&table.pop().unwrap_or_default(), width, 4);
+        let [left, right] = split_columns(table, width);
+        for panel in [[self.lanes(width), legend().into()].concat(), left, faults, right] {
+            if self.view != EVIDENCE && rows.len() + panel.len() + VIEW_ROWS_MIN <= end {
+                rows.extend(panel);
+            }
+        }
+        let name = if self.view == 0 { FILTERS[self.filter] } else { VIEWS[self.view] };
+        let rule =
+            format!("── {name}; event {}; timeline from {} to {} ms ", line.event, from / MS, (from + span) / MS);
+        rows.push(style(format!("{rule:─<width$}")).dim().to_string());
+        let room = end.saturating_sub(rows.len()).max(1);
+        rows.extend(match VIEWS[self.view] {
+            "events" => self.list(room, width),
+            "operations" => self.operations(room, width),
+            "keys" => self.paged(self.keys(width), room),
+            _ => self.paged(self.story(width), room),
+        });
+        rows.resize(end, String::new());
+        rows.iter().chain(&footer).take(height).map(|row| truncate_str(row, width, "").into_owned()).collect()
     }
 }
 
@@ -300,6 +344,22 @@ impl Screen {
 mod tests {
     use super::*;
     use crate::args::RunSelector;
+
+    #[test]
+    fn a_small_terminal_has_the_legend_and_pages_through_all_of_the_story() {
+        let origin = Origin::of(&RunSelector { what: "must-fail:1".into(), ..RunSelector::default() });
+        let mut screen = Screen::new(origin.and_then(|it| Timeline::of(&it, None)).expect("it runs"));
+        let letters = |text: String| console::strip_ansi_codes(&text).replace(' ', "");
+        let first = letters(screen.rows(24, 80).concat());
+        assert!(first.contains("Lleader") && first.contains(&letters(screen.timeline.said.clone())), "{first}");
+        assert!(first.contains(&letters(screen.timeline.lines[screen.selected].text.clone())), "{first}");
+        let mut seen = Vec::new();
+        for key in "e   ".chars() {
+            screen.press(Key::Char(key));
+            seen.extend(screen.rows(24, 80));
+        }
+        assert!(screen.story(80).len() > 20 && screen.story(80).iter().all(|row| seen.contains(row)));
+    }
 
     #[test]
     fn keys_lead_back_and_forth_and_each_screen_fits_its_terminal() {
@@ -324,6 +384,6 @@ mod tests {
         assert!(!after("v").contains("of revision") && after("G").contains("of revision") && after("vv---") == end);
         assert!(after("/IS LEADER\n").contains("Candidate→Leader"));
         assert!(after("/quux\n").contains("no event matches") && !after("t5\n").contains("  Leader"));
-        assert!(after("e").contains("Expected: Each operation") && !screen.press(Key::Char('q')));
+        assert!(after("e").contains("Invariant: Each operation") && !screen.press(Key::Char('q')));
     }
 }

@@ -8,7 +8,7 @@ use detcd_core::types::{CallId, DiskOp, NodeId, StreamId};
 use detcd_core::{Effect, Input, Note, Role, StreamOp};
 use detcd_recording::{Done, Happening, Step, Watchers, fingerprint};
 use detcd_sim::describe;
-use detcd_sim::facts::Facts;
+use detcd_sim::facts::{Facts, Io};
 use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId, says_nothing_was_done};
 use detcd_sim::machine::MachineId;
 use detcd_sim::members::Members;
@@ -111,6 +111,8 @@ impl EventBuilder {
             }
             lane.store = Some(self.keys.follow(lane.machine, before, step, &mut facts));
         }
+        facts.proposals(step.proposals.iter().cloned());
+        step.out.effects.iter().for_each(|effect| facts.effect(effect, &self.members));
         step.out.effects.iter().for_each(|effect| self.effect(lane, effect, watchers, &mut facts.history));
         for done in &step.was.done {
             if let Done::Ended(stream) = done {
@@ -135,6 +137,7 @@ impl EventBuilder {
 
     /// Records the input in `facts`, and returns the kind of its event.
     fn input(&mut self, lane: &mut MemberTrack, input: &Input, facts: &mut Facts) -> &'static str {
+        facts.input(input);
         match input {
             Input::Peer { from, frame } => {
                 (facts.from, facts.frame) = (self.members.machine_of(*from), Some(frame.clone()));
@@ -145,6 +148,7 @@ impl EventBuilder {
                 self.number += 1;
                 let (op, client) = (OpId(self.number), ClientId(0));
                 lane.calls.insert(*call, op);
+                facts.io.push(Io::Called(*call, op));
                 facts.history.push(HistoryEvent::Invoke { op, client, request: request.clone() });
                 "call"
             }

@@ -13,6 +13,7 @@ use detcd_sim::weather::nth;
 use indicatif::ProgressBar;
 
 use super::case::Case;
+use crate::evidence::named_in;
 
 /// The state of a shrink: the smallest failing run so far, and the remaining budget.
 pub(super) struct Search {
@@ -35,7 +36,7 @@ impl Search {
         self.began.elapsed() >= self.time || self.runs >= self.runs_max || interrupt::has_come()
     }
 
-    /// Makes the first candidate that fails the same checker the new best case, and returns its index.
+    /// Makes the first candidate that fails the same checker, and as clearly, the new best case. Returns its index.
     pub fn take_first(&mut self, candidates: impl IntoIterator<Item = Case>) -> Option<usize> {
         let (best, extra_seeds, salt) = (self.best.clone(), self.extra_seeds, self.runs);
         let others = candidates.into_iter().enumerate().filter(|(_, case)| *case != best);
@@ -79,5 +80,30 @@ fn fail_alike(one: &RunReport, other: &RunReport) -> bool {
         it.detail.split(' ').next().filter(|_| ["expect", "program"].contains(&it.checker)).map(String::from)
     };
     let how = |report: &RunReport| report.verdict.violation().map(|it| (it.checker, it.kind, subject(it)));
-    how(one) == how(other)
+    let clarity = |report: &RunReport| report.verdict.violation().map(|it| clarity(&it.detail));
+    how(one) == how(other) && clarity(one) >= clarity(other)
+}
+
+/// Ranks a message: one that states the cause is best, and then one that names something that a report can follow.
+fn clarity(detail: &str) -> (bool, bool) {
+    (detail.contains(" was applied "), !named_in(detail).is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_sim::Verdict;
+    use detcd_sim::check::ViolationKind;
+
+    use super::*;
+
+    #[test]
+    fn a_smaller_run_may_have_a_clearer_message_but_not_a_vaguer_one() {
+        let details =
+            ["revision 8 belongs to no operation", "operation 7: it has 2 keys", "operation 9 was applied twice"];
+        let reports = details.map(|detail| {
+            let violation = Violation { kind: ViolationKind::Safety, checker: "any", at: 0, detail: detail.into() };
+            RunReport { verdict: Verdict::Broken(violation), ..RunReport::default() }
+        });
+        assert!(reports.windows(2).all(|pair| fail_alike(&pair[1], &pair[0]) && !fail_alike(&pair[0], &pair[1])));
+    }
 }

@@ -27,6 +27,9 @@ fn an_operation_is_followed_through_the_cluster_and_a_key_through_the_run() {
     assert!(way.len() < 30 && way.last() == Some(last) && way[0]["about"] == last["about"], "{way:?}");
     assert!(["call", "disk"].iter().all(|kind| way.iter().any(|event| event["kind"] == *kind)), "{way:?}");
     assert_eq!(events(&["--op", &op, "--kind", "client,fault"]).len(), 2);
+    let text = said(&["trace", RUN, "--op", &op], 0);
+    assert!(["applies entry", "writes entry"].iter().all(|step| text.matches(step).count() >= 2), "{text}");
+    assert!(text.split("op ").skip(1).all(|rest| rest.starts_with(&op)) && !text.contains("heartbeat"), "{text}");
 
     let (of_key, subject) = (events(&["--key", key]), json!({"key": key, "range_end": ""}));
     let names_it = |event: &&Value| event["about"].as_array().is_some_and(|about| about.contains(&subject));
@@ -94,6 +97,25 @@ fn reseeded_runs_are_counted_and_each_can_be_inspected() {
 }
 
 #[test]
+fn bisection_finds_that_the_canary_fails_with_any_timing() {
+    let curve = said(&["bisect", RUN, "--runs", "2", "--json", "--for", "10m"], 0);
+    let curve: Value = serde_json::from_str(&curve).expect("JSON");
+    let points = curve["points"].as_array().expect("a list");
+    assert!(points.len() > 4 && points.iter().all(|point| point["failed"] == 2) && curve["event"].is_null(), "{curve}");
+    said(&["bisect", RUN, "--runs", "0"], 64);
+}
+
+#[test]
+fn a_short_name_selects_what_its_long_id_does() {
+    let first = said(&["trace", "calm:1", "--op", "o1", "--json"], 0);
+    let first: Value = serde_json::from_str(first.lines().next().expect("its request")).expect("JSON");
+    let long = first["about"][0]["op"].to_string();
+    let text = said(&["trace", "calm:1", "--op", &long], 0);
+    assert!(text.contains("begins op o1:") && !text.contains(&long), "{text}");
+    said(&["trace", RUN, "--op", "o999"], 64);
+}
+
+#[test]
 fn reseed_and_reseed_at_are_the_same_flags_as_weather_and_from() {
     let trace = |[at, seed]: [&str; 2]| events(&["--to-ms", "1700", at, "1500", seed, "7"]);
     let reseeded = trace(["--from", "--weather"]);
@@ -116,7 +138,8 @@ fn a_report_replaces_a_report_and_nothing_else() {
     let data = page.split_once("title=\"Full run\">").and_then(|it| it.1.split_once('<')).expect("its data").0;
     let data: Value = serde_json::from_str(data).expect("JSON");
     assert_eq!(data["text"].as_array().map(Vec::len), Some(events(&[]).len()));
-    assert!(data["actual"][0][1].as_str().is_some_and(|told| told.contains("returns: Put")), "{}", data["actual"]);
+    let story = data["story"].to_string();
+    assert!(["begins op", "as entry", "as revision", "ends op"].iter().all(|part| story.contains(part)), "{story}");
     std::fs::write(&path, "mine").expect("written");
     report(64);
     assert_eq!(std::fs::read(&path).expect("it is there"), b"mine");

@@ -1,0 +1,413 @@
+//! Follows operations, log entries and files through a run: from call to proposal, entry, WAL write and apply.
+//!
+//! The chain of events that triggered each other cannot do this, because entries travel in batches, and a heartbeat or
+//! a timer may trigger their next step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use detcd_core::api::Request;
+use detcd_core::digest::Digest;
+use detcd_core::effect::FileName;
+use detcd_core::proto::mvccpb::Event;
+use detcd_core::types::{CallId, DiskOp, Revision};
+use detcd_core::{DiskAction, Note, Role};
+use detcd_sim::check::serializability::is_linearizable;
+use detcd_sim::contents::Payload;
+use detcd_sim::describe;
+use detcd_sim::disk::{Loss, LostChange};
+use detcd_sim::facts::Io;
+use detcd_sim::history::HistoryEvent;
+use detcd_sim::machine::MachineId;
+use detcd_sim::report::TraceLine;
+
+use crate::subjects::may_cause;
+
+/// The index and term of a log entry.
+type EntryId = (u64, u64);
+
+/// The data to follow.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Wanted {
+    pub ops: BTreeSet<u64>,
+    /// Log indexes, in any term.
+    pub indexes: BTreeSet<u64>,
+    /// Parts of file names.
+    pub files: Vec<String>,
+}
+
+/// Something that happens to wanted data in an event.
+#[derive(Debug)]
+pub(crate) struct Step {
+    pub text: String,
+    /// Whether it is the usual replication and persistence, which a summary omits first.
+    pub is_routine: bool,
+}
+
+/// A wanted entry in a member's log.
+#[derive(Default)]
+struct Replica {
+    term: u64,
+    is_durable: bool,
+    is_acknowledged: bool,
+    is_committed: bool,
+}
+
+/// What ends with a member's process.
+#[derive(Default)]
+struct Process {
+    /// The operation of each pending call, and whether it is proposed.
+    calls: BTreeMap<CallId, (u64, bool)>,
+    /// The wanted operations that wait for each forwarded sequence number.
+    forwards: BTreeMap<u64, BTreeSet<u64>>,
+    log: BTreeMap<u64, Replica>,
+    fsyncs: BTreeMap<DiskOp, FileName>,
+}
+
+/// Links the data of a run. It has to see every event, in order.
+#[derive(Default)]
+pub(crate) struct Flow {
+    wanted: Wanted,
+    /// The request of each operation, and how often it has arrived at a member.
+    requests: BTreeMap<u64, (Request, u32)>,
+    /// The operation of each digest of a proposal's data, and of its entry.
+    digests: BTreeMap<Digest, u64>,
+    entries: BTreeMap<EntryId, u64>,
+    applied: BTreeSet<EntryId>,
+    /// The operation that made each revision.
+    pub revisions: BTreeMap<Revision, u64>,
+    /// The operations whose calls arrived or were answered in the last event, and whether they failed.
+    pub served: Vec<(u64, bool)>,
+    processes: BTreeMap<MachineId, Process>,
+    /// The wanted entries in the last write to each offset of a file.
+    writes: BTreeMap<(MachineId, FileName, u64), Vec<EntryId>>,
+    steps: Vec<Step>,
+}
+
+impl Flow {
+    pub fn new(wanted: Wanted) -> Flow {
+        Flow { wanted, ..Flow::default() }
+    }
+
+    /// Returns the operations whose calls a member has not answered yet.
+    pub fn pending(&self, machine: MachineId) -> Vec<u64> {
+        self.processes.get(&machine).iter().flat_map(|it| it.calls.values()).map(|(op, _)| *op).collect()
+    }
+
+    /// Takes the next event, and returns what happens to the wanted data in it.
+    pub fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) -> Vec<Step> {
+        // A client's event is about one operation, and its own text also names the client.
+        let own_text = |other: String| if line.machine.is_none() { line.text.clone() } else { other };
+        self.served.clear();
+        for event in &facts.history {
+            if let HistoryEvent::Invoke { op, request, .. } = event {
+                self.requests.insert(op.0, (request.clone(), 0));
+                self.tell(op.0, |op| own_text(format!("{op} begins: {}", describe::request(request))));
+            }
+        }
+        if let Some(machine) = line.machine {
+            self.step(machine, line);
+        }
+        for machine in &facts.died {
+            for op in self.pending(*machine) {
+                self.tell(op, |op| format!("{machine} goes down without answering {op}"));
+            }
+            self.processes.remove(machine);
+        }
+        for io in &facts.io {
+            if let Io::Lost(machine, change) = io {
+                self.lost(*machine, change);
+            }
+        }
+        for event in &facts.history {
+            if let HistoryEvent::Return { op, outcome } = event {
+                self.tell(op.0, |op| own_text(format!("{op} ends: {}", describe::outcome(outcome))));
+            }
+        }
+        std::mem::take(&mut self.steps)
+    }
+
+    fn process(&mut self, machine: MachineId) -> &mut Process {
+        self.processes.entry(machine).or_default()
+    }
+
+    fn tell(&mut self, op: u64, text: impl FnOnce(String) -> String) {
+        if self.wanted.ops.contains(&op) {
+            self.steps.push(Step { text: text(format!("op {op}")), is_routine: false });
+        }
+    }
+
+    fn wants(&self, entry: EntryId) -> bool {
+        self.wanted.indexes.contains(&entry.0)
+            || self.entries.get(&entry).is_some_and(|op| self.wanted.ops.contains(op))
+    }
+
+    fn tell_entry(&mut self, entry @ (index, term): EntryId, is_routine: bool, text: impl FnOnce(String) -> String) {
+        if self.wants(entry) {
+            self.steps.push(Step { text: text(format!("entry {index}/{term}")), is_routine });
+        }
+    }
+
+    fn step(&mut self, machine: MachineId, line @ TraceLine { facts, .. }: &TraceLine) {
+        let wants_messages = !self.wanted.ops.is_empty() || !self.wanted.indexes.is_empty();
+        if wants_messages && let Some((from, payload)) = facts.from.zip(facts.frame.as_ref().and_then(Payload::of)) {
+            self.received(machine, from, payload);
+        }
+        facts.io.iter().for_each(|io| self.input(machine, io));
+        self.log(machine, line);
+        self.apply(line);
+        for (at, io) in facts.io.iter().enumerate() {
+            match io {
+                Io::Sent(to, frame) if wants_messages && let Some(payload) = Payload::of(frame) => {
+                    let fate = if facts.io.get(at + 1) == Some(&Io::Dropped) { ", which is lost" } else { "" };
+                    self.sent(machine, *to, payload, fate);
+                }
+                Io::Read(call, index) => self.end_call(machine, *call, false, |op| {
+                    let is_current = facts.status.is_some_and(|it| it.applied == *index);
+                    let revision = is_current.then(|| format!(", revision {}", facts.store[0]));
+                    format!("reads for {op} at index {index}{}", revision.unwrap_or_default())
+                }),
+                Io::Answered(call, None) => self.end_call(machine, *call, false, |op| format!("answers {op}")),
+                Io::Answered(call, Some(error)) => {
+                    self.end_call(machine, *call, true, |op| format!("fails {op} with \"{error}\""));
+                }
+                Io::Disk(op, action, entries) => {
+                    self.disk(machine, *op, action, entries.iter().map(|(index, term)| (index.0, term.0)).collect());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn input(&mut self, machine: MachineId, io: &Io) {
+        match io {
+            Io::Called(call, op) => {
+                self.process(machine).calls.insert(*call, (op.0, false));
+                self.served.push((op.0, false));
+                let Some((_, attempts)) = self.requests.get_mut(&op.0) else { return };
+                *attempts += 1;
+                let retry = if *attempts > 1 { ", which has sent it again" } else { "" };
+                self.tell(op.0, |op| format!("receives {op} from the client{retry}"));
+            }
+            Io::Proposed(call, data) => {
+                if let Some((op, is_proposed @ false)) = self.process(machine).calls.get_mut(call) {
+                    *is_proposed = true;
+                    // The digest of an entry also covers its kind: normal, or a membership change.
+                    let (op, data) = (*op, Digest::of(data));
+                    self.digests.extend([data, data.then(Digest(0)), data.then(Digest(1))].map(|it| (it, op)));
+                }
+            }
+            Io::Canceled(call) => self.end_call(machine, *call, false, |op| format!("sees the client cancel {op}")),
+            Io::DiskDone(op, is_ok) if let Some(file) = self.process(machine).fsyncs.remove(op) => {
+                let text = format!("{} {file}", if *is_ok { "has fsynced" } else { "fails to fsync" });
+                self.steps.push(Step { text, is_routine: *is_ok });
+            }
+            _ => {}
+        }
+    }
+
+    fn end_call(&mut self, machine: MachineId, call: CallId, has_failed: bool, text: impl FnOnce(String) -> String) {
+        if let Some((op, _)) = self.process(machine).calls.remove(&call) {
+            self.served.push((op, has_failed));
+            self.tell(op, text);
+        }
+    }
+
+    fn tell_forward(&mut self, follower: MachineId, sequence: u64, text: impl Fn(String) -> String) {
+        for op in self.process(follower).forwards.get(&sequence).cloned().unwrap_or_default() {
+            self.tell(op, &text);
+        }
+    }
+
+    fn received(&mut self, machine: MachineId, from: MachineId, payload: Payload) {
+        match payload {
+            Payload::Proposals(all) => {
+                for op in Vec::from_iter(all.iter().filter_map(|(_, digest)| self.digests.get(digest).copied())) {
+                    self.tell(op, |op| format!("receives the forwarded {op} from {from}"));
+                }
+            }
+            Payload::Request(sequence, _) => {
+                self.tell_forward(from, sequence, |op| format!("receives the request of {from} for {op}"));
+            }
+            Payload::Reply(sequence, what) => {
+                self.tell_forward(machine, sequence, |op| format!("receives {} for {op}", describe::terse(&what)));
+            }
+            Payload::Entries(_) | Payload::Acknowledged(_) => {}
+        }
+    }
+
+    fn sent(&mut self, machine: MachineId, to: MachineId, payload: Payload, fate: &str) {
+        match payload {
+            Payload::Proposals(all) => {
+                for (sequence, digest) in all {
+                    let Some(&op) = self.digests.get(&digest) else { continue };
+                    let is_new = self.process(machine).forwards.entry(sequence).or_default().insert(op);
+                    self.tell(op, |op| format!("forwards {op} to {to}{}{fate}", if is_new { "" } else { " again" }));
+                }
+            }
+            Payload::Request(sequence, lease) => {
+                let unproposed = self.process(machine).calls.values().filter(|(_, is_proposed)| !is_proposed);
+                let mut ops: Vec<_> = unproposed.map(|(op, _)| *op).collect();
+                ops.retain(|op| self.requests.get(op).is_some_and(|(request, _)| asks_leader(request, lease)));
+                self.process(machine).forwards.entry(sequence).or_insert_with(|| ops.into_iter().collect());
+                let what = if lease.is_some() { "the lease" } else { "a read index" };
+                self.tell_forward(machine, sequence, |op| format!("asks {to} about {what} for {op}{fate}"));
+            }
+            Payload::Reply(sequence, _) => {
+                self.tell_forward(to, sequence, |op| format!("replies to {to} for {op}{fate}"))
+            }
+            Payload::Entries(all) => {
+                all.into_iter()
+                    .for_each(|entry| self.tell_entry(entry, true, |it| format!("sends {it} to {to}{fate}")));
+            }
+            Payload::Acknowledged(index) => {
+                for entry in self.advance(machine, index, |it| &mut it.is_acknowledged) {
+                    let is_durable = self.process(machine).log[&entry.0].is_durable;
+                    let early = if is_durable { "" } else { " before its fsync" };
+                    self.tell_entry(entry, is_durable, |it| format!("acknowledges {it}{early}{fate}"));
+                }
+            }
+        }
+    }
+
+    /// Sets a flag of a member's wanted entries up to `index`, and returns those that did not have it.
+    fn advance(&mut self, machine: MachineId, index: u64, flag: fn(&mut Replica) -> &mut bool) -> Vec<EntryId> {
+        let log = self.process(machine).log.range_mut(..=index);
+        log.filter_map(|(index, it)| (!std::mem::replace(flag(it), true)).then_some((*index, it.term))).collect()
+    }
+
+    fn log(&mut self, machine: MachineId, TraceLine { facts, .. }: &TraceLine) {
+        let Some(status) = facts.status else { return };
+        let leads = status.role == Role::Leader;
+        for note in &facts.notes {
+            let Note::Appended { index, term, entry: digest } = note else { continue };
+            for (index, old) in self.process(machine).log.split_off(&index.0) {
+                self.tell_entry((index, old.term), false, |it| format!("truncates {it} from its log"));
+            }
+            let (entry, op) = ((index.0, term.0), self.digests.get(digest).copied());
+            self.entries.extend(op.map(|op| (entry, op)));
+            if self.wants(entry) {
+                self.process(machine).log.insert(index.0, Replica { term: term.0, ..Replica::default() });
+                let what = op.filter(|_| leads).map(|op| format!("op {op} as ")).unwrap_or_default();
+                self.tell_entry(entry, !leads, |it| format!("appends {what}{it}"));
+            }
+        }
+        for entry in self.advance(machine, status.durable.0, |it| &mut it.is_durable) {
+            self.tell_entry(entry, true, |it| format!("considers {it} durable"));
+        }
+        for entry in self.advance(machine, status.commit.0, |it| &mut it.is_committed).into_iter().filter(|_| leads) {
+            self.tell_entry(entry, true, |it| format!("commits {it}"));
+        }
+    }
+
+    /// A step reports its applied entries and its new revisions separately, so they are matched in order.
+    fn apply(&mut self, TraceLine { facts, .. }: &TraceLine) {
+        let revisions = facts.history.iter().filter_map(|event| match event {
+            HistoryEvent::Revision { revision, events } => Some((*revision, &events[..])),
+            _ => None,
+        });
+        let mut revisions: Vec<(Revision, &[Event])> = revisions.collect();
+        for note in &facts.notes {
+            let Note::Applied { index, term, .. } = note else { continue };
+            let entry = (index.0, term.0);
+            let (is_first, mut made) = (self.applied.insert(entry), String::new());
+            if let Some(op) = self.entries.get(&entry).filter(|_| is_first)
+                && let Some((request, _)) = self.requests.get(op)
+                && let Some(at) = revisions.iter().position(|(_, events)| may_cause(request, events))
+            {
+                let (revision, events) = revisions.remove(at);
+                self.revisions.insert(revision, *op);
+                made.extend(
+                    self.wants(entry).then(|| format!(" as revision {revision}: {}", describe::events(events))),
+                );
+            }
+            self.tell_entry(entry, !is_first, |it| format!("applies {it}{made}"));
+        }
+    }
+
+    fn wants_file(&self, name: &str) -> bool {
+        self.wanted.files.iter().any(|part| name.contains(part))
+    }
+
+    fn disk(&mut self, machine: MachineId, op: DiskOp, action: &DiskAction, mut entries: Vec<EntryId>) {
+        if let DiskAction::Append { file, offset, .. } = action {
+            entries.retain(|entry| self.wants(*entry));
+            entries
+                .iter()
+                .for_each(|entry| self.tell_entry(*entry, true, |it| format!("writes {it} to {file} at {offset}")));
+            self.writes.insert((machine, file.clone(), *offset), entries);
+        }
+        let is_wanted = match action {
+            DiskAction::SyncDir { dir } => self.wanted.files.iter().any(|file| file.starts_with(&**dir)),
+            _ => !self.wanted.files.is_empty() && self.wants_file(&describe::action(action)),
+        };
+        match action {
+            _ if !is_wanted => {}
+            DiskAction::Sync { file } | DiskAction::SyncDir { dir: file } => {
+                self.process(machine).fsyncs.insert(op, file.clone());
+            }
+            _ => {
+                let is_routine = matches!(action, DiskAction::Append { .. } | DiskAction::Read { .. });
+                self.steps.push(Step { text: format!("disk: {}", describe::action(action)), is_routine });
+            }
+        }
+    }
+
+    fn lost(&mut self, machine: MachineId, change @ LostChange { file, loss }: &LostChange) {
+        let (first, last) = match loss {
+            Loss::Write { offset, .. } => (*offset, *offset),
+            Loss::Name => (0, u64::MAX),
+            Loss::Removal => return,
+        };
+        let writes =
+            self.writes.extract_if((machine, file.clone(), first)..=(machine, file.clone(), last), |_, _| true);
+        for entry in Vec::from_iter(writes.flat_map(|(_, entries)| entries)) {
+            self.tell_entry(entry, false, |it| format!("the crash of {machine} {change}, which has {it}"));
+        }
+    }
+}
+
+/// Returns whether a follower that serves `request` asks its leader about this lease, or without one, for a read index.
+fn asks_leader(request: &Request, lease: Option<i64>) -> bool {
+    match request {
+        Request::LeaseKeepAlive(it) => lease == Some(it.id),
+        Request::LeaseTimeToLive(it) => lease == Some(it.id),
+        _ => lease.is_none() && is_linearizable(request),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::api::Response;
+    use detcd_sim::history::Outcome;
+
+    use super::*;
+
+    /// The disks stall before each power loss, so that there are unsynced entries to lose.
+    const SCENARIO: &str = "name = 'losses'\nwhy = ''\nnodes = 3\nphases.faults_ms = 12000\n\
+        disk.crash_keeps_permille = 0\n\
+        workload = { ops_per_second = 20, mix = { put = 3, get = 1, others = 0 } }\n\
+        faults = [{ kind = 'sync-stall', place = 'leader', at_ms = [2000, 6000, 10000], duration_ms = 700 },\n\
+        { kind = 'power-loss', at_ms = [2600, 6600, 10600], duration_ms = 200 }]";
+
+    #[test]
+    fn each_put_is_linked_to_the_revision_in_its_response_and_to_what_crashes_lose() {
+        let (scenario, mut lines) = (detcd_sim::Scenario::parse("", SCENARIO).expect("valid"), Vec::new());
+        detcd_sim::run_traced(&scenario, 1, &Default::default(), &mut |line| lines.push(line.clone()));
+        let returns = lines.iter().flat_map(|line| &line.facts.history).filter_map(|event| match event {
+            HistoryEvent::Return { op, outcome } => Some((op.0, outcome)),
+            _ => None,
+        });
+        let mut flow = Flow::new(Wanted { ops: returns.clone().map(|(op, _)| op).collect(), ..Wanted::default() });
+        let steps: Vec<_> = lines.iter().flat_map(|line| flow.take(line)).collect();
+        for (op, outcome) in returns {
+            if let Outcome::Ok(Response::Put(put)) = outcome {
+                assert_eq!(flow.revisions.get(&put.header.expect("it has one").revision), Some(&op));
+            }
+        }
+        let has = |part: &str| steps.iter().any(|step| step.text.contains(part));
+        for part in ["forwards op", "receives ReadIndex", ".wal at", "as revision", "which has entry"] {
+            assert!(has(part), "{part}");
+        }
+        assert!(!has("before its fsync"));
+    }
+}
