@@ -33,9 +33,19 @@ impl<'a> Iterator for Versions<'a> {
 }
 
 impl StoreView {
-    /// Returns the records from position `from` on, in write order. Its revision must not be compacted.
-    pub(crate) fn records_from(&self, from: Position) -> impl Iterator<Item = &Record> {
+    /// Returns the records from position `from` on, in write order. Before the compacted revision, these are only the
+    /// ones that the store still holds.
+    pub fn records_from(&self, from: Position) -> impl Iterator<Item = &Record> {
         self.store.mvcc.history.range(from..)
+    }
+
+    /// Returns the versions and deletions of a key that a read or a watch can still see, newest first.
+    pub fn versions(&self, key: &[u8]) -> impl Iterator<Item = &Record> {
+        let (mvcc, compacted) = (&self.store.mvcc, self.compacted());
+        std::iter::successors(mvcc.newest(key), move |newer| {
+            mvcc.history.get(newer.lineage().previous).filter(|_| newer.at().revision > compacted)
+        })
+        .filter(move |record| !record.is_tombstone() || record.at().revision >= compacted)
     }
 
     /// Returns those of [`StoreView::records_from`] that are in `range`, at a cost that does not depend on the others.
