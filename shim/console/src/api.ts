@@ -1,0 +1,139 @@
+// Calls to the member. The token stays in this tab's session storage, which no browser sends by itself.
+
+import { useLayoutEffect, useState } from "preact/hooks";
+
+import type { Bytes } from "./bytes";
+
+export interface Client {
+  user: string;
+  address: string | null;
+}
+
+/** As the JSON gateway encodes it: bytes in base64, integers as strings, and no default values. */
+export interface KeyValue {
+  key: string;
+  value?: string;
+  mod_revision: string;
+  lease?: string;
+}
+export interface WatchEvent {
+  type?: "DELETE";
+  kv: KeyValue;
+}
+export interface KeyRange {
+  key: string;
+  range_end: string;
+}
+
+const TIMEOUT_MS = 15_000;
+const SESSION_ENDED = /invalid auth token|revision of auth store is old|user name is empty/;
+
+/** Stores or forgets the token, and has the page check its session. */
+export function setToken(token?: string) {
+  if (token) sessionStorage.setItem("token", token);
+  else sessionStorage.removeItem("token");
+  dispatchEvent(new Event("session"));
+}
+
+async function post(path: string, body: string, signal: AbortSignal): Promise<Response> {
+  const token = sessionStorage.getItem("token");
+  const headers = { "Detcd-Console": "1", ...(token && { Authorization: token }) };
+  const response = await fetch(`api/${path}`, { method: "POST", headers, body, signal }).catch(() => {
+    throw new Error("This member does not respond.");
+  });
+  if (response.ok) return response;
+  const { message = `HTTP status ${response.status}` } = await response.json().catch(() => ({}));
+  if (SESSION_ENDED.test(message) && token === sessionStorage.getItem("token")) setToken();
+  throw new Error(message);
+}
+
+export async function call<T>(path: string, request: object = {}, timeoutMs = TIMEOUT_MS): Promise<T> {
+  return (await post(path, JSON.stringify(request), AbortSignal.timeout(timeoutMs))).json();
+}
+
+/** Reads a key from this member's own state, so that it works without a quorum. */
+export async function get(key: Bytes, revision: number): Promise<KeyValue | undefined> {
+  return (await call<{ kvs?: KeyValue[] }>("v3/kv/range", { key: btoa(key), revision, serializable: true })).kvs?.[0];
+}
+
+/** Puts a value, or deletes the key for `null`, only if the key is still at `base`. A put keeps the lease. */
+export async function compareAndWrite(name: Bytes, base: KeyValue | undefined, value: Bytes | null) {
+  const key = btoa(name);
+  const response = await call<{ succeeded?: true; responses: { response_range?: { kvs?: KeyValue[] } }[] }>(
+    "v3/kv/txn",
+    {
+      compare: [{ key, target: "MOD", result: "EQUAL", mod_revision: base?.mod_revision ?? "0" }],
+      success: [
+        value === null
+          ? { request_delete_range: { key } }
+          : { request_put: { key, value: btoa(value), ignore_lease: !!base } },
+      ],
+      failure: [{ request_range: { key } }],
+    },
+  );
+  return { succeeded: !!response.succeeded, current: response.responses[0].response_range?.kvs?.[0] };
+}
+
+/** Watches ranges until the stream ends. `onResponse` gets the events and the size of each response. */
+export async function watch(
+  ranges: KeyRange[],
+  signal: AbortSignal,
+  onResponse: (events: WatchEvent[], bytes: number) => void,
+) {
+  const response = await post(
+    "v3/watch",
+    ranges.map((range) => JSON.stringify({ create_request: range })).join("\n"),
+    signal,
+  );
+  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = "", chunk; !(chunk = await reader.read()).done;) {
+    const lines = chunk.value.split("\n");
+    lines[0] = rest + lines[0];
+    rest = lines.pop()!;
+    for (const line of lines) {
+      const { result, error } = JSON.parse(line);
+      if (error || result.canceled)
+        throw new Error(error?.message ?? result.cancel_reason ?? "The watch was cancelled.");
+      onResponse(result.events ?? [], line.length);
+    }
+  }
+}
+
+export interface Polled<T> {
+  data?: T;
+  error?: string;
+}
+
+/** Loads now, when `inputs` change, and at intervals while the tab is visible. An error keeps the last data. */
+export function usePoll<T>(load: () => Promise<T>, intervalMs: number | null, inputs: unknown[] = []): Polled<T> {
+  const [state, setState] = useState<Polled<T>>({});
+  useLayoutEffect(() => {
+    let [isActive, timer] = [true, 0];
+    const poll = async () => {
+      const result: Polled<T> = await load().then(
+        (data) => ({ data }),
+        (error: Error) => ({ error: error.message }),
+      );
+      if (!isActive) return;
+      setState(({ data }) => ({ data, ...result }));
+      if (intervalMs || result.error) wait();
+    };
+    const wait = () => {
+      timer = window.setTimeout(() => (document.hidden ? wait() : poll()), intervalMs ?? 2000);
+    };
+    poll();
+    return () => {
+      isActive = false;
+      clearTimeout(timer);
+    };
+  }, inputs);
+  return state;
+}
+
+/** Calls `listener` for an event of the window while the component is mounted. */
+export function useWindowEvent(name: string, listener: (event: Event) => void) {
+  useLayoutEffect(() => {
+    addEventListener(name, listener);
+    return () => removeEventListener(name, listener);
+  }, []);
+}

@@ -1,0 +1,106 @@
+// The frame of the console: the session, the navigation and the theme.
+
+import { render } from "preact";
+import { useState } from "preact/hooks";
+import "uplot/dist/uPlot.min.css";
+
+import { call, setToken, usePoll, useWindowEvent } from "./api";
+import { ClusterPage } from "./cluster";
+import { KeysPage } from "./keys";
+import { LeasesPage } from "./leases";
+import { LoadPage } from "./load";
+import "./style.css";
+import { Alert, Card, Loaded, submit, userName } from "./ui";
+
+/** Without a user, auth is disabled. */
+type Session = { user: string | null; root: boolean };
+
+const PAGES = { cluster: "Cluster", keys: "Keys", load: "Load", leases: "Leases and locks" };
+
+function App() {
+  const [logins, setLogins] = useState(0);
+  useWindowEvent("session", () => setLogins((count) => count + 1));
+  // The key discards all that the previous user saw.
+  return <Frame key={logins} />;
+}
+
+function Frame() {
+  const session = usePoll(() => call<Session | null>("session"), null);
+  const [hash, setHash] = useState(location.hash);
+  useWindowEvent("hashchange", () => setHash(location.hash));
+  const [name, query] = hash.slice(1).split("?");
+  const pages = Object.entries(PAGES).filter(([page]) => session.data && (page !== "load" || session.data.root));
+  const current = pages.find(([page]) => page === name)?.[0] ?? "cluster";
+  const page = (session: Session | null) => {
+    if (!session) return <Login />;
+    if (current === "keys") return <KeysPage query={new URLSearchParams(query)} />;
+    if (current === "leases") return <LeasesPage key={query} first={new URLSearchParams(query).get("from") ?? ""} />;
+    return current === "load" ? <LoadPage /> : <ClusterPage isRoot={session.root} />;
+  };
+  return (
+    <>
+      <header class="top">
+        <h1>
+          <img src="icon.svg" alt="" />
+          detcd
+        </h1>
+        <nav aria-label="Pages">
+          {pages.map(([page, title]) => (
+            <a href={`#${page}`} aria-current={page === current && "page"}>
+              {title}
+            </a>
+          ))}
+        </nav>
+        {session.data && (
+          <span class="muted">{session.data.user ? userName(session.data.user) : "auth is disabled"}</span>
+        )}
+        {sessionStorage.getItem("token") && <button onClick={() => setToken()}>Sign out</button>}
+        <select
+          aria-label="Theme"
+          value={localStorage.getItem("theme") ?? ""}
+          onChange={(event) => setTheme(event.currentTarget.value)}
+        >
+          <option value="">System theme</option>
+          <option value="light">Light</option>
+          <option value="dark">Dark</option>
+        </select>
+      </header>
+      <main>
+        <Loaded from={session}>{page}</Loaded>
+      </main>
+    </>
+  );
+}
+
+function Login() {
+  const [error, setError] = useState("");
+  const logIn = (fields: object) =>
+    call<{ token: string }>("v3/auth/authenticate", fields).then(
+      ({ token }) => setToken(token),
+      (error: Error) => setError(error.message),
+    );
+  return (
+    <form class="login" onSubmit={submit(logIn)}>
+      <Card title="Sign in">
+        <label>
+          User
+          <input name="name" autocomplete="username" required autofocus />
+        </label>
+        <label>
+          Password
+          <input name="password" type="password" autocomplete="current-password" />
+        </label>
+        <Alert>{error}</Alert>
+        <button class="primary">Sign in</button>
+      </Card>
+    </form>
+  );
+}
+
+function setTheme(theme: string) {
+  localStorage.setItem("theme", theme);
+  document.documentElement.style.colorScheme = theme;
+}
+
+setTheme(localStorage.getItem("theme") ?? "");
+render(<App />, document.body);

@@ -1,0 +1,144 @@
+// The components and number formats that all pages share.
+
+import type { ComponentChildren as Children } from "preact";
+
+import type { Client, Polled } from "./api";
+import { type Bytes, showKey, visible } from "./bytes";
+
+type Maybe = number | null | undefined;
+
+const round = (value: number) => Number(value.toPrecision(3));
+const [whole, tenths] = [0, 1].map((maximumFractionDigits) => new Intl.NumberFormat("en", { maximumFractionDigits }));
+
+export const number = (value: Maybe) => (value == null ? "–" : (Math.abs(value) < 10 ? tenths : whole).format(value));
+export const clock = (unixTime: number) => new Date(unixTime * 1e3).toTimeString().slice(0, 8);
+export const dateTime = (unixTime: number) =>
+  `${new Date(unixTime * 1e3).toDateString().slice(4, 10)}, ${clock(unixTime)}`;
+export const userName = (name: string) => visible(name) || "(anonymous)";
+
+export function size(bytes: Maybe): string {
+  if (bytes == null) return "–";
+  const power = Math.min(4, Math.floor(Math.log10(Math.max(1, round(bytes))) / 3));
+  return `${round(Math.round(bytes) / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+export function duration(seconds: Maybe): string {
+  if (seconds == null) return "–";
+  if (seconds > 0 && seconds < 1) return `${Number((seconds * 1e3).toPrecision(2))} ms`;
+  return seconds < 120
+    ? `${round(seconds)} s`
+    : seconds < 7200
+      ? `${number(seconds / 60)} min`
+      : `${number(seconds / 3600)} h`;
+}
+
+export const href = (page: string, query: Record<string, string> = {}) => `#${page}?${new URLSearchParams(query)}`;
+export const keyHref = (key: Bytes) => href("keys", { prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
+
+export const KeyLink = ({ name }: { name: Bytes }) => (
+  <a class="mono" href={keyHref(name)}>
+    {showKey(name)}
+  </a>
+);
+export const Badge = ({ tone, children }: { tone?: string; children: Children }) => (
+  <span class={`badge ${tone ?? ""}`}>{children}</span>
+);
+export const Alert = ({ children }: { children: Children }) => (children ? <p role="alert">{children}</p> : null);
+
+export function Who({ client }: { client: Client | null }) {
+  return client ? (
+    <span>
+      <b>{userName(client.user)}</b> <span class="muted nowrap">{client.address ?? "unix socket"}</span>
+    </span>
+  ) : (
+    <>–</>
+  );
+}
+
+/** A figure with a bar for its share. */
+export function Bar({ share, children }: { share: number; children: Children }) {
+  return (
+    <span class="bar">
+      {children}
+      <span>
+        <span style={{ width: `${Math.min(1, share || 0) * 100}%` }} />
+      </span>
+    </span>
+  );
+}
+
+export function Card({ title, note, children }: { title: string; note?: Children; children: Children }) {
+  return (
+    <section class="card" aria-label={title}>
+      <header>
+        <h2>{title}</h2>
+        <span class="muted">{note}</span>
+      </header>
+      {children}
+    </section>
+  );
+}
+
+/** Renders polled data once it is there, dimmed while it cannot be refreshed. */
+export function Loaded<T>({ from: { data, error }, children }: { from: Polled<T>; children: (data: T) => Children }) {
+  return (
+    <>
+      <Alert>{error}</Alert>
+      {data !== undefined ? (
+        <div class={error ? "stack stale" : "stack"}>{children(data)}</div>
+      ) : (
+        !error && (
+          <p class="empty" aria-busy="true">
+            Loading…
+          </p>
+        )
+      )}
+    </>
+  );
+}
+
+export type Column<T> = [title: string, cell: (row: T) => Children, style?: "number"];
+
+export function Table<T>({
+  rows,
+  columns,
+  empty,
+  id,
+}: {
+  rows: T[];
+  columns: Column<T>[];
+  empty?: string;
+  id?: (row: T) => string | number;
+}) {
+  if (!rows.length) return <p class="empty">{empty}</p>;
+  return (
+    <div class="scroll">
+      <table>
+        <thead>
+          <tr>
+            {columns.map(([title, , style]) => (
+              <th scope="col" class={style}>
+                {title}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          {rows.map((row) => (
+            <tr key={id?.(row)}>
+              {columns.map(([, cell, style]) => (
+                <td class={style}>{cell(row)}</td>
+              ))}
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
+
+/** Returns a listener that passes on the fields of a form instead of submitting it. */
+export const submit = (action: (fields: Record<string, string>) => unknown) => (event: Event) => {
+  event.preventDefault();
+  action(Object.fromEntries(new FormData(event.target as HTMLFormElement)) as Record<string, string>);
+};
