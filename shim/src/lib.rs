@@ -13,12 +13,12 @@
 //! The source directories are:
 //!
 //! - `config/`: flags, the configuration file, and their validation.
-//! - `commands/`: the `restore`, `verify`, `check-certs` and `gateway` subcommands.
+//! - `commands/`: the `restore`, `verify`, `check-certs`, `top` and `gateway` subcommands.
 //! - `bootstrap/`: member and cluster IDs, joining a cluster, `--force-new-cluster`.
 //! - `runtime/`: the node's event loop, its input queue and its I/O backend, and the seam for a simulated
 //!   [`environment`].
 //! - `net/`: listeners, TLS and CORS.
-//! - `grpc/`: the client services and the JSON gateway.
+//! - `grpc/`: the client services, the JSON gateway and the console.
 //! - `peers/`: the transport between members.
 //! - `disk/`: the data directory and file I/O.
 //! - `users/`: authentication and audit logging.
@@ -41,7 +41,7 @@ mod runtime;
 pub mod users;
 
 pub use bootstrap::ids;
-pub use commands::{check_certs, restore, tcp_proxy, tcp_proxy as gateway, verify};
+pub use commands::{check_certs, restore, tcp_proxy, tcp_proxy as gateway, top, verify};
 pub use config::{config_file, etcd_flags, flags, urls};
 pub use net::{cors as access, tls};
 pub use observe::{log_format, log_outputs, systemd, version};

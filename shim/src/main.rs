@@ -52,6 +52,7 @@ fn main() -> ExitCode {
             Err(why) => fail(&why, EXIT_FAILED),
         },
         Ok(Command::Gateway(args)) => proxy(args),
+        Ok(Command::Top(args)) => top(&args),
         Ok(Command::Version) => {
             print(&format!("etcd Version: {}\ndetcd Version: {}\n", version::SERVER, env!("CARGO_PKG_VERSION")))
         }
@@ -139,6 +140,15 @@ fn proxy(args: Gateway) -> ExitCode {
     match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error, EXIT_FAILED),
+    }
+}
+
+/// Runs `detcd top`. It prints what it got even if some endpoints fail.
+fn top(args: &detcd::top::Top) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string());
+    match runtime.and_then(|runtime| runtime.block_on(args.run(Host::start()))) {
+        Ok((text, errors)) => errors.iter().fold(print(&text), |_, error| fail(error, EXIT_FAILED)),
+        Err(why) => fail(&why, EXIT_FAILED),
     }
 }
 

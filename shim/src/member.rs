@@ -157,11 +157,9 @@ impl Member {
 
         // A member that is still loading, or that will refuse its data, talks to nobody.
         let listens = config.peer_urls_in_use();
-        let links = Links::new(dialer, Arc::clone(&published), Arc::clone(&inbox), outboxes, listens);
-        let mut tasks: Vec<Task> = Vec::new();
-        for port in peer_ports {
-            tasks.push(host.spawn(after_loading(published.status(), links.clone().accept(port))));
-        }
+        let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes, listens);
+        let accept = |port| host.spawn(after_loading(published.status(), links.clone().accept(port)));
+        let mut tasks: Vec<Task> = peer_ports.into_iter().map(accept).collect();
         tasks.push(host.spawn(after_loading(published.status(), links.dial())));
         let changes = log_changes(Arc::clone(&published), metrics.clone(), config.holds_version);
         tasks.push(host.spawn(after_loading(published.status(), changes)));
@@ -178,7 +176,8 @@ impl Member {
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
         // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
         tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));
-        let routes = Routes::new(&config, services, http::with_variables(plain, Arc::clone(&calls)), refuses, &metrics);
+        let mut routes = Routes::new(&config, services, http::with_variables(plain, calls.clone()), refuses, &metrics);
+        tasks.extend(config.has_console.then(|| routes.start_console(&config, dialer, &metrics)));
         let server = Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory);
         let http_urls = &config.listen_client_http_urls;
         tasks.extend(client_port::all(&host, client_ports, http_urls, server, Arc::clone(&connections.0), &stops));

@@ -1,6 +1,7 @@
-//! The subcommands `detcd restore`, `detcd verify`, `detcd check-certs` and `detcd gateway`. None starts a member.
+//! The subcommands `restore`, `verify`, `check-certs`, `top` and `gateway`. None starts a member.
 
 pub mod check_certs;
 pub mod restore;
 pub mod tcp_proxy;
+pub mod top;
 pub mod verify;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use crate::commands::check_certs::CheckCerts;
 use crate::commands::restore::Restore;
 use crate::commands::tcp_proxy::Gateway;
+use crate::commands::top::Top;
 use crate::commands::verify::Verify;
 use crate::config::durations;
 use crate::config::etcd_flags::{self, EtcdFlag};
@@ -112,6 +113,9 @@ flags! {
     "grpc-keepalive-timeout", "20s", "How long to wait for a reply to a keepalive ping before closing the connection";
     "watch-progress-notify-interval", "10m", "Interval between progress notifications to watchers that request them";
     "enable-grpc-gateway", "true", "Enable the JSON-over-HTTP gateway to the gRPC API";
+    "enable-console", "false",
+        "Serve the web console at /console/ on the client URLs, and keep the statistics for it and for `detcd top`. \
+         Pages of other origins can then call the JSON gateway only if --cors names them";
 
     "auto-compaction-mode", "periodic",
         "How to interpret --auto-compaction-retention: 'periodic' (by time) or 'revision' (by number of revisions)";
@@ -228,6 +232,7 @@ const SWITCHES: &[&str] = &[
     "auto-tls",
     "client-cert-auth",
     "compact-hash-check-enabled",
+    "enable-console",
     "enable-grpc-gateway",
     "enable-log-rotation",
     "force-new-cluster",
@@ -270,6 +275,8 @@ pub enum Command {
     CheckCerts(CheckCerts),
     /// Run a TCP proxy in front of the members.
     Gateway(Gateway),
+    /// Print what fills and loads a running cluster.
+    Top(Top),
     /// Print the version.
     Version,
     /// Print the help text.
@@ -404,6 +411,9 @@ pub fn parse(
     if arguments.next_if(|first| first == "verify").is_some() {
         return verify(arguments);
     }
+    if arguments.next_if(|first| first == "top").is_some() {
+        return top(arguments, environment);
+    }
     if arguments.next_if(|first| first == "gateway").is_some() {
         // As with etcd, it may stand among the flags; no flag takes it as its value.
         return gateway(arguments.filter(|argument| argument != "start"));
@@ -515,19 +525,46 @@ fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsE
         match name {
             "save" => args.save = Some(value_of("save", "Path of the backup file to write")?.into()),
             "wal-dir" => args.wal_dir = Some(value_of("wal-dir", "Path to the member's WAL directory")?.into()),
-            "write-out" | "w" => {
-                let format = value_of("write-out", "Output format: simple or json")?;
-                args.as_json = match format.as_str() {
-                    "json" => true,
-                    "simple" => false,
-                    _ => return Err(FlagsError::NotAFormat(format)),
-                };
-            }
+            "write-out" | "w" => args.as_json = is_json(value_of("write-out", "Output format: simple or json")?)?,
             "help" | "h" if boolean("help", value.clone())? => return Ok(Command::Help),
             _ => return Err(FlagsError::Unknown(name.into())),
         }
     }
     if args.dir.as_os_str().is_empty() { Err(FlagsError::NoDirectory) } else { Ok(Command::Verify(args)) }
+}
+
+fn is_json(format: String) -> Result<bool, FlagsError> {
+    match format.as_str() {
+        "json" => Ok(true),
+        "simple" => Ok(false),
+        _ => Err(FlagsError::NotAFormat(format)),
+    }
+}
+
+/// Parses the arguments of `detcd top`. etcdctl's environment variables supply the defaults.
+fn top(
+    mut arguments: impl Iterator<Item = String>,
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<Command, FlagsError> {
+    let environment: BTreeMap<_, _> = environment.into_iter().collect();
+    let names = ["endpoints", "user", "password", "cacert", "cert", "key"];
+    let mut values = names.map(|name| environment.get(&format!("ETCDCTL_{}", name.to_uppercase())).cloned());
+    let mut as_json = false;
+    while let Some(argument) = arguments.next() {
+        let (name, value) = flag(&argument)?;
+        let mut value_of =
+            |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
+        match (name, names.iter().position(|known| *known == name)) {
+            (_, Some(index)) => values[index] = Some(value_of(names[index], "see detcd --help")?),
+            ("write-out" | "w", _) => as_json = is_json(value_of("write-out", "Output format: simple or json")?)?,
+            ("help" | "h", _) if boolean("help", value.clone())? => return Ok(Command::Help),
+            _ => return Err(FlagsError::Unknown(name.into())),
+        }
+    }
+    let [endpoints, user, password, files @ ..] = values.map(|value| value.filter(|value| !value.is_empty()));
+    let [cacert, cert, key] = files.map(|path| path.map(Into::into));
+    let endpoints = endpoints.unwrap_or_else(|| "127.0.0.1:2379".into());
+    Ok(Command::Top(Top { endpoints, user, password, cacert, cert, key, as_json }))
 }
 
 /// Parses the arguments of `detcd gateway start`.
@@ -661,6 +698,22 @@ Flags of detcd check-certs (it also takes all flags of a member):
   --peer ''
     Also verify this PEM certificate chain as that of a connecting peer. May be repeated.
 
+Flags of detcd top (it also reads ETCDCTL_ENDPOINTS, ETCDCTL_USER and so on):
+  --endpoints '127.0.0.1:2379'
+    Comma-separated list of client URLs. Each member knows only its own clients.
+  --user ''
+    A user with the root role, as name:password.
+  --password ''
+    The password, if --user is only a name.
+  --cacert ''
+    Path to the PEM CA certificates that verify the members.
+  --cert ''
+    Path to the PEM client certificate.
+  --key ''
+    Path to the private key of the client certificate.
+  -w, --write-out 'simple'
+    Output format: simple or json.
+
 Flags of detcd gateway start:
   --endpoints '127.0.0.1:2379'
     Comma-separated list of member endpoints (host:port) to forward connections to.
@@ -690,6 +743,9 @@ const USAGE: &str = "Usage:
 
   detcd check-certs [flags]
     Try the certificates that a member's flags name, without starting it. Exits with status 0 if all are accepted.
+
+  detcd top [flags]
+    Print the heaviest prefixes, clients, reads and watchers of members that run with --enable-console.
 
   detcd gateway start [flags]
     Run a TCP proxy that spreads client connections over the members.

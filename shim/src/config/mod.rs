@@ -144,6 +144,8 @@ pub struct Config {
     pub slow_apply_after: Duration,
     /// Whether the JSON gateway is enabled.
     pub has_gateway: bool,
+    /// Whether the console and its statistics are enabled.
+    pub has_console: bool,
     /// The CORS origins and `Host` names that the client port accepts.
     pub access: Access,
 }
@@ -200,6 +202,7 @@ impl Config {
             slow_after: slow_after(given)?,
             slow_apply_after: duration(given, "warning-apply-duration")?,
             has_gateway: switch(given, "enable-grpc-gateway")?,
+            has_console: switch(given, "enable-console")?,
             access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
             advertise_client_urls: advertise_client_urls(given)?,
             joins: either(given, "initial-cluster-state", ["new", "existing"])?,

@@ -39,7 +39,10 @@ impl Services {
     ) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let request = decode(request?)?;
         match self.call(&metadata, Request::LeaseKeepAlive(request)).await {
-            Ok(Response::LeaseKeepAlive(response)) => Ok(response),
+            Ok(Response::LeaseKeepAlive(response)) => {
+                self.note_lease(&metadata, response.id);
+                Ok(response)
+            }
             Ok(other) => unreachable!("a keepalive is answered by a keepalive, not {other:?}"),
             Err(error) => Err(status::to_grpc(error)),
         }

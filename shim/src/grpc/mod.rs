@@ -6,6 +6,7 @@ mod auth;
 mod backup;
 mod call_stats;
 mod cluster;
+mod console;
 pub(crate) mod gateway;
 mod health;
 mod large_reads;
@@ -35,6 +36,7 @@ use tokio::sync::watch::Receiver;
 pub use self::large_reads::LargeReads;
 pub use self::routes::Routes;
 
+use crate::observe::load::Load;
 use crate::runtime::calls::Calls;
 use crate::runtime::environment::Interceptor;
 use crate::runtime::require_leader::Leadership;
@@ -63,6 +65,8 @@ pub struct Services {
     unauthenticated_streams_free: Arc<Semaphore>,
     /// Set by the [`Routes`] that serve these services.
     stats: OnceLock<Arc<call_stats::CallStats>>,
+    /// Set if the console is enabled.
+    load: OnceLock<Arc<Load>>,
 }
 
 /// The metadata and credentials that come with a gRPC call.
@@ -126,6 +130,7 @@ impl Services {
             backups_free,
             unauthenticated_streams_free,
             stats: OnceLock::new(),
+            load: OnceLock::new(),
         })
     }
 

@@ -14,8 +14,10 @@ use detcd_wire::Reply;
 use prost::Message;
 
 use super::routes::METHODS;
-use super::{CallMetadata, Services};
+use super::{CallMetadata, SHORT_BYTES_MAX, Services};
 use crate::net::socket::origin;
+use crate::observe::load::report::Client;
+use crate::observe::load::{Exchange, Load};
 use crate::observe::log_rate_limit::limited;
 use crate::observe::memory::FREE_MEMORY;
 use crate::observe::metrics::READ_ONLY_TXN;
@@ -66,6 +68,27 @@ impl Services {
         request_text::user(&caller).map(str::to_string)
     }
 
+    /// Returns the client behind a call, for the console's statistics.
+    pub(super) fn client(&self, metadata: &CallMetadata) -> Client {
+        let user = self.calls.published().auth_enabled().then(|| self.user_name(metadata)).flatten();
+        Client { user: user.unwrap_or_default(), address: metadata.credentials.address() }
+    }
+
+    /// Adds a call that is not a single request to the node to the console's statistics.
+    pub(super) fn count_call(&self, metadata: &CallMetadata, message: &Bytes) {
+        if let Some(load) = self.load.get() {
+            let exchange = Exchange { is_request: true, received_bytes: message.len(), sent_bytes: 0 };
+            load.record(exchange, self.calls.host().now().as_nanos(), || self.client(metadata), || None);
+        }
+    }
+
+    /// Notes for the console that the client has granted or renewed a lease.
+    pub(super) fn note_lease(&self, metadata: &CallMetadata, lease: i64) {
+        if let Some(load) = self.load.get() {
+            load.record_lease(lease, metadata.credentials.address(), || self.client(metadata));
+        }
+    }
+
     /// Starts to measure the request in `message`.
     pub(super) fn measure<'a>(
         &'a self,
@@ -109,6 +132,9 @@ impl Observed<'_> {
         stats.requests.record(if self.is_read_only_txn { READ_ONLY_TXN } else { name }, response.is_some(), took);
         let contents = response.map(Contents::of).unwrap_or_default();
         let line = Line { observed: self, name, took, result, contents: &contents.0 };
+        if let Some(load) = self.services.load.get() {
+            line.add_to(load, took > stats.slow_after);
+        }
         if name == "range" || self.is_read_only_txn {
             stats.requests.apply.ranges.inc_by(contents.0.ranges);
             if contents.0.ranges > 1 {
@@ -127,6 +153,9 @@ impl Observed<'_> {
         }
         match result {
             Some(Ok(Responded::Whole(Response::Defragment(_)))) => limited!(1, info, "finished defragment"),
+            Some(Ok(Responded::Whole(Response::LeaseGrant(lease)))) => {
+                self.services.note_lease(self.metadata, lease.id)
+            }
             Some(Err(why)) => {
                 if name == "member_promote" {
                     stats.requests.learner_promote_failures.with_label_values(&[why.message()]).inc();
@@ -207,6 +236,21 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
+    /// Adds the request to the console's statistics, which describe it only if they sample it.
+    fn add_to(&self, load: &Load, is_slow: bool) {
+        let Observed { services, metadata, message, began, .. } = self.observed;
+        let text = || match message.len() <= SHORT_BYTES_MAX {
+            true => format!("{} {}", self.name, self.request()),
+            false => format!("{} of {} bytes", self.name, message.len()),
+        };
+        let exchange = Exchange { is_request: true, received_bytes: message.len(), sent_bytes: self.contents.bytes };
+        let nonce = began.as_nanos() ^ (u64::from(self.took.subsec_nanos()) << 32);
+        load.record(exchange, nonce, || services.client(metadata), || Some(text()));
+        if is_slow {
+            load.record_slow(self.took, self.error(), || (services.client(metadata), text()));
+        }
+    }
+
     fn log_stats(&self, reason: &str, more: Option<u64>) {
         let is_method = |path: &&str| {
             path.rsplit_once('/').is_some_and(|(_, method)| method.eq_ignore_ascii_case(self.observed.method))

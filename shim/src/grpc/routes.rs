@@ -9,18 +9,23 @@ use detcd_core::locks;
 use detcd_core::proto::v3lockpb;
 use detcd_wire::grpc::{Status, decode};
 use detcd_wire::{Answers, Asks, Body, Call, Messages, Method, Reply, Report, Service};
+use futures_util::FutureExt as _;
 use futures_util::future::Either;
 use tokio::sync::watch::Receiver;
 
 use super::call_stats::CallStats;
+use super::console::{self, Console};
 use super::gateway::{self, Gateway};
 use super::status::to_grpc;
 use super::stream_stats::StreamStats;
 use super::{CallMetadata, Services};
 use crate::config::Config;
 use crate::net::cors::Access;
-use crate::observe::metrics::{MethodInfo, Metrics};
+use crate::observe::load::{Load, Sources};
+use crate::observe::metrics::{MethodInfo, Metrics, READ_ONLY_TXN};
+use crate::peers::Dialer;
 use crate::runtime::calls::Answered;
+use crate::runtime::host::Task;
 
 /// What answers a method.
 enum Answering {
@@ -82,6 +87,7 @@ macro_rules! keys {
 macro_rules! conversation {
     ($about:expr) => {
         Answering::One(|services, metadata, message| {
+            services.count_call(&metadata, &message);
             Answers::one(async move { services.converse(metadata, $about(decode(message)?)).await })
         })
     };
@@ -91,6 +97,7 @@ macro_rules! conversation {
 macro_rules! answer {
     ($answer:expr) => {
         Answering::One(|services, metadata, message| {
+            services.count_call(&metadata, &message);
             Answers::one(async move { $answer(services, metadata, decode(message)?).await })
         })
     };
@@ -231,7 +238,10 @@ const WRITES: [&str; 6] = ["kv/put", "kv/txn", "kv/deleterange", "kv/compaction"
 /// The service behind the client port: gRPC, the JSON gateway and the plain HTTP endpoints.
 pub struct Routes {
     services: Arc<Services>,
-    gateway: Option<Arc<Gateway>>,
+    gateway: Arc<Gateway>,
+    /// Whether `/v3/` is served. The console uses the gateway in either case.
+    serves_gateway: bool,
+    console: Option<Arc<Console>>,
     plain: Router,
     access: Access,
     refusing: Receiver<bool>,
@@ -261,26 +271,40 @@ impl Routes {
             requests: metrics.requests(),
         });
         services.stats.get_or_init(|| Arc::clone(&stats));
-        let gateway = config
-            .has_gateway
-            .then(|| Gateway::new(Arc::clone(&services), Arc::clone(&stats), config.grpc_receive_bytes_max()));
-        Routes { services, gateway, plain, access: config.access.clone(), refusing, stats }
+        let gateway = Gateway::new(Arc::clone(&services), Arc::clone(&stats), config.grpc_receive_bytes_max());
+        let (serves_gateway, access) = (config.has_gateway, config.access.clone());
+        Routes { services, gateway, serves_gateway, console: None, plain, access, refusing, stats }
     }
 
-    /// Answers what is no call of gRPC: with the gateway, or with what every port for probes has.
+    /// Adds the console, and returns the task that keeps its statistics.
+    pub fn start_console(&mut self, config: &Config, dialer: Dialer, metrics: &Metrics) -> Task {
+        let load = Arc::clone(self.services.load.get_or_init(|| Load::new(&self.services.calls)));
+        let (services, gateway) = (Arc::clone(&self.services), Arc::clone(&self.gateway));
+        self.console = Some(Arc::new(Console::new(config, services, gateway, Arc::clone(&load), dialer)));
+        let (stats, fsyncs) = (Arc::clone(&self.stats), metrics.disk.wal_fsync.clone());
+        let histograms = move || {
+            let writes = stats.requests.histograms(&["put", "txn", "delete_range", "lease_grant", "lease_revoke"]);
+            [stats.requests.histograms(&["range", READ_ONLY_TXN]), writes, vec![fsyncs.clone()]]
+        };
+        self.stats.host.spawn(load.collect(Sources { histograms, data_dir: config.data_dir.clone() }))
+    }
+
+    /// Serves a request that is not gRPC: the console, the gateway, or a plain HTTP endpoint.
     fn answer(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + use<> {
-        match &self.gateway {
-            Some(gateway) if gateway::call(request.uri().path()).is_some() => {
-                let answer = self.takes_calls().then(|| Arc::clone(gateway).answer(request));
-                Either::Left(async move {
-                    crate::observe::http::boxed(match answer {
-                        Some(answer) => answer.await,
-                        None => gateway::refused(&to_grpc(api::Status::Stopped)),
-                    })
-                })
-            }
-            _ => Either::Right(crate::observe::http::plain(&self.plain, request)),
-        }
+        let path = request.uri().path();
+        let answer = if let Some(console) = self.console.as_ref().filter(|_| console::serves(path)) {
+            Either::Left(Box::pin(Arc::clone(console).answer(request)))
+        } else if self.serves_gateway && gateway::call(path).is_some() {
+            let stopped = || (!self.takes_calls()).then(|| gateway::refused(&to_grpc(api::Status::Stopped)));
+            let refusal = self.console.as_ref().and_then(|console| console.guard_gateway(&request)).or_else(stopped);
+            Either::Right(match refusal {
+                Some(refusal) => Either::Left(std::future::ready(refusal)),
+                None => Either::Right(Arc::clone(&self.gateway).answer(request)),
+            })
+        } else {
+            return Either::Right(crate::observe::http::plain(&self.plain, request));
+        };
+        Either::Left(answer.map(crate::observe::http::boxed))
     }
 }
 
@@ -307,6 +331,7 @@ impl Service for Routes {
 
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
         let admission = self.access.admit(&request);
+        let is_shared = self.console.is_none() || !console::serves(request.uri().path());
         let answer = match &admission {
             Ok(_) => Either::Left(self.answer(request)),
             Err(refusal) => {
@@ -316,7 +341,7 @@ impl Service for Routes {
         };
         async move {
             let mut answer = answer.await;
-            if let Ok(origin) = admission {
+            if is_shared && let Ok(origin) = admission {
                 origin.allow(answer.headers_mut());
             }
             answer
@@ -332,7 +357,7 @@ impl Service for Routes {
     }
 
     fn waits_for_slow_readers(&self) -> bool {
-        self.gateway.as_ref().is_none_or(|gateway| gateway.has_spare_memory())
+        self.gateway.has_spare_memory()
     }
 
     fn begun(&self, method: Method) {

@@ -16,10 +16,12 @@ use super::request_log::{LARGE_RESPONSE, LARGE_RESPONSE_BYTES};
 use super::routes::{METHODS, Row};
 use super::{CallMetadata, Services};
 use crate::net::socket::origin;
+use crate::observe::load::{Exchange, Load};
 use crate::observe::log_rate_limit::limited;
 use crate::observe::request_text;
 
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+const KEEPALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 
 /// A streaming call, and what it has sent so far. Dropping it logs the call, if it is worth a line.
@@ -80,7 +82,18 @@ impl StreamStats {
             let (remote, user) = self.client();
             limited!(5, info, remote, user, "sending database snapshot to client");
         }
+        if let Some(load) = self.services.load.get().filter(|_| self.range.is_none()) {
+            let is_request = self.sent_bytes == 0 || METHODS[self.method].path == KEEPALIVE;
+            self.add_to(load, Exchange { is_request, received_bytes: 0, sent_bytes: bytes });
+        }
         self.sent_bytes += bytes;
+    }
+
+    /// Adds a message, or a whole range, to the console's statistics.
+    fn add_to(&self, load: &Load, exchange: Exchange) {
+        let nonce = self.began.as_nanos() ^ (self.sent_bytes as u64).rotate_left(32);
+        let read = || Some(format!("range {}", request_text::request(&Request::decode("range", self.range.clone()?)?)));
+        load.record(exchange, nonce, || self.services.client(&self.metadata), read);
     }
 
     fn client(&self) -> (String, Option<String>) {
@@ -126,6 +139,9 @@ impl Drop for StreamStats {
             );
         } else if let Some(message) = &self.range {
             stats.requests.apply.ranges.inc();
+            if let Some(load) = self.services.load.get() {
+                self.add_to(load, Exchange { is_request: true, received_bytes: message.len(), sent_bytes: bytes });
+            }
             if bytes < LARGE_RESPONSE_BYTES {
                 return;
             }

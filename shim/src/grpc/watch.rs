@@ -22,6 +22,8 @@ use tokio_stream::{Stream, StreamExt};
 use super::abortable::Abortable;
 use super::watch_responses::WatchResponses;
 use super::{CallMetadata, Services, status};
+use crate::observe::load::WatchProgress;
+use crate::observe::request_text;
 use crate::runtime::environment::WatchInterceptor;
 use crate::runtime::host::Task;
 use crate::runtime::inbox::Item;
@@ -44,6 +46,7 @@ struct StreamState {
     audit_keys: Mutex<BTreeMap<u64, String>>,
     unauthenticated_permit: OnceLock<OwnedSemaphorePermit>,
     interceptor: Option<Arc<dyn WatchInterceptor>>,
+    progress: Option<Arc<WatchProgress>>,
 }
 
 impl Services {
@@ -55,11 +58,14 @@ impl Services {
         requests: Messages,
     ) -> Result<impl Stream<Item = Result<Part, Status>>, Status> {
         self.admit(&metadata).await?;
-        let source = WatchResponses::open(&self.calls).map_err(status::to_grpc)?;
+        let mut source = WatchResponses::open(&self.calls).map_err(status::to_grpc)?;
+        let progress = self.load.get().map(|load| load.watchers.open());
+        source.progress.clone_from(&progress);
         let stream = source.stream();
         let (end, ended) = oneshot::channel();
         let interceptor = self.interceptor(&metadata).map(|interceptor| interceptor.watch());
-        let (state, mut creates_answered) = (Arc::new(StreamState { interceptor, ..StreamState::default() }), 0);
+        let (state, mut creates_answered) =
+            (Arc::new(StreamState { interceptor, progress, ..StreamState::default() }), 0);
         let of_requests = (Arc::clone(&self), metadata.clone(), Arc::clone(&state));
         let request_task = self.calls.host().spawn(async move {
             let (services, metadata, state) = of_requests;
@@ -140,6 +146,9 @@ async fn send_to_node(
         let permit = Arc::clone(&waiting).acquire_owned().await.expect("this semaphore is never closed");
         let op = if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
             watchers += 1;
+            if let Some(progress) = &state.progress {
+                progress.created(|| (services.client(metadata), request_text::keys(&create.key, &create.range_end)));
+            }
             let caller = services.users.caller(&metadata.credentials);
             let mut audit_keys = state.audit_keys.lock().unwrap_or_else(PoisonError::into_inner);
             if audit_keys.len() < AUDIT_KEYS_MAX && calls.published().auth_enabled() {

@@ -9,13 +9,14 @@ use std::task::{Context, Poll};
 use detcd_core::api::{self, Caller};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
-use detcd_core::types::StreamId;
+use detcd_core::types::{Revision, StreamId};
 use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StreamOp};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::watch_credit::{Credit, share_bytes};
+use crate::observe::load::WatchProgress;
 use crate::runtime::calls::Calls;
 use crate::runtime::inbox::{Item, Pushed};
 
@@ -26,6 +27,8 @@ pub struct WatchResponses {
     pushed: mpsc::UnboundedReceiver<Pushed>,
     batch: VecDeque<WatchMessage>,
     credit: Credit,
+    /// Where to report how far the client has read, for the console.
+    pub progress: Option<Arc<WatchProgress>>,
     /// The stream's permit under the limit on open streams. It is handed to the node with the close request.
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -43,7 +46,15 @@ impl WatchResponses {
         let share = share_bytes(calls.streams_open());
         calls.enqueue(Input::Stream { stream, op: StreamOp::Credit(share) });
         let (calls, credit) = (Arc::clone(calls), Credit::new(share));
-        Ok(WatchResponses { calls, stream, pushed, batch: VecDeque::new(), credit, permit: Some(permit) })
+        Ok(WatchResponses {
+            calls,
+            stream,
+            pushed,
+            batch: VecDeque::new(),
+            credit,
+            progress: None,
+            permit: Some(permit),
+        })
     }
 
     /// Opens a stream and creates `watchers` on it, for the Lock and Election services. There are only a few, so their
@@ -74,13 +85,19 @@ impl WatchResponses {
         loop {
             if let Some(message) = self.batch.pop_front() {
                 self.taken(message.encoded_len() as u64);
+                if let (Some(progress), Some(last)) = (&self.progress, message.events().last()) {
+                    progress.advance(last.revision());
+                }
                 return Poll::Ready(Ok(message));
             }
             match self.pushed.poll_recv(context) {
                 Poll::Ready(Some(Pushed::Batch(batch))) => self.batch = batch.into(),
                 Poll::Ready(Some(Pushed::End(why))) => return Poll::Ready(Err(why)),
                 Poll::Ready(None) => return Poll::Ready(Err(api::Status::Stopped)),
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => {
+                    self.progress.iter().for_each(|progress| progress.advance(Revision::MAX));
+                    return Poll::Pending;
+                }
             }
         }
     }

@@ -83,7 +83,7 @@ pub(crate) fn is_websocket(fields: &HeaderMap) -> bool {
 }
 
 /// `::1` of `[::1]:2379`, and `a` of `a:2379`.
-fn without_port(host: &str) -> &str {
+pub(crate) fn without_port(host: &str) -> &str {
     match host.strip_prefix('[').and_then(|host| host.split_once(']')) {
         Some((host, _)) => host,
         None => host.rsplit_once(':').map_or(host, |(host, _)| host),

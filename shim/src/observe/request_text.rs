@@ -61,7 +61,8 @@ fn key(key: &[u8]) -> String {
     format!("\"{}{rest}\"", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
 }
 
-fn keys(first: &[u8], range_end: &[u8]) -> String {
+/// Describes a key or a range of keys.
+pub fn keys(first: &[u8], range_end: &[u8]) -> String {
     match range_end {
         [] => format!("key:{}", key(first)),
         _ => format!("key:{} range_end:{}", key(first), key(range_end)),

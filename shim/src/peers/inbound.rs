@@ -19,6 +19,7 @@ use crate::net::port::{Admitted, PendingHandshakes, Port};
 use crate::net::socket::origin;
 use crate::net::tls::Http;
 use crate::observe::log_rate_limit::LogRateLimiter;
+use crate::observe::member_status::MemberStatus;
 use crate::runtime::driver::Published;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::Inbox;
@@ -108,7 +109,7 @@ impl Inbound {
         let verdict = verdict(&view, local, hello, &self.outboxes);
         let welcome = Welcome { verdict, cluster, local };
         if verdict == HandshakeStatus::Members {
-            return send_member_list(&self.host, stream, welcome, &view).await;
+            return send_member_list(&self.host, stream, welcome, &self.published).await;
         }
         write_welcome(&mut stream, welcome).await?;
         let mut buffer = BytesMut::new();
@@ -220,12 +221,18 @@ fn verdict(view: &StoreView, local: NodeId, hello: Hello, outboxes: &Outboxes) -
     }
 }
 
-/// Sends the member list, and then the time for the prober. The remote end may not wait for either.
-async fn send_member_list(host: &Host, mut stream: Admitted, welcome: Welcome, view: &StoreView) -> io::Result<()> {
+/// Sends the member list, and then the time and the status for a prober. The remote end may not wait for them.
+async fn send_member_list(
+    host: &Host,
+    mut stream: Admitted,
+    welcome: Welcome,
+    published: &Published,
+) -> io::Result<()> {
     let send = async {
         write_welcome(&mut stream, welcome).await?;
-        introduction::write_member_list(&mut stream, view, welcome.local).await?;
-        write_frame(&mut stream, &host.calendar_nanos().to_be_bytes()).await
+        introduction::write_member_list(&mut stream, &published.view(), welcome.local).await?;
+        write_frame(&mut stream, &host.calendar_nanos().to_be_bytes()).await?;
+        write_frame(&mut stream, &serde_json::to_vec(&MemberStatus::of(published))?).await
     };
     send.await.or_else(|error| if super::dialer::is_closed(&error) { Ok(()) } else { Err(error) })
 }

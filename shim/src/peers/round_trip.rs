@@ -12,6 +12,7 @@ use super::Dialer;
 use super::outbound::Outbox;
 use super::wire::{Hello, read_frame, read_welcome, write_hello};
 use crate::config::urls::Url;
+use crate::observe::member_status::MemberStatus;
 use crate::runtime::driver::Published;
 
 /// The time between probes, as in etcd.
@@ -25,10 +26,12 @@ const ANSWERED_SINCE: u64 = 3;
 
 /// The result of a probe.
 #[derive(Debug)]
-pub(super) struct Measured {
+pub struct Measured {
     pub round_trip: Duration,
     /// By how much the clocks differ at least. Zero if the peer is too old to send its time.
     pub drift: Duration,
+    /// `None` if the peer is too old to send it.
+    pub status: Option<MemberStatus>,
 }
 
 /// Probes a peer every 4 seconds, until the future is dropped.
@@ -41,7 +44,7 @@ pub async fn probe(dialer: Dialer, published: Arc<Published>, urls: watch::Recei
         }
         let (peer, name, urls) = (outbox.peer, outbox.name(), urls.borrow().clone());
         match measure(&dialer, &urls).await {
-            Ok(Measured { round_trip, drift }) => {
+            Ok(Measured { round_trip, drift, .. }) => {
                 outbox.counted.round_trips.observe(round_trip.as_secs_f64());
                 (failures, drifts) = (0, if drift > DRIFT_MAX { drifts + 1 } else { 0 });
                 if drifts % LOG_EVERY == 1 {
@@ -68,7 +71,7 @@ pub async fn probe(dialer: Dialer, published: Arc<Published>, urls: watch::Recei
 }
 
 /// Probes the URLs in turn until one answers.
-pub(super) async fn measure(dialer: &Dialer, urls: &[Url]) -> io::Result<Measured> {
+pub async fn measure(dialer: &Dialer, urls: &[Url]) -> io::Result<Measured> {
     let mut failure = io::Error::other("the peer has no URL that can be dialled");
     for url in urls {
         let measured = match dialer.open(url).await {
@@ -96,5 +99,6 @@ async fn ask(dialer: &Dialer, mut stream: super::dialer::Dialled) -> io::Result<
     let latest = host.calendar_nanos();
     let drift =
         time.map(u128::from_be_bytes).map_or(0, |at| earliest.saturating_sub(at).max(at.saturating_sub(latest)));
-    Ok(Measured { round_trip, drift: Duration::from_nanos(drift.try_into().unwrap_or(u64::MAX)) })
+    let status = read_frame(&mut stream, &mut buffer).await?.and_then(|frame| serde_json::from_slice(&frame).ok());
+    Ok(Measured { round_trip, status, drift: Duration::from_nanos(drift.try_into().unwrap_or(u64::MAX)) })
 }

@@ -20,6 +20,7 @@ use detcd_core::{
 use detcd_recording::{Beginning, Recorder, SOURCE};
 use tokio::sync::watch;
 
+use crate::observe::member_status::Usage;
 use crate::runtime::inbox::{Answer, Item, Pushed, Waiting};
 
 /// The longest wait; a node that asks for none is still looked at now and then.
@@ -102,6 +103,8 @@ pub struct Published {
     status: watch::Sender<NodeStatus>,
     auth_enabled: CachePadded<AtomicBool>,
     watchers: AtomicUsize,
+    /// The totals of the console's statistics, if it is enabled.
+    pub(crate) usage: Mutex<Option<Usage>>,
 }
 
 /// Keeps a value that is read often and written rarely on its own cache line, to avoid false sharing.
@@ -115,6 +118,7 @@ impl Published {
         Published {
             auth_enabled,
             watchers: AtomicUsize::new(0),
+            usage: Mutex::default(),
             view: Mutex::new(view),
             status: watch::Sender::new(status),
         }

@@ -50,6 +50,10 @@ pub struct Gateway {
     bodies: Bodies,
 }
 
+/// Marks a request that no page of another site can have made, so that its client certificate may name the user.
+#[derive(Clone)]
+pub struct SameOrigin;
+
 /// One gateway request in progress.
 struct GatewayCall {
     row: &'static Row,
@@ -212,6 +216,7 @@ impl Gateway {
     pub async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
         let (head, body) = request.into_parts();
         if self.services.calls.published().auth_enabled()
+            && head.extensions.get::<SameOrigin>().is_none()
             && let Some(peer) = head.extensions.get::<Arc<Peer>>()
             && let caller @ api::Caller::User { .. } = &self.services.users.certified(peer)
         {
@@ -246,7 +251,8 @@ impl Gateway {
         // A browser shows its certificate for whichever page asks.
         let gateway_peer = head.extensions.get::<Arc<Peer>>().cloned();
         let address = gateway_peer.as_ref().and_then(|peer| peer.address);
-        let peer = Arc::new(Peer { address, certificate: None });
+        let certified = gateway_peer.clone().filter(|_| head.extensions.get::<SameOrigin>().is_some());
+        let peer = certified.unwrap_or_else(|| Arc::new(Peer { address, certificate: None }));
         let metadata_field =
             |name: &str| field(&format!("{METADATA}{name}")).or(field(name).filter(|_| name == header::AUTHORIZATION));
         let metadata = CallMetadata { gateway_peer, ..CallMetadata::new(metadata_field, Arc::clone(&peer)) };

@@ -14,7 +14,7 @@ const FSYNC_TIME_MAX: Duration = Duration::from_secs(1);
 /// The latencies of disk operations. Cheap to clone.
 #[derive(Clone)]
 pub struct DiskMetrics {
-    wal_fsync: Histogram,
+    pub wal_fsync: Histogram,
     wal_write: Histogram,
     wal_write_bytes: IntGauge,
     watermark_fsync: Histogram,

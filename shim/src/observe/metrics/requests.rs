@@ -81,6 +81,12 @@ impl Metrics {
 }
 
 impl RequestMetrics {
+    /// Returns the latency histograms of the requests with these names, as far as they exist yet.
+    pub fn histograms(&self, names: &[&str]) -> Vec<Histogram> {
+        let wanted = TYPES.iter().zip(&self.by_type).filter(|((name, _), _)| names.contains(name));
+        wanted.flat_map(|(_, outcomes)| outcomes).filter_map(OnceLock::get).cloned().collect()
+    }
+
     /// Records the latency of the request of this name, if etcd has a metric for it.
     pub fn record(&self, name: &str, is_success: bool, took: Duration) {
         let latency = match TYPES.iter().position(|(known, _)| *known == name) {

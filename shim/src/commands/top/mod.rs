@@ -1,0 +1,144 @@
+//! `detcd top`: prints what fills and loads a cluster, as the console's Load page shows it.
+
+mod tables;
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio_util::either::Either;
+
+use crate::config::urls::Url;
+use crate::net::tls::{FlagFile, Pair, Tls, TlsConfig};
+use crate::observe::load::report::Report;
+use crate::runtime::host::Host;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// How often, and how many times, to ask again while the member scans its store.
+const SCAN_POLLS: (Duration, usize) = (Duration::from_millis(250), 240);
+
+/// The arguments of `detcd top`. It does not print its password with `Debug`.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Top {
+    /// Comma-separated client URLs or addresses.
+    pub endpoints: String,
+    /// The user, as `name` or `name:password`.
+    pub user: Option<String>,
+    /// The password, if `user` is only a name.
+    pub password: Option<String>,
+    /// The CA certificates that verify the members.
+    pub cacert: Option<PathBuf>,
+    /// The client certificate.
+    pub cert: Option<PathBuf>,
+    /// The private key of the client certificate.
+    pub key: Option<PathBuf>,
+    /// Whether to print JSON.
+    pub as_json: bool,
+}
+
+impl std::fmt::Debug for Top {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Top").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+impl Top {
+    /// Asks each endpoint. Returns the output, and a one-line error for each endpoint that failed.
+    ///
+    /// # Errors
+    /// Returns a one-line message if the flags or the TLS files are invalid.
+    pub async fn run(&self, host: Host) -> Result<(String, Vec<String>), String> {
+        let file = |flag, path: &Option<PathBuf>| path.clone().map(|path| FlagFile { flag, path });
+        if self.cert.is_some() != self.key.is_some() {
+            return Err("--cert and --key must be given together".into());
+        }
+        let pair = file("cert", &self.cert).zip(file("key", &self.key));
+        let identity = pair.map(|(certificate, key)| Pair { certificate, key });
+        let scheme = if identity.is_some() || self.cacert.is_some() { "https" } else { "http" };
+        let config = TlsConfig { identity, trusted_cas: file("cacert", &self.cacert), ..TlsConfig::default() };
+        let tls = Tls::new(host.clone(), config).map_err(|error| error.to_string())?;
+        let login = match (self.user.as_deref(), self.password.as_deref()) {
+            (Some(user), None) => Some(user.split_once(':').ok_or("--user must be name:password without --password")?),
+            (user, password) => user.zip(password),
+        };
+        let (mut reports, mut errors) = (Vec::new(), Vec::new());
+        for address in self.endpoints.split(',').map(str::trim) {
+            let url = if address.contains("://") { address.into() } else { format!("{scheme}://{address}") };
+            let url = Url::parse(&url).map_err(|error| format!("--endpoints: {error}"))?;
+            match (Endpoint { host: host.clone(), tls: Arc::clone(&tls), url, token: None }).report(login).await {
+                Ok(report) => reports.push(report),
+                Err(error) => errors.push(format!("{address}: {}", tables::printable(&error.to_string()))),
+            }
+        }
+        Ok((if self.as_json { format!("{}\n", json!(reports)) } else { tables::all(&reports) }, errors))
+    }
+}
+
+struct Endpoint {
+    host: Host,
+    tls: Arc<Tls>,
+    url: Url,
+    token: Option<String>,
+}
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+impl Endpoint {
+    async fn report(mut self, login: Option<(&str, &str)>) -> Result<Report, Failure> {
+        if let Some((name, password)) = login {
+            match self.call("v3/auth/authenticate", json!({"name": name, "password": password})).await {
+                Ok(response) => self.token = response["token"].as_str().map(String::from),
+                // As with etcdctl.
+                Err(error) if error.to_string() == detcd_core::api::Status::AuthNotEnabled.message() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let (interval, mut polls_left) = SCAN_POLLS;
+        loop {
+            let report: Report = serde_json::from_value(self.call("load", json!({})).await?)?;
+            if !report.space.scanning || polls_left == 0 {
+                return Ok(report);
+            }
+            polls_left -= 1;
+            self.host.sleep(interval).await;
+        }
+    }
+
+    async fn call(&self, call: &str, body: Value) -> Result<Value, Failure> {
+        let (status, body) = self.host.within(REQUEST_TIMEOUT, self.post(call, body)).await.ok_or("timed out")??;
+        let response = serde_json::from_slice::<Value>(&body);
+        match status {
+            StatusCode::OK => Ok(response?),
+            StatusCode::NOT_FOUND => Err("the member does not run with --enable-console".into()),
+            _ => Err(response.unwrap_or_default()["message"].as_str().unwrap_or(&status.to_string()).into()),
+        }
+    }
+
+    async fn post(&self, call: &str, body: Value) -> Result<(StatusCode, Bytes), Failure> {
+        let stream = self.host.connect(&self.url).await?;
+        let stream = match self.url.is_tls() {
+            true => Either::Left(self.tls.connect(stream, &self.url).await?),
+            false => Either::Right(stream),
+        };
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let _connection = self.host.spawn(async { drop(connection.await) });
+        let url = self.url.to_string();
+        let authority = url.split_once("://").filter(|_| self.url.socket().is_none()).map_or("localhost", |it| it.1);
+        let mut request =
+            http::Request::post(format!("/console/api/{call}")).header("host", authority).header("detcd-console", "1");
+        if let Some(token) = &self.token {
+            request = request.header("authorization", token);
+        }
+        let response = sender.send_request(request.body(Full::new(Bytes::from(body.to_string())))?).await;
+        // hyper's own message says only "connection error".
+        let response = response.map_err(|error| error.source().unwrap_or(&error).to_string())?;
+        Ok((response.status(), Limited::new(response, RESPONSE_BYTES_MAX).collect().await?.to_bytes()))
+    }
+}

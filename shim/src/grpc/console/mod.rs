@@ -1,0 +1,217 @@
+//! Serves the web console under `/console/`: its files, and the calls that it makes under `/console/api/`.
+//!
+//! The console has no rights of its own. It reads values, writes and watches through the JSON gateway. Its other calls
+//! only read, and ask the core's authorization rules about everything that they return.
+
+mod cluster;
+mod keys;
+mod leases;
+mod origin;
+mod rights;
+
+use std::sync::Arc;
+
+use axum::response::{IntoResponse, Redirect, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use detcd_core::{Readiness, api};
+use detcd_wire::grpc::{Code, Status};
+use detcd_wire::{Body, Peer};
+use http::{HeaderValue, Method, Request, StatusCode, header};
+use http_body_util::{BodyExt as _, Limited};
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+
+use self::cluster::Members;
+use self::origin::Origins;
+use self::rights::Rights;
+use super::gateway::{self, Gateway, SameOrigin};
+use super::status::to_grpc;
+use super::{CallMetadata, Services};
+use crate::config::Config;
+use crate::observe::http::answer;
+use crate::observe::load::{Load, recent};
+use crate::peers::Dialer;
+
+const INDEX: &str = include_str!("../../../console/dist/index.html");
+
+/// The path after `/console/`, the media type and the contents. `shim/console/run build` writes `dist/`.
+const FILES: [(&str, &str, &str); 5] = [
+    ("", "text/html; charset=utf-8", INDEX),
+    ("icon.svg", "image/svg+xml", include_str!("../../../console/src/icon.svg")),
+    ("main.js", "text/javascript; charset=utf-8", include_str!("../../../console/dist/main.js")),
+    ("main.css", "text/css; charset=utf-8", include_str!("../../../console/dist/main.css")),
+    ("licenses.txt", "text/plain; charset=utf-8", include_str!("../../../console/dist/licenses.txt")),
+];
+
+/// The headers of every response.
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-frame-options", "DENY"),
+    ("cache-control", "no-store"),
+];
+
+/// Enough for a prefix and a cursor of the default request limit each.
+const QUERY_BYTES_MAX: usize = 4 << 20;
+const QUERIES_MAX: usize = 16;
+
+/// The console of one member.
+pub struct Console {
+    services: Arc<Services>,
+    gateway: Arc<Gateway>,
+    load: Arc<Load>,
+    members: Members,
+    origins: Origins,
+    quota_bytes: i64,
+    queries_free: Semaphore,
+}
+
+/// The arguments of the console's own calls. Each uses some of them.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Query {
+    /// A key or a prefix.
+    #[serde(deserialize_with = "from_base64")]
+    key: Bytes,
+    /// The first key of a page.
+    #[serde(deserialize_with = "from_base64")]
+    from: Bytes,
+    /// The newest revision of a page.
+    revision: Option<i64>,
+    /// The first lease of a page, in hexadecimal.
+    lease: String,
+}
+
+fn from_base64<'de, D: Deserializer<'de>>(text: D) -> Result<Bytes, D::Error> {
+    STANDARD.decode(String::deserialize(text)?).map(Bytes::from).map_err(serde::de::Error::custom)
+}
+
+fn invalid(error: impl std::fmt::Display) -> Status {
+    Status::new(Code::InvalidArgument, error.to_string())
+}
+
+fn forbidden(why: &'static str) -> Response {
+    gateway::refused(&Status::new(Code::PermissionDenied, why))
+}
+
+/// Returns whether a path belongs to the console.
+pub fn serves(path: &str) -> bool {
+    path == "/console" || path.starts_with("/console/")
+}
+
+impl Console {
+    /// Creates the console. It probes the other members with `dialer`.
+    pub fn new(
+        config: &Config,
+        services: Arc<Services>,
+        gateway: Arc<Gateway>,
+        load: Arc<Load>,
+        dialer: Dialer,
+    ) -> Console {
+        let (members, origins, queries_free) =
+            (Members::new(dialer), Origins::new(config), Semaphore::new(QUERIES_MAX));
+        Console { services, gateway, load, members, origins, quota_bytes: config.quota_bytes, queries_free }
+    }
+
+    /// Returns the refusal of a gateway request from another site. By default the gateway accepts those, as etcd's
+    /// does, but a member with a console is within the reach of browsers.
+    pub fn guard_gateway(&self, request: &Request<Body>) -> Option<Response> {
+        self.origins.check_trusted(request).err().map(forbidden)
+    }
+
+    /// Serves a request for one of the console's paths.
+    pub async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
+        let uri = request.uri().clone();
+        let Some(path) = uri.path().strip_prefix("/console/") else {
+            return Redirect::temporary("console/").into_response();
+        };
+        let mut response = match (request.method(), path.strip_prefix("api/")) {
+            (&Method::POST, Some(call)) => self.call(call, request).await,
+            (&Method::GET | &Method::HEAD, None) => match FILES.iter().find(|(name, ..)| *name == path) {
+                Some((_, kind, text)) => ([(header::CONTENT_TYPE, *kind)], *text).into_response(),
+                None => answer(StatusCode::NOT_FOUND, "404 page not found\n"),
+            },
+            _ => answer(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
+        };
+        for (name, value) in HEADERS {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        // The page refers to its bundle with a digest in the query.
+        if uri.query().is_some_and(|digest| INDEX.contains(&format!("\"{path}?{digest}\""))) {
+            response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=604800, immutable"));
+        }
+        response
+    }
+
+    async fn call(&self, call: &str, mut request: Request<Body>) -> Response {
+        if let Err(why) = self.origins.check_own(&request) {
+            return forbidden(why);
+        }
+        // No form can set a header, and no preflight allows this one.
+        if !request.headers().contains_key("detcd-console") {
+            return forbidden("the header Detcd-Console is required");
+        }
+        let calls = &self.services.calls;
+        if !calls.status().phase.takes_part() {
+            return gateway::refused(&Status::new(Code::Unavailable, "the member is starting or has stopped"));
+        }
+        if call.starts_with("v3/") {
+            *request.uri_mut() = format!("/{call}").parse().expect("the end of a valid path");
+            request.extensions_mut().insert(SameOrigin);
+            return Arc::clone(&self.gateway).answer(request).await;
+        }
+        let peer = request.extensions().get::<Arc<Peer>>().cloned().unwrap_or_default();
+        let metadata = CallMetadata::new(|name| request.headers().get(name).map(HeaderValue::as_bytes), peer);
+        match calls.host().within(calls.timeout(), self.query(call, &metadata, request.into_body())).await {
+            Some(Ok(value)) => axum::Json(value).into_response(),
+            Some(Err(status)) => gateway::refused(&status),
+            None => gateway::refused(&to_grpc(api::Status::Timeout)),
+        }
+    }
+
+    async fn query(&self, call: &str, metadata: &CallMetadata, body: Body) -> Result<Value, Status> {
+        let (services, calls) = (&self.services, &self.services.calls);
+        let caller = services.users.caller(&metadata.credentials);
+        // This also counts as a use of the token, which would otherwise expire on an open page.
+        services.catch_up(&caller).await;
+        let rights = Rights::of(calls.view(), &caller);
+        if call == "session" {
+            return Ok(rights.map_or(Value::Null, |rights| json!({"user": rights.user(), "root": rights.is_root()})));
+        }
+        let refuse = |why| {
+            services.audit_refusal(metadata, "console", || crate::users::audit::short(call).into(), why);
+            to_grpc(why)
+        };
+        let rights = rights.map_err(refuse)?;
+        if call == "cluster" {
+            return Ok(self.cluster(&rights).await);
+        }
+        if calls.status().readiness < Readiness::CaughtUp {
+            return Err(Status::new(Code::Unavailable, "the member has not caught up since its start"));
+        }
+        let _permit = self.queries_free.acquire().await.expect("this semaphore is never closed");
+        let body =
+            Limited::new(axum::body::Body::new(body), QUERY_BYTES_MAX).collect().await.map_err(invalid)?.to_bytes();
+        let query: Query =
+            if body.is_empty() { Query::default() } else { serde_json::from_slice(&body).map_err(invalid)? };
+        match call {
+            "load" | "charts" if !rights.is_root() => Err(refuse(api::Status::PermissionDenied)),
+            "load" => Ok(json!(self.load.report().await)),
+            "charts" => Ok(json!(recent(&self.load.points))),
+            "tree" => calls.spawn_blocking(move || keys::tree(&rights, &query), ()).await.map_err(refuse),
+            "versions" => calls.spawn_blocking(move || keys::versions(&rights, &query), ()).await.map_err(refuse),
+            "leases" => self.leases(metadata, rights, &query).await,
+            "locks" => self.locks(metadata, rights).await.map_err(refuse),
+            _ => Err(Status::new(Code::NotFound, "Not Found")),
+        }
+    }
+}

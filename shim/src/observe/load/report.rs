@@ -1,0 +1,78 @@
+//! The JSON of `/console/api/load` and `detcd top -w json`. `docs/console.md` describes the fields.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Report {
+    pub member: String,
+    /// The time over which the rates are averaged.
+    pub window_s: f64,
+    pub space: Space,
+    pub writes: Vec<PrefixWrites>,
+    pub users: Vec<Traffic>,
+    pub addresses: Vec<Traffic>,
+    pub reads: Vec<LargeRead>,
+    pub watchers: Vec<LaggingWatcher>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Space {
+    /// Whether a scan is running, whose result will replace this one.
+    pub scanning: bool,
+    /// The Unix time of the scan, or 0 before the first.
+    pub time: u64,
+    pub prefixes: Vec<PrefixSpace>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct PrefixSpace {
+    pub prefix: String,
+    pub depth: usize,
+    pub bytes: f64,
+    pub versions: f64,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct PrefixWrites {
+    pub prefix: String,
+    pub depth: usize,
+    pub writes_per_s: f64,
+    pub bytes_per_s: f64,
+    /// Created keys less deleted ones.
+    pub new_keys_per_s: f64,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct Traffic {
+    pub name: String,
+    pub requests_per_s: f64,
+    pub received_bytes_per_s: f64,
+    pub sent_bytes_per_s: f64,
+}
+
+/// The origin of a request.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Client {
+    /// Empty without authentication.
+    pub user: String,
+    /// `None` on a Unix socket.
+    pub address: Option<std::net::SocketAddr>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct LargeRead {
+    pub client: Client,
+    pub request: String,
+    /// The size of the largest response.
+    pub bytes: u64,
+    pub count: f64,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct LaggingWatcher {
+    pub client: Client,
+    /// The first ranges that were requested on the stream.
+    pub ranges: Vec<String>,
+    pub behind_revisions: i64,
+    pub behind_s: u64,
+}
