@@ -9,10 +9,7 @@ section_zoo() {
     programs
     target/debug/zoo --shrink --seed 0 --seconds 15 watch-drops-one-event compacted-revision-unreadable
     heading "zoo: the report in a browser"
-    local missing=()
-    command -v chromium >/dev/null || missing+=(chromium)
-    command -v npm >/dev/null || missing+=(nodejs npm)
-    apt_install "${missing[@]}"
+    needs_browser
     target/zoo/bin/watch-drops-one-event/detcd-replay report target/zoo/failures/watch-drops-one-event/*.shrunk.json \
         --html target/zoo/report.html
     replay/page/check target/zoo/report.html
@@ -127,6 +124,13 @@ integration() {
     ! grep '^SKIPPED' $log
 }
 
+needs_browser() {
+    local missing=()
+    command -v chromium >/dev/null || missing+=(chromium)
+    command -v npm >/dev/null || missing+=(nodejs npm)
+    apt_install "${missing[@]}"
+}
+
 needs_etcd() {
     section_packages >/dev/null
 }
@@ -171,6 +175,14 @@ section_programs() {
     programs
     CGO_ENABLED=0 go -C examples/mistakes vet -trimpath ./...
     tests/testing-your-program target/debug target/ci/etcd
+}
+
+# The console's lints, types and committed bundle, and its pages in a browser.
+section_console() {
+    needs_browser
+    shim/console/run check
+    programs
+    shim/console/run test target/debug/detcd
 }
 
 # Installs and removes the Debian packages, builds the image as far as is possible without Docker, and starts members

@@ -77,6 +77,7 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
     if has(2, 300) {
         flags.extend(["--grpc-keepalive-interval=5s", "--grpc-keepalive-timeout=5s"].map(String::from));
     }
+    flags.extend(has(40, 300).then(|| "--enable-console".into()));
     flags.extend(has(3, 300).then(|| "--warning-unary-request-duration=20ms".into()));
     if world.settings.has_jwt {
         let method = if permille(nth(world.settings.draw, 2), 500) { "EdDSA" } else { "HS256" };

@@ -1,0 +1,236 @@
+//! Tests the server's side of the console, and `detcd top`. `shim/console/tests/` tests the pages in a browser.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use detcd::rpc::watch_client::WatchClient;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_harness::certificates::Authority;
+use detcd_harness::cluster::{Cluster, ClusterOptions, free_port};
+use serde_json::{Value, json};
+use tonic::transport::Channel;
+
+const DETCD: &str = env!("CARGO_BIN_EXE_detcd");
+
+/// A member, and the token with which it is called.
+struct Session {
+    cluster: Cluster,
+    port: u16,
+    token: Option<String>,
+}
+
+fn base64(bytes: impl AsRef<[u8]>) -> String {
+    STANDARD.encode(bytes)
+}
+
+fn column(rows: &Value, field: &str) -> Value {
+    rows.as_array().expect("an array").iter().map(|row| row[field].clone()).collect()
+}
+
+fn wait_for(what: &str, is_so: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+impl Session {
+    fn start(flags: &str) -> Session {
+        let port = free_port();
+        let flags = format!("--bcrypt-cost=4 --listen-client-http-urls=http://127.0.0.1:{port} {flags}");
+        let flags = flags.split_whitespace().map(String::from).collect();
+        let cluster = Cluster::start(&ClusterOptions { program: DETCD.into(), members: 1, flags }).expect("it starts");
+        Session { cluster, port, token: None }
+    }
+
+    /// Returns the status, the head in lower case and the body of the response.
+    fn http(&self, line: &str, fields: &str, body: &str) -> (u16, String, String) {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
+        let request = format!("{line} HTTP/1.0\r\n{fields}Content-Length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(request.as_bytes()).expect("written");
+        let mut text = String::new();
+        stream.read_to_string(&mut text).expect("a response");
+        let (head, body) = text.split_once("\r\n\r\n").expect("a head");
+        (head[9..12].parse().expect("a status"), head.to_lowercase(), body.into())
+    }
+
+    fn try_call(&self, call: &str, body: Value) -> Result<Value, u16> {
+        let token = self.token.as_ref().map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
+        match self.http(&format!("POST /console/api/{call}"), &(token + "Detcd-Console: 1\r\n"), &body.to_string()) {
+            (200, _, body) => Ok(serde_json::from_str(&body).expect("JSON")),
+            (status, ..) => Err(status),
+        }
+    }
+
+    fn call(&self, call: &str, body: Value) -> Value {
+        self.try_call(call, body).expect(call)
+    }
+
+    fn put(&self, key: impl AsRef<[u8]>, lease: i64) {
+        self.call("v3/kv/put", json!({"key": base64(key), "value": base64([7; 1000]), "lease": lease}));
+    }
+
+    fn enable_auth(&self, permissions_of_app: &[(&str, &str, &str)]) {
+        for name in ["root", "app"] {
+            wait_for("users", || self.try_call("v3/auth/role/add", json!({"name": name})).is_ok());
+            self.call("v3/auth/user/add", json!({"name": name, "password": "secret"}));
+            self.call("v3/auth/user/grant", json!({"user": name, "role": name}));
+        }
+        for (kind, key, end) in permissions_of_app {
+            let perm = json!({"permType": kind, "key": base64(key), "range_end": base64(end)});
+            self.call("v3/auth/role/grant", json!({"name": "app", "perm": perm}));
+        }
+        self.call("v3/auth/enable", json!({}));
+    }
+
+    fn log_in(&mut self, name: &str) {
+        let response = self.call("v3/auth/authenticate", json!({"name": name, "password": "secret"}));
+        self.token = response["token"].as_str().map(String::from);
+    }
+
+    fn top(&self, flags: &str) -> Result<String, String> {
+        let mut command = Command::new(DETCD);
+        command.arg("top").args(flags.split_whitespace()).env_clear();
+        let output = command.env("ETCDCTL_ENDPOINTS", &self.cluster.endpoints()[0]).output().expect("it runs");
+        let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+}
+
+#[test]
+fn without_the_flag_there_is_no_console_and_the_gateway_accepts_any_origin() {
+    let member = Session::start("");
+    assert_eq!(member.http("GET /console/", "", "").0, 404);
+    assert_eq!(member.http("POST /v3/kv/put", "Origin: http://other\r\n", r#"{"key":"YQ=="}"#).0, 200);
+    assert!(member.top("").expect_err("no statistics").contains("--enable-console"));
+}
+
+#[test]
+fn other_sites_can_neither_embed_nor_call_the_console() {
+    let member = Session::start("--enable-console --cors=*,http://friend");
+    let (_, head, _) = member.http("GET /console/", "Origin: http://friend\r\n", "");
+    assert!(head.contains("content-security-policy: default-src 'none'") && head.contains("frame-ancestors 'none'"));
+    assert!(!head.contains("unsafe-") && !head.contains("access-control"), "{head}");
+    let put = |path, fields: &str| member.http(&format!("POST {path}/kv/put"), fields, r#"{"key":"YQ=="}"#).0;
+    for (host, origin, expected) in [
+        ("localhost:1", "http://localhost:1", [200, 200]),
+        ("[::1]:1", "http://[::1]:1", [200, 200]),
+        ("localhost:1", "https://proxy\r\nSec-Fetch-Site: same-origin", [200, 200]),
+        ("localhost:1", "http://friend", [403, 200]),
+        ("localhost:1", "http://localhost:2", [403, 403]),
+        ("localhost:1", "http://localhost:2\r\nSec-Fetch-Site: same-site", [403, 403]),
+        ("localhost:1", "http://other\r\nUpgrade: websocket\r\nConnection: upgrade", [403, 403]),
+        ("localhost:1", "null", [403, 403]),
+        ("rebound:1", "http://rebound:1", [403, 403]),
+    ] {
+        let fields = format!("Host: {host}\r\nOrigin: {origin}\r\nDetcd-Console: 1\r\n");
+        assert_eq!(["/console/api/v3", "/v3"].map(|path| put(path, &fields)), expected, "{fields}");
+    }
+    assert_eq!(["/console/api/v3", "/v3"].map(|path| put(path, "")), [403, 200]);
+}
+
+#[test]
+fn a_user_sees_only_the_keys_counts_and_leases_that_it_may_read() {
+    let mut member = Session::start("--enable-console");
+    (1..=4).for_each(|id| drop(member.call("v3/lease/grant", json!({"ID": id, "TTL": 600}))));
+    for (key, lease) in [("a/lock/2", 2), ("a/lock/1", 1), ("b/3", 3), ("b/1", 1), ("w/1", 1)] {
+        member.put(key, lease);
+    }
+    member.enable_auth(&[("READ", "a/", "a0"), ("READ", "a/l", "a/m"), ("READ", "b/1", ""), ("WRITE", "w/", "w0")]);
+    for call in ["cluster", "charts", "load", "tree", "versions", "leases", "locks"] {
+        assert_eq!(member.try_call(call, json!({})), Err(400), "{call}");
+    }
+    member.log_in("app");
+    for call in ["charts", "load", "versions", "v3/kv/range", "v3/kv/put"] {
+        assert_eq!(member.try_call(call, json!({"key": base64("b/3")})), Err(403), "{call}");
+    }
+    let [tree, cluster, leases, locks] = ["tree", "cluster", "leases", "locks"].map(|it| member.call(it, json!({})));
+    assert_eq!(tree["entries"], json!([{"key": base64("a/"), "count": 2}, {"key": base64("b/"), "count": 1}]));
+    assert_eq!(tree["count"], 3);
+    let hidden = [&cluster["store"], &cluster["slow"], &cluster["members"][0]["usage"], &leases["leases"][0]["client"]];
+    assert_eq!(hidden, [&Value::Null; 4]);
+    assert_eq!(column(&leases["leases"], "keys"), json!([[base64("a/lock/1"), base64("b/1")], [base64("a/lock/2")]]));
+    assert_eq!(column(&leases["leases"], "key_count"), json!([2, 1]));
+    assert_eq!(column(&locks["locks"], "prefix"), json!([base64("a/lock/")]));
+    assert_eq!(column(&locks["locks"][0]["contenders"], "id"), json!(["0000000000000002", "0000000000000001"]));
+    member.log_in("root");
+    let leases = &member.call("leases", json!({"lease": "2"}))["leases"];
+    assert_eq!(column(leases, "key_count"), json!([1, 1, 0]));
+    assert!(leases[0]["client"]["address"].is_string() && leases[0]["left_s"].as_i64() > Some(0), "{leases}");
+    member.token = Some("expired.1".into());
+    assert_eq!((member.call("session", json!({})), member.try_call("tree", json!({}))), (Value::Null, Err(401)));
+}
+
+#[test]
+fn the_tree_has_pages_and_the_versions_end_at_the_compaction() {
+    let member = Session::start("--enable-console --enable-grpc-gateway=false");
+    assert_eq!(member.http("POST /v3/kv/range", "", "").0, 404);
+    (0..2).for_each(|_| member.put("k", 0));
+    member.call("v3/kv/deleterange", json!({"key": base64("k")}));
+    member.put("k", 0);
+    let puts: Value = (150..=255).map(|byte| json!({"request_put": {"key": base64([255, byte])}})).collect();
+    member.call("v3/kv/txn", json!({"success": puts}));
+    for (revision, expected) in [(1, json!([1, 0, 2, 1])), (3, json!([1, 0, 2])), (4, json!([1, 0])), (6, json!([1]))] {
+        member.call("v3/kv/compaction", json!({"revision": revision}));
+        assert_eq!(column(&member.call("versions", json!({"key": base64("k")}))["versions"], "version"), expected);
+    }
+    let first = member.call("tree", json!({"key": base64([255])}));
+    let last = member.call("tree", json!({"key": base64([255]), "from": first["next"]}));
+    assert_eq!((&first["entries"][99]["key"], &last["next"]), (&json!(base64([255, 249])), &Value::Null));
+    assert_eq!(column(&last["entries"], "key"), (250..=255).map(|byte| base64([255, byte])).collect::<Value>());
+    for (call, body) in [("tree", json!({"key": "?"})), ("tree", json!(1)), ("leases", json!({"lease": "x"}))] {
+        assert_eq!(member.try_call(call, body), Err(400));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grpc_watcher_lags_until_it_reads() {
+    let member = Session::start("--enable-console");
+    let endpoint = Channel::from_shared(member.cluster.endpoints().remove(0)).expect("a URL");
+    let mut client = WatchClient::new(endpoint.initial_stream_window_size(1024).connect_lazy());
+    let create = pb::WatchCreateRequest { key: "k".into(), start_revision: 1, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let mut stream = client.watch(tokio_stream::iter([request])).await.expect("a stream").into_inner();
+    let lagging = || column(&member.call("load", json!({}))["watchers"], "ranges");
+    wait_for("the lag", || {
+        member.call("v3/kv/put", json!({"key": base64("k"), "value": base64([7; 20_000])}));
+        lagging() == json!([[r#"key:"k""#]])
+    });
+    let reader = tokio::spawn(async move { while let Ok(Some(_)) = stream.message().await {} });
+    wait_for("the end of the lag", || lagging() == json!([]));
+    assert!(!reader.is_finished());
+}
+
+#[test]
+fn top_names_the_load_for_root_by_certificate_or_password() {
+    let (authority, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
+    let tls = authority.flags(folder.path(), &[""], &authority.sign(&["127.0.0.1"], |_| {})).join(" ");
+    let mut member = Session::start(&format!("--enable-console {tls}"));
+    member.enable_auth(&[("READWRITE", "/a/", "/a0")]);
+    member.log_in("app");
+    (0..10).for_each(|number| member.put(format!("/a/b/{number}"), 0));
+    member.call("v3/kv/range", json!({"key": base64("/a/"), "range_end": base64("/a0")}));
+    let top = |name, flags: &str| {
+        let (identity, mut flags) = (authority.name(name), flags.to_string());
+        for (flag, text) in [("cacert", authority.pem()), ("cert", identity.certificate), ("key", identity.key)] {
+            let path = folder.path().join(format!("{name}.{flag}"));
+            std::fs::write(&path, text).expect("written");
+            flags += &format!(" --{flag}={}", path.display());
+        }
+        member.top(&flags)
+    };
+    assert!(top("app", "").expect_err("not root").contains("permission denied"));
+    assert!(top("app", "--user root:secret").expect("root").contains(r#"range key:"/a/" range_end:"/a0""#));
+    let report = || serde_json::from_str::<Value>(&top("root", "-w json").expect("root")).expect("JSON")[0].take();
+    wait_for("the writes", || report()["writes"][1]["prefix"] == "/a/b/");
+    let report = report();
+    let space = &report["space"]["prefixes"][1];
+    assert_eq!((&space["prefix"], &space["versions"]), (&json!("/a/b/"), &json!(10.0)));
+    assert_eq!([&report["users"][0]["name"], &report["reads"][0]["client"]["user"]], ["app"; 2]);
+    assert_eq!(report["reads"][0]["bytes"], 10_060);
+}
