@@ -224,7 +224,7 @@ impl World<'_> {
         if encryption.state == EncryptionState::Rewriting
             || host.keys.as_ref().is_some_and(|keys| keys.active_id() != encryption.key)
         {
-            return Some("has not rewritten its files for its encryption key");
+            return Some("has not rewritten its files for its encryption key".into());
         }
         let is_preallocated = |file: &&str| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
         let preallocated = host.drive.disk.files().filter(is_preallocated).count();
