@@ -291,7 +291,8 @@ impl Ownership {
         self.finished.push_back((op, operation, result));
     }
 
-    /// Explains a revision without an owner by the only finished write that puts its value, if there is one.
+    /// Explains a revision without an owner by the write that puts its value, if exactly one of the last
+    /// [`FINISHED_MAX`] finished writes does. An older write of the same value may be the real cause.
     fn blame(&self, revision: Revision, seq: u64, store: &Store) -> Option<String> {
         let puts_it = |write: &WriteKey| {
             let (WriteKey::Put(key, value) | WriteKey::TxnPut(key, value)) = write else { return false };

@@ -268,20 +268,31 @@ fn numbers_after(text: &str, word: &str) -> BTreeSet<u64> {
     text.split(word).skip(1).filter_map(number).collect()
 }
 
+/// Checks a verdict that blames one write, and returns those of its revisions that no response accounts for.
+fn revisions_to_own(history: &[HistoryEvent], ops: &BTreeSet<OpId>, verdict: &str) -> BTreeSet<u64> {
+    let words = ["revision ", "revisions ", " and "];
+    let mut revisions: BTreeSet<_> = words.into_iter().flat_map(|word| numbers_after(verdict, word)).collect();
+    let op = Search::new(history).ops.into_iter().find(|op| ops.contains(&op.id)).expect("it was invoked");
+    let (words, count) = if matches!(op.outcome, Outcome::Failed(_)) { ("but failed", 1) } else { ("twice", 2) };
+    assert!(ops.len() == 1 && verdict.contains(words) && revisions.len() == count, "{verdict}\n{history:#?}");
+    // A response ties the write to its own revision, whether that is claimed or not.
+    if let Outcome::Ok(response) = &op.outcome {
+        let own = response.header().expect("a write has one").revision;
+        assert!(revisions.remove(&own.cast_unsigned()), "{verdict}\n{history:#?}");
+    }
+    revisions
+}
+
 /// The operations that a verdict names cannot be ordered, and could be with any of them less; how many there are.
 fn names_the_smallest_set(history: &[HistoryEvent], verdict: &str) -> usize {
     let ops: BTreeSet<OpId> = numbers_after(verdict, "operation ").into_iter().map(OpId).collect();
     if ops.is_empty() && !verdict.contains("belongs to no operation") {
         return 0; // What the witness told is no etcd's, whoever asked for it.
     }
-    if verdict.contains(" was applied ") {
-        let revisions = ["revision ", "revisions ", " and "].into_iter().flat_map(|word| numbers_after(verdict, word));
-        let claimed = revisions.map(u64::cast_signed).collect();
-        assert!(ops.len() == 1 && !Search::about(history, &ops, &claimed, true).possible(), "{verdict}\n{history:#?}");
-        return 1;
-    }
     let mut claimed = BTreeSet::new();
-    if verdict.contains("belongs to no operation") {
+    if verdict.contains(" was applied ") {
+        claimed = revisions_to_own(history, &ops, verdict);
+    } else if verdict.contains("belongs to no operation") {
         claimed = numbers_after(verdict, "revision ");
         assert_eq!(claimed.len(), ops.len() + 1, "one revision more than operations: {verdict}");
     }
