@@ -20,6 +20,17 @@ enum Check {
     Initial,
 }
 
+impl std::fmt::Display for Check {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Check::StateDigest => "state digest",
+            Check::Periodic => "periodic",
+            Check::CompactHash => "compact hash",
+            Check::Initial => "initial",
+        })
+    }
+}
+
 /// Counts the checks of a healthy cluster, and then lets some followers apply a different value.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
     let checks = [Check::StateDigest, Check::Periodic, Check::CompactHash, Check::Initial];
@@ -49,7 +60,8 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     cluster.wait(due_ticks + ELECTION_TICKS + 4)?;
     let alarms = cluster.alarms(pb::AlarmType::Corrupt);
     if alarms != expected {
-        return Err(format!("the {check:?} check raises CORRUPT for {alarms:?} instead of {expected:?}"));
+        let (alarms, expected) = (super::alarmed(&alarms), super::alarmed(&expected));
+        return Err(format!("the {check} check raises CORRUPT for {alarms} instead of {expected}"));
     }
     if alarms.is_empty() { Ok(()) } else { cluster.fail(leader, Request::Put(put("k", "")), Status::Corrupt) }
 }
@@ -78,7 +90,7 @@ fn count_checks(cluster: &mut Cluster, check: Check, interval_ticks: u32) -> Res
         let is_due = check == Check::Periodic || check == Check::CompactHash && has_writes;
         let (sent, expected) = (cluster.hash_requests, if is_due { 3 * (cluster.nodes.len() - 1) } else { 0 });
         if sent != expected {
-            return Err(format!("the {check:?} check asks for {sent} hashes in three intervals instead of {expected}"));
+            return Err(format!("the {check} check asks for {sent} hashes in three intervals instead of {expected}"));
         }
     }
     Ok(())

@@ -61,7 +61,11 @@ pub(super) fn quota(draw: u64) -> Result<(), String> {
 fn expect_alarms(cluster: &mut Cluster, expected: &[u64]) -> Result<(), String> {
     cluster.wait(2)?;
     let alarms = cluster.alarms(pb::AlarmType::Nospace);
-    if alarms == expected { Ok(()) } else { Err(format!("NOSPACE is active for {alarms:?} instead of {expected:?}")) }
+    if alarms == expected {
+        Ok(())
+    } else {
+        Err(format!("NOSPACE is active for {} instead of {}", super::alarmed(&alarms), super::alarmed(expected)))
+    }
 }
 
 /// Sends transactions at the scan limit, and bounds the keys that one step scans.

@@ -27,7 +27,7 @@ fn expect(cluster: &mut Cluster, place: usize, steps: &[(u64, bool)]) -> Result<
         measure(cluster, place, percent)?;
         let alarms = cluster.alarms(AlarmType::Nomemory);
         if alarms != Vec::from_iter(is_active.then_some(id(place).0)) {
-            return Err(format!("NOMEMORY is active for {alarms:?} at {percent} % of the limit"));
+            return Err(format!("NOMEMORY is active for {} at {percent} % of the limit", super::alarmed(&alarms)));
         }
         let error = cluster.ask((place + 1) % 3, Request::Put(put("k", "")))?.err();
         if error != is_active.then_some(Status::NoMemory) {

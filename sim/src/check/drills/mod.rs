@@ -26,6 +26,12 @@ use crate::weather::{nth, permille};
 /// The checker's name.
 pub const NAME: &str = "drills";
 
+/// Lists the member IDs of alarms.
+fn alarmed(ids: &[u64]) -> String {
+    let names: Vec<_> = ids.iter().map(|id| format!("member {id}")).collect();
+    if names.is_empty() { "no member".into() } else { names.join(" and ") }
+}
+
 struct Drill {
     name: &'static str,
     /// Whether a member's configuration enables the feature, or changes its default.
