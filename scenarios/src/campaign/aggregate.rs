@@ -206,7 +206,8 @@ impl Aggregate {
         let unreached = self.unreached_marks();
         let list: String = unreached.iter().map(|mark| format!("  {mark}\n")).collect();
         let all = coverage_marks::reachable().count();
-        format!("\n{} of {all} coverage marks were not reached\n{list}{}", unreached.len(), self.discovery.plot())
+        let (count, plot) = (unreached.len(), self.discovery.plot());
+        format!("\n{count} of this build's {all} coverage marks were not reached\n{list}{plot}")
     }
 
     /// Returns the summary as JSON.

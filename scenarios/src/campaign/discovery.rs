@@ -2,6 +2,7 @@
 //!
 //! A campaign keeps them in `states.jsonl`, next to its results: a line `[DIGEST, [STATE, ...]]` for each run that
 //! reached a state first. The union over shards is therefore exact, and the file stops growing with the discoveries.
+//! The first run of a session always has a line, which tells that session from those of builds that record no states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -10,6 +11,8 @@ use std::path::Path;
 
 use detcd_sim::abstract_state::StateId;
 use serde_json::{Value, json};
+
+use crate::campaign::results::Line;
 
 const FILE: &str = "states.jsonl";
 const PERIODS: u64 = 10;
@@ -22,6 +25,7 @@ pub struct Discovery {
     /// For each state, the number of runs before the one that found it.
     found_after: Vec<u64>,
     runs: u64,
+    has_recorded: bool,
 }
 
 impl Discovery {
@@ -33,11 +37,18 @@ impl Discovery {
         new
     }
 
-    /// Adds a run of an earlier session. It does not count if its campaign has stored no states.
-    pub fn add_stored(&mut self, stored: &Stored, digest: &str) {
-        if !stored.is_empty() {
-            self.add(stored.get(digest).map_or(&[], Vec::as_slice));
+    /// Adds a run of this session, and stores its new states in the campaign's `directory`.
+    ///
+    /// # Errors
+    /// Returns any I/O error.
+    pub fn record(&mut self, directory: &Path, digest: &str, states: &[StateId]) -> io::Result<()> {
+        let new = self.add(states);
+        if std::mem::replace(&mut self.has_recorded, true) && new.is_empty() {
+            return Ok(());
         }
+        // The line break comes first, to end a torn line.
+        let line = format!("\n{}", json!([digest, new]));
+        File::options().create(true).append(true).open(directory.join(FILE))?.write_all(line.as_bytes())
     }
 
     /// Splits the runs into equal periods, and returns the last run and the number of new states of each.
@@ -69,31 +80,47 @@ impl Discovery {
     }
 }
 
-/// The states that the runs of a campaign reached first, by the digest of the run.
-pub type Stored = BTreeMap<String, Vec<StateId>>;
+/// The states that the runs of a campaign reached first.
+#[derive(Debug, Default)]
+pub struct Stored {
+    by_digest: BTreeMap<String, Vec<StateId>>,
+    /// Whether the session that is being read recorded states.
+    has_states: bool,
+}
+
+impl Stored {
+    /// Takes the next line of the results. Returns its new states, if it is a run of a session that recorded states.
+    pub fn take(&mut self, line: &Line) -> Option<&[StateId]> {
+        let Line::Run(record) = line else {
+            self.has_states = false;
+            return None;
+        };
+        let states = self.by_digest.get(&record.row.digest);
+        self.has_states |= states.is_some();
+        (self.has_states && record.planted.is_none()).then(|| states.map_or(&[][..], Vec::as_slice))
+    }
+}
 
 /// Reads the states of the campaign in `directory`. Older builds stored none, and a killed one may leave a torn line.
 pub fn read(directory: &Path) -> Stored {
-    let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
-    text.lines().filter_map(|line| serde_json::from_str::<(String, _)>(line).ok()).collect()
-}
-
-/// Stores the states that the run with this digest reached first.
-///
-/// # Errors
-/// Returns any I/O error.
-pub fn append(directory: &Path, digest: &str, new: &[StateId]) -> io::Result<()> {
-    if new.is_empty() {
-        return Ok(());
+    let (text, mut stored) = (std::fs::read_to_string(directory.join(FILE)).unwrap_or_default(), Stored::default());
+    for (digest, states) in text.lines().filter_map(|line| serde_json::from_str::<(_, Vec<StateId>)>(line).ok()) {
+        stored.by_digest.entry(digest).or_default().extend(states);
     }
-    // The line break comes first, to end a torn line.
-    let line = format!("\n{}", json!([digest, new]));
-    File::options().create(true).append(true).open(directory.join(FILE))?.write_all(line.as_bytes())
+    stored
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::campaign::results::{Commit, RunRecord, SessionHeader};
+    use crate::campaign::run_result::RunResult;
+    use crate::campaign::seeds::Seeds;
+
+    fn run(digest: &str) -> Line {
+        let row = RunResult { digest: digest.into(), ..RunResult::default() };
+        Line::Run(Box::new(RunRecord { row, ..RunRecord::default() }))
+    }
 
     #[test]
     fn stored_shards_add_up_to_the_plot_of_all_their_runs() {
@@ -103,11 +130,16 @@ mod tests {
             std::fs::write(folder.path().join(FILE), "[\"torn\",[7").expect("written");
             for (digest, states) in runs {
                 whole.add(&states);
-                append(folder.path(), digest, &shard.add(&states)).expect("written");
-                merged.add_stored(&read(folder.path()), digest);
+                shard.record(folder.path(), digest, &states).expect("written");
             }
+            let mut stored = read(folder.path());
+            for (digest, _) in runs {
+                merged.add(stored.take(&run(digest)).expect("its session recorded states"));
+            }
+            let head = SessionHeader::new(&Commit::default(), &[], Seeds::From(0), "1/1".into());
+            assert_eq!(stored.take(&Line::Head(Box::new(head))), None);
+            assert_eq!(stored.take(&run("of an older build")), None);
         }
-        merged.add_stored(&Stored::new(), "of an older build");
         assert_eq!(merged.periods().collect::<Vec<_>>(), [(1, 2), (2, 0), (3, 1), (4, 1)]);
         assert_eq!(merged.plot(), whole.plot());
     }

@@ -12,7 +12,11 @@ pub fn signature(verdict: Verdict, checker: &str, detail: &str) -> String {
 
 /// Returns the key by which a signature is grouped. It normalizes member names, which older builds wrote as `node 1`,
 /// `member 2` or a bare number instead of `m2`, so that failures from different builds fall into one group.
+/// It also cuts the examples at the end of some messages, which vary with the workload.
 pub fn grouped_by(signature: &str) -> String {
+    let last_words = ["it took the success branch", "which did something else"];
+    let end = last_words.iter().find_map(|words| Some(signature.find(words)? + words.len()));
+    let signature = &signature[..end.unwrap_or(signature.len())];
     let names = ["node #", "member #", "NodeId(#)", "m#"];
     let without = names.iter().fold(signature.to_string(), |text, name| text.replace(name, "#"));
     without.replace("leader: nobody", "leader: #")
@@ -103,5 +107,19 @@ mod tests {
         assert!(!same("applied to v2 and v3", "applied to v2 and v4"), "a name is not a number");
         assert_ne!(signature(Verdict::Safety, "x", "7"), signature(Verdict::Crash, "x", "7"));
         assert_ne!(signature(Verdict::Safety, "x", "7"), signature(Verdict::Safety, "y", "7"));
+    }
+
+    #[test]
+    fn digests_and_examples_do_not_split_a_group() {
+        let grouped = |detail: String| grouped_by(&signature(Verdict::Safety, "x", &detail));
+        let groups = [
+            ("m1 is behind (applied 7, digest ", "11259375)", "18)"),
+            ("it took the success branch, but ", "mod(\"a\") > 3 is false", "value(\"b\") = \"c\" is false"),
+            ("it claims revision 7, which did something else", ": nothing instead of delete", " (1 events, not 2)"),
+        ];
+        for (head, one, other) in groups {
+            assert_eq!(grouped(format!("{head}{one}")), grouped(format!("{head}{other}")));
+        }
+        assert_ne!(grouped("it took the success branch".into()), grouped("it took the failure branch".into()));
     }
 }

@@ -36,7 +36,7 @@ fn add_file(aggregate: &mut Aggregate, inputs: &mut MergeInputs, path: &Path) ->
     let mut from = File::open(path).and_then(input::decoded).map_err(|error| wrong(&error))?;
     let mut commit = Commit::default();
     let (mut begun, mut planted): (Option<Box<SessionHeader>>, Option<bool>) = (None, None);
-    let stored = path.parent().map(discovery::read).unwrap_or_default();
+    let mut stored = path.parent().map(discovery::read).unwrap_or_default();
     let mut text = Vec::new();
     for number in 1_u64.. {
         input::line(&mut from, &mut text).map_err(|error| wrong(&error))?;
@@ -45,7 +45,9 @@ fn add_file(aggregate: &mut Aggregate, inputs: &mut MergeInputs, path: &Path) ->
         }
         let line = std::str::from_utf8(&text).map_err(|error| error.to_string()).and_then(Line::parse);
         let wrong_line = |what: String| wrong(&format!("line {number}: {what}"));
-        match line.map_err(wrong_line)? {
+        let line = line.map_err(wrong_line)?;
+        let states = stored.take(&line);
+        match line {
             Line::Head(head) => {
                 commit = head.commit.parse().unwrap_or_default();
                 if !begun.as_ref().is_some_and(|begun| head.continues(begun)) {
@@ -57,7 +59,9 @@ fn add_file(aggregate: &mut Aggregate, inputs: &mut MergeInputs, path: &Path) ->
                 Some(reported) => planted = Some(planted.unwrap_or(false) || reported),
                 None if inputs.is_new(&record.row) => {
                     aggregate.add(&record, &commit);
-                    aggregate.discovery.add_stored(&stored, &record.row.digest);
+                    if let Some(states) = states {
+                        aggregate.discovery.add(states);
+                    }
                 }
                 None => {}
             },

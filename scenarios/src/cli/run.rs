@@ -69,8 +69,12 @@ pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
     kept.map_err(|error| UsageError(format!("--campaign {}: {error}", directory.display())))?;
     let mut reporter = Reporter::new(args, &sources, &plan);
     reporter.load_past(&past);
-    let stored = discovery::read(directory);
-    past.runs().for_each(|record| reporter.aggregate.discovery.add_stored(&stored, &record.row.digest));
+    let mut stored = discovery::read(directory);
+    for line in &past.lines {
+        if let Some(states) = stored.take(line) {
+            reporter.aggregate.discovery.add(states);
+        }
+    }
     (reporter.results_file, reporter.commit) = (Some(results_file), commit);
     reporter.run_canary(&past, &out)?;
     Ok(execute(args, &sources, &plan, &out, reporter).exit_status())
@@ -267,8 +271,7 @@ impl Reporter {
     fn add(&mut self, outcome: &RunOutcome) {
         let record = results::RunRecord::of(outcome);
         if let Some(directory) = &self.campaign {
-            let new = self.aggregate.discovery.add(&outcome.states);
-            exit_if_unwritten(discovery::append(directory, &record.row.digest, &new));
+            exit_if_unwritten(self.aggregate.discovery.record(directory, &record.row.digest, &outcome.states));
         }
         self.keep(&record);
         let is_new = self.aggregate.add(&record, &self.commit);
