@@ -1,12 +1,13 @@
 //! Replays a recording step by step, and compares each outcome with the recorded one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::snapshot::SnapshotLoader;
+use detcd_core::types::CallId;
 use detcd_core::{Input, Instant, Listing, Node, NodeStatus, Outputs, Phase, StoreView};
 
 use crate::file::Reader;
@@ -47,8 +48,8 @@ pub struct Step {
     pub status: NodeStatus,
     /// The member's store after the step.
     pub view: StoreView,
-    /// The pending proposals after the step, as in [`Node::proposals`]. Empty if only the store is replayed.
-    pub proposals: Vec<(detcd_core::types::CallId, bytes::Bytes)>,
+    /// The [`Node::proposals`] that are new in this step. Empty if only the store is replayed.
+    pub proposals: Vec<(CallId, Bytes)>,
     /// The panic message, if the step panicked.
     pub panic: Option<String>,
 }
@@ -80,6 +81,8 @@ pub struct Player {
     steps: u64,
     missing: u64,
     member: Member,
+    /// The calls whose proposals were pending after the last step.
+    proposed: BTreeSet<CallId>,
     watchers: Watchers,
     last_status: Option<NodeStatus>,
     status: NodeStatus,
@@ -123,6 +126,7 @@ impl Player {
             steps: 0,
             missing: 0,
             member: Member::Gone,
+            proposed: BTreeSet::new(),
             watchers: Watchers::default(),
             last_status: None,
             status: NodeStatus::of_phase(Phase::Halted),
@@ -204,6 +208,9 @@ impl Player {
             (Ok(Ok(())), Some(_)) => {
                 if let Member::Whole(node) = &self.member {
                     step.proposals = node.proposals();
+                    let pending = step.proposals.iter().map(|(call, _)| *call).collect();
+                    let known = std::mem::replace(&mut self.proposed, pending);
+                    step.proposals.retain(|(call, _)| !known.contains(call));
                 }
                 return Ok(step);
             }

@@ -31,6 +31,8 @@ pub(crate) struct Curve {
     /// The number of failures at some of those times, by their index.
     failed: BTreeMap<usize, u64>,
     is_finished: bool,
+    /// Whether omitted events lie between the first two times.
+    is_truncated: bool,
 }
 
 impl Curve {
@@ -39,20 +41,37 @@ impl Curve {
         let (ending, began) = (timeline.ending.as_ref()?, Instant::now());
         let events = timeline.lines.iter().map(|line| line.at);
         let mut times: Vec<u64> = [0].into_iter().chain(events.chain([ending.at_ns]).map(|at| at + 1)).collect();
+        times.extend(timeline.is_truncated.then(|| timeline.lines[0].at));
         times.sort_unstable();
         times.dedup();
         interrupt::catch();
         let is_over = || began.elapsed() >= time || interrupt::has_come();
-        Some(Curve::search(times, runs, |at| {
-            let failures = reseed::failures(run, at, 0..runs, &is_over);
-            (!is_over()).then(|| failures.values().filter(|it| it.checker == ending.checker).count() as u64)
-        }))
+        let curve = Curve::search(times, runs, |at| {
+            let failures = reseed::failures(run, at, 0..runs, &is_over)?;
+            Some(failures.values().filter(|it| it.checker == ending.checker).count() as u64)
+        });
+        Some(Curve { is_truncated: timeline.is_truncated, ..curve })
+    }
+
+    /// Returns whether a point was measured. The last point is known without a run.
+    pub fn is_measured(&self) -> bool {
+        self.failed.len() > 1
+    }
+
+    fn points(&self) -> impl Iterator<Item = (&usize, &u64)> {
+        self.failed.iter().filter(|_| self.is_measured())
+    }
+
+    /// Returns whether all events between two points are simultaneous.
+    fn is_one_moment(&self, from: usize, to: usize) -> bool {
+        from + 1 == to && (from > 0 || !self.is_truncated)
     }
 
     /// Halves the largest rise until it is at one event, and then fills the gaps in the curve.
     fn search(times: Vec<u64>, runs: u64, failures: impl Fn(u64) -> Option<u64>) -> Curve {
         // A run that branches after its violation is the failing run.
-        let mut curve = Curve { runs, failed: [(times.len() - 1, runs)].into(), times, is_finished: false };
+        let mut curve =
+            Curve { runs, failed: [(times.len() - 1, runs)].into(), times, is_finished: false, is_truncated: false };
         while let Some(point) = curve.next_point() {
             let Some(failed) = failures(curve.times[point]) else { return curve };
             curve.failed.insert(point, failed);
@@ -80,7 +99,7 @@ impl Curve {
 
     /// Returns the index of the event that decided the failure. Of simultaneous events, a crash is the likeliest.
     pub fn decisive_event(&self, Timeline { lines, .. }: &Timeline) -> Option<usize> {
-        let (_, to) = self.jump().filter(|(from, to)| from + 1 == *to)?;
+        let (_, to) = self.jump().filter(|(from, to)| self.is_one_moment(*from, *to))?;
         let simultaneous = (0..lines.len()).filter(|event| lines[*event].at + 1 == self.times[to]);
         simultaneous.max_by_key(|event| (!lines[*event].facts.died.is_empty(), lines[*event].facts.io.len()))
     }
@@ -112,13 +131,13 @@ impl Curve {
                 Some(start) => format!("No single event decides it: failures rise gradually from {start} %."),
             };
         };
-        let when = if from + 1 == to { "at".into() } else { format!("between {} and", self.ms(from)) };
+        let when = if self.is_one_moment(from, to) { "at".into() } else { format!("between {} and", self.ms(from)) };
         let (before, after) = (self.percent(from), self.percent(to));
         format!("Decided {when} {} ms, where failures jump from {before} % to {after} %.", self.ms(to))
     }
 
     pub fn json(&self, timeline: &Timeline) -> Value {
-        let points = self.failed.iter().map(|(point, failed)| json!({"at_ns": self.times[*point], "failed": failed}));
+        let points = self.points().map(|(point, failed)| json!({"at_ns": self.times[*point], "failed": failed}));
         json!({
             "runs": self.runs, "points": points.collect::<Value>(), "finished": self.is_finished,
             "event": self.decisive_event(timeline).map(|event| timeline.lines[event].event),
@@ -128,7 +147,7 @@ impl Curve {
 
     fn plot(&self, timeline: &Timeline) -> String {
         let mut text = format!("{}\n\n reseeded after  failures in {} runs\n", timeline.said, self.runs);
-        for (point, failed) in &self.failed {
+        for (point, failed) in self.points() {
             let bar = "#".repeat((failed * BAR_WIDTH).div_ceil(self.runs) as usize);
             text.extend([format!("{:>12} ms  {:>3} % {bar}", self.ms(*point), self.percent(*point)).trim_end(), "\n"]);
         }
@@ -173,5 +192,13 @@ mod tests {
         assert!(curve(|at| Some(at / 1_000)).conclusion().contains("gradually"));
         assert!(curve(|at| (at == 0).then_some(0)).conclusion().contains("between"));
         assert!(curve(|_| None).conclusion().contains("time ran out"));
+        assert_eq!(curve(|_| None).points().count(), 0);
+    }
+
+    #[test]
+    fn a_jump_among_omitted_events_has_no_exact_time() {
+        let whole = curve(|at| Some(100 * u64::from(at > 0)));
+        assert!(whole.conclusion().contains("Decided at"));
+        assert!(Curve { is_truncated: true, ..whole }.conclusion().contains("between"));
     }
 }

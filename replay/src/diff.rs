@@ -73,9 +73,8 @@ fn neighbours(run: &Simulated, timeline: &Timeline, end: u64, removal: Removal) 
         }
         Removal::Operation => {
             for op in plan.ops.iter().rev().filter(|op| op.at <= end) {
-                add(format!("operation {}", timeline.ids.shorten(&op.id.to_string())), &|less| {
-                    less.removed_ops.extend([op.id])
-                });
+                let name = timeline.ids.shorten(&op.id.to_string());
+                add(format!("operation {name} ({:?})", op.kind), &|less| less.removed_ops.extend([op.id]));
             }
         }
         Removal::Message => {

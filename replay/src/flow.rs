@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use detcd_core::api::Request;
 use detcd_core::digest::Digest;
 use detcd_core::effect::FileName;
-use detcd_core::proto::mvccpb::Event;
+use detcd_core::proto::mvccpb::{Event, event::EventType};
 use detcd_core::types::{CallId, DiskOp, Revision};
 use detcd_core::{DiskAction, Note, Role};
 use detcd_sim::check::serializability::is_linearizable;
@@ -24,6 +24,9 @@ use crate::subjects::may_cause;
 
 /// The index and term of a log entry.
 type EntryId = (u64, u64);
+
+/// At least this many of the latest operations, and of a member's forwards, are remembered.
+const REMEMBERED: usize = 32_768;
 
 /// The data to follow.
 #[derive(Clone, Debug, Default)]
@@ -69,9 +72,12 @@ pub(crate) struct Flow {
     wanted: Wanted,
     /// The request of each operation, and how often it has arrived at a member.
     requests: BTreeMap<u64, (Request, u32)>,
+    /// The remembered operations that are not wanted, oldest first. Wanted ones are never forgotten.
+    others: Vec<u64>,
     /// The operation of each digest of a proposal's data, and of its entry.
     digests: BTreeMap<Digest, u64>,
     entries: BTreeMap<EntryId, u64>,
+    /// Those of `entries`, and of the wanted entries, that a member has applied.
     applied: BTreeSet<EntryId>,
     /// The operation that made each revision.
     pub revisions: BTreeMap<Revision, u64>,
@@ -98,9 +104,13 @@ impl Flow {
         // A client's event is about one operation, and its own text also names the client.
         let own_text = |other: String| if line.machine.is_none() { line.text.clone() } else { other };
         self.served.clear();
+        if self.others.len() >= 2 * REMEMBERED {
+            self.forget_oldest();
+        }
         for event in &facts.history {
             if let HistoryEvent::Invoke { op, request, .. } = event {
                 self.requests.insert(op.0, (request.clone(), 0));
+                self.others.extend((!self.wanted.ops.contains(&op.0)).then_some(op.0));
                 self.tell(op.0, |op| own_text(format!("{op} begins: {}", describe::request(request))));
             }
         }
@@ -124,6 +134,19 @@ impl Flow {
             }
         }
         std::mem::take(&mut self.steps)
+    }
+
+    /// Operations are forgotten by age, because an entry may be applied, even again, after its operation has ended.
+    fn forget_oldest(&mut self) {
+        for op in self.others.drain(..REMEMBERED) {
+            self.requests.remove(&op);
+        }
+        let is_kept = |op: &u64| self.requests.contains_key(op) || self.wanted.ops.contains(op);
+        self.digests.retain(|_, op| is_kept(op));
+        self.entries.retain(|_, op| is_kept(op));
+        self.revisions.retain(|_, op| is_kept(op));
+        self.applied.retain(|entry| self.entries.contains_key(entry) || self.wanted.indexes.contains(&entry.0));
+        self.processes.values_mut().for_each(|process| process.calls.retain(|_, (op, _)| is_kept(op)));
     }
 
     fn process(&mut self, machine: MachineId) -> &mut Process {
@@ -170,11 +193,17 @@ impl Flow {
                 Io::Answered(call, Some(error)) => {
                     self.end_call(machine, *call, true, |op| format!("fails {op} with \"{error}\""));
                 }
-                Io::Disk(op, action, entries) => {
-                    self.disk(machine, *op, action, entries.iter().map(|(index, term)| (index.0, term.0)).collect());
+                Io::Write(file, offset, len, entries) => {
+                    let entries = entries.iter().map(|(index, term)| (index.0, term.0)).collect();
+                    self.write(machine, file, *offset, *len, entries);
                 }
+                Io::Disk(op, action) => self.disk(machine, *op, action),
                 _ => {}
             }
+        }
+        let forwards = &mut self.process(machine).forwards;
+        while forwards.len() > REMEMBERED {
+            forwards.pop_first();
         }
     }
 
@@ -192,7 +221,7 @@ impl Flow {
                 if let Some((op, is_proposed @ false)) = self.process(machine).calls.get_mut(call) {
                     *is_proposed = true;
                     // The digest of an entry also covers its kind: normal, or a membership change.
-                    let (op, data) = (*op, Digest::of(data));
+                    let (op, data) = (*op, *data);
                     self.digests.extend([data, data.then(Digest(0)), data.then(Digest(1))].map(|it| (it, op)));
                 }
             }
@@ -239,7 +268,9 @@ impl Flow {
         match payload {
             Payload::Proposals(all) => {
                 for (sequence, digest) in all {
-                    let Some(&op) = self.digests.get(&digest) else { continue };
+                    let Some(&op) = self.digests.get(&digest).filter(|op| self.wanted.ops.contains(op)) else {
+                        continue;
+                    };
                     let is_new = self.process(machine).forwards.entry(sequence).or_default().insert(op);
                     self.tell(op, |op| format!("forwards {op} to {to}{}{fate}", if is_new { "" } else { " again" }));
                 }
@@ -247,6 +278,7 @@ impl Flow {
             Payload::Request(sequence, lease) => {
                 let unproposed = self.process(machine).calls.values().filter(|(_, is_proposed)| !is_proposed);
                 let mut ops: Vec<_> = unproposed.map(|(op, _)| *op).collect();
+                ops.retain(|op| self.wanted.ops.contains(op));
                 ops.retain(|op| self.requests.get(op).is_some_and(|(request, _)| asks_leader(request, lease)));
                 self.process(machine).forwards.entry(sequence).or_insert_with(|| ops.into_iter().collect());
                 let what = if lease.is_some() { "the lease" } else { "a read index" };
@@ -305,22 +337,28 @@ impl Flow {
             HistoryEvent::Revision { revision, events } => Some((*revision, &events[..])),
             _ => None,
         });
-        let mut revisions: Vec<(Revision, &[Event])> = revisions.collect();
+        let (revisions, events): (Vec<Revision>, Vec<&[Event]>) = revisions.unzip();
+        let mut batch = Vec::new();
         for note in &facts.notes {
             let Note::Applied { index, term, .. } = note else { continue };
             let entry = (index.0, term.0);
-            let (is_first, mut made) = (self.applied.insert(entry), String::new());
-            if let Some(op) = self.entries.get(&entry).filter(|_| is_first)
-                && let Some((request, _)) = self.requests.get(op)
-                && let Some(at) = revisions.iter().position(|(_, events)| may_cause(request, events))
-            {
-                let (revision, events) = revisions.remove(at);
-                self.revisions.insert(revision, *op);
-                made.extend(
-                    self.wants(entry).then(|| format!(" as revision {revision}: {}", describe::events(events))),
-                );
+            if (self.entries.contains_key(&entry) || self.wants(entry)) && !self.applied.insert(entry) {
+                self.tell_entry(entry, true, |it| format!("applies {it}"));
+            } else {
+                batch.push(entry);
             }
-            self.tell_entry(entry, !is_first, |it| format!("applies {it}{made}"));
+        }
+        let request = |entry| self.entries.get(entry).and_then(|op| Some((*op, &self.requests.get(op)?.0)));
+        let makers = makers(&Vec::from_iter(batch.iter().map(request)), &events);
+        for (place, entry) in batch.into_iter().enumerate() {
+            let made = makers.get(&place).map(|at| (revisions[*at], events[*at]));
+            self.revisions.extend(made.map(|(revision, _)| (revision, self.entries[&entry])));
+            self.tell_entry(entry, false, |it| match made {
+                Some((revision, events)) => {
+                    format!("applies {it} as revision {revision}: {}", describe::events(events))
+                }
+                None => format!("applies {it}"),
+            });
         }
     }
 
@@ -328,14 +366,22 @@ impl Flow {
         self.wanted.files.iter().any(|part| name.contains(part))
     }
 
-    fn disk(&mut self, machine: MachineId, op: DiskOp, action: &DiskAction, mut entries: Vec<EntryId>) {
-        if let DiskAction::Append { file, offset, .. } = action {
-            entries.retain(|entry| self.wants(*entry));
-            entries
-                .iter()
-                .for_each(|entry| self.tell_entry(*entry, true, |it| format!("writes {it} to {file} at {offset}")));
-            self.writes.insert((machine, file.clone(), *offset), entries);
+    fn write(&mut self, machine: MachineId, file: &FileName, offset: u64, len: usize, mut entries: Vec<EntryId>) {
+        entries.retain(|entry| self.wants(*entry));
+        for entry in &entries {
+            self.tell_entry(*entry, true, |it| format!("writes {it} to {file} at {offset}"));
         }
+        if entries.is_empty() {
+            self.writes.remove(&(machine, file.clone(), offset));
+        } else {
+            self.writes.insert((machine, file.clone(), offset), entries);
+        }
+        if self.wants_file(file) {
+            self.steps.push(Step { text: format!("disk: {}", describe::write(file, offset, len)), is_routine: true });
+        }
+    }
+
+    fn disk(&mut self, machine: MachineId, op: DiskOp, action: &DiskAction) {
         let is_wanted = match action {
             DiskAction::SyncDir { dir } => self.wanted.files.iter().any(|file| file.starts_with(&**dir)),
             _ => !self.wanted.files.is_empty() && self.wants_file(&describe::action(action)),
@@ -346,7 +392,7 @@ impl Flow {
                 self.process(machine).fsyncs.insert(op, file.clone());
             }
             _ => {
-                let is_routine = matches!(action, DiskAction::Append { .. } | DiskAction::Read { .. });
+                let is_routine = matches!(action, DiskAction::Read { .. });
                 self.steps.push(Step { text: format!("disk: {}", describe::action(action)), is_routine });
             }
         }
@@ -366,6 +412,33 @@ impl Flow {
     }
 }
 
+/// Maps positions in a batch of applied entries to those of the revisions that they made. Each entry comes as its
+/// operation and request, if known. A revision that more than one operation may have made is left out.
+fn makers(batch: &[Option<(u64, &Request)>], revisions: &[&[Event]]) -> BTreeMap<usize, usize> {
+    let fits = |place: usize, events: &[Event]| match batch[place] {
+        Some((_, request)) => may_cause(request, events),
+        // It may be the expiry of a lease.
+        None => events.iter().all(|event| event.r#type() == EventType::Delete),
+    };
+    // The maker lies between the earliest and the latest entry that a matching in order can give the revision.
+    let (mut start, mut end, mut found) = (0, batch.len(), BTreeMap::new());
+    let earliest =
+        revisions.iter().map(|events| (start..end).find(|it| fits(*it, events)).inspect(|it| start = it + 1));
+    let earliest: Vec<_> = earliest.collect();
+    let op = |place: usize| batch[place].map(|(op, _)| op);
+    for (at, events) in revisions.iter().enumerate().rev() {
+        let latest = (0..end).rfind(|it| fits(*it, events)).inspect(|it| end = *it);
+        if let Some((first, last)) = earliest[at].zip(latest)
+            && first <= last
+            && op(first).is_some()
+            && (first..=last).all(|it| op(it) == op(first) || !fits(it, events))
+        {
+            found.insert(first, at);
+        }
+    }
+    found
+}
+
 /// Returns whether a follower that serves `request` asks its leader about this lease, or without one, for a read index.
 fn asks_leader(request: &Request, lease: Option<i64>) -> bool {
     match request {
@@ -378,6 +451,8 @@ fn asks_leader(request: &Request, lease: Option<i64>) -> bool {
 #[cfg(test)]
 mod tests {
     use detcd_core::api::Response;
+    use detcd_core::proto::etcdserverpb::DeleteRangeRequest;
+    use detcd_core::proto::mvccpb::KeyValue;
     use detcd_sim::history::Outcome;
 
     use super::*;
@@ -409,5 +484,16 @@ mod tests {
             assert!(has(part), "{part}");
         }
         assert!(!has("before its fsync"));
+    }
+
+    #[test]
+    fn a_revision_is_linked_only_if_one_entry_can_have_made_it() {
+        let delete = Request::DeleteRange(DeleteRangeRequest { key: "k".into(), ..Default::default() });
+        let kv = Some(KeyValue { key: "k".into(), ..Default::default() });
+        let events = &[Event { r#type: EventType::Delete.into(), kv, ..Default::default() }][..];
+        let [one, other] = [1, 2].map(|op| Some((op, &delete)));
+        assert_eq!(makers(&[one, other], &[events, events]), [(0, 0), (1, 1)].into());
+        assert!(makers(&[one, other], &[events]).is_empty());
+        assert!(makers(&[one, None], &[events]).is_empty());
     }
 }

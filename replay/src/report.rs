@@ -44,7 +44,7 @@ pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
     };
     let first = &timelines[0].1;
     let shrunk = first.run.as_ref().filter(|run| run.source.scenario.only.is_some() && run.options.turn.is_none());
-    let curve = shrunk.and_then(|run| Curve::of(run, first, BISECT_RUNS, args.bisect_for));
+    let curve = shrunk.and_then(|run| Curve::of(run, first, BISECT_RUNS, args.bisect_for)).filter(Curve::is_measured);
     write(&args.html, &page(&timelines, curve), !matches!(origin, Origin::Simulated(_))).map_err(unwritten)?;
     let summaries = timelines
         .iter()

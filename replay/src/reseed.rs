@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::trial;
@@ -11,6 +13,9 @@ use detcd_sim::run::{RunOptions, Turn};
 
 use crate::args::RunSelector;
 use crate::origin::{Simulated, warn};
+
+/// How often the wait for a run checks the time limit and Ctrl-C.
+const POLL: Duration = Duration::from_millis(50);
 
 /// Runs the simulation once for each `--reseed` seed, on all CPUs, and prints the number of failures and the first
 /// failure for each checker. Without `--reseed`, runs it once and prints the verdict. Returns the exit status of the
@@ -26,7 +31,7 @@ pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
         print(&ending.as_ref().map_or("all invariants held".into(), trial::said));
         return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
     };
-    let failed = failures(&run, turn.at, seeds.start..seeds.end, &|| false);
+    let failed = failures(&run, turn.at, seeds.start..seeds.end, &|| false).expect("there is no time limit");
     print(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), seeds.end - seeds.start));
     let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(weather, it)| (&it.checker, (weather, it))).collect();
     firsts.values().for_each(|(weather, ending)| print(&format!("  --reseed {weather}: {}", trial::said(ending))));
@@ -36,21 +41,31 @@ pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
     Ok(failed.values().map(|ending| ending.kind).max().unwrap_or_default().exit_status())
 }
 
-/// Reseeds the run at the time `at` with each of `seeds`, on all CPUs, until `is_over`. Returns the violations by seed.
+/// Reseeds the run at the time `at` with each of `seeds`, on all CPUs. Returns the violations by seed, or `None` as
+/// soon as `is_over`. The threads are detached, because a bug may make a run go on for ever.
 pub(crate) fn failures(
     run: &Simulated,
     at: u64,
     seeds: Range<u64>,
-    is_over: &(dyn Fn() -> bool + Sync),
-) -> BTreeMap<u64, Ending> {
+    is_over: &dyn Fn() -> bool,
+) -> Option<BTreeMap<u64, Ending>> {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    let ending = |weather| run.ending(&RunOptions { turn: Some(Turn { at, weather }), ..run.options.clone() });
-    let part = |job| {
-        let seeds = seeds.clone().skip(job).step_by(jobs).take_while(|_| !is_over());
-        seeds.filter_map(|it| Some((it, ending(it)?))).collect::<Vec<_>>()
-    };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs).map(|job| scope.spawn(move || part(job))).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("a panic is a verdict")).collect()
-    })
+    let (sender, endings) = mpsc::channel();
+    for job in (0..jobs).take_while(|_| !is_over()) {
+        let (run, sender, mut seeds) = (run.clone(), sender.clone(), seeds.clone().skip(job).step_by(jobs));
+        let ending = move |weather| run.ending(&RunOptions { turn: Some(Turn { at, weather }), ..run.options.clone() });
+        std::thread::spawn(move || seeds.try_for_each(|seed| sender.send((seed, ending(seed))).ok()));
+    }
+    drop(sender);
+    let (mut failed, mut left) = (BTreeMap::new(), seeds.end - seeds.start);
+    while left > 0 && !is_over() {
+        match endings.recv_timeout(POLL) {
+            Ok((seed, ending)) => {
+                failed.extend(ending.map(|ending| (seed, ending)));
+                left -= 1;
+            }
+            Err(error) => assert_eq!(error, RecvTimeoutError::Timeout, "a panic is a verdict"),
+        }
+    }
+    (left == 0).then_some(failed)
 }

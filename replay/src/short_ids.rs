@@ -49,7 +49,7 @@ impl ShortIds {
             let name = match *subject {
                 Subject::Op(id) => self.add('o', id),
                 Subject::Watcher(id) => self.add('w', id),
-                Subject::Lease(id) => self.add('L', id.cast_unsigned()).inspect(|name| {
+                Subject::Lease(id) => self.add('L', id).inspect(|name| {
                     self.names.insert(format!("{id:x}"), name.clone());
                 }),
                 Subject::Keys(..) => None,
@@ -60,8 +60,11 @@ impl ShortIds {
     }
 
     /// Returns a new name, if `id` needs one.
-    fn add(&mut self, letter: char, id: u64) -> Option<String> {
-        let decimal = (self.is_on && id >= LONG).then(|| id.to_string()).filter(|it| !self.names.contains_key(it))?;
+    fn add(&mut self, letter: char, id: impl Into<i128>) -> Option<String> {
+        let id: i128 = id.into();
+        let decimal = (self.is_on && id.abs() >= i128::from(LONG))
+            .then(|| id.to_string())
+            .filter(|it| !self.names.contains_key(it))?;
         let name = format!("{letter}{}", self.counts.entry(letter).and_modify(|it| *it += 1).or_insert(1));
         self.names.insert(decimal, name.clone());
         Some(name)
@@ -83,6 +86,13 @@ impl ShortIds {
                 && let Ok(fault @ LONG..) = word.parse::<u64>()
             {
                 short += &format!("{}.{}{end}", fault >> 32, fault as u32);
+                continue;
+            }
+            if short.ends_with('-')
+                && let Some(name) = self.names.get(&format!("-{word}"))
+            {
+                short.pop();
+                short.extend([name.as_str(), end]);
                 continue;
             }
             short += match word.len() {
@@ -114,6 +124,8 @@ mod tests {
             "op 64, op 1099511627776: lease=4294967296 (lease 100000000) 64000000 \"a.....…\" 0000000000000000.tmp";
         assert_eq!(ids.shorten(text), "op 64, op o1: lease=L1 (lease L1) 64000000 \"a..…\" 0.tmp");
         assert_eq!(ids.shorten("crash (number 4294967298)"), "crash (number 1.2)");
+        ids.learn(&[Subject::Lease(-(1 << 32)), Subject::Lease(-5)].into(), None);
+        assert_eq!(ids.shorten("lease=-4294967296 (lease ffffffff00000000) -5"), "lease=L2 (lease L2) -5");
         assert_eq!(ShortIds::default().shorten(text), text);
     }
 }

@@ -7,6 +7,7 @@ use detcd_sim::describe;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
+use detcd_sim::scenario::FaultKind;
 
 use crate::flow::{Flow, Wanted};
 use crate::subjects::Subject;
@@ -56,6 +57,8 @@ pub(crate) struct Row {
     pub members: Vec<MachineId>,
     pub text: String,
     pub part: Part,
+    /// Whether the event is a fault, crash, restart or election. A summary moves no row across such a row.
+    changes_cluster: bool,
 }
 
 impl Row {
@@ -105,7 +108,10 @@ fn wanted(Ending { detail, checker, .. }: &Ending, named: &BTreeSet<Subject>) ->
         files.extend(FILES.iter().find(|(word, _)| detail.contains(word)).map(|(_, part)| part.to_string()));
     }
     let ops = named.iter().filter_map(Subject::op).collect();
-    Wanted { ops, indexes: numbers_after(detail, &["index", "entry", "but"]), files }
+    let mut indexes = numbers_after(detail, &["index", "entry"]);
+    let durable = detail.split_once(" was durable").and_then(|(before, _)| before.rsplit_once("but "));
+    indexes.extend(durable.and_then(|(_, index)| index.parse::<u64>().ok()));
+    Wanted { ops, indexes, files }
 }
 
 /// Finds what is related to a violation without being its data.
@@ -177,7 +183,8 @@ impl<'a> Related<'a> {
         }
         // Calls are told once, as operations.
         for part in line.text.split("; ").filter(|part| line.machine.is_some() && !part.contains("call ")) {
-            let lease = part.split_once("lease ").and_then(|(_, rest)| words(rest).next());
+            let ends_id = |c: char| !c.is_ascii_alphanumeric() && c != '-';
+            let lease = part.split_once("lease ").and_then(|(_, rest)| rest.split(ends_id).next());
             if lease.is_some_and(|lease| self.leases.iter().any(|it| it == lease)) {
                 found.push((Part::Main, part.into()));
             } else if self.is_marked(part) && !part.contains("MsgAppend") {
@@ -193,10 +200,15 @@ impl<'a> Related<'a> {
     }
 }
 
+fn ends_with_restart(kind: FaultKind) -> bool {
+    use FaultKind::{Crash, NewAddress, PowerLoss, Restart, Wipe};
+    matches!(kind, Crash | NewAddress | PowerLoss | Restart | Wipe) || kind.damage().is_some()
+}
+
 fn context(line: &TraceLine) -> Option<String> {
     let counts = |part: &&str| line.facts.kind == "fault" || CHANGES.iter().any(|word| part.contains(word));
     // A restart says as much as the end of its fault.
-    let is_restart = line.facts.fault.is_some_and(|(_, kind, is_on)| !is_on && !kind.cuts_links());
+    let is_restart = line.facts.fault.is_some_and(|(_, kind, is_on)| !is_on && ends_with_restart(kind));
     (changes_cluster(line) && !is_restart && !line.text.starts_with("HEALED"))
         .then(|| line.text.split("; ").filter(counts).collect::<Vec<_>>().join("; "))
 }
@@ -230,7 +242,13 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
         let Some(part) = found.iter().map(|(part, _)| *part).min() else { continue };
         let texts = found.into_iter().filter(|it| it.0 != Part::Routine || part == Part::Routine).map(|it| it.1);
         let text = timeline.ids.shorten(&texts.collect::<Vec<_>>().join("; "));
-        rows.push(Row { event, members: Vec::from_iter(line.machine), text, part });
+        rows.push(Row {
+            event,
+            members: Vec::from_iter(line.machine),
+            text,
+            part,
+            changes_cluster: changes_cluster(line),
+        });
     }
     rows
 }
@@ -239,7 +257,9 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
 pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     for row in all {
-        match rows.iter_mut().rev().take(ROWS_MAX).find(|earlier| earlier.text == row.text) {
+        let is_same = |earlier: &Row| earlier.text == row.text && earlier.part == row.part;
+        let mut recent = rows.iter_mut().rev().take(if row.changes_cluster { 1 } else { ROWS_MAX });
+        match recent.find(|earlier| is_same(earlier) || earlier.changes_cluster).filter(|earlier| is_same(earlier)) {
             Some(earlier) if row.members.iter().any(|it| !earlier.members.contains(it)) => {
                 earlier.members.extend(row.members)
             }
@@ -247,11 +267,11 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
         }
     }
     let mut counts = BTreeMap::<_, usize>::new();
-    rows.iter().for_each(|row| *counts.entry((row.place(), row.text.clone())).or_default() += 1);
+    rows.iter().for_each(|row| *counts.entry((row.part, row.place(), row.text.clone())).or_default() += 1);
     rows.reverse();
     rows.retain_mut(|row| {
         row.part == Part::Context || {
-            let count = counts.remove(&(row.place(), row.text.clone()));
+            let count = counts.remove(&(row.part, row.place(), row.text.clone()));
             row.text.extend(count.filter(|count| *count > 1).map(|count| format!(" ({count} times up to here)")));
             count.is_some()
         }

@@ -135,7 +135,7 @@ fn of_txn(txn: &TxnRequest) -> Vec<Subject> {
 pub(crate) fn may_cause(request: &Request, events: &[Event]) -> bool {
     events.iter().all(|event| match (request, event.r#type(), &event.kv) {
         (Request::Put(put), EventType::Put, Some(kv)) => {
-            put.key == kv.key && (put.ignore_value || put.value == kv.value)
+            put.key == kv.key && if put.ignore_value { kv.version > 1 } else { put.value == kv.value }
         }
         (Request::DeleteRange(it), EventType::Delete, Some(kv)) => {
             keys(&it.key, &it.range_end).meets(&keys(&kv.key, &[]))

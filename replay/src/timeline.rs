@@ -29,6 +29,8 @@ pub(crate) struct Timeline {
     pub scenario: String,
     /// The events in order, with short IDs in their texts; never empty.
     pub lines: Vec<TraceLine>,
+    /// Whether events before the first of `lines` are omitted.
+    pub is_truncated: bool,
     /// The operations, watchers, keys and leases that each event involves.
     pub about: Vec<BTreeSet<Subject>>,
     /// The state of members, faults and keys at each event.
@@ -103,6 +105,7 @@ impl Timeline {
             warning,
             scenario,
             lines,
+            is_truncated: left_out > 0,
             about,
             moments,
             ending,

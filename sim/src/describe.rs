@@ -21,13 +21,18 @@ pub use crate::terse::terse;
 pub fn action(action: &DiskAction) -> String {
     match action {
         DiskAction::Allocate { file, size_bytes } => format!("allocate {file} to {size_bytes}"),
-        DiskAction::Append { file, offset, bytes } => format!("write {} bytes to {file} at {offset}", bytes.len()),
+        DiskAction::Append { file, offset, bytes } => write(file, *offset, bytes.len()),
         DiskAction::Read { file, offset, len } => format!("read {len} bytes of {file} at {offset}"),
         DiskAction::Rename { from, to } => format!("rename {from} to {to}"),
         DiskAction::Remove { file } => format!("remove {file}"),
         DiskAction::Sync { file } => format!("sync {file}"),
         DiskAction::SyncDir { dir } => format!("sync directory {dir}"),
     }
+}
+
+/// Describes a write to a file.
+pub fn write(file: &str, offset: u64, len: usize) -> String {
+    format!("write {len} bytes to {file} at {offset}")
 }
 
 /// Describes a response to a client.
@@ -148,13 +153,13 @@ pub(crate) fn phase(phase: Phase) -> String {
     format!("{phase:?}").split(' ').take(1).collect()
 }
 
-/// Describes the Raft state of a member.
+/// Describes the Raft state of a member. The digest is decimal, so that failure signatures mask it.
 pub(crate) fn status(status: &NodeStatus, members: &Members) -> String {
     let NodeStatus { role, term, last, durable, commit, applied, state, .. } = status;
     let leader = if status.leader.0 == 0 { "nobody".into() } else { members.name(status.leader).to_string() };
     format!(
         "{role:?} in term {term} under {leader} (last {last}, durable {durable}, commit {commit}, applied {applied}, \
-         digest {:06x})",
+         digest {})",
         state.0 >> 104
     )
 }

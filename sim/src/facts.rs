@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use detcd_core::api::Status;
+use detcd_core::digest::Digest;
+use detcd_core::effect::FileName;
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision, Term};
 use detcd_core::{DiskAction, Effect, Input, NodeStatus, Note};
@@ -75,8 +77,8 @@ pub struct Facts {
 pub enum Io {
     /// An attempt of this operation arrived as this call.
     Called(CallId, OpId),
-    /// The call waits for an entry with this data. Each step repeats this until the entry is applied.
-    Proposed(CallId, Bytes),
+    /// The call began to wait for an entry whose data has this digest.
+    Proposed(CallId, Digest),
     /// The call may read the store as of this index.
     Read(CallId, LogIndex),
     /// The call was answered, with this error if any.
@@ -87,8 +89,10 @@ pub enum Io {
     Sent(MachineId, Bytes),
     /// The network dropped the frame that was just sent.
     Dropped,
-    /// A disk action was issued, which writes these entries to the WAL.
-    Disk(DiskOp, DiskAction, Vec<(LogIndex, Term)>),
+    /// A write was issued: its file, its offset, its length in bytes, and the WAL entries in it.
+    Write(FileName, u64, usize, Vec<(LogIndex, Term)>),
+    /// A disk action other than a write was issued.
+    Disk(DiskOp, DiskAction),
     /// A disk action completed, and whether it succeeded.
     DiskDone(DiskOp, bool),
     /// A power loss of this machine undid a change.
@@ -105,9 +109,9 @@ impl Facts {
         }
     }
 
-    /// Records the pending proposals of the member after its step.
+    /// Records the proposals that the member made in its step.
     pub fn proposals(&mut self, proposals: impl IntoIterator<Item = (CallId, Bytes)>) {
-        self.io.extend(proposals.into_iter().map(|(call, data)| Io::Proposed(call, data)));
+        self.io.extend(proposals.into_iter().map(|(call, data)| Io::Proposed(call, Digest::of(&data))));
     }
 
     /// Records an effect of the member.
@@ -116,7 +120,10 @@ impl Facts {
             Effect::Send { to, frame, .. } => members.machine_of(*to).map(|to| Io::Sent(to, frame.clone())),
             Effect::Reply { call, result } => Some(Io::Answered(*call, result.as_ref().err().copied())),
             Effect::Read { call, view, .. } => Some(Io::Read(*call, view.applied())),
-            Effect::Disk { op, action } => Some(Io::Disk(*op, action.clone(), entries_in(action))),
+            Effect::Disk { action: DiskAction::Append { file, offset, bytes }, .. } => {
+                Some(Io::Write(file.clone(), *offset, bytes.len(), entries_in(file, bytes)))
+            }
+            Effect::Disk { op, action } => Some(Io::Disk(*op, action.clone())),
             _ => None,
         });
     }
@@ -137,14 +144,9 @@ impl Facts {
     }
 }
 
-fn entries_in(action: &DiskAction) -> Vec<(LogIndex, Term)> {
+fn entries_in(file: &str, bytes: &[u8]) -> Vec<(LogIndex, Term)> {
     let entry = |(record, _)| if let WalRecord::Entry(index, term) = record { Some((index, term)) } else { None };
-    match action {
-        DiskAction::Append { file, bytes, .. } if file.ends_with(".wal") => {
-            written_records(bytes).filter_map(entry).collect()
-        }
-        _ => Vec::new(),
-    }
+    if file.ends_with(".wal") { written_records(bytes).filter_map(entry).collect() } else { Vec::new() }
 }
 
 /// Equality is total because no message contains a floating-point number.

@@ -1,11 +1,13 @@
 //! Hashes every event, its effects and the resulting state into the rolling digest, measures the impact of faults, and
 //! optionally emits trace lines.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::digest::Digest;
+use detcd_core::types::CallId;
 use detcd_core::{DiskAction, Effect, NodeStatus, Note, Role};
 use prost::Message;
 
@@ -48,6 +50,8 @@ pub struct Record<'a> {
     has_words: bool,
     text: String,
     facts: Facts,
+    /// The calls whose proposals were pending after the last step of each member, in a traced run.
+    proposed: BTreeMap<MachineId, BTreeSet<CallId>>,
     /// The cause of all that was ever planned, and of what happens next.
     causes: Vec<Option<u64>>,
     cause: Option<u64>,
@@ -72,6 +76,7 @@ impl<'a> Record<'a> {
             machine: None,
             text: String::new(),
             facts: Facts::default(),
+            proposed: BTreeMap::new(),
             causes: Vec::new(),
             cause: None,
         }
@@ -92,6 +97,16 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// Notes those of a member's `pending` proposals that are new, if the run is traced.
+    pub fn proposals(&mut self, machine: MachineId, pending: impl FnOnce() -> Vec<(CallId, Bytes)>) {
+        if self.sink.is_some() {
+            let pending = pending();
+            let known =
+                self.proposed.insert(machine, pending.iter().map(|(call, _)| *call).collect()).unwrap_or_default();
+            self.facts.proposals(pending.into_iter().filter(|(call, _)| !known.contains(call)));
+        }
+    }
+
     /// Adds an event of the client history to the current event.
     pub fn history(&mut self, now: u64, event: &HistoryEvent) {
         self.meter.history(now, event);
@@ -107,6 +122,7 @@ impl<'a> Record<'a> {
     /// Notes that the member on `machine` crashes or stops in the current event.
     pub fn died(&mut self, machine: MachineId) {
         self.states.update(self.now, machine, None);
+        self.proposed.remove(&machine);
         self.fact(|facts| facts.died.push(machine));
     }
 
