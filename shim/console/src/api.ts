@@ -35,7 +35,16 @@ export function setToken(token?: string) {
   dispatchEvent(new Event("session"));
 }
 
+let isSuspended = false;
+
+/** Holds back the calls of a page whose session has ended. Each would be refused and audited. */
+export function setSuspended(suspended: boolean) {
+  isSuspended = suspended;
+}
+
 async function post(path: string, body: string, signal: AbortSignal): Promise<Response> {
+  if (isSuspended && !["session", "v3/auth/authenticate"].includes(path))
+    throw new Error("The session was interrupted.");
   const token = sessionStorage.getItem("token");
   const headers = { "Detcd-Console": "1", ...(token && { Authorization: token }) };
   const response = await fetch(`api/${path}`, { method: "POST", headers, body, signal }).catch(() => {
@@ -56,7 +65,7 @@ export async function get(key: Bytes, revision: number): Promise<KeyValue | unde
   return (await call<{ kvs?: KeyValue[] }>("v3/kv/range", { key: btoa(key), revision, serializable: true })).kvs?.[0];
 }
 
-/** Puts a value, or deletes the key for `null`, only if the key is still at `base`. A put keeps the lease. */
+/** Puts a value, or deletes the key for `null`, only if the key is still at `base`. A put keeps its lease, if any. */
 export async function compareAndWrite(name: Bytes, base: KeyValue | undefined, value: Bytes | null) {
   const key = btoa(name);
   const response = await call<{ succeeded?: true; responses: { response_range?: { kvs?: KeyValue[] } }[] }>(

@@ -34,7 +34,7 @@ interface Cluster {
   slow: { time: number; took_s: number; client: Client; request: string; error: string | null }[] | null;
 }
 
-const TONES = { leader: "good", follower: "", learner: "", unreachable: "bad" };
+const TONES = { leader: "good", follower: "", learner: "", unknown: "", unreachable: "bad" };
 
 export const useCluster = () => usePoll(() => call<Cluster>("cluster", {}, 3000), 1000);
 
@@ -94,7 +94,9 @@ export function ClusterPage({ isRoot }: { isRoot: boolean }) {
               <Figure title="Leader" value={leader ? name(leader.id) : "none"} note={`term ${term}`} />
               <Figure
                 title="Reachable"
-                value={`${reachable} of ${members.length}`}
+                value={
+                  members.some((member) => member.role === "unknown") ? "unknown" : `${reachable} of ${members.length}`
+                }
                 note={`alarms: ${alarms.length || "none"}`}
               />
               {store && <Figure title="Keys" value={number(store.keys)} note={`revision ${number(revision)}`} />}

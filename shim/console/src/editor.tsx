@@ -12,6 +12,8 @@ export interface Draft {
   /** The version that the user saw, unless the key did not exist. */
   base?: KeyValue;
   value: Bytes;
+  /** The lease of the version that is restored. */
+  lease?: string;
 }
 
 /** `onClose` gets the key if it was written. */
@@ -25,6 +27,10 @@ export function Editor({ name, draft, onClose }: { name: Bytes; draft: Draft; on
   const text = toText(draft.value);
   // A text area would also change carriage returns.
   const isHex = text === undefined || /[^\P{Cc}\t\n]/u.test(text);
+  const losesLease =
+    draft.action !== "Delete" &&
+    (draft.lease ?? draft.base?.lease) &&
+    !(conflict ? conflict.current : draft.base)?.lease;
   const write = async (fields: Record<string, string>) => {
     setBusy(true);
     setError("");
@@ -68,6 +74,7 @@ export function Editor({ name, draft, onClose }: { name: Bytes; draft: Draft; on
       ) : (
         !isTyped && <Diff from={atob(draft.base?.value ?? "")} to={draft.value} />
       )}
+      {losesLease && <Alert>This key had a lease. It will be written without one, and will never expire.</Alert>}
       <Alert>{error}</Alert>
       <div class="row">
         {/* Two buttons in two places, so that a double click cannot overwrite. */}

@@ -92,7 +92,9 @@ function Versions({ name, history: { versions, next, newest, compacted }, setPag
                       ) : (
                         <button
                           class="primary"
-                          onClick={() => setDraft({ action: "Restore", base, value: valueOf(shown) })}
+                          onClick={() =>
+                            setDraft({ action: "Restore", base, lease: shown.lease, value: valueOf(shown) })
+                          }
                         >
                           Restore this version…
                         </button>

@@ -1,5 +1,7 @@
 // The page of leases, locks and elections.
 
+import { useEffect, useState } from "preact/hooks";
+
 import { type Client, call, usePoll } from "./api";
 import { showKey } from "./bytes";
 import { Badge, Bar, Card, KeyLink, Loaded, Table, Who, duration, href, number, submit } from "./ui";
@@ -10,7 +12,9 @@ interface Lease {
   left_s: number | null;
   client: Client | null;
   keys: string[];
+  truncated: boolean[];
   key_count: number;
+  key_count_partial: boolean;
   value: string;
 }
 interface Lock {
@@ -39,9 +43,19 @@ function state({ place, value, lock }: Lease & { place: number; lock: Lock }) {
   );
 }
 
+/** Polls a list. The first call omits the time left, so that the page does not wait for the leader. */
+function useList<T>(path: string, request: object, intervalMs: number) {
+  const [isShown, setShown] = useState(false);
+  const list = usePoll(() => call<T & { partial: boolean }>(path, { ...request, skip_ttl: !isShown }), intervalMs, [
+    isShown,
+  ]);
+  useEffect(() => setShown(!!list.data), [!list.data]);
+  return list;
+}
+
 export function LeasesPage({ first }: { first: string }) {
-  const leases = usePoll(() => call<{ leases: Lease[]; next: string | null }>("leases", { lease: first }), 1000);
-  const locks = usePoll(() => call<{ locks: Lock[]; partial: boolean }>("locks"), 2000);
+  const leases = useList<{ leases: Lease[]; next: string | null }>("leases", { lease: first }, 1000);
+  const locks = useList<{ locks: Lock[] }>("locks", {}, 2000);
   const search = (
     <form onSubmit={submit((fields) => (location.hash = href("leases", fields)))}>
       <input
@@ -93,7 +107,7 @@ export function LeasesPage({ first }: { first: string }) {
       </Card>
       <Card title="Leases" note={search}>
         <Loaded from={leases}>
-          {({ leases, next }) => (
+          {({ leases, next, partial }) => (
             <>
               <Table
                 rows={leases}
@@ -103,15 +117,24 @@ export function LeasesPage({ first }: { first: string }) {
                   ["Lease", (row) => <span class="mono nowrap">{row.id}</span>],
                   [
                     "Keys",
-                    ({ keys, key_count }) => (
+                    ({ keys, truncated, key_count, key_count_partial }) => (
                       <>
-                        {keys.map((key) => (
+                        {keys.map((key, at) => (
                           <div>
-                            <KeyLink name={atob(key)} />
+                            {truncated[at] ? (
+                              <a class="mono" href={href("keys", { prefix: atob(key) })}>
+                                {showKey(atob(key))}… <Badge>truncated</Badge>
+                              </a>
+                            ) : (
+                              <KeyLink name={atob(key)} />
+                            )}
                           </div>
                         ))}
                         {key_count > keys.length && (
-                          <span class="muted">and {number(key_count - keys.length)} more</span>
+                          <span class="muted">
+                            and {key_count_partial && "at least "}
+                            {number(key_count - keys.length)} more
+                          </span>
                         )}
                       </>
                     ),
@@ -120,6 +143,7 @@ export function LeasesPage({ first }: { first: string }) {
                   ["Time left", timeLeft, "number"],
                 ]}
               />
+              {partial && <p class="muted">The search met its limit. Start at a later lease ID to find more.</p>}
               {next && <a href={href("leases", { from: next })}>Next page</a>}
             </>
           )}

@@ -1,10 +1,10 @@
 // The frame of the console: the session, the navigation and the theme.
 
 import { render } from "preact";
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import "uplot/dist/uPlot.min.css";
 
-import { call, setToken, usePoll, useWindowEvent } from "./api";
+import { call, setSuspended, setToken, usePoll, useWindowEvent } from "./api";
 import { ClusterPage } from "./cluster";
 import { KeysPage } from "./keys";
 import { LeasesPage } from "./leases";
@@ -18,21 +18,29 @@ type Session = { user: string | null; root: boolean };
 const PAGES = { cluster: "Cluster", keys: "Keys", load: "Load", leases: "Leases and locks" };
 
 function App() {
-  const [logins, setLogins] = useState(0);
-  useWindowEvent("session", () => setLogins((count) => count + 1));
+  const [signOuts, setSignOuts] = useState(0);
+  const signOut = () => {
+    setToken();
+    setSignOuts(signOuts + 1);
+  };
   // The key discards all that the previous user saw.
-  return <Frame key={logins} />;
+  return <Frame key={signOuts} signOut={signOut} />;
 }
 
-function Frame() {
-  const session = usePoll(() => call<Session | null>("session"), null);
+function Frame({ signOut }: { signOut: () => void }) {
+  const [tokens, setTokens] = useState(0);
+  useWindowEvent("session", () => setTokens((count) => count + 1));
+  const session = usePoll(() => call<Session | null>("session"), null, [tokens]);
+  setSuspended(!session.data);
+  // The page of an expired session stays mounted, so that its user finds a draft again.
+  const last = useRef<Session | null>(null);
+  const owner = (last.current = session.data ?? last.current);
   const [hash, setHash] = useState(location.hash);
   useWindowEvent("hashchange", () => setHash(location.hash));
   const [name, query] = hash.slice(1).split("?");
-  const pages = Object.entries(PAGES).filter(([page]) => session.data && (page !== "load" || session.data.root));
+  const pages = Object.entries(PAGES).filter(([page]) => page !== "load" || owner?.root);
   const current = pages.find(([page]) => page === name)?.[0] ?? "cluster";
-  const page = (session: Session | null) => {
-    if (!session) return <Login />;
+  const page = (session: Session) => {
     if (current === "keys") return <KeysPage query={new URLSearchParams(query)} />;
     if (current === "leases") return <LeasesPage key={query} first={new URLSearchParams(query).get("from") ?? ""} />;
     return current === "load" ? <LoadPage /> : <ClusterPage isRoot={session.root} />;
@@ -45,16 +53,17 @@ function Frame() {
           detcd
         </h1>
         <nav aria-label="Pages">
-          {pages.map(([page, title]) => (
-            <a href={`#${page}`} aria-current={page === current && "page"}>
-              {title}
-            </a>
-          ))}
+          {session.data &&
+            pages.map(([page, title]) => (
+              <a href={`#${page}`} aria-current={page === current && "page"}>
+                {title}
+              </a>
+            ))}
         </nav>
         {session.data && (
           <span class="muted">{session.data.user ? userName(session.data.user) : "auth is disabled"}</span>
         )}
-        {sessionStorage.getItem("token") && <button onClick={() => setToken()}>Sign out</button>}
+        {(sessionStorage.getItem("token") || (owner && !session.data)) && <button onClick={signOut}>Sign out</button>}
         <select
           aria-label="Theme"
           value={localStorage.getItem("theme") ?? ""}
@@ -66,7 +75,18 @@ function Frame() {
         </select>
       </header>
       <main>
-        <Loaded from={session}>{page}</Loaded>
+        <Loaded from={session}>
+          {(active) => (
+            <>
+              {!active && <Login />}
+              {owner && (
+                <div key={JSON.stringify(owner)} class={active ? "stack" : ""} hidden={!active}>
+                  {page(owner)}
+                </div>
+              )}
+            </>
+          )}
+        </Loaded>
       </main>
     </>
   );

@@ -36,6 +36,10 @@ after(() => browser.close());
 const open = (name: string, query = {}) => page.goto(`${home.url}/console/#${name}?${new URLSearchParams(query)}`);
 const region = (name: string) => page.getByLabel(name, { exact: true });
 const shows = (name: string, text: string | RegExp) => region(name).filter({ hasText: text }).waitFor();
+const namesLeader = (name: string) =>
+  until(`${name} to name the leader`, async () =>
+    (await region(name).innerText()).includes((await trueLeader())!.name),
+  );
 const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
 const stored = (key: string | Buffer, value?: string) =>
   until(`${key} to be ${value}`, async () => (await root.get(key))?.value === value);
@@ -101,7 +105,7 @@ test("the cluster page names the true leader, and shows alarms, slow requests an
   await root.enableAuth({ app: "/app/", [MARKUP]: "/odd/" });
   await open("cluster");
   await signIn(page, "root");
-  await shows("Leader", (await trueLeader())!.name);
+  await namesLeader("Leader");
   await shows("Reachable", "3 of 3");
   await shows("Slow requests", "127.0.0.1");
   await shows("Store size", /\d B/);
@@ -147,6 +151,24 @@ test("a key is created, deleted and brought back", async () => {
   await region("Versions").getByRole("button").last().click();
   for (const name of ["Restore this version…", "Restore"]) await click(name);
   await stored("/app/new", "fresh");
+});
+
+test("a draft outlives its session, and warns that its lease is gone", async () => {
+  const lease = await root.grant();
+  await root.put("/draft", "leased", lease);
+  await open("keys", { key: "/draft" });
+  await shows("Value", "leased");
+  await click("Edit");
+  await page.getByLabel("New value").fill("kept");
+  await page.evaluate(() => sessionStorage.setItem("token", "expired.1"));
+  await page.getByLabel("New value").waitFor({ state: "hidden" });
+  await root.call("lease/revoke", { ID: lease });
+  await signIn(page, "root");
+  await click("Save");
+  await shows("/draft", "will never expire");
+  await click("Save anyway");
+  await stored("/draft", "kept");
+  for (const complaint of complaints.splice(0)) assert.match(String(complaint), /status of 40[01]/);
 });
 
 test("each format is readable", async () => {
@@ -225,18 +247,28 @@ test("a limited user receives nothing that it may not read", async () => {
 test("a killed member is noticed within three seconds, and the next leader is named", async (context) => {
   await open("cluster");
   await shows("Reachable", "3 of 3");
+  let leader = home;
+  await until("a leader that does not serve the page", async () => {
+    const current = await trueLeader();
+    if (current === home) {
+      const other = await new Client(members.find((member) => member !== home)!.url).logIn("root");
+      const { header } = await other.call<{ header: { member_id: string } }>("maintenance/status");
+      await root.call("maintenance/transfer-leadership", { targetID: header.member_id });
+    }
+    leader = current ?? home;
+    return leader !== home;
+  });
   const killed = Date.now();
-  firstLeader!.child.kill("SIGKILL");
+  leader.child.kill("SIGKILL");
   await region("Members")
-    .filter({ hasText: `${firstLeader!.name}unreachable` })
+    .filter({ hasText: `${leader.name}unreachable` })
     .waitFor({ timeout: 3000 });
   context.diagnostic(`noticed after ${Date.now() - killed} ms`);
-  await until("an election", async () => !!(await trueLeader()));
-  for (const name of ["Leader", "Recent elections"]) await shows(name, (await trueLeader())!.name);
+  for (const name of ["Leader", "Recent elections"]) await namesLeader(name);
 });
 
 test("the console works without a quorum", async () => {
-  members.find((member) => member !== home && member !== firstLeader)!.child.kill("SIGSTOP");
+  members.find((member) => member !== home && !member.child.killed)!.child.kill("SIGSTOP");
   await shows("Reachable", "1 of 3");
   await shows("Leader", "none");
   await open("keys", { key: "/app/new" });

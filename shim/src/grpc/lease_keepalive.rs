@@ -40,7 +40,9 @@ impl Services {
         let request = decode(request?)?;
         match self.call(&metadata, Request::LeaseKeepAlive(request)).await {
             Ok(Response::LeaseKeepAlive(response)) => {
-                self.note_lease(&metadata, response.id);
+                if response.ttl > 0 {
+                    self.note_lease(&metadata, response.id);
+                }
                 Ok(response)
             }
             Ok(other) => unreachable!("a keepalive is answered by a keepalive, not {other:?}"),

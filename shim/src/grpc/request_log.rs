@@ -183,6 +183,7 @@ impl Contents {
         match response {
             Response::Range(range) => contents.add_range(range),
             Response::DeleteRange(delete) => contents.add_delete(delete),
+            Response::Put(put) => contents.add_put(put),
             Response::Txn(txn) => contents.add_txn(txn),
             _ => {}
         }
@@ -199,6 +200,10 @@ impl Contents {
         self.add_keys(&range.kvs);
     }
 
+    fn add_put(&mut self, put: &pb::PutResponse) {
+        self.0.bytes += put.prev_kv.as_ref().map_or(0, |one| one.key.len() + one.value.len());
+    }
+
     fn add_delete(&mut self, delete: &pb::DeleteRangeResponse) {
         self.0.deleted += delete.deleted.unsigned_abs();
         self.add_keys(&delete.prev_kvs);
@@ -210,7 +215,7 @@ impl Contents {
                 OpResponse::ResponseRange(range) => self.add_range(range),
                 OpResponse::ResponseDeleteRange(delete) => self.add_delete(delete),
                 OpResponse::ResponseTxn(nested) => self.add_txn(nested),
-                OpResponse::ResponsePut(_) => {}
+                OpResponse::ResponsePut(put) => self.add_put(put),
             }
         }
     }
@@ -243,7 +248,13 @@ impl Line<'_> {
             true => format!("{} {}", self.name, self.request()),
             false => format!("{} of {} bytes", self.name, message.len()),
         };
-        let exchange = Exchange { is_request: true, received_bytes: message.len(), sent_bytes: self.contents.bytes };
+        let sent_bytes = match self.result {
+            Some(Ok(Responded::Whole(Response::LeaseTimeToLive(lease)))) => lease.keys.iter().map(Bytes::len).sum(),
+            // The planner's totals omit the previous values of puts.
+            Some(Ok(Responded::Planned(_, length))) if self.name == "txn" && !self.observed.is_read_only_txn => length,
+            _ => self.contents.bytes,
+        };
+        let exchange = Exchange { is_request: true, received_bytes: message.len(), sent_bytes };
         let nonce = began.as_nanos() ^ (u64::from(self.took.subsec_nanos()) << 32);
         load.record(exchange, nonce, || services.client(metadata), || Some(text()));
         if is_slow {

@@ -16,18 +16,22 @@ use super::request_log::{LARGE_RESPONSE, LARGE_RESPONSE_BYTES};
 use super::routes::{METHODS, Row};
 use super::{CallMetadata, Services};
 use crate::net::socket::origin;
+use crate::observe::load::report::Client;
 use crate::observe::load::{Exchange, Load};
 use crate::observe::log_rate_limit::limited;
 use crate::observe::request_text;
 
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const KEEPALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 
 /// A streaming call, and what it has sent so far. Dropping it logs the call, if it is worth a line.
 pub(super) struct StreamStats {
     services: Arc<Services>,
     metadata: CallMetadata,
+    /// The client for the console's statistics. It is kept because a stream outlives its token.
+    client: Client,
     /// The index in the method table.
     method: usize,
     /// The request of a range.
@@ -50,6 +54,7 @@ impl StreamStats {
             began: services.calls.host().now(),
             services: Arc::clone(services),
             metadata: metadata.clone(),
+            client: services.load.get().map(|_| services.client(metadata)).unwrap_or_default(),
             sent_bytes: 0,
             end: None,
         }
@@ -82,8 +87,14 @@ impl StreamStats {
             let (remote, user) = self.client();
             limited!(5, info, remote, user, "sending database snapshot to client");
         }
+        // The member may not have known a new token when the stream began.
+        if self.sent_bytes == 0 && self.client.user.is_empty() && self.services.load.get().is_some() {
+            self.client = self.services.client(&self.metadata);
+        }
         if let Some(load) = self.services.load.get().filter(|_| self.range.is_none()) {
-            let is_request = self.sent_bytes == 0 || METHODS[self.method].path == KEEPALIVE;
+            // A watch stream counts its requests as they arrive.
+            let path = METHODS[self.method].path;
+            let is_request = (self.sent_bytes == 0 && path != WATCH) || path == KEEPALIVE;
             self.add_to(load, Exchange { is_request, received_bytes: 0, sent_bytes: bytes });
         }
         self.sent_bytes += bytes;
@@ -93,7 +104,7 @@ impl StreamStats {
     fn add_to(&self, load: &Load, exchange: Exchange) {
         let nonce = self.began.as_nanos() ^ (self.sent_bytes as u64).rotate_left(32);
         let read = || Some(format!("range {}", request_text::request(&Request::decode("range", self.range.clone()?)?)));
-        load.record(exchange, nonce, || self.services.client(&self.metadata), read);
+        load.record(exchange, nonce, || self.client.clone(), read);
     }
 
     fn client(&self) -> (String, Option<String>) {

@@ -22,7 +22,7 @@ use tokio_stream::{Stream, StreamExt};
 use super::abortable::Abortable;
 use super::watch_responses::WatchResponses;
 use super::{CallMetadata, Services, status};
-use crate::observe::load::WatchProgress;
+use crate::observe::load::{Exchange, WatchProgress};
 use crate::observe::request_text;
 use crate::runtime::environment::WatchInterceptor;
 use crate::runtime::host::Task;
@@ -130,6 +130,7 @@ async fn send_to_node(
         state.unauthenticated_permit.get_or_init(|| permit);
     }
     let waiting = Arc::new(Semaphore::new(REQUESTS_WAITING_MAX));
+    let load = services.load.get().map(|load| (load, services.client(metadata)));
     let mut watchers = 0;
     loop {
         let request = match requests.next().await {
@@ -140,6 +141,10 @@ async fn send_to_node(
             Ok(request) => request,
             Err(why) => return why,
         };
+        if let Some((load, client)) = &load {
+            let exchange = Exchange { is_request: true, received_bytes: request.encoded_len(), sent_bytes: 0 };
+            load.record(exchange, calls.host().now().as_nanos(), || client.clone(), || None);
+        }
         if let Some(interceptor) = &state.interceptor {
             interceptor.admit(&request).await;
         }

@@ -30,7 +30,7 @@ pub use inbound::Inbound;
 pub use introduction::{Occupant, introduction, occupant};
 pub use links::Links;
 pub use outbound::dial;
-pub use round_trip::measure;
+pub use round_trip::{ANSWERED_SINCE, measure};
 pub use wire::FRAME_BYTES_MAX;
 
 use outbound::Outbox;

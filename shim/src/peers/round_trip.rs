@@ -22,7 +22,7 @@ const LOG_EVERY: u64 = 8;
 /// A larger difference between two clocks is logged, as in etcd.
 const DRIFT_MAX: Duration = Duration::from_secs(1);
 /// Members of clusters of an earlier version would log each probe as an error.
-const ANSWERED_SINCE: u64 = 3;
+pub const ANSWERED_SINCE: u64 = 3;
 
 /// The result of a probe.
 #[derive(Debug)]

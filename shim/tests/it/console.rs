@@ -39,6 +39,15 @@ fn wait_for(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
+fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let (mut text, mut byte) = (String::new(), [0]);
+    while !text.ends_with(end) {
+        stream.read_exact(&mut byte).expect(&text);
+        text.push(byte[0].into());
+    }
+    text
+}
+
 impl Session {
     fn start(flags: &str) -> Session {
         let port = free_port();
@@ -91,6 +100,26 @@ impl Session {
     fn log_in(&mut self, name: &str) {
         let response = self.call("v3/auth/authenticate", json!({"name": name, "password": "secret"}));
         self.token = response["token"].as_str().map(String::from);
+    }
+
+    /// Sends the head of a call, and leaves its body of `length` bytes to the caller.
+    fn begin(&self, call: &str, length: usize) -> TcpStream {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
+        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+        let token = self.token.as_ref().expect("a token");
+        let fields = format!("Host: localhost\r\nDetcd-Console: 1\r\nAuthorization: {token}\r\nExpect: 100-continue");
+        write!(stream, "POST /console/api/{call} HTTP/1.1\r\n{fields}\r\nContent-Length: {length}\r\n\r\n")
+            .expect("written");
+        read_until(&mut stream, "100 Continue\r\n\r\n");
+        stream
+    }
+
+    /// Returns the requests and the sent bytes that are attributed to a user.
+    fn traffic(&self, user: &str) -> [f64; 2] {
+        let load = self.call("load", json!({}));
+        let row = load["users"].as_array().expect("rows").iter().find(|row| row["name"] == user).expect("the user");
+        let number = |value: &Value| value.as_f64().expect("a number");
+        ["requests_per_s", "sent_bytes_per_s"].map(|rate| (number(&row[rate]) * number(&load["window_s"])).round())
     }
 
     fn top(&self, flags: &str) -> Result<String, String> {
@@ -186,6 +215,63 @@ fn the_tree_has_pages_and_the_versions_end_at_the_compaction() {
     for (call, body) in [("tree", json!({"key": "?"})), ("tree", json!(1)), ("leases", json!({"lease": "x"}))] {
         assert_eq!(member.try_call(call, body), Err(400));
     }
+}
+
+#[test]
+fn requests_that_wait_for_their_bodies_block_nobody_and_keep_no_rights() {
+    let mut member = Session::start("--enable-console");
+    member.enable_auth(&[("READ", "k", "")]);
+    member.log_in("app");
+    let body = json!({"key": base64("k")}).to_string();
+    let waiting = [(); 16].map(|()| member.begin("versions", body.len()));
+    member.log_in("root");
+    member.call("tree", json!({}));
+    member.call("v3/auth/user/revoke", json!({"name": "app", "role": "app"}));
+    for mut stream in waiting {
+        stream.write_all(body.as_bytes()).expect("written");
+        assert_eq!(read_until(&mut stream, "\r\n"), "HTTP/1.1 403 Forbidden\r\n");
+    }
+}
+
+#[test]
+fn a_watch_stream_counts_each_creation_and_keeps_its_user_after_its_token() {
+    let mut member = Session::start("--enable-console");
+    member.enable_auth(&[("READ", "k", "")]);
+    member.log_in("app");
+    let body = format!("{}\n", json!({"create_request": {"key": base64("k")}})).repeat(3);
+    let mut stream = member.begin("v3/watch", body.len());
+    stream.write_all(body.as_bytes()).expect("written");
+    (0..3).for_each(|_| drop(read_until(&mut stream, "created")));
+    let token = member.token.take();
+    member.log_in("root");
+    member.call("v3/auth/user/changepw", json!({"name": "app", "password": "other"}));
+    member.put("k", 0);
+    (0..3).for_each(|_| drop(read_until(&mut stream, "events")));
+    let [requests, sent] = member.traffic("app");
+    assert!(requests == 3.0 && sent > 3000.0, "{requests} requests, {sent} bytes");
+    member.token = token;
+    assert_eq!(member.call("session", json!({})), Value::Null);
+}
+
+#[test]
+fn previous_values_and_the_keys_of_a_lease_count_as_sent() {
+    let member = Session::start("--enable-console");
+    member.call("v3/lease/grant", json!({"ID": 1, "TTL": 600}));
+    member.put("key", 1);
+    member.call("v3/lease/timetolive", json!({"ID": 1, "keys": true}));
+    let put = json!({"key": base64("key"), "value": base64("new"), "prev_kv": true});
+    member.call("v3/kv/put", put.clone());
+    member.call("v3/kv/txn", json!({"success": [{"request_put": put}]}));
+    assert_eq!(member.traffic("")[1], 3.0 + 1003.0 + 6.0);
+}
+
+#[test]
+fn a_keepalive_of_a_missing_lease_does_not_evict_the_client_of_another() {
+    let member = Session::start("--enable-console");
+    member.call("v3/lease/grant", json!({"ID": 1, "TTL": 600}));
+    // Both IDs have the same slot in the cache.
+    member.call("v3/lease/keepalive", json!({"ID": 1 + 16_381}));
+    assert!(member.call("leases", json!({}))["leases"][0]["client"]["address"].is_string());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,7 +15,7 @@ use super::rights::Rights;
 use crate::config::urls::Url;
 use crate::observe::load::recent;
 use crate::observe::member_status::MemberStatus;
-use crate::peers::{Dialer, measure};
+use crate::peers::{ANSWERED_SINCE, Dialer, measure};
 use crate::runtime::calls::Calls;
 
 /// A member that takes longer is unreachable.
@@ -48,7 +48,8 @@ impl Members {
         let mut last = self.last.lock().await;
         if last.1 <= calls.host().now() {
             let (before, mut probes) = (calls.status(), Vec::new());
-            for member in calls.view().members().filter(|member| member.id != before.member.0) {
+            let may_probe = before.version >= ANSWERED_SINCE;
+            for member in calls.view().members().filter(|member| may_probe && member.id != before.member.0) {
                 probes.extend(member.peer_ur_ls.iter().map(|url| self.probe(member.id, url.clone(), before.commit.0)));
             }
             let mut reached: BTreeMap<_, _> = join_all(probes).await.into_iter().flatten().collect();
@@ -83,8 +84,9 @@ impl Console {
             let reached = reached.get(&member.id);
             let status = reached.and_then(|reached| reached.status.as_ref());
             let role = match reached {
-                None => "unreachable",
-                Some(_) if member.id == leader => "leader",
+                None if own.version >= ANSWERED_SINCE => "unreachable",
+                _ if member.id == leader => "leader",
+                None => "unknown",
                 Some(_) if member.is_learner => "learner",
                 Some(_) => "follower",
             };

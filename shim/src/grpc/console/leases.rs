@@ -1,6 +1,6 @@
 //! The console's lists of leases, locks and elections. A user sees a lease only through keys that it may read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::rights::{End, Rights, Span};
-use super::{CallMetadata, Console, Query, invalid};
+use super::{CallMetadata, Console, invalid};
 use crate::observe::load::report::Client;
 
 /// The number of leases, or of locks, in a response.
@@ -31,6 +31,8 @@ const SHOWN_BYTES_MAX: usize = 512;
 const KEYS_PER_LEASE_MAX: usize = 1_000;
 /// The number of keys that the search for locks visits, and again the number that it sorts.
 const SEARCHED_KEYS_MAX: usize = 100_000;
+/// The number of leases that a scan visits, times the number of ranges that it looks up in each.
+const LOOKUPS_MAX: usize = 100_000;
 /// How long to wait for the leader, which alone knows the time left.
 const TTL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -43,7 +45,11 @@ struct Lease {
     left_s: Option<i64>,
     client: Option<Client>,
     keys: Vec<String>,
+    /// Whether each of `keys` is only the start of a key.
+    truncated: Vec<bool>,
     key_count: usize,
+    /// Whether `key_count` is a lower bound.
+    key_count_partial: bool,
     /// The value of a contender's key.
     value: String,
 }
@@ -64,45 +70,62 @@ impl Lease {
 }
 
 impl Console {
-    /// Lists the leases from `query.lease` on.
+    /// Lists the leases after `after`.
     pub(super) async fn leases(
         &self,
         metadata: &CallMetadata,
-        rights: Rights,
-        query: &Query,
-    ) -> Result<Value, grpc::Status> {
-        let first = Some(&query.lease).filter(|id| !id.is_empty()).map(|id| u64::from_str_radix(id, 16));
-        let first = first.transpose().map_err(|_| invalid("a lease ID has up to 16 hexadecimal digits"))?;
-        let (after, is_root) = (first.and_then(|id| id.cast_signed().checked_sub(1)).map(LeaseId), rights.is_root());
-        let mut leases = self.services.calls.spawn_blocking(move || page(&rights, after), ()).await;
+        after: Option<LeaseId>,
+        skip_ttl: bool,
+    ) -> Result<Value, Status> {
+        let ((mut leases, is_partial), is_root) =
+            self.scan(metadata, move |rights| Ok((page(rights, after), rights.is_root()))).await?;
         let next = leases.get(ROWS_MAX).map(|lease| lease.id.clone());
         leases.truncate(ROWS_MAX);
-        self.complete(metadata, is_root, leases.iter_mut().collect()).await;
-        Ok(json!({"leases": leases, "next": next}))
+        self.complete(metadata, is_root, skip_ttl, leases.iter_mut().collect()).await;
+        Ok(json!({"leases": leases, "next": next, "partial": is_partial}))
     }
 
     /// Lists the locks and elections.
-    pub(super) async fn locks(&self, metadata: &CallMetadata, rights: Rights) -> Result<Value, Status> {
-        let is_root = rights.is_root();
-        let (mut locks, is_partial) = self.services.calls.spawn_blocking(move || locks(&rights), ()).await?;
-        self.complete(metadata, is_root, locks.iter_mut().flat_map(|lock| &mut lock.contenders).collect()).await;
+    pub(super) async fn locks(&self, metadata: &CallMetadata, skip_ttl: bool) -> Result<Value, Status> {
+        let ((mut locks, is_partial), is_root) =
+            self.scan(metadata, |rights| Ok((locks(rights)?, rights.is_root()))).await?;
+        self.complete(metadata, is_root, skip_ttl, locks.iter_mut().flat_map(|lock| &mut lock.contenders).collect())
+            .await;
         Ok(json!({"locks": locks, "partial": is_partial}))
     }
 
     /// Adds the time left and, for root, the client.
-    async fn complete(&self, metadata: &CallMetadata, is_root: bool, leases: Vec<&mut Lease>) {
-        let mut requests = Vec::new();
+    async fn complete(&self, metadata: &CallMetadata, is_root: bool, skip_ttl: bool, leases: Vec<&mut Lease>) {
+        let mut by_id = BTreeMap::<i64, Vec<&mut Lease>>::new();
         for lease in leases {
             lease.client = self.load.lease_holder(lease.number).filter(|_| is_root);
-            let request = Request::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id: lease.number, keys: false });
+            if !skip_ttl && lease.granted_s.is_some() {
+                by_id.entry(lease.number).or_default().push(lease);
+            }
+        }
+        let mut requests = Vec::new();
+        for (id, rows) in by_id {
+            let request = Request::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys: false });
             requests.push(async move {
                 if let Ok(Response::LeaseTimeToLive(response)) = self.services.call(metadata, request).await {
-                    lease.left_s = Some(response.ttl.max(0));
+                    rows.into_iter().for_each(|lease| lease.left_s = Some(response.ttl.max(0)));
                 }
             });
         }
         self.services.calls.host().within(TTL_TIMEOUT, join_all(requests)).await;
     }
+}
+
+/// Parses the first lease ID of a page, and returns the ID before it.
+pub(super) fn before(first: &str) -> Result<Option<LeaseId>, grpc::Status> {
+    let first = (!first.is_empty()).then(|| u64::from_str_radix(first, 16));
+    let first = first.transpose().map_err(|_| invalid("a lease ID has up to 16 hexadecimal digits"))?;
+    Ok(first.and_then(|id| id.cast_signed().checked_sub(1)).map(LeaseId))
+}
+
+/// Returns how many leases a scan may visit, or `None` if the caller may read nothing.
+fn visits_max(rights: &Rights) -> Option<usize> {
+    LOOKUPS_MAX.checked_div(rights.readable().len())
 }
 
 fn shown(bytes: &[u8]) -> String {
@@ -117,25 +140,33 @@ fn readable_keys<'a>(rights: &'a Rights, lease: &'a LeaseRecord) -> impl Iterato
     keys.take(KEYS_PER_LEASE_MAX)
 }
 
-/// Returns the visible leases after `after`, and one more than a page has.
-fn page(rights: &Rights, after: Option<LeaseId>) -> Vec<Lease> {
-    let is_root = rights.is_root();
-    let visible = rights.view.leases_after(after).filter_map(|(id, _)| {
+/// Returns the visible leases after `after`, and one more than a page has. Also returns whether the search met its
+/// limit, but not where: that would name a hidden lease.
+fn page(rights: &Rights, after: Option<LeaseId>) -> (Vec<Lease>, bool) {
+    let Some(visits_max) = visits_max(rights) else { return Default::default() };
+    let (is_root, mut ids) = (rights.is_root(), rights.view.leases_after(after));
+    let visible = ids.by_ref().take(visits_max).filter_map(|(id, _)| {
         let lease = rights.view.lease(id)?;
         let key_count = if is_root { lease.keys.len() } else { readable_keys(rights, &lease).count() };
         (is_root || key_count > 0).then(|| {
-            let keys = readable_keys(rights, &lease).take(SHOWN_MAX).map(|key| shown(key)).collect();
-            Lease { keys, key_count, ..Lease::new(rights, id.0) }
+            let keys = readable_keys(rights, &lease).take(SHOWN_MAX);
+            let (keys, truncated) = keys.map(|key| (shown(key), key.len() > SHOWN_BYTES_MAX)).unzip();
+            let key_count_partial = !is_root && key_count == KEYS_PER_LEASE_MAX;
+            Lease { keys, truncated, key_count, key_count_partial, ..Lease::new(rights, id.0) }
         })
     });
-    visible.take(ROWS_MAX + 1).collect()
+    let leases: Vec<_> = visible.take(ROWS_MAX + 1).collect();
+    let is_partial = leases.len() <= ROWS_MAX && ids.next().is_some();
+    (leases, is_partial)
 }
 
 /// Finds the prefixes that have a key named after its own lease, as the contenders of etcd's recipes are. Also returns
 /// whether the search met a limit.
 fn lock_prefixes(rights: &Rights) -> (BTreeSet<Bytes>, bool) {
     let (mut prefixes, mut searched, mut is_partial) = (BTreeSet::new(), 0, false);
-    let leases = rights.view.leases().filter_map(|id| Some((id.0, rights.view.lease(id)?)));
+    let Some(visits_max) = visits_max(rights) else { return Default::default() };
+    let mut ids = rights.view.leases();
+    let leases = ids.by_ref().take(visits_max).filter_map(|id| Some((id.0, rights.view.lease(id)?)));
     for (id, lease) in leases.filter(|(_, lease)| !lease.keys.is_empty()) {
         let (suffix, before) = (format!("/{}{:x}", if id < 0 { "-" } else { "" }, id.unsigned_abs()), searched);
         for key in readable_keys(rights, &lease) {
@@ -149,7 +180,7 @@ fn lock_prefixes(rights: &Rights) -> (BTreeSet<Bytes>, bool) {
         }
         is_partial |= searched - before == KEYS_PER_LEASE_MAX;
     }
-    (prefixes, is_partial)
+    (prefixes, is_partial || ids.next().is_some())
 }
 
 fn locks(rights: &Rights) -> Result<(Vec<Lock>, bool), Status> {

@@ -63,6 +63,8 @@ const HEADERS: [(&str, &str); 6] = [
 /// Enough for a prefix and a cursor of the default request limit each.
 const QUERY_BYTES_MAX: usize = 4 << 20;
 const QUERIES_MAX: usize = 16;
+/// The limit on concurrent scans of the store. They take none of the slots for clients' long reads.
+const SCANS_MAX: usize = 2;
 
 /// The console of one member.
 pub struct Console {
@@ -73,6 +75,7 @@ pub struct Console {
     origins: Origins,
     quota_bytes: i64,
     queries_free: Semaphore,
+    scans_free: Arc<Semaphore>,
 }
 
 /// The arguments of the console's own calls. Each uses some of them.
@@ -89,6 +92,8 @@ struct Query {
     revision: Option<i64>,
     /// The first lease of a page, in hexadecimal.
     lease: String,
+    /// Whether to omit the time left of leases, for which the leader must be asked.
+    skip_ttl: bool,
 }
 
 fn from_base64<'de, D: Deserializer<'de>>(text: D) -> Result<Bytes, D::Error> {
@@ -119,7 +124,8 @@ impl Console {
     ) -> Console {
         let (members, origins, queries_free) =
             (Members::new(dialer), Origins::new(config), Semaphore::new(QUERIES_MAX));
-        Console { services, gateway, load, members, origins, quota_bytes: config.quota_bytes, queries_free }
+        let scans_free = Arc::new(Semaphore::new(SCANS_MAX));
+        Console { services, gateway, load, members, origins, quota_bytes: config.quota_bytes, queries_free, scans_free }
     }
 
     /// Returns the refusal of a gateway request from another site. By default the gateway accepts those, as etcd's
@@ -198,20 +204,40 @@ impl Console {
         if calls.status().readiness < Readiness::CaughtUp {
             return Err(Status::new(Code::Unavailable, "the member has not caught up since its start"));
         }
-        let _permit = self.queries_free.acquire().await.expect("this semaphore is never closed");
+        // A request that waits for its body or its turn holds no view. It is authorized again afterwards.
+        drop(rights);
         let body =
             Limited::new(axum::body::Body::new(body), QUERY_BYTES_MAX).collect().await.map_err(invalid)?.to_bytes();
         let query: Query =
             if body.is_empty() { Query::default() } else { serde_json::from_slice(&body).map_err(invalid)? };
+        let _permit = self.queries_free.acquire().await.expect("this semaphore is never closed");
         match call {
-            "load" | "charts" if !rights.is_root() => Err(refuse(api::Status::PermissionDenied)),
+            "load" | "charts" if calls.view().permits_backup(&caller).is_err() => {
+                Err(refuse(api::Status::PermissionDenied))
+            }
             "load" => Ok(json!(self.load.report().await)),
             "charts" => Ok(json!(recent(&self.load.points))),
-            "tree" => calls.spawn_blocking(move || keys::tree(&rights, &query), ()).await.map_err(refuse),
-            "versions" => calls.spawn_blocking(move || keys::versions(&rights, &query), ()).await.map_err(refuse),
-            "leases" => self.leases(metadata, rights, &query).await,
-            "locks" => self.locks(metadata, rights).await.map_err(refuse),
+            "tree" => self.scan(metadata, move |rights| keys::tree(rights, &query)).await.map_err(refuse),
+            "versions" => self.scan(metadata, move |rights| keys::versions(rights, &query)).await.map_err(refuse),
+            "leases" => self.leases(metadata, leases::before(&query.lease)?, query.skip_ttl).await.map_err(refuse),
+            "locks" => self.locks(metadata, query.skip_ttl).await.map_err(refuse),
             _ => Err(Status::new(Code::NotFound, "Not Found")),
         }
+    }
+
+    /// Runs `work` on a blocking thread, with the view and the caller's rights as of when its turn comes.
+    async fn scan<T: Send + 'static>(
+        &self,
+        metadata: &CallMetadata,
+        work: impl FnOnce(&Rights) -> Result<T, api::Status> + Send + 'static,
+    ) -> Result<T, api::Status> {
+        let permit = Arc::clone(&self.scans_free).acquire_owned().await.expect("this semaphore is never closed");
+        let rights = Rights::of(self.services.calls.view(), &self.services.users.caller(&metadata.credentials))?;
+        let scan = move || {
+            // The work goes on if the request is dropped.
+            let _permit = permit;
+            work(&rights)
+        };
+        self.services.calls.host().spawn_blocking(scan).await
     }
 }

@@ -28,7 +28,10 @@ impl WatchProgress {
         let mut origin = lock(&self.origin);
         if origin.1.len() < RANGES_MAX {
             let (client, range) = describe();
-            origin.0 = client;
+            // The stream's token may have expired since its first request.
+            if origin.0.user.is_empty() {
+                origin.0 = client;
+            }
             origin.1.push(range);
         }
     }
