@@ -176,8 +176,16 @@ impl Aggregate {
     /// Formats the summary as text. The coverage, and the failures that occurred only once, which the caller may have
     /// printed already, are included only if `is_full` is set.
     pub fn text(&self, is_full: bool) -> String {
-        let mut text = self.summary.table();
-        text.extend(is_full.then(|| self.coverage()));
+        self.summary.table() + &if is_full { self.coverage() } else { String::new() } + &self.findings(is_full)
+    }
+
+    /// Formats the summary with all failures, for runs that repeat one seed and so say nothing about coverage.
+    pub fn text_without_coverage(&self) -> String {
+        self.summary.table() + &self.findings(true)
+    }
+
+    fn findings(&self, is_full: bool) -> String {
+        let mut text = String::new();
         for group in self.groups().into_iter().filter(|group| is_full || group.count > 1) {
             let Group { signature, count, commit, scenario, seed, events, .. } = group;
             text.push_str(&format!("\n{count} x {signature}\n  {scenario} (seed {seed}, {events} events), {commit}\n"));

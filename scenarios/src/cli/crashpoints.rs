@@ -163,7 +163,7 @@ fn print_summary(args: &CrashPointsArgs, sweep: &Sweep, aggregate: &Aggregate) {
         format!("{value}\n")
     } else {
         let verdict = if aggregate.worst() == Verdict::Ok { "all runs passed" } else { "some runs failed" };
-        format!("{}: {}; {verdict}\n{}", args.node, sweep.describe(), aggregate.text(true))
+        format!("{}: {}; {verdict}\n{}", args.node, sweep.describe(), aggregate.text_without_coverage())
     };
     // Without a reader the status has to do.
     let _ = io::stdout().write_all(text.as_bytes());
