@@ -157,7 +157,7 @@ impl Published {
         self.status.send_if_modified(|old| {
             let soft_state = |status: &NodeStatus| {
                 let NodeStatus { phase, role, term, leader, unheard, version, readiness, members, .. } = *status;
-                (phase, role, term, leader, unheard, version, readiness, members)
+                (phase, role, term, leader, unheard, version, readiness, members, status.encryption)
             };
             let changed = soft_state(old) != soft_state(&new);
             *old = new;

@@ -41,6 +41,8 @@ pub fn set_keys(cluster: &mut Cluster, keys: &[u8]) -> String {
 pub fn wait_for_key(cluster: &Cluster, key: u8) {
     let id = if key == 0 { line(0) } else { MasterKey::new(&[key; 32]).id().to_string() };
     wait_for("the rewrite", || metric(cluster, 0, "detcd_encryption_status", &[&id, "complete"]) > 0.0);
+    let is_logged = |line: &str| line.contains("all files match") && line.contains(&id);
+    wait_for("the log line", || cluster.members()[0].log().lines().any(is_logged));
     assert_eq!(metric(cluster, 0, "detcd_encryption_complete", &[]) > 0.0, key > 0);
     let status = block_on(async { MaintenanceClient::new(channel(cluster, 0)).status(pb::StatusRequest {}).await });
     let status = status.unwrap().into_inner().detcd.unwrap();
