@@ -13,12 +13,12 @@ impl Writer {
     /// after `index` and its snapshot record are both durable.
     pub fn release_before(&mut self, index: LogIndex, disk: &mut DiskQueue) {
         let index = self.trailing_snapshot.map_or(index, |snapshot| index.min(snapshot));
+        self.release_stale(index);
         while self.snapshot_segment.is_none_or(|snapshot| self.segments.first().seq < snapshot)
             && let Some(released) = self.segments.pop_before(index)
         {
             self.watermarks.release(released);
         }
-        self.release_stale(index);
         self.advance(disk);
     }
 

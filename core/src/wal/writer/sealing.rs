@@ -163,7 +163,7 @@ impl Writer {
 
     /// Returns whether a live segment may have records that do not match the active key.
     pub(crate) fn has_stale_segments(&self) -> bool {
-        self.segments.first().seq < self.sealing.fresh_from
+        self.segments.iter().next().is_some_and(|first| first.seq < self.sealing.fresh_from)
     }
 
     /// Returns the segment after the stale ones that needs the earliest checkpoint to become the first.
