@@ -176,7 +176,6 @@ impl Config {
         let has_data = DataDir::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(wal_dir::holds_wal);
         check_unsupported(given, has_data)?;
         let (heartbeat_interval, election_timeout) = timing(given)?;
-        let request_bytes_max = number(given, "max-request-bytes", 1, REQUEST_BYTES_MAX)?;
         let peering = Peering::new(given)?;
         let (founders, has_valid_initial_cluster) = founders(given, &name, &peering.advertised_urls, has_data)?;
         let listen_client_urls =
@@ -231,7 +230,7 @@ impl Config {
             compaction_check_interval: compaction_check(given)?,
             watch_progress_interval: duration(given, "watch-progress-notify-interval")?,
             txn_ops_max: usize_of(number(given, "max-txn-ops", 1, u64::from(u32::MAX))?),
-            request_bytes_max: usize_of(request_bytes_max),
+            request_bytes_max: usize_of(number(given, "max-request-bytes", 1, REQUEST_BYTES_MAX)?),
             log_level: log_level(given)?,
             console_logs: either(given, "log-format", ["json", "console"])?,
             log: logging::read(given, &mut adjustments)?,

@@ -35,7 +35,7 @@ const WORLDLY: [&str; 10] =
 
 /// The modules of core, floor by floor: each uses only what is below it, and nothing on its own floor.
 const FLOORS: [&[&str]; 10] = [
-    &["digest", "fields", "proto", "seed", "time", "types"],
+    &["digest", "encryption", "fields", "proto", "seed", "time", "types"],
     &["config", "in_order", "key_range", "log", "mark", "node_status"],
     &["contract", "peer"],
     &["input", "state_machine"],
