@@ -24,7 +24,7 @@ pub const KINDS: [(&str, &[u8]); 10] = [
     ("disk", &[3]),
     ("timer", &[5, 31]),
     ("start", &[6]),
-    ("fault", &[16, 17, 18, 19, 30]),
+    ("fault", &[16, 17, 18, 19, 30, 32]),
     ("program", &[40]),
 ];
 
@@ -154,5 +154,18 @@ impl Eq for Facts {}
 
 /// Returns the kind of the events that have this digest tag.
 pub(crate) fn kind_of(tag: u8) -> &'static str {
-    KINDS.iter().find(|(_, tags)| tags.contains(&tag)).expect("each tag has a kind").0
+    KIND_OF_TAG[usize::from(tag)].expect("each tag has a kind")
 }
+
+/// [`KINDS`] by tag. It is consulted for every event, so that a missing tag fails any run and not only its replay.
+const KIND_OF_TAG: &[Option<&str>; 256] = &{
+    let (mut table, mut kinds) = ([None; 256], KINDS.as_slice());
+    while let [(kind, tags), other_kinds @ ..] = kinds {
+        let mut tags = *tags;
+        while let [tag, other_tags @ ..] = tags {
+            (table[*tag as usize], tags) = (Some(*kind), other_tags);
+        }
+        kinds = other_kinds;
+    }
+    table
+};

@@ -146,7 +146,8 @@ impl<'a> Record<'a> {
         head[25..].copy_from_slice(&machine.map_or(u64::MAX, |machine| machine.word()).to_le_bytes());
         self.buffer.put_slice(&head);
         (self.now, self.machine, self.has_words) = (now, machine, self.worded.contains(&now));
-        self.fact(|facts| facts.kind = kind_of(tag));
+        let kind = kind_of(tag);
+        self.fact(|facts| facts.kind = kind);
     }
 
     /// Something about the event.
