@@ -88,7 +88,7 @@ pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
 /// # Errors
 /// Returns a message with the scenario's maximum number of machines.
 pub fn check_machine(machine: MachineId, source: &Source) -> Result<(), UsageError> {
-    let most = source.scenario.nodes.max;
+    let most = source.scenario.machines_max();
     if machine.number() > most {
         return Err(UsageError(format!("--node {machine}: the scenario has at most {most} machines")));
     }

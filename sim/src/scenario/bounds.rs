@@ -66,7 +66,7 @@ impl Scenario {
     }
 
     /// Returns the largest number of machines in a run: the initial members and those that may join.
-    pub(super) fn machines_max(&self) -> u64 {
+    pub fn machines_max(&self) -> u64 {
         self.nodes.max + self.members.as_ref().map_or(0, |members| members.joins.max)
     }
 
