@@ -33,7 +33,8 @@
 //!   written. So if every share has non-zero bytes, the record is corrupt rather than torn, and it may have been
 //!   acknowledged. The tail is truncated and the member enters repair (see the `consensus` module), or halts if repair
 //!   is impossible.
-//! - *A sector of it is missing.* This is what a crash leaves. The tail is truncated as never acknowledged.
+//! - *A sector of it is missing.* This is what a crash leaves. The tail is truncated as never acknowledged, unless a
+//!   watermark slot is corrupt. That slot may have covered the record, so recovery fails.
 //!
 //! The last rule has a blind spot. An acknowledged record of which the disk later zeroes a whole sector looks exactly
 //! like a record whose sector was never written. The only difference is whether the fsync completed, and recording that

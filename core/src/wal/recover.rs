@@ -306,7 +306,9 @@ impl Recovery {
         }
         // Of a log that was never served from nothing can be lost.
         let rot = rot.filter(|_| self.watermarks.is_some());
-        if let (Some(rot), Some(WatermarksRead { is_one_lost: true, .. })) = (rot, self.watermarks) {
+        // No crash tears a slot, and the lost one may have proved that a seemingly torn record was durable.
+        let invalid = rot.or((!tail.torn.is_empty()).then_some("the last record is incomplete"));
+        if let (Some(rot), Some(WatermarksRead { is_one_lost: true, .. })) = (invalid, self.watermarks) {
             let what = format!("{rot}, and one of the two durability watermark slots is also corrupt");
             let file = self.segments.last().expect("its end was read").0.file();
             return Err(damaged(&file, tail.offset, &what));

@@ -184,6 +184,22 @@ fn a_tail_without_marks_that_could_tell_of_it_is_refused() {
     assert_eq!((&*file, offset), (FIRST, ends[1]));
 }
 
+#[test]
+fn a_lost_sector_is_no_torn_tail_if_the_watermark_that_covered_it_is_corrupt() {
+    let config = never_marking();
+    let (mut life, ends) = life_with(&config, &[100, 700]);
+    life.writer.note_mark(&mut life.queue);
+    life.settle();
+    let newest = recover(&config, &mut life.disk).unwrap().start.watermark.slot_offset();
+    for offset in 512..1024 {
+        let byte = life.disk.content(FIRST)[offset as usize];
+        life.disk.rot(FIRST, offset, byte);
+    }
+    life.disk.rot(MARKS, newest + 90, 1);
+    let Err(HaltReason::Damaged { file, offset, .. }) = recover(&config, &mut life.disk) else { panic!("not refused") };
+    assert_eq!((&*file, offset), (FIRST, ends[0]));
+}
+
 /// A life over a rotten tail that was in term 1, not yet opened.
 fn rotten() -> (WalConfig, ModelDisk) {
     let config = never_marking();
