@@ -42,7 +42,7 @@ impl Member {
         for (call, request) in std::mem::take(&mut self.clients.to_reauthorize) {
             match self.check_permission(call, &request) {
                 Ok(()) if self.clients.calls.is_pending(call) => {
-                    if !self.must_confirm_token(call, &request) {
+                    if !self.must_confirm_token(call, &request) && !self.clients.calls.confirms_alarm(call) {
                         out.mark(Mark::RefusalWithdrawn);
                     }
                     self.dispatch(call, request, out);

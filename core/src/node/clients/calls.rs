@@ -21,6 +21,8 @@ struct Waiting {
     caller: Caller,
     deadline: Instant,
     kind: Kind,
+    /// Whether the call has been sent through a ReadIndex round to confirm the NOSPACE alarm.
+    confirms_alarm: bool,
 }
 
 /// The kind of a call, which determines the error that it gets on a timeout.
@@ -40,7 +42,7 @@ pub(crate) enum Kind {
 impl Calls {
     /// Registers a new pending call.
     pub(crate) fn begin(&mut self, call: CallId, caller: Caller, deadline: Instant, kind: Kind) {
-        let before = self.waiting.insert(call, Waiting { caller, deadline, kind });
+        let before = self.waiting.insert(call, Waiting { caller, deadline, kind, confirms_alarm: false });
         assert!(before.is_none(), "call {call} is used twice");
         self.deadlines.insert((deadline, call));
     }
@@ -64,6 +66,18 @@ impl Calls {
     /// Returns whether the call is still waiting for its response.
     pub(crate) fn is_pending(&self, call: CallId) -> bool {
         self.waiting.get(call).is_some()
+    }
+
+    /// Notes that a pending call goes through a ReadIndex round to confirm the NOSPACE alarm.
+    pub(crate) fn confirm_alarm(&mut self, call: CallId) {
+        if let Some(waiting) = self.waiting.get_mut(call) {
+            waiting.confirms_alarm = true;
+        }
+    }
+
+    /// Returns whether [`Calls::confirm_alarm`] was called for a pending call.
+    pub(crate) fn confirms_alarm(&self, call: CallId) -> bool {
+        self.waiting.get(call).is_some_and(|waiting| waiting.confirms_alarm)
     }
 
     /// Returns the client that made the call, or `Caller::Nobody` if the call is no longer pending.

@@ -29,7 +29,8 @@ pub(crate) enum Waiter {
         /// The operation to execute.
         op: LeaseOp,
     },
-    /// A request that is authorized again after the round: the local state denies it, or its token needs confirming.
+    /// A request that is authorized and dispatched again after the round: the local state denies it, or its token or a
+    /// NOSPACE alarm needs confirming.
     Reauthorize {
         /// Its call.
         call: CallId,

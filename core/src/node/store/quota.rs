@@ -7,7 +7,7 @@
 //! they carry, so the leader limits them separately (`node/log/admission.rs`).
 //!
 //! A write is rejected only after the alarm is applied, so a client that gets the error also finds the alarm in the
-//! list.
+//! list. It also waits for a ReadIndex round, because a lagging member may still have an alarm that was disarmed.
 
 use crate::contract::quota::GRANT_BYTES;
 use crate::contract::{Request, Status};
@@ -15,6 +15,7 @@ use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::InternalProposal;
+use crate::node::clients::reads::Waiter;
 use crate::node::context::NodeContext;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
@@ -67,6 +68,10 @@ impl Store {
         out: &mut Outputs,
     ) {
         if self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id) {
+            if !clients.calls.confirms_alarm(call) {
+                clients.calls.confirm_alarm(call);
+                return clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
+            }
             out.mark(Mark::QuotaReached);
             return clients.reply(call, Err(Status::NoSpace), out);
         }

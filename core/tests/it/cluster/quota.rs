@@ -132,6 +132,18 @@ fn a_write_that_waits_for_its_alarm_fails_as_one_that_found_no_leader() {
 }
 
 #[test]
+fn a_lagging_member_rejects_no_write_for_an_alarm_that_was_disarmed() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
+    let leader = cluster.leader();
+    let lagging = (leader + 1) % 3;
+    assert_eq!(cluster.ask(lagging, put("k", 1_000)), Err(Status::NoSpace));
+    cluster.held[lagging] = true;
+    assert!(cluster.ask(leader, alarm(AlarmAction::Deactivate, lagging as u64 + 1)).is_ok());
+    assert_eq!(cluster.ask(lagging, put("k", 1_000)), Err(Status::DeadlineExceeded));
+    assert_eq!(alarms(&mut cluster, leader), [0; 0]);
+}
+
+#[test]
 fn leases_add_up_against_the_quota() {
     let mut cluster = Cluster::new(1, |config| config.quota_bytes = 1_000);
     cluster.leader();
