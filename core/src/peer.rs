@@ -65,8 +65,19 @@ pub fn encode(speaker: &Speaker, to: NodeId, body: Body) -> Bytes {
     }
     let Speaker { cluster, member, version, founding, directory, hold } = *speaker;
     let (cluster_id, from, to, hold) = (cluster.0, member.0, to.0, hold as u64);
-    let frame = pb::Frame { cluster_id, from, to, body: Some(body), version, founding, directory, hold };
+    let frame =
+        pb::Frame { cluster_id, from, to, body: Some(body), version, founding, directory, hold, to_directory: 0 };
     Bytes::from(frame.encode_to_vec())
+}
+
+/// Adds the directory ID of its recipient to an encoded frame.
+pub(crate) fn with_recipient_directory(frame: &[u8], to_directory: u64) -> Bytes {
+    [frame, &pb::Frame { to_directory, ..pb::Frame::default() }.encode_to_vec()].concat().into()
+}
+
+/// Returns whether a frame is addressed to a data directory other than `directory`.
+pub(crate) fn is_for_other_directory(frame: &Bytes, directory: u64) -> bool {
+    decode_frame(frame.clone()).is_ok_and(|frame| ![0, directory].contains(&frame.to_directory))
 }
 
 /// Encodes a frame for a Raft message given in parts. Produces the bytes that [`encode`] would, but faster.
@@ -201,6 +212,7 @@ mod tests {
                 founding: u64::MAX,
                 directory: 1 << 40,
                 hold: hold as u64,
+                to_directory: 0,
             };
             let in_place = encode_raft(&speaker, to, &[&message[..len / 2], &message[len / 2..]]);
             assert_eq!(frame.encode_to_vec(), in_place);
@@ -251,7 +263,7 @@ mod tests {
         ) {
             let [cluster_id, from, to, version, founding, directory] = ids;
             let body = Some(Body::Forward(request.clone()));
-            let frame = pb::Frame { cluster_id, from, to, body, version, founding, directory, hold: hold as u64 };
+            let frame = pb::Frame { cluster_id, from, to, body, version, founding, directory, hold: hold as u64, to_directory: 0 };
             let mut bytes = frame.encode_to_vec();
             let (cluster, member) = (ClusterId(cluster_id), NodeId(from));
             let speaker = Speaker { cluster, member, version, founding, directory, hold };

@@ -260,12 +260,19 @@ impl Member {
     }
 
     fn on_frame(&mut self, from: NodeId, frame: bytes::Bytes, out: &mut Outputs) {
+        // A wiped joiner cannot abstain like an initial member, so it must halt before it handles a vote request.
+        let is_wiped = self.ctx.config.joins
+            && self.is_empty()
+            && peer::is_for_other_directory(&frame, self.ctx.speaker.directory);
         let Ok((speaker, body)) = peer::decode(self.ctx.config.cluster_id, from, self.ctx.config.node_id, frame) else {
             out.mark(Mark::MalformedFrame);
             return;
         };
         if let Err(unheard) = self.peers.record_and_check(self.ctx.now, self.store.state.as_view(), &speaker) {
             return self.reject_peer(&speaker, unheard, &body, out);
+        }
+        if is_wiped {
+            return self.halt(HaltReason::Bootstrapped { by: from });
         }
         self.postpone_exit();
         // The incarnation ID is chosen after all members have been heard, so this member has run before.
@@ -716,7 +723,10 @@ impl Member {
         self.take_outgoing(out);
         let (peers, now, lately) = (&self.peers, self.ctx.now, self.ctx.config.election_timeout);
         let is_heard = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
-        for Outgoing { to, kind, frame, .. } in self.log.outgoing.drain(..).filter(is_heard) {
+        for Outgoing { to, kind, mut frame, .. } in self.log.outgoing.drain(..).filter(is_heard) {
+            if kind == "vote" {
+                frame = peer::with_recipient_directory(&frame, self.store.state.as_view().directory_of(to));
+            }
             out.effects.push(Effect::Send { to, kind, frame });
         }
     }

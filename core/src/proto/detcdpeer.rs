@@ -25,6 +25,9 @@ pub struct Frame {
     /// 1 if the sender holds the cluster version, and 2 if it asks to finalize it. Older versions ignore this.
     #[prost(uint64, tag = "16")]
     pub hold: u64,
+    /// In a vote request, the directory ID that the recipient has published, if any. Older versions ignore this.
+    #[prost(uint64, tag = "17")]
+    pub to_directory: u64,
 }
 
 pub mod frame {

@@ -183,6 +183,24 @@ fn a_wiped_member_that_had_joined_does_not_elect_a_leader_that_lacks_a_write() {
     assert_eq!(has(&mut cluster, behind, "acknowledged"), Ok(true));
 }
 
+#[test]
+fn a_wiped_member_that_had_joined_does_not_vote_while_its_rejection_is_delayed() {
+    let (mut cluster, leader) = healthy(4);
+    announce(&mut cluster, leader, false);
+    let new = start(&mut cluster, leader, |_| {});
+    put(&mut cluster, new, "k");
+    cluster.run_ms(500);
+    [leader, new].into_iter().for_each(|at| cluster.kill(at));
+    cluster.disks[new].clear();
+    cluster.notes[new].clear();
+    cluster.config_mut(new).seed ^= 1;
+    cluster.filter(|kind| usize::from(kind != "unknown-directory"));
+    cluster.open(new);
+    cluster.run_ms(5_000);
+    assert!(!cluster.notes[new].iter().any(|note| matches!(note, Note::Voted { .. })));
+    assert!(matches!(cluster.halted[new], Some(HaltReason::Bootstrapped { .. })), "{:?}", cluster.halted[new]);
+}
+
 /// A member that is wiped before its directory ID is published joins again, and then applies its predecessor's entries.
 #[test]
 fn two_joins_of_one_member_use_different_request_ids() {
