@@ -88,9 +88,11 @@ pub(crate) fn written_records(mut rest: &[u8]) -> impl Iterator<Item = (WalRecor
     std::iter::from_fn(move || rest.split_off(..frame_bytes(rest)?)).filter_map(|frame| decode(&frame[8..]))
 }
 
-/// Returns the size of the first record in one write to a segment.
+/// Returns the size of the first record in one write to a segment, including the key record before it, if any.
 pub(crate) fn first_record_bytes(bytes: &[u8]) -> usize {
-    frame_bytes(bytes).unwrap_or(0)
+    const KEY_RECORD_TYPE: &[u8] = &[0x08, 56];
+    let key_bytes = frame_bytes(bytes).filter(|_| bytes[8..].starts_with(KEY_RECORD_TYPE)).unwrap_or(0);
+    key_bytes + bytes.get(key_bytes..).and_then(frame_bytes).unwrap_or(0)
 }
 
 /// Returns the size of the record at the start of `bytes` with its length field and padding, or `None` at the end.

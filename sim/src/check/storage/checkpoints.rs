@@ -103,7 +103,8 @@ impl Checkpoints {
     }
 
     pub(super) fn follow_encryption(&mut self, status: EncryptionStatus) {
-        if std::mem::replace(&mut self.encryption, status) != status {
+        // While a new key is blocked, the rewrite for the previous one continues.
+        if std::mem::replace(&mut self.encryption, status) != status && status.state != EncryptionState::Blocked {
             self.may_rewrite = status.state == EncryptionState::Rewriting;
         }
     }
