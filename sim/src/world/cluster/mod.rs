@@ -145,14 +145,16 @@ impl Cluster {
         self.is_majority(voters().count() - usize::from(empty == 1 && self.membership.voters.len() % 2 == 1))
     }
 
-    /// Returns whether each running member has applied a configuration whose quorum needs a member that refuses to
-    /// start. That happens if only a lost disk knew that the last membership change was committed.
+    /// Returns whether each intact running member has applied a configuration whose quorum needs a member that refuses
+    /// to start or is in repair. That happens if only a lost disk knew that the last membership change was committed.
     pub fn has_lost_applied_quorums(&self) -> bool {
-        let mut views = self.hosts.iter().filter_map(|host| Some(host.process.node.as_ref()?.view())).peekable();
+        let is_lost = |host: &Host| host.refuses() || host.process.status.phase == detcd_core::Phase::Repairing;
+        let intact = self.hosts.iter().filter(|host| !is_lost(host));
+        let mut views = intact.filter_map(|host| Some(host.process.node.as_ref()?.view())).peekable();
         views.peek().is_some()
             && views.all(|view| {
                 let voters = || view.members().filter(|member| !member.is_learner);
-                let lost = voters().filter(|voter| self[self.machine_of(NodeId(voter.id))].refuses()).count();
+                let lost = voters().filter(|voter| is_lost(&self[self.machine_of(NodeId(voter.id))])).count();
                 lost > 0 && 2 * lost >= voters().count()
             })
     }
