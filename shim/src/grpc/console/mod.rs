@@ -234,7 +234,7 @@ impl Console {
         let permit = Arc::clone(&self.scans_free).acquire_owned().await.expect("this semaphore is never closed");
         let rights = Rights::of(self.services.calls.view(), &self.services.users.caller(&metadata.credentials))?;
         let scan = move || {
-            // The work goes on if the request is dropped.
+            // The scan holds the permit, because canceling the request does not stop it.
             let _permit = permit;
             work(&rights)
         };
