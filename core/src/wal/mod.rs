@@ -43,6 +43,7 @@
 //! configured number of bytes. A zeroed sector therefore goes undetected only if it was written in the last tick before
 //! a process crash, or after the newest watermark that survived a power failure (about ten ticks at most). Within that
 //! window, a bit flip also passes for a torn write if the record's share of some sector is legitimately all zeros.
+//! If the newest watermark is corrupt too, the window starts at the other one for records that vanish without a trace.
 //!
 //! The terms in which a member may have acted are known despite any data loss: no hard state is written before an
 //! fsynced watermark allows its term, and no message is sent in a term before its hard state is durable.

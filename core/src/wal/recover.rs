@@ -309,7 +309,7 @@ impl Recovery {
         // No crash tears a slot, and the lost one may have proved that a seemingly torn record was durable.
         let invalid = rot.or((!tail.torn.is_empty()).then_some("the last record is incomplete"));
         if let (Some(rot), Some(WatermarksRead { is_one_lost: true, .. })) = (invalid, self.watermarks) {
-            let what = format!("{rot}, and one of the two durability watermark slots is also corrupt");
+            let what = format!("{rot}, and one of the two slots of {} is corrupt", watermark_file());
             let file = self.segments.last().expect("its end was read").0.file();
             return Err(damaged(&file, tail.offset, &what));
         }

@@ -214,7 +214,9 @@ pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     let membership = slots.into_iter().filter_map(Membership::decode).max_by_key(|membership| membership.index);
     let newest = Watermark { membership, ..newest };
     // A slot that is neither whole nor unwritten may have counted one boot more.
-    let is_unwritten = |slot: &[u8]| slot.iter().take(SLOT_BYTES).all(|&byte| byte == 0);
+    // Only the file's first watermark, which covers no entry, can be alone in it.
+    let may_be_first = newest.durable.last_index == LogIndex(0);
+    let is_unwritten = |slot: &[u8]| may_be_first && slot.iter().take(SLOT_BYTES).all(|&byte| byte == 0);
     let lost = slots.iter().zip(&watermarks).any(|(slot, watermark)| watermark.is_none() && !is_unwritten(slot));
     Some(WatermarksRead { newest, next_boot: newest.boot + 1 + u64::from(lost), is_one_lost: lost })
 }

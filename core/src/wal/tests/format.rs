@@ -164,6 +164,15 @@ fn the_newest_whole_mark_counts() {
 }
 
 #[test]
+fn a_zeroed_slot_is_lost_unless_the_file_may_be_new() {
+    let is_one_lost = |mark| read_watermarks(&marks_file_with(&[mark])).unwrap().is_one_lost;
+    let mut mark = numbered_mark(5);
+    assert!(is_one_lost(mark));
+    mark.durable.last_index = LogIndex(0);
+    assert!(!is_one_lost(mark));
+}
+
+#[test]
 fn a_damaged_mark_may_have_counted_one_boot_more() {
     for at in 0..80 {
         let mut file = marks_file_with(&[numbered_mark(5), numbered_mark(6)]);
