@@ -99,6 +99,11 @@ impl Member {
     }
 
     fn queue_proposal(&mut self, call: CallId, request: Request, out: &mut Outputs) {
+        let has_alarm = || self.store.state.as_view().has_alarm(pb::AlarmType::Nospace, self.ctx.config.node_id);
+        if self.log.is_disk_full() && has_alarm() && request.cost_bytes() > 0 {
+            // With a full disk, the member may be unable to catch up and confirm its alarm.
+            return self.clients.reply(call, Err(Status::DiskFull), out);
+        }
         self.clients.queue_proposal(&self.ctx, &mut self.store, call, request, out);
     }
 

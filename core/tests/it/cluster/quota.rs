@@ -144,6 +144,20 @@ fn a_lagging_member_rejects_no_write_for_an_alarm_that_was_disarmed() {
 }
 
 #[test]
+fn a_member_with_a_full_disk_rejects_a_write_without_confirming_its_alarm() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
+    cluster.leader();
+    assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::NoSpace));
+    cluster.run_ms(1_000);
+    cluster.kill(0);
+    cluster.full[0] = true;
+    cluster.open(0);
+    cluster.run_ms(5_000);
+    (1..3).for_each(|at| cluster.kill(at));
+    assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::DiskFull));
+}
+
+#[test]
 fn leases_add_up_against_the_quota() {
     let mut cluster = Cluster::new(1, |config| config.quota_bytes = 1_000);
     cluster.leader();
