@@ -19,7 +19,6 @@ use detcd_core::{Readiness, api};
 use detcd_wire::grpc::{Code, Status};
 use detcd_wire::{Body, Peer};
 use http::{HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Limited};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -60,8 +59,6 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-/// Enough for a prefix and a cursor of the default request limit each.
-const QUERY_BYTES_MAX: usize = 4 << 20;
 const QUERIES_MAX: usize = 16;
 /// The limit on concurrent scans of the store. They take none of the slots for clients' long reads.
 const SCANS_MAX: usize = 2;
@@ -206,10 +203,8 @@ impl Console {
         }
         // A request that waits for its body or its turn holds no view. It is authorized again afterwards.
         drop(rights);
-        let body =
-            Limited::new(axum::body::Body::new(body), QUERY_BYTES_MAX).collect().await.map_err(invalid)?.to_bytes();
-        let query: Query =
-            if body.is_empty() { Query::default() } else { serde_json::from_slice(&body).map_err(invalid)? };
+        let body = self.gateway.bodies.first_object(body).await?;
+        let query: Query = body.as_deref().map_or(Ok(Query::default()), serde_json::from_slice).map_err(invalid)?;
         let _permit = self.queries_free.acquire().await.expect("this semaphore is never closed");
         match call {
             "load" | "charts" if calls.view().permits_backup(&caller).is_err() => {

@@ -47,7 +47,7 @@ const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
 pub struct Gateway {
     services: Arc<Services>,
     stats: Arc<CallStats>,
-    bodies: Bodies,
+    pub(super) bodies: Bodies,
 }
 
 /// Marks a request that no page of another site can have made, so that its client certificate may name the user.

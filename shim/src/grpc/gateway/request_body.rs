@@ -50,6 +50,12 @@ impl Bodies {
         Ok(Bytes::from_owner(Held(text, reserved)))
     }
 
+    /// Reads the first JSON object of `body`, if any. It stays charged to the memory budget until it is dropped.
+    pub async fn first_object(&self, body: Body) -> Result<Option<Bytes>, Status> {
+        let text = Reading::new(body, self.clone()).next().await?;
+        text.map(|text| self.hold(text.into())).transpose()
+    }
+
     /// Returns whether at least half of the budget is free.
     pub fn has_spare_memory(&self) -> bool {
         self.free.available_permits() >= TEXT_BYTES_MAX / 2
@@ -112,9 +118,7 @@ pub fn requests(
     translation: Translation,
     bodies: Bodies,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
-    let begin =
-        Reading { body, bodies, reserved: None, read: BytesMut::new(), seen: 0, scanner: JsonScanner::default() };
-    try_unfold((begin, translation), async |(mut reading, translation)| {
+    try_unfold((Reading::new(body, bodies), translation), async |(mut reading, translation)| {
         let Some(text) = reading.next().await? else { return Ok(None) };
         let request = match text.len() <= SHORT_BYTES_MAX {
             true => translation.request(&text),
@@ -132,6 +136,10 @@ pub fn requests(
 }
 
 impl Reading {
+    fn new(body: Body, bodies: Bodies) -> Reading {
+        Reading { body, bodies, reserved: None, read: BytesMut::new(), seen: 0, scanner: JsonScanner::default() }
+    }
+
     /// The text of the next object, or what is there instead of one.
     async fn next(&mut self) -> Result<Option<BytesMut>, Status> {
         // The time in which the service did not ask for more is not the client's.
