@@ -1,12 +1,12 @@
 // Compares the servers' CPU time per operation with and without --enable-console. Each round starts a fresh cluster of
-// each kind, and loads them in alternating order. MEMBERS sets their size.
+// each kind, and loads both at once, so that the machine's noise affects them alike. MEMBERS sets their size.
 
 import { DETCD, median, run, startCluster } from "./harness";
 
-const [rounds = 7, seconds = 5] = process.argv.slice(2).map(Number);
+const [rounds = 9, seconds = 3] = process.argv.slice(2).map(Number);
+const size = Number(process.env.MEMBERS ?? 1);
 
-async function measure(op: string, hasConsole: boolean): Promise<number> {
-  const members = await startCluster(Number(process.env.MEMBERS ?? 1), [`--enable-console=${hasConsole}`]);
+async function measure(op: string, members: Awaited<ReturnType<typeof startCluster>>): Promise<number> {
   const target = [
     `--endpoints=${members.map(({ url }) => url)}`,
     `--server-pids=${members.map(({ child }) => child.pid)}`,
@@ -20,7 +20,9 @@ async function measure(op: string, hasConsole: boolean): Promise<number> {
 for (const op of (process.env.OPS ?? "put,get,range,txn,watch,lease-grant,lease-keepalive").split(",")) {
   const [off, on]: number[][] = [[], []];
   for (let round = 0; round < rounds; round++) {
-    for (const side of round % 2 ? [on, off] : [off, on]) side.push(await measure(op, side === on));
+    const sides = round % 2 ? [on, off] : [off, on];
+    const clusters = await Promise.all(sides.map((side) => startCluster(size, [`--enable-console=${side === on}`])));
+    await Promise.all(sides.map(async (side, at) => side.push(await measure(op, clusters[at]))));
   }
   const costs = on.map((time, round) => 100 * (time / off[round] - 1));
   const [cost, min, max] = [median(costs), Math.min(...costs), Math.max(...costs)].map((value) => value.toFixed(1));
