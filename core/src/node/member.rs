@@ -262,7 +262,7 @@ impl Member {
     fn on_frame(&mut self, from: NodeId, frame: bytes::Bytes, out: &mut Outputs) {
         // A wiped joiner cannot abstain like an initial member, so it must halt before it handles a vote request.
         let is_wiped = self.ctx.config.joins
-            && self.is_empty()
+            && self.may_be_wiped()
             && peer::is_for_other_directory(&frame, self.ctx.speaker.directory);
         let Ok((speaker, body)) = peer::decode(self.ctx.config.cluster_id, from, self.ctx.config.node_id, frame) else {
             out.mark(Mark::MalformedFrame);
@@ -338,13 +338,18 @@ impl Member {
         if unknown.directory != self.ctx.speaker.directory {
             return;
         }
-        // A wiped joiner can be sent data before the peers apply the directory ID that it had published earlier.
-        let is_unpublished = self.store.state.as_view().directory_of(self.ctx.config.node_id) != unknown.directory;
-        if self.is_empty() || self.ctx.config.joins && is_unpublished {
+        if self.may_be_wiped() {
             self.halt(HaltReason::Bootstrapped { by: from });
         } else {
             self.peers.record_divergence(from, Unheard::OtherHistory);
         }
+    }
+
+    /// Returns whether this member's data is consistent with its having lost an earlier data directory.
+    fn may_be_wiped(&self) -> bool {
+        // A wiped joiner can be sent data before the peers apply the directory ID that it had published earlier.
+        let published = self.store.state.as_view().directory_of(self.ctx.config.node_id);
+        self.is_empty() || self.ctx.config.joins && published != self.ctx.speaker.directory
     }
 
     /// Rejects all further frames from a leader that lacks entries which this member knows to be committed.
@@ -724,7 +729,7 @@ impl Member {
         let (peers, now, lately) = (&self.peers, self.ctx.now, self.ctx.config.election_timeout);
         let is_heard = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
         for Outgoing { to, kind, mut frame, .. } in self.log.outgoing.drain(..).filter(is_heard) {
-            if kind == "vote" {
+            if matches!(kind, "vote" | "pre-vote") {
                 frame = peer::with_recipient_directory(&frame, self.store.state.as_view().directory_of(to));
             }
             out.effects.push(Effect::Send { to, kind, frame });
