@@ -263,7 +263,8 @@ mod tests {
         ) {
             let [cluster_id, from, to, version, founding, directory] = ids;
             let body = Some(Body::Forward(request.clone()));
-            let frame = pb::Frame { cluster_id, from, to, body, version, founding, directory, hold: hold as u64, to_directory: 0 };
+            let frame = pb::Frame { cluster_id, from, to, body, version, founding, directory, ..Default::default() };
+            let frame = pb::Frame { hold: hold as u64, ..frame };
             let mut bytes = frame.encode_to_vec();
             let (cluster, member) = (ClusterId(cluster_id), NodeId(from));
             let speaker = Speaker { cluster, member, version, founding, directory, hold };
