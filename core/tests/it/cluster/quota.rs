@@ -148,11 +148,13 @@ fn a_member_with_a_full_disk_rejects_a_write_without_confirming_its_alarm() {
     let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
     cluster.leader();
     assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::NoSpace));
-    cluster.run_ms(1_000);
-    cluster.kill(0);
     cluster.full[0] = true;
-    cluster.open(0);
-    cluster.run_ms(5_000);
+    let long_deletion = pb::DeleteRangeRequest { key: vec![b'k'; 1_000].into(), ..Default::default() };
+    let is_full = (0..1_000).any(|_| {
+        let _ = cluster.ask(1, Request::DeleteRange(long_deletion.clone()));
+        cluster.node(0).status().is_disk_full
+    });
+    assert!(is_full);
     (1..3).for_each(|at| cluster.kill(at));
     assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::DiskFull));
 }
