@@ -198,6 +198,13 @@ section_packaging() {
     packaging/check target/debug/detcd
 }
 
+# With --examples, dependencies have the features with which `lint` has already checked them. The programs that are left
+# out have the name of a library, and `doc = false`.
+section_docs() {
+    RUSTDOCFLAGS="-D warnings" cargo_beside doc --workspace --no-deps --locked --lib --examples \
+        --bin zoo --bin config --bin leader --bin lock --bin services
+}
+
 # Bans, licences and sources of all dependencies. Advisories are left out: they change without a commit.
 section_deny() {
     local -x PATH=$PATH:$PWD/target/ci/deny/bin

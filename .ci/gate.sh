@@ -77,13 +77,6 @@ RUST
     echo "clippy rejects each of them"
 }
 
-# With --examples, dependencies have the features with which `lint` has already checked them. The programs that are left
-# out have the name of a library, and `doc = false`.
-section_docs() {
-    RUSTDOCFLAGS="-D warnings" cargo_beside doc --workspace --no-deps --locked --lib --examples \
-        --bin zoo --bin config --bin leader --bin lock --bin services
-}
-
 # The README's test command.
 section_test() {
     local TIMEFORMAT='took %0R s, with %0U s of user and %0S s of system CPU time'
