@@ -119,7 +119,8 @@ fn build(package: &str, names: &[&str], folder: &Path) {
     let profile = folder.file_name().and_then(|name| name.to_str()).expect("a profile has a name");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
     let mut cargo = Command::new(cargo);
-    // Some libraries are built anew when what cargo tells a test of its package has changed.
+    // ring's build script tracks variables that cargo sets for a test. Inheriting them would rebuild the workspace.
+    cargo.env_remove("OUT_DIR");
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
             cargo.env_remove(name);
