@@ -31,7 +31,7 @@ pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String>
                     return Err(format!("reports a complete rewrite, but {when}{file} has {what}"));
                 }
             }
-            if disk.peek(file, end, TAIL_BYTES).iter().fold(0, |any, byte| any | byte) != 0 {
+            if !super::is_zero(&disk.peek(file, end, TAIL_BYTES)) {
                 return Err(format!("reports a complete rewrite, but {when}{file} has data after its last record"));
             }
         }

@@ -92,7 +92,7 @@ impl Encryption {
     ) -> Result<(), String> {
         // Recovery zeroes a torn tail, and writes the records before it again.
         let is_recovering = self.members[machine].config.is_none();
-        let is_old = || rest.iter().all(|byte| *byte == 0) || disk.peek(file, offset, rest.len() as u64) == rest;
+        let is_old = || is_zero(&rest) || disk.peek(file, offset, rest.len() as u64) == rest;
         if file.starts_with(MARKS_FILE) || is_recovering && is_old() {
             return Ok(());
         }
@@ -200,6 +200,11 @@ impl Encryption {
         }
         Ok(())
     }
+}
+
+/// Unlike `all`, this is vectorized.
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().fold(0, |any, byte| any | byte) == 0
 }
 
 impl Checker for Encryption {
