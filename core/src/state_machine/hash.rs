@@ -1,7 +1,10 @@
 //! The hashes that members compare in order to detect corruption (contract, section 1.5).
 
+mod crc;
+
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::mvcc::{Mvcc, ReadAt};
 use super::record::{Position, Record};
@@ -13,9 +16,12 @@ use crate::types::Revision;
 /// The name of what etcd keeps keys in; its hash begins with it.
 const KEYS: &[u8] = b"key";
 
+/// The field number of `KeyValue::value`. Only the lease follows it.
+const VALUE_FIELD: u32 = 5;
+
 /// Computes etcd's `HashKV`: the CRC-32C of all records up to `revision` (0 for the current one), in order and in
 /// etcd's storage format. Compacted records are excluded even if they are not swept yet. Returns the hash and the
-/// revision used. Takes time linear in the history size.
+/// revision used. Takes time linear in the compressed size of the history.
 ///
 /// # Errors
 /// Fails if the revision is compacted or does not exist yet.
@@ -38,11 +44,26 @@ pub(crate) fn hash_up_to(mvcc: &Mvcc, revision: Revision) -> u32 {
     for record in mvcc.records_after(None).take_while(|record| record.at().revision <= revision) {
         if counts(mvcc, record, revision) {
             stored.clear();
-            store_record(record, &mut stored);
-            crc = crc32c::crc32c_append(crc, &stored);
+            crc = append_record(crc, record, &mut stored);
         }
     }
     crc
+}
+
+/// Extends `crc` by what [`store_record`] writes, without decompressing the value. `buffer` must be empty.
+fn append_record(mut crc: u32, record: &Record, buffer: &mut Vec<u8>) -> u32 {
+    if let Some(value_crc) = record.value_crc() {
+        store_position(record.at(), buffer);
+        mvccpb::KeyValue { lease: 0, ..record.to_key_only() }.encode(buffer).expect("a vector has room");
+        encode_key(VALUE_FIELD, WireType::LengthDelimited, buffer);
+        encode_varint(record.value_len() as u64, buffer);
+        crc = crc::combine(crc32c::crc32c_append(crc, buffer), value_crc, record.value_len());
+        buffer.clear();
+        mvccpb::KeyValue { lease: record.lease(), ..Default::default() }.encode(buffer).expect("a vector has room");
+    } else {
+        store_record(record, buffer);
+    }
+    crc32c::crc32c_append(crc, buffer)
 }
 
 /// Returns whether a record is included in the hash. Records after the compacted revision are; an older one is only if
@@ -56,10 +77,7 @@ fn counts(mvcc: &Mvcc, record: &Record, revision: Revision) -> bool {
 /// Appends a record's key and value in etcd's database format, and returns the length of the key.
 pub(crate) fn store_record(record: &Record, out: &mut Vec<u8>) -> usize {
     let start = out.len();
-    let Position { revision, sub } = record.at();
-    out.extend_from_slice(&revision.to_be_bytes());
-    out.push(b'_');
-    out.extend_from_slice(&i64::from(sub).to_be_bytes());
+    store_position(record.at(), out);
     let is_tombstone = record.is_tombstone();
     if is_tombstone {
         out.push(b't');
@@ -72,6 +90,12 @@ pub(crate) fn store_record(record: &Record, out: &mut Vec<u8>) -> usize {
     };
     stored.encode(out).expect("a vector has room");
     key_bytes
+}
+
+fn store_position(Position { revision, sub }: Position, out: &mut Vec<u8>) {
+    out.extend_from_slice(&revision.to_be_bytes());
+    out.push(b'_');
+    out.extend_from_slice(&i64::from(sub).to_be_bytes());
 }
 
 /// Returns a hash of the keys, leases and alarms, in O(1). It excludes the members and the applied index, which no-op

@@ -116,6 +116,8 @@ struct Compressed {
     value_len: usize,
     /// The record's digest, so that the sweep need not decompress it.
     digest: Digest,
+    /// The CRC-32C of the value XOR that of the frame, so that a frame that is corrupted in memory changes HashKV.
+    crc_difference: u32,
 }
 
 /// A compressed value.
@@ -156,6 +158,7 @@ impl Record {
             base: frame.base.cloned(),
             value_len: contents.value.len(),
             digest: contents.digest(),
+            crc_difference: crc32c::crc32c(contents.value) ^ crc32c::crc32c(frame.bytes),
         })))
     }
 
@@ -202,6 +205,11 @@ impl Record {
     #[inline]
     pub(crate) fn frame(&self) -> Option<Frame<'_>> {
         self.as_compressed().map(|it| Frame { bytes: &it.data[self.value_start()..], base: it.base.as_ref() })
+    }
+
+    /// Returns the CRC-32C of a compressed value without decompressing it, or `None` if the value is plain.
+    pub(super) fn value_crc(&self) -> Option<u32> {
+        Some(self.as_compressed()?.crc_difference ^ crc32c::crc32c(self.frame()?.bytes))
     }
 
     /// Returns the record that this one was compressed against.
