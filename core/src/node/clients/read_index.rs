@@ -1,6 +1,7 @@
 //! Drives linearizable reads: starts ReadIndex rounds on the leader, and serves each read once its read index is
 //! applied.
 
+use crate::contract::Caller;
 use crate::effect::{Note, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
@@ -44,6 +45,7 @@ impl Clients {
         }
         log.in_flight.prune(term, store.applied());
         let Some(affected) = log.in_flight.affected_leases(store.state.as_view()) else { return };
+        let idle_since = log.in_flight.affected_tokens(store.state.as_view());
         for (index, waiter) in self.reads.take_confirmed_keep_alives() {
             let (caller, lease) = match &waiter {
                 Waiter::Lease { call, op } => (self.calls.caller(*call), op.lease()),
@@ -52,7 +54,8 @@ impl Clients {
             };
             let view = store.state.as_view();
             let is_renewable = view.lease_time(lease).is_some() && view.permits_renewal(&caller, lease).is_ok();
-            if is_renewable && !affected.contains(&lease) {
+            let token = if let Caller::Token(hash) = &caller { view.auth().tokens.get(hash) } else { None };
+            if is_renewable && !affected.contains(&lease) && token.is_none_or(|token| token.used > idle_since) {
                 out.mark(Mark::RenewalBeforeApply);
                 self.serve_waiter(ctx, log, store, index, waiter, out);
             } else {

@@ -47,13 +47,17 @@ enum Renewers {
     Unchanged,
     AttachesTo(LeaseId),
     AttachesToSeveral,
+    AddsToken,
+    /// It expires the tokens whose last use is at or before this index.
+    ExpiresTokens(LogIndex),
     ChangesAuth,
 }
 
 impl Renewers {
     fn of(command: &Command<'_>) -> Renewers {
         let mut renewers = match command.auth_change() {
-            Some(AuthChange::Tokens(upkeep)) if upkeep.idle_since == 0 => Renewers::Unchanged,
+            Some(AuthChange::Login(_)) => return Renewers::AddsToken,
+            Some(AuthChange::Tokens(upkeep)) => return Renewers::ExpiresTokens(LogIndex(upkeep.idle_since)),
             Some(_) => return Renewers::ChangesAuth,
             None => Renewers::Unchanged,
         };
@@ -139,7 +143,7 @@ impl InFlight {
     }
 
     /// Returns the leases whose renewal may succeed in `view` but fail after the entries in flight, or `None` if that
-    /// may be true of any lease.
+    /// may be true of any lease. For the caller's token, see [`InFlight::affected_tokens`].
     pub(crate) fn affected_leases(&self, view: &StoreView) -> Option<BTreeSet<LeaseId>> {
         let mut leases = BTreeSet::new();
         for entry in self.all() {
@@ -151,6 +155,19 @@ impl InFlight {
             }
         }
         Some(leases)
+    }
+
+    /// Returns an index such that the entries in flight neither expire nor evict a token that was used after it.
+    pub(crate) fn affected_tokens(&self, view: &StoreView) -> LogIndex {
+        let (mut logins, mut idle_since) = (0, LogIndex(0));
+        for entry in self.all() {
+            match entry.renewers {
+                Renewers::AddsToken => logins += 1,
+                Renewers::ExpiresTokens(index) => idle_since = idle_since.max(index),
+                _ => {}
+            }
+        }
+        if view.auth().tokens.has_room_for(logins) { idle_since } else { LogIndex(u64::MAX) }
     }
 
     /// Returns whether an entry after `index` adds data to the store.

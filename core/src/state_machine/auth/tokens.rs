@@ -52,10 +52,15 @@ impl Tokens {
         self.by_age.get_min().filter(|(used, _)| *used <= index).map(|(_, hash)| hash.clone())
     }
 
+    /// Returns whether `count` more tokens fit without an eviction.
+    pub(crate) fn has_room_for(&self, count: usize) -> bool {
+        self.by_hash.len() + count <= TOKENS_MAX
+    }
+
     /// Inserts a token, replacing any token with the same hash. Evicts the least recently used one if the set is full.
     pub(crate) fn set(&mut self, token: Token) {
         self.remove(&token.hash);
-        if self.by_hash.len() >= TOKENS_MAX
+        if !self.has_room_for(1)
             && let Some(oldest) = self.idle_since(LogIndex(u64::MAX))
         {
             self.remove(&oldest);

@@ -117,6 +117,25 @@ fn a_renewal_waits_for_an_unapplied_entry_that_takes_its_permission_away() {
 }
 
 #[test]
+fn a_renewal_waits_for_the_expiry_of_its_own_token_but_not_for_logins_or_other_tokens() {
+    let login = |hash: &'static str| Request::Login(pb::LoginRequest { token_hash: hash.into() });
+    let (mut cluster, leader) = loaded(|config| config.token_ttl = Duration::from_secs(10));
+    cluster.ask(leader, grant(OTHER, 60)).unwrap();
+    switch_on(&mut cluster, leader);
+    cluster.ask(leader, login("idle")).unwrap();
+    cluster.run_ms(9_900);
+    cluster.ask(leader, login("fresh")).unwrap();
+    let revocation = cluster.call(leader, revoke(LARGE));
+    cluster.call(leader, login("late"));
+    cluster.run_ms(2_800);
+    cluster.caller = Caller::Token("fresh".into());
+    assert_eq!(renew(&mut cluster, leader, OTHER), Ok(60));
+    assert!(!cluster.answers.contains_key(&revocation));
+    cluster.caller = Caller::Token("idle".into());
+    assert_eq!(renew(&mut cluster, leader, OTHER), Err(Status::InvalidAuthToken));
+}
+
+#[test]
 fn a_sliced_deletion_returns_all_previous_values() {
     let in_txn = txn(Vec::new(), [Op::RequestDeleteRange(delete_all(true))]);
     for request in [Request::DeleteRange(delete_all(true)), in_txn] {
