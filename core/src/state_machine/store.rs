@@ -256,8 +256,17 @@ impl Store {
 
     /// Returns the state digest, which is equal on all members at the same applied index.
     pub(crate) fn digest(&self) -> Digest {
-        let contents = self.mvcc.digest().with(self.leases.digest()).with(self.alarms.digest());
-        contents.with(self.members.digest()).with(self.auth.digest()).with(self.scalars_digest())
+        self.digests().into_iter().fold(self.scalars_digest(), |sum, (_, part)| sum.with(part))
+    }
+
+    pub(super) fn digests(&self) -> [(&'static str, Digest); 5] {
+        [
+            ("MVCC history", self.mvcc.digest()),
+            ("leases", self.leases.digest()),
+            ("alarms", self.alarms.digest()),
+            ("member list", self.members.digest()),
+            ("users, roles or tokens", self.auth.digest()),
+        ]
     }
 
     /// Recomputes the state digest from the contents.

@@ -250,6 +250,11 @@ impl StoreView {
         self.store.mvcc.history.unexamined_bytes()
     }
 
+    /// Returns the digests of the parts of the state, by name. They show where two states differ.
+    pub fn digests(&self) -> [(&'static str, Digest); 5] {
+        self.store.digests()
+    }
+
     /// Returns the state digest, which is equal on all members at the same applied index. O(1).
     pub fn digest(&self) -> Digest {
         self.store.digest()

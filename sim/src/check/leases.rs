@@ -294,7 +294,10 @@ impl Leases {
         if early == 0 {
             return Ok(());
         }
-        Err(format!("lease {lease:x} has a checkpoint of {remaining_s} s, which ends it {early} ms too early"))
+        Err(format!(
+            "lease {lease:x} has a checkpointed TTL of {remaining_s} s, so a new leader would expire it {early} ms \
+             before the end of its acknowledged TTL"
+        ))
     }
 
     fn time_to_live(

@@ -13,6 +13,7 @@
 //!   index.
 
 use detcd_core::digest::Digest;
+use detcd_core::state_machine::StoreView;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::{NodeStatus, Note};
 
@@ -34,6 +35,15 @@ struct Point {
     term: Term,
     state: Digest,
     first: MachineId,
+    /// The truncated digests of the state's parts, if a step has ended at this index.
+    parts: Option<[u32; 5]>,
+}
+
+impl Point {
+    fn mismatch(&self, machine: MachineId, index: LogIndex) -> String {
+        let other = if self.first == machine { "it had before".into() } else { self.first.to_string() };
+        format!("at index {index} {machine} has a different state than {other}")
+    }
 }
 
 /// Compares the state digests of all replicas at each applied index.
@@ -54,7 +64,7 @@ impl ReplicasAgree {
     }
 
     fn point(&mut self, machine: MachineId, index: LogIndex, term: Term, state: Digest) -> Result<(), String> {
-        let now = Point { term, state, first: machine };
+        let now = Point { term, state, first: machine, parts: None };
         let Some(point) = self.points.get_or_insert(index.0, now) else { return Ok(()) };
         if point.term != term {
             let first = point.first;
@@ -64,8 +74,7 @@ impl ReplicasAgree {
             ));
         }
         if point.state != state {
-            let (first, theirs) = (point.first, point.state);
-            return Err(format!("at index {index} {first} has state {theirs}, {machine} has {state}"));
+            return Err(point.mismatch(machine, index));
         }
         Ok(())
     }
@@ -107,13 +116,16 @@ impl ReplicasAgree {
         }
         // What it says about itself has to agree too; a checkpoint that it loaded shows only here.
         match self.points.get(status.applied.0) {
-            Some(point) if point.state != status.state => {
-                let (index, first) = (status.applied, point.first);
-                let (ours, theirs) = (status.state, point.state);
-                Err(format!("at index {index} {first} had state {theirs}, {machine} has {ours}"))
-            }
+            Some(point) if point.state != status.state => Err(point.mismatch(machine, status.applied)),
             _ => Ok(()),
         }
+    }
+
+    /// Names the parts in which `view` differs from the state of the first member, if that is known.
+    fn differing_parts(&self, view: &StoreView) -> Option<String> {
+        let parts = view.digests().into_iter().zip(self.points.get(view.applied().0)?.parts?);
+        let names: Vec<_> = parts.filter(|((_, ours), theirs)| ours.0 as u32 != *theirs).map(|it| it.0.0).collect();
+        (!names.is_empty()).then(|| format!("; they differ in the {}", names.join(" and the ")))
     }
 }
 
@@ -128,8 +140,15 @@ impl Checker for ReplicasAgree {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         match seen.what {
-            Observation::Stepped { machine, notes, status, .. } => {
-                self.stepped(machine, notes.all(), status).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+            Observation::Stepped { machine, notes, status, view } => {
+                if let Err(mut detail) = self.stepped(machine, notes.all(), status) {
+                    detail.extend(self.differing_parts(view));
+                    return Err(Violation::safety(NAME, seen.at, detail));
+                }
+                if let Some(point) = self.points.get_mut(view.applied().0) {
+                    point.parts.get_or_insert_with(|| view.digests().map(|(_, digest)| digest.0 as u32));
+                }
+                Ok(())
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {
                 self.applied[machine] = None;

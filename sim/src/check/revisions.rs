@@ -252,7 +252,7 @@ fn number(revision: Revision) -> u64 {
 
 fn differs_on(machine: MachineId, revision: Revision, view: &StoreView) -> String {
     let its: Vec<Event> = view.events_between(revision, revision).collect();
-    format!("{} on {machine}", differs(revision, &its))
+    format!("{} on {machine}, which is compacted at {}", differs(revision, &its), view.compacted())
 }
 
 fn differs(revision: Revision, events: &[Event]) -> String {

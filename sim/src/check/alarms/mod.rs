@@ -190,7 +190,7 @@ impl Alarms {
             HistoryEvent::Return { op, outcome } => {
                 let Some(open) = self.open.remove(*op) else { return Ok(()) };
                 match outcome {
-                    Outcome::Ok(response) => self.succeeded(now, &open, response),
+                    Outcome::Ok(response) => self.succeeded(now, op.0, &open, response),
                     Outcome::Failed(status) => self.failed(now, &open, *status),
                     // A change stays open for ever.
                     Outcome::Unknown => Ok(()),
@@ -200,7 +200,7 @@ impl Alarms {
         }
     }
 
-    fn succeeded(&mut self, now: Nanos, open: &Open, response: &Response) -> Result<(), String> {
+    fn succeeded(&mut self, now: Nanos, op: u64, open: &Open, response: &Response) -> Result<(), String> {
         if let Some((alarm, activates)) = open.change() {
             self.changed(now, open.invoked, alarm, activates);
         } else if let (Some(request), Response::Alarm(response)) = (&open.alarm, response) {
@@ -210,7 +210,8 @@ impl Alarms {
             let since = |known: &Known| known.on_since.is_some_and(|since| since <= open.invoked);
             let on = self.alarms.iter().find(|(alarm, known)| alarm.0 == kind && since(known));
             if let Some((alarm, _)) = on.filter(|_| forbids) {
-                return Err(format!("a write succeeded although {} was on all the while", show(*alarm, &self.members)));
+                let alarm = show(*alarm, &self.members);
+                return Err(format!("operation {op} succeeded, although the alarm {alarm} was active throughout"));
             }
         }
         Ok(())

@@ -49,7 +49,7 @@ const NO_SPACE: Status = Status::NoSpace;
 #[test]
 fn a_put_does_not_succeed_while_an_alarm_is_certainly_on() {
     let begun = [on(1), done(1, SPACE)];
-    let wrong = "a write succeeded although NOSPACE of member 7 was on all the while";
+    let wrong = "operation 2 succeeded, although the alarm NOSPACE of member 7 was active throughout";
     for (more, verdict) in [
         (vec![put(2), put_answered(2, 5)], Err(wrong.to_string())),
         (vec![put(2), failed(2, NO_SPACE)], Ok(())),

@@ -208,12 +208,12 @@ impl Run<'_> {
         let Some(told) = told else { return Ok(()) };
         told_revision("the deletion", told.header.as_ref(), self.revision())?;
         if usize::try_from(told.deleted) != Ok(gone.len()) {
-            return Err(Refused::Otherwise(format!("it deleted {} keys, not {}", told.deleted, gone.len())));
+            return Err(Refused::Otherwise(format!("it deleted {} keys instead of {}", told.deleted, gone.len())));
         }
         let expected: &[KeyValue] = if delete.prev_kv { &gone } else { &[] };
         if told.prev_kvs.len() != expected.len() {
             let count = told.prev_kvs.len();
-            return Err(Refused::Otherwise(format!("the deletion has {count} prev_kvs, not {}", expected.len())));
+            return Err(Refused::Otherwise(format!("the deletion has {count} prev_kvs instead of {}", expected.len())));
         }
         for (told, expected) in told.prev_kvs.iter().zip(expected) {
             compare_kv("prev_kv of the deletion", Some(told), Some(expected))?;
@@ -289,7 +289,7 @@ impl Run<'_> {
             }
             if told.responses.len() != ops.len() {
                 let count = told.responses.len();
-                return Err(Refused::Otherwise(format!("it has {count} responses, not {}", ops.len())));
+                return Err(Refused::Otherwise(format!("it has {count} responses instead of {}", ops.len())));
             }
         }
         for (place, op) in ops.iter().enumerate() {
@@ -343,7 +343,7 @@ fn told_revision(what: &str, header: Option<&pb::ResponseHeader>, expected: Revi
     if told == expected {
         return Ok(());
     }
-    Err(Refused::Otherwise(format!("{what} has header revision {told}, not {expected}")))
+    Err(Refused::Otherwise(format!("{what} has header revision {told} instead of {expected}")))
 }
 
 fn compare_kv(what: &str, told: Option<&KeyValue>, expected: Option<&KeyValue>) -> Result<(), Refused> {
@@ -351,18 +351,18 @@ fn compare_kv(what: &str, told: Option<&KeyValue>, expected: Option<&KeyValue>) 
         return Ok(());
     }
     let shown = |kv: Option<&KeyValue>| kv.map_or("absent".to_string(), show_kv);
-    Err(Refused::Otherwise(format!("{what} is {}, not {}", shown(told), shown(expected))))
+    Err(Refused::Otherwise(format!("{what} is {} instead of {}", shown(told), shown(expected))))
 }
 
 /// Compares a range response with `all`, the keys of the range in byte order (contract, section 1.1: count, limit,
 /// filters, sort, keys_only).
 fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, told: &pb::RangeResponse) -> Result<(), String> {
     if usize::try_from(told.count) != Ok(all.len()) {
-        return Err(format!("it counts {} keys, not {}", told.count, all.len()));
+        return Err(format!("it counts {} keys instead of {}", told.count, all.len()));
     }
     let (wanted, more) = if range.count_only { (Vec::new(), false) } else { cut(range, all) };
     if told.more != more {
-        return Err(format!("it says more={}, not {more}", told.more));
+        return Err(format!("it says more={} instead of {more}", told.more));
     }
     let candidates = wanted;
     let shown = match usize::try_from(range.limit) {
@@ -370,7 +370,7 @@ fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, told: &pb::RangeR
         _ => candidates.len(),
     };
     if told.kvs.len() != shown {
-        return Err(format!("it has {} keys, not {shown}", told.kvs.len()));
+        return Err(format!("it has {} keys instead of {shown}", told.kvs.len()));
     }
     let mut unused: BTreeMap<&Bytes, &KeyValue> = candidates.iter().map(|kv| (&kv.key, kv)).collect();
     for (place, told) in told.kvs.iter().enumerate() {
@@ -380,7 +380,7 @@ fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, told: &pb::RangeR
         };
         let expected = as_shown(range, kv);
         if *told != expected {
-            return Err(format!("it has {}, not {}", show_kv(told), show_kv(&expected)));
+            return Err(format!("it has {} instead of {}", show_kv(told), show_kv(&expected)));
         }
         if !same_rank(range.sort_target(), kv, &candidates[place]) {
             return Err(format!("it has key {} at place {place}, which is out of order", show(&told.key)));

@@ -266,7 +266,7 @@ fn check_event(revision: Revision, event: &Event, kv: &KeyValue, newest: Option<
         EventType::Delete => tombstone(&kv.key, revision),
     };
     if *kv != expected {
-        return Err(format!("an event of revision {revision} is {}, not {}", show_kv(kv), show_kv(&expected)));
+        return Err(format!("an event of revision {revision} is {} instead of {}", show_kv(kv), show_kv(&expected)));
     }
     Ok(())
 }

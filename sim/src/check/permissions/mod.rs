@@ -155,7 +155,7 @@ impl Permissions {
         if has != wanted {
             let [has, wanted] = [has, wanted]
                 .map(|(is_on, revision)| format!("{} with auth revision {revision}", if is_on { "on" } else { "off" }));
-            return Err(format!("at entry {}, authentication is {has}, not {wanted}", view.applied()));
+            return Err(format!("at entry {}, authentication is {has} instead of {wanted}", view.applied()));
         }
         Ok(())
     }

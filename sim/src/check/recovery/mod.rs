@@ -147,6 +147,7 @@ fn compare_restored(before: &StoreView, restored: &StoreView) -> Result<(), Stri
         reads.extend(listed.roles.into_iter().map(get));
     }
     let mut equal = vec![
+        ("compacted revision", before.compacted() == restored.compacted()),
         ("leases", before.leases_after(None).eq(restored.leases_after(None))),
         ("auth status", before.auth().is_enabled() == restored.auth().is_enabled()),
     ];

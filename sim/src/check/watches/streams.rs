@@ -295,7 +295,7 @@ impl Stream {
             watcher.request.progress_notify && watcher.request.start_revision <= revision && is_quiet
         };
         let Some(watcher) = self.watchers.get_mut(&id).filter(is_due) else {
-            return Err(format!("a progress notification for watcher {id}, which is not due"));
+            return Err(format!("a progress notification for watch ID {id}, which is not due"));
         };
         (watcher.ticks_left, watcher.tick_by) = (1, None);
         Ok(())
@@ -338,10 +338,11 @@ impl Stream {
         }
         for (id, watcher) in &mut self.watchers {
             if let Some(record) = records.iter().find(|record| watcher.lacks(record)) {
-                return Some(format!("revision {} for watcher {id}", record.at().revision));
+                let (key, revision) = (record.key().escape_ascii(), record.at().revision);
+                return Some(format!("the event of \"{key}\" at revision {revision} for watch ID {id}"));
             }
             if watcher.ticks_left == 0 {
-                return Some(format!("a progress notification for watcher {id}"));
+                return Some(format!("a progress notification for watch ID {id}"));
             }
             watcher.next = watcher.next.max(revision + 1);
         }

@@ -276,7 +276,7 @@ impl Watcher {
             format!("{:?} {kv}", event.r#type())
         };
         if (event.r#type, &event.kv) != (expected.r#type, &expected.kv) {
-            return Err(format!("it got {}, not {}", shown(event), shown(expected)));
+            return Err(format!("it got {} instead of {}", shown(event), shown(expected)));
         }
         let (Some(kv), Some(got)) = (&event.kv, &event.prev_kv) else {
             return self.prev_kv_absent(event, reference);
