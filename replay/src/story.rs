@@ -1,14 +1,15 @@
 //! Selects the steps of a run that explain its violation, starting from what the checker's message names.
 
+mod related;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_scenarios::failure::Ending;
-use detcd_sim::describe;
-use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 use detcd_sim::scenario::FaultKind;
 
+use self::related::Related;
 use crate::flow::{Flow, Wanted};
 use crate::subjects::Subject;
 use crate::timeline::{Timeline, changes_cluster};
@@ -20,17 +21,6 @@ const TEXT_MAX: usize = 420;
 const CALL_CHECKERS: [&str; 5] = ["errors", "read-quorum", "reconfiguration", "requests", "versions"];
 /// Words in a message that stand for files, with a part of their names.
 const FILES: [(&str, &str); 3] = [("reserve", "reserve.tmp"), ("checkpoint", ".ckpt"), ("segment", ".wal")];
-/// Words in a message or a checker's name, with the words that mark related parts of events and related operations.
-const TOPICS: [(&[&str], &[&str]); 8] = [
-    (&["elections", "vote", "leads"], &["votes for", "with a vote for", "is Candidate"]),
-    (&["member", "reconfiguration"], &["has voters", "MemberAdd", "MemberRemove", "MemberPromote", "member_attr"]),
-    (&["alarm"], &["Alarm {", "alarm=", "quota_reached", "space exceeded"]),
-    (&["compact"], &["compacts at", "to compact"]),
-    (&["snapshot"], &["the snapshot", "sends snapshot to", "(snapshot:"]),
-    (&["permissions"], &["does {", "refuses {"]),
-    (&["versions"], &["cluster_version={", "Downgrade"]),
-    (&["bookmark", "progress"], &["ProgressRequest"]),
-];
 /// The words that mark the parts of a step which change the cluster.
 const CHANGES: [&str; 8] =
     ["is Leader", "starts", "snapshot of", "finds that", "halts", "loses power", "exits", "the crash of"];
@@ -85,6 +75,10 @@ fn numbers_after(text: &str, nouns: &[&str]) -> BTreeSet<u64> {
 
 /// Finds the operations behind a message that names none: the maker of a revision, or those of the last event.
 fn unnamed_ops(timeline: &Timeline, ending: &Ending) -> Vec<u64> {
+    // The calls that are pending on the leader have nothing to do with a request that a follower has forwarded.
+    if ending.detail.contains("answers a forwarded") {
+        return Vec::new();
+    }
     let mut flow = Flow::default();
     // A read is executed after the step that serves its call.
     let last = timeline.lines.len() - 1;
@@ -114,102 +108,20 @@ fn wanted(Ending { detail, checker, .. }: &Ending, named: &BTreeSet<Subject>) ->
     Wanted { ops, indexes, files }
 }
 
-/// Finds what is related to a violation without being its data.
-struct Related<'a> {
-    timeline: &'a Timeline,
-    named: &'a BTreeSet<Subject>,
-    /// The keys that the violation, and its operations and watchers, name.
-    keys: Vec<Subject>,
-    markers: Vec<&'static str>,
-    /// The named leases, as texts spell them.
-    leases: Vec<String>,
-    requests: BTreeMap<u64, String>,
-}
-
-impl<'a> Related<'a> {
-    fn new(timeline: &'a Timeline, ending: &Ending, named: &'a BTreeSet<Subject>) -> Related<'a> {
-        let requests = timeline.lines.iter().flat_map(|line| &line.facts.history).map(Subject::requested_in);
-        let theirs = requests.filter(|about| about.first().is_some_and(|it| named.contains(it))).flatten();
-        let quoted = ending.detail.split('"').skip(1).step_by(2).map(|key| Subject::Keys(key.into(), Vec::new()));
-        let is_mentioned = |word: &&str| ending.checker.contains(word) || ending.detail.contains(word);
-        let markers = TOPICS.iter().filter(|(words, _)| words.iter().any(is_mentioned)).flat_map(|topic| topic.1);
-        let leases =
-            named.iter().filter_map(|it| if let Subject::Lease(id) = it { Some(id.to_string()) } else { None });
-        Related {
-            timeline,
-            named,
-            keys: theirs.chain(quoted).filter(|it| matches!(it, Subject::Keys(..))).collect(),
-            markers: markers.copied().collect(),
-            leases: leases.map(|id| timeline.ids.shorten(&id)).collect(),
-            requests: BTreeMap::new(),
-        }
-    }
-
-    fn is_marked(&self, text: &str) -> bool {
-        self.markers.iter().any(|marker| text.contains(marker))
-    }
-
-    fn of(&mut self, event: usize, flow: &Flow) -> Vec<(Part, String)> {
-        let (line, about) = (&self.timeline.lines[event], &self.timeline.about[event]);
-        let is_named = !about.is_disjoint(self.named);
-        let mut found = Vec::new();
-        for event in &line.facts.history {
-            match event {
-                HistoryEvent::Invoke { op, request, .. } if !self.named.contains(&Subject::Op(op.0)) => {
-                    self.requests.insert(op.0, describe::request(request));
-                }
-                HistoryEvent::Return { op, outcome } if let Some(request) = self.requests.remove(&op.0) => {
-                    let text = format!("op {} ends: {request} → {}", op.0, describe::outcome(outcome));
-                    found.extend((is_named || self.is_marked(&text)).then_some((Part::Related, text)));
-                }
-                HistoryEvent::WatchOpen { watcher, .. } if self.named.contains(&Subject::Watcher(watcher.0)) => {
-                    found.push((Part::Main, line.text.clone()));
-                }
-                HistoryEvent::WatchReceive { watcher, response }
-                    if self.named.contains(&Subject::Watcher(watcher.0)) =>
-                {
-                    found.push((Part::Main, format!("watcher {} gets {}", watcher.0, describe::watched(response))));
-                }
-                HistoryEvent::Revision { revision, events } => {
-                    let is_followed =
-                        flow.revisions.get(revision).is_some_and(|op| self.named.contains(&Subject::Op(*op)));
-                    let mut keys = events.iter().flat_map(|it| &it.kv).map(|kv| Subject::Keys(kv.key.to_vec(), vec![]));
-                    if !is_followed && keys.any(|key| self.keys.iter().any(|it| it.meets(&key))) {
-                        found.push((Part::Related, format!("makes revision {revision}: {}", describe::events(events))));
-                    }
-                }
-                _ => {}
-            }
-        }
-        // Calls are told once, as operations.
-        for part in line.text.split("; ").filter(|part| line.machine.is_some() && !part.contains("call ")) {
-            let ends_id = |c: char| !c.is_ascii_alphanumeric() && c != '-';
-            let lease = part.split_once("lease ").and_then(|(_, rest)| rest.split(ends_id).next());
-            if lease.is_some_and(|lease| self.leases.iter().any(|it| it == lease)) {
-                found.push((Part::Main, part.into()));
-            } else if self.is_marked(part) && !part.contains("MsgAppend") {
-                found.push((Part::Related, part.into()));
-            }
-        }
-        found.extend((line.facts.kind == "program").then(|| (Part::Related, line.text.clone())));
-        let conversation = self.timeline.lines.last().and_then(|line| line.facts.conversation);
-        if conversation.is_some() && line.facts.conversation == conversation {
-            found.push((Part::Main, line.text.clone()));
-        }
-        found
-    }
-}
-
 fn ends_with_restart(kind: FaultKind) -> bool {
     use FaultKind::{Crash, NewAddress, PowerLoss, Restart, Wipe};
     matches!(kind, Crash | NewAddress | PowerLoss | Restart | Wipe) || kind.damage().is_some()
 }
 
 fn context(line: &TraceLine) -> Option<String> {
-    let counts = |part: &&str| line.facts.kind == "fault" || CHANGES.iter().any(|word| part.contains(word));
+    let is_detail =
+        |part: &str| ["disk ", "sends ", "ends stream", "answers call"].iter().any(|it| part.starts_with(it));
+    let counts =
+        |part: &&str| line.facts.kind == "fault" && !is_detail(part) || CHANGES.iter().any(|word| part.contains(word));
+    let is_noop = ["which changes nothing", "it had no effect"].iter().any(|end| line.text.ends_with(end));
     // A restart says as much as the end of its fault.
     let is_restart = line.facts.fault.is_some_and(|(_, kind, is_on)| !is_on && ends_with_restart(kind));
-    (changes_cluster(line) && !is_restart && !line.text.starts_with("HEALED"))
+    (changes_cluster(line) && !is_restart && !is_noop && !line.text.starts_with("HEALED"))
         .then(|| line.text.split("; ").filter(counts).collect::<Vec<_>>().join("; "))
 }
 
@@ -233,15 +145,18 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
             let is_main = !step.is_routine || is_accused && is_about_entry;
             found.push((if is_main { Part::Main } else { Part::Routine }, step.text));
         }
-        found.extend(related.of(event, &flow));
+        found.extend(related.of(event, &flow, is_accused));
         found.retain(|(_, text)| !text.is_empty() && !text.starts_with("VIOLATION"));
         // The step in which a member is caught. What is found at the end of a run has none.
-        if event + 1 == timeline.lines.len() && line.at == ending.at_ns && found.is_empty() && is_accused {
-            found.extend(line.text.split("; VIOLATION").next().map(|text| (Part::Main, text.into())));
+        let is_told = found.iter().any(|(part, _)| *part == Part::Main);
+        if event + 1 == timeline.lines.len() && line.at == ending.at_ns && !is_told && is_accused {
+            found = Vec::from_iter(line.text.split("; VIOLATION").next().map(|text| (Part::Main, text.into())));
         }
         let Some(part) = found.iter().map(|(part, _)| *part).min() else { continue };
         let texts = found.into_iter().filter(|it| it.0 != Part::Routine || part == Part::Routine).map(|it| it.1);
-        let text = timeline.ids.shorten(&texts.collect::<Vec<_>>().join("; "));
+        let (mut texts, mut seen): (Vec<_>, _) = (texts.collect(), BTreeSet::new());
+        texts.retain(|text| seen.insert(text.clone()));
+        let text = timeline.ids.shorten(&texts.join("; "));
         rows.push(Row {
             event,
             members: Vec::from_iter(line.machine),
@@ -289,4 +204,35 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
     rows.sort_by_key(|(_, row)| row.event);
     let cut = |(_, row): (_, Row)| Row { text: console::truncate_str(&row.text, TEXT_MAX, "…").into(), ..row };
     rows.into_iter().map(cut).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_history::Verdict;
+
+    use super::*;
+    use crate::args::RunSelector;
+    use crate::origin::Origin;
+
+    /// The texts come from a real run, so this fails if the trace's wording leaves the markers behind.
+    #[test]
+    fn a_violation_without_an_operation_gets_the_steps_of_its_member_on_its_topic() {
+        let origin = Origin::of(&RunSelector { what: "calm:1".into(), ..RunSelector::default() }).expect("a run");
+        let timeline = Timeline::of(&origin, Some(4_000)).expect("it has events");
+        for (checker, detail, steps) in [
+            ("watches", "owes stream 1 an event", ["stream 1 asks", "to stream 1"]),
+            ("read-quorum", "answers a forwarded read request", ["MsgHeartbeatResponse", "ReadIndex"]),
+            ("acknowledgements", "has not fsynced its log", [": sync member/wal", ": rename "]),
+        ] {
+            let member = timeline.lines.iter().find(|line| line.text.contains(steps[0])).and_then(|it| it.machine);
+            let member = member.expect("the run has such a step");
+            let detail = format!("{member} {detail}");
+            let ending = Ending { kind: Verdict::Safety, checker: checker.into(), detail, at_ns: 0 };
+            let rows = rows(&timeline, &ending, &mut BTreeSet::new());
+            for step in steps {
+                let members = rows.iter().filter(|row| row.text.contains(step)).flat_map(|row| &row.members);
+                assert_eq!(BTreeSet::from_iter(members), [&member].into(), "{step}");
+            }
+        }
+    }
 }
