@@ -99,6 +99,11 @@ impl Flow {
         self.processes.get(&machine).iter().flat_map(|it| it.calls.values()).map(|(op, _)| *op).collect()
     }
 
+    /// Returns the operation in the newest known entry at `index`.
+    pub fn op_at(&self, index: u64) -> Option<u64> {
+        self.entries.range((index, 0)..(index + 1, 0)).next_back().map(|(_, op)| *op)
+    }
+
     /// Takes the next event, and returns what happens to the wanted data in it.
     pub fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) -> Vec<Step> {
         // A client's event is about one operation, and its own text also names the client.

@@ -73,6 +73,12 @@ fn numbers_after(text: &str, nouns: &[&str]) -> BTreeSet<u64> {
     pairs.filter(|(noun, _)| nouns.contains(noun)).filter_map(|(_, number)| number.parse().ok()).collect()
 }
 
+/// Returns the first uncommitted index, if the violation is that the cluster makes no progress.
+fn stalled_index(timeline: &Timeline, ending: &Ending) -> Option<u64> {
+    let commits = timeline.lines.iter().filter_map(|line| Some(line.facts.status?.commit.0));
+    if ending.checker == "progress" { Some(commits.max()? + 1) } else { None }
+}
+
 /// Finds the operations behind a message that names none: the maker of a revision, or those of the last event.
 fn unnamed_ops(timeline: &Timeline, ending: &Ending) -> Vec<u64> {
     // The calls that are pending on the leader have nothing to do with a request that a follower has forwarded.
@@ -80,6 +86,10 @@ fn unnamed_ops(timeline: &Timeline, ending: &Ending) -> Vec<u64> {
         return Vec::new();
     }
     let mut flow = Flow::default();
+    if let Some(index) = stalled_index(timeline, ending) {
+        timeline.lines.iter().for_each(|line| drop(flow.take(line)));
+        return Vec::from_iter(flow.op_at(index));
+    }
     // A read is executed after the step that serves its call.
     let last = timeline.lines.len() - 1;
     let read = timeline.cause(last).filter(|_| ending.detail.contains("executed a read"));
@@ -114,8 +124,9 @@ fn ends_with_restart(kind: FaultKind) -> bool {
 }
 
 fn context(line: &TraceLine) -> Option<String> {
-    let is_detail =
-        |part: &str| ["disk ", "sends ", "ends stream", "answers call"].iter().any(|it| part.starts_with(it));
+    let is_detail = |part: &str| {
+        ["disk ", "sends ", "ends stream", "answers call", "VIOLATION"].iter().any(|it| part.starts_with(it))
+    };
     let counts =
         |part: &&str| line.facts.kind == "fault" && !is_detail(part) || CHANGES.iter().any(|word| part.contains(word));
     let is_noop = ["which changes nothing", "it had no effect"].iter().any(|end| line.text.ends_with(end));
@@ -127,10 +138,17 @@ fn context(line: &TraceLine) -> Option<String> {
 
 /// Returns a row for each event that bears on the violation. Adds the operations that it implies to `named`.
 pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Subject>) -> Vec<Row> {
+    // A drill has a cluster of its own, which is not traced.
+    if ending.checker == "drills" {
+        let text = "The drill ran on a separate cluster without faults. The events of this run are unrelated.".into();
+        let event = timeline.lines.len() - 1;
+        return vec![Row { event, members: Vec::new(), text, part: Part::Context, changes_cluster: false }];
+    }
     if named.is_empty() {
         named.extend(unnamed_ops(timeline, ending).into_iter().map(Subject::Op));
     }
-    let wanted = wanted(ending, named);
+    let mut wanted = wanted(ending, named);
+    wanted.indexes.extend(stalled_index(timeline, ending));
     let names = words(&ending.detail).filter(|word| word.starts_with('m'));
     let accused: Vec<MachineId> = names.filter_map(|word| word.parse().ok()).collect();
     // Every member has files of the same names.
@@ -208,7 +226,7 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
 
 #[cfg(test)]
 mod tests {
-    use detcd_history::Verdict;
+    use detcd_scenarios::row::Verdict;
 
     use super::*;
     use crate::args::RunSelector;

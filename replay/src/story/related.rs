@@ -22,13 +22,17 @@ const TOPICS: [(&[&str], &[&str]); 11] = [
     (&["versions"], &["cluster_version={", "Downgrade"]),
     (&["bookmark", "progress "], &["ProgressRequest"]),
     (&["watch"], &["(watch:", "compacts at"]),
-    (&["nothing was committed", "no leader"], &["is Candidate", "is PreCandidate", "(snapshot:", "(election:"]),
+    (
+        &["nothing was committed", "no leader"],
+        &["is Candidate", "is PreCandidate", "(snapshot:", "(election:", "(leader:", "(peer:"],
+    ),
     (&["compress"], &["(compression:"]),
 ];
 /// Like [`TOPICS`], for steps that are frequent, and matter only on a member that the message names.
-const LOCAL_TOPICS: [(&[&str], &[&str]); 4] = [
+const LOCAL_TOPICS: [(&[&str], &[&str]); 5] = [
     (&["read-quorum", "ReadIndex", "read index"], &["ReadIndex", "MsgHeartbeatResponse", "sends heartbeat to"]),
     (&["fsynced"], &[": sync ", ": rename "]),
+    (&["complete rewrite"], &[": remove ", ": sync directory", "(checkpoint:", "(encryption:"]),
     (&["busy loop"], &["wakes up"]),
     (&["in repair", "replicas-agree"], &["(checkpoint: durable", "finds that", "(repair:", "(wal:"]),
 ];

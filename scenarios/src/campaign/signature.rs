@@ -14,7 +14,7 @@ pub fn signature(verdict: Verdict, checker: &str, detail: &str) -> String {
 /// `member 2` or a bare number instead of `m2`, so that failures from different builds fall into one group.
 /// It also cuts the examples at the end of some messages, which vary with the workload.
 pub fn grouped_by(signature: &str) -> String {
-    let last_words = ["it took the success branch", "which did something else"];
+    let last_words = ["it took the success branch", "which did something else", "has a different state"];
     let end = last_words.iter().find_map(|words| Some(signature.find(words)? + words.len()));
     let signature = &signature[..end.unwrap_or(signature.len())];
     let names = ["node #", "member #", "NodeId(#)", "m#"];

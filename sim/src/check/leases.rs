@@ -730,7 +730,7 @@ mod tests {
             run.at_ms(4_100).history(&kept(2, 10));
             run.verdict()
         };
-        assert!(told(false).expect_err("it ends after 11 s").detail.contains("3000 ms too early"));
+        assert!(told(false).expect_err("it ends after 11 s").detail.contains("3000 ms before the end"));
         assert_eq!(told(true), Ok(()));
     }
 

@@ -125,7 +125,8 @@ impl ReplicasAgree {
     fn differing_parts(&self, view: &StoreView) -> Option<String> {
         let parts = view.digests().into_iter().zip(self.points.get(view.applied().0)?.parts?);
         let names: Vec<_> = parts.filter(|((_, ours), theirs)| ours.0 as u32 != *theirs).map(|it| it.0.0).collect();
-        (!names.is_empty()).then(|| format!("; they differ in the {}", names.join(" and the ")))
+        (!names.is_empty())
+            .then(|| format!("; at index {} they differ in the {}", view.applied(), names.join(" and the ")))
     }
 }
 

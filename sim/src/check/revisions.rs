@@ -252,7 +252,8 @@ fn number(revision: Revision) -> u64 {
 
 fn differs_on(machine: MachineId, revision: Revision, view: &StoreView) -> String {
     let its: Vec<Event> = view.events_between(revision, revision).collect();
-    format!("{} on {machine}, which is compacted at {}", differs(revision, &its), view.compacted())
+    let compacted = if view.compacted() == revision { ", which is compacted at that revision" } else { "" };
+    format!("{} on {machine}{compacted}", differs(revision, &its))
 }
 
 fn differs(revision: Revision, events: &[Event]) -> String {

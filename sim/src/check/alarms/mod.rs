@@ -245,14 +245,20 @@ impl Alarms {
             }
             let known = self.known(*alarm);
             if known.off_since.is_some_and(|since| since <= invoked) {
-                return Err(format!("an alarm list has {}, which was off all the while", show(*alarm, &self.members)));
+                return Err(format!(
+                    "an alarm list has {}, which was inactive throughout",
+                    show(*alarm, &self.members)
+                ));
             }
             known.was_on(invoked, now);
         }
         let missing = |alarm: &Alarm| (kind == 0 || alarm.0 == kind) && !told.contains(alarm);
         for (alarm, known) in self.alarms.iter_mut().filter(|(alarm, _)| missing(alarm)) {
             if known.on_since.is_some_and(|since| since <= invoked) {
-                return Err(format!("an alarm list lacks {}, which was on all the while", show(*alarm, &self.members)));
+                return Err(format!(
+                    "an alarm list lacks {}, which was active throughout",
+                    show(*alarm, &self.members)
+                ));
             }
             known.was_off(invoked, now);
         }

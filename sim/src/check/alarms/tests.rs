@@ -130,9 +130,9 @@ fn lists_have_what_is_on_and_nothing_else() {
     let begun = [on(1), done(1, SPACE), list(2)];
     let with = |event| [&begun[..], &[event]].concat();
     assert_eq!(judge(false, &with(done(2, SPACE))), Ok(()));
-    let lacks = "an alarm list lacks NOSPACE of member 7, which was on all the while";
+    let lacks = "an alarm list lacks NOSPACE of member 7, which was active throughout";
     assert_eq!(judge(false, &with(done(2, &[]))), Err(lacks.into()));
-    let has = "an alarm list has NOSPACE of member 7, which was off all the while";
+    let has = "an alarm list has NOSPACE of member 7, which was inactive throughout";
     assert_eq!(judge(false, &[list(1), done(1, SPACE)]), Err(has.into()));
     assert_eq!(judge(true, &[list(1), done(1, SPACE)]), Ok(()), "members whose quota is reached raise it themselves");
     let again = [list(1), done(1, SPACE), list(2), done(2, &[])];

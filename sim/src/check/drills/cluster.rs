@@ -191,8 +191,10 @@ impl Cluster {
                     let result = self.disks[place].perform(action);
                     self.inputs.push_back((place, Input::DiskDone { op, result }));
                 }
-                Effect::Reply { result: Err(Status::NoSpace), .. } if self.view(place).alarms().is_empty() => {
-                    return Err("a member rejects a write for lack of space before it has applied an alarm".into());
+                Effect::Reply { result: Err(Status::NoSpace), .. }
+                    if !self.view(place).alarms().iter().any(|it| it.alarm() == pb::AlarmType::Nospace) =>
+                {
+                    return Err("a member rejects a write for lack of space before it has applied NOSPACE".into());
                 }
                 Effect::Reply { result, .. } => self.answer = Some(result),
                 Effect::Read { request, view, header, .. } => {

@@ -40,7 +40,7 @@ pub(super) fn back_up_and_restore(
     write_member(&config, Some(keys.encryption(nth(draw, 3))), &state.view(), &mut |action| disk.perform(action))
         .map_err(|why| why.to_string())?;
     disk.crash(POWER_LOSS, nth(draw, 0));
-    start_alone(config, keys.encryption(nth(draw, 4)), &mut disk)
+    start_alone(config, keys.encryption(nth(draw, 4)), &mut disk).map_err(after_power_loss)
 }
 
 /// Forces a new cluster, with a power loss during the first attempt and after the second, and returns the store that
@@ -78,7 +78,11 @@ pub(super) fn force_new_cluster(
             Err(why) => return Err(format!("it fails: {why}")),
         }
     }
-    start_alone(config.clone(), keys.encryption(nth(draw, 4)), &mut disk).map(Some)
+    start_alone(config.clone(), keys.encryption(nth(draw, 4)), &mut disk).map(Some).map_err(after_power_loss)
+}
+
+fn after_power_loss(why: String) -> String {
+    format!("followed by a power loss, {why}")
 }
 
 /// Runs a member without peers until it has applied a new entry. Returns the store that it recovered.

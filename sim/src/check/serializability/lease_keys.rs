@@ -43,7 +43,7 @@ impl Serializability {
         }
         let list = |keys: &mut dyn Iterator<Item = &Bytes>| keys.map(|key| show(key)).collect::<Vec<_>>().join(" ");
         let (got, wanted) = (list(&mut told.keys.iter()), list(&mut keys.into_iter()));
-        Err(format!("at revision {header} it has the keys [{got}], not [{wanted}]"))
+        Err(format!("at revision {header} it has the keys [{got}] instead of [{wanted}]"))
     }
 
     /// The keys that hang on a lease at a revision that is known.

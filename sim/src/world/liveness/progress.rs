@@ -124,7 +124,7 @@ impl Progress {
         {
             let core: Vec<String> = cluster.reaching_quorum().iter().map(ToString::to_string).collect();
             let (core, waited_ms) = (core.join(", "), waited_ns / MS);
-            let detail = format!("{core} reach enough of each other, and nothing was committed for {waited_ms} ms");
+            let detail = format!("{core} form a connected quorum, but nothing was committed for {waited_ms} ms");
             run.fail(ViolationKind::Liveness, "progress", detail);
         }
     }

@@ -219,7 +219,7 @@ fn what_is_told_of_a_lease_is_that_of_one_revision() {
         assert_eq!(told(has_keys(5, at, 9, 10, keys)), Ok(()), "{at}");
     }
     let wrong = told(has_keys(5, 4, 9, 10, &["a", "b"])).expect_err("b has left it");
-    assert!(wrong.ends_with("at revision 4 it has the keys [\"a\" \"b\"], not [\"a\"]"), "{wrong}");
+    assert!(wrong.ends_with("at revision 4 it has the keys [\"a\" \"b\"] instead of [\"a\"]"), "{wrong}");
     assert_eq!(told(has_keys(5, 3, 9, 10, &["b", "a"])), Ok(()), "in any order");
     assert!(told(has_keys(5, 3, 9, 10, &["a", "b", "a"])).is_err(), "one is there twice");
     assert!(told(has_keys(5, 3, 9, 10, &["a"])).is_err(), "one is missing");
