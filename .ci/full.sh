@@ -17,7 +17,7 @@ section_zoo() {
 
 # The catalogue on fixed seeds, a few seeds twice to check determinism, and a crash at every step of a small run.
 section_catalogue() {
-    # The zoo's build of the unpatched tree is nearly as fast as a release build, if this run has made it.
+    # The zoo's build of the unpatched tree saves a release build, if this run has made it.
     local sim=target/zoo/bin/clean/detcd-sim
     if ! grep -q '^zoo  *ok' "$results"; then
         cargo build --locked --release --bin detcd-sim
