@@ -96,7 +96,8 @@ fn unnamed_ops(timeline: &Timeline, ending: &Ending) -> Vec<u64> {
     timeline.lines[..=read.unwrap_or(last)].iter().for_each(|line| drop(flow.take(line)));
     if read.is_none() && !CALL_CHECKERS.contains(&ending.checker.as_str()) {
         let revisions = numbers_after(&ending.detail, &["revision"]);
-        if revisions.is_empty() && timeline.lines[last].at == ending.at_ns {
+        // A hash covers all revisions up to the one that it names.
+        if (revisions.is_empty() || ending.detail.starts_with("HashKV")) && timeline.lines[last].at == ending.at_ns {
             return timeline.about[last].iter().filter_map(Subject::op).collect();
         }
         return revisions.iter().filter_map(|it| flow.revisions.get(&it.cast_signed()).copied()).collect();
