@@ -35,6 +35,7 @@ type RequestId = (u64, u64);
 enum Cause {
     #[default]
     Other,
+    Wakeup,
     Call(CallId, Path),
     Cancel(CallId),
     /// An append response or a heartbeat response in the leader's term.
@@ -161,6 +162,7 @@ impl Monitor {
                 self.cause = Cause::Call(*call, pending.path);
                 self.calls.begin(*call, pending);
             }
+            Input::Wakeup => self.cause = Cause::Wakeup,
             Input::Cancel { call } => self.cause = Cause::Cancel(*call),
             Input::Link { peer, up } => self.calls.record_link(*peer, *up, now),
             Input::Stop => self.facts.stop = self.facts.stop.or(Some((now, status.last))),

@@ -18,7 +18,7 @@ use super::{Cause, Step};
 /// With five or more possible timeouts, this many equal ones in a row have a probability below 1 in 10^10.
 const EQUAL_TIMEOUTS_MAX: u32 = 16;
 
-/// This many steps in a row without a result, each of which asks for the next at once, are a busy loop.
+/// This many wakeups in a row without a result, each of which asks for the next at once, are a busy loop.
 const IDLE_STEPS_MAX: u32 = 1_000;
 
 /// The state of the `timers` checker for one incarnation of a member.
@@ -61,7 +61,9 @@ impl Timers {
         }
         // A watcher can take many steps to pass over events that it does not want.
         let is_idle = step.wakeup <= step.now && step.out.notes.is_empty() && node.watcher_count() == 0;
-        self.idle_steps = if is_idle { self.idle_steps + u32::from(step.out.effects.is_empty()) } else { 0 };
+        // While a wakeup is late, any number of stale messages may arrive, and the work for it stays pending.
+        let is_wasted = matches!(step.cause, Cause::Wakeup) && step.out.effects.is_empty();
+        self.idle_steps = if is_idle { self.idle_steps + u32::from(is_wasted) } else { 0 };
         if self.idle_steps >= IDLE_STEPS_MAX {
             return Err("is in a busy loop");
         }
