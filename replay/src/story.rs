@@ -231,13 +231,14 @@ mod tests {
 
     use super::*;
     use crate::args::RunSelector;
-    use crate::origin::Origin;
+    use crate::origin::{MS, Origin, Simulated};
 
     /// The texts come from a real run, so this fails if the trace's wording leaves the markers behind.
     #[test]
     fn a_violation_without_an_operation_gets_the_steps_of_its_member_on_its_topic() {
-        let origin = Origin::of(&RunSelector { what: "calm:1".into(), ..RunSelector::default() }).expect("a run");
-        let timeline = Timeline::of(&origin, Some(4_000)).expect("it has events");
+        let mut run = Simulated::of(&RunSelector { what: "calm:1".into(), ..RunSelector::default() }).expect("a run");
+        run.options.until = Some(4_000 * MS);
+        let timeline = Timeline::of(&Origin::Simulated(Box::new(run)), None).expect("it has events");
         for (checker, detail, steps) in [
             ("watches", "owes stream 1 an event", ["stream 1 asks", "to stream 1"]),
             ("read-quorum", "answers a forwarded read request", ["MsgHeartbeatResponse", "ReadIndex"]),

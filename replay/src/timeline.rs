@@ -177,8 +177,10 @@ mod tests {
 
     #[test]
     fn a_run_whose_beginning_is_left_out_has_all_its_keys_members_and_faults() {
-        let origin = Origin::of(&RunSelector { what: "leader-partition:1".into(), ..RunSelector::default() })
-            .expect("there is one");
+        let selector = RunSelector { what: "leader-partition:1".into(), ..RunSelector::default() };
+        let mut run = Simulated::of(&selector).expect("there is one");
+        run.options.until = Some(12_000 * MS);
+        let origin = Origin::Simulated(Box::new(run));
         let all = Timeline::of(&origin, None).expect("it runs");
         let ended = all.moments.faults.iter().filter(|span| !span.cut.is_empty()).filter_map(|span| span.to);
         let to_ms = ended.map(|to| all.lines[to].at / MS - 1).max();

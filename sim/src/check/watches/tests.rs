@@ -129,7 +129,7 @@ fn a_revision_is_not_split_unless_the_watcher_asked_for_fragments() {
     let asked = WatchCreateRequest { fragment: true, ..all(6) };
     assert_eq!(judge(asked.clone(), &[part(0, true), part(1, false)]), Ok(()));
     assert!(refusal(asked.clone(), &[part(0, false), part(1, false)]).contains("only a part"));
-    assert!(refusal(asked, &[part(0, true), part(0, false)]).contains("not"));
+    assert!(refusal(asked, &[part(0, true), part(0, false)]).contains("instead of"));
     assert!(refusal(all(6), &[part(0, true)]).contains("did not ask"));
     let turned = vec![both[1].clone(), both[0].clone()];
     assert!(refusal(all(6), &[got(6, turned)]).contains("it got Put \"d\""));
