@@ -6,6 +6,11 @@ programs() {
     cargo build --locked --workspace --bins --tests
 }
 
+# Runs a Go subcommand in the module that pins etcd. Without debug info, it compiles and links faster.
+etcd_go() {
+    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd "$1" -trimpath -gcflags=all=-dwarf=false -ldflags=-w "${@:2}"
+}
+
 # Installs a C compiler and strace, and builds etcd, etcdctl and etcdutl with Go, at the version that tests/etcd/go.mod
 # pins. They are rebuilt only when the module changes.
 section_packages() {
@@ -22,14 +27,13 @@ section_packages() {
             echo "$(go version) is too old to build etcd: 1.21 or newer is required (https://go.dev/dl)"
             return 1
         }
-        local -x CGO_ENABLED=0 GOTOOLCHAIN=auto
-        go -C tests/etcd build -trimpath -o "$PWD/$built/etcd" go.etcd.io/etcd/server/v3
-        go -C tests/etcd build -trimpath -o "$PWD/$built/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
-        go -C tests/etcd build -trimpath -o "$PWD/$built/" ./steady
+        etcd_go build -o "$PWD/$built/etcd" go.etcd.io/etcd/server/v3
+        etcd_go build -o "$PWD/$built/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
+        etcd_go build -o "$PWD/$built/" ./steady
         cp tests/etcd/go.sum $built/
         cp tests/etcd/steady/main.go $built/steady.go
     fi
-    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd build -trimpath -o "$PWD/$built/" ./certificates
+    etcd_go build -o "$PWD/$built/" ./certificates
     $built/etcd --version
     $built/etcdctl version
     $built/etcdutl version
@@ -51,7 +55,7 @@ section_lint() {
     # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
     cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
     # With the flags of `packages`, so that its compiled dependencies are reused.
-    CGO_ENABLED=0 go -C tests/etcd vet -trimpath ./...
+    etcd_go vet ./...
     heading "lint: the bans of clippy.toml"
     local bad=target/ci/bans output banned
     mkdir -p "$bad/src"
