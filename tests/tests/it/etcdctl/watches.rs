@@ -52,8 +52,10 @@ fn a_command_runs_for_each_event() {
         let script = "echo $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE $ETCD_WATCH_REVISION";
         let watch = etcdctl.start(&["watch", "--rev=2", "k", "--", "sh", "-c", script]);
         etcdctl.says(&["put", "k", "v"]);
+        // A watcher that starts late would get both events in one response.
+        watch.prints(&["PUT", "k", "v", "\"PUT\" \"k\" \"v\" 2"]);
         etcdctl.says(&["del", "k"]);
-        watch.prints(&["PUT", "k", "v", "\"PUT\" \"k\" \"v\" 2", "DELETE", "k", "", "\"DELETE\" \"k\" \"\" 3"]);
+        watch.prints(&["DELETE", "k", "", "\"DELETE\" \"k\" \"\" 3"]);
     });
 }
 
