@@ -75,3 +75,38 @@ fn who_is_left_behind_reaches_nobody_who_joins_later() {
     };
     assert!((0..20).filter(joins_later).count() > 2);
 }
+
+#[test]
+fn the_only_voter_with_a_log_is_not_left_behind() {
+    let text = r#"
+        name = "empty"
+        why = "m1 has the log, one added voter was isolated as it joined, and the other is wiped just before the heal"
+        nodes = 3
+        phases.minority_left_behind_permille = 300
+        workload.clients = 1
+        members = { changes_per_minute = { min = 30, max = 90 }, healthy_after_ms = { min = 0, max = 1000 } }
+
+        [[faults]]
+        kind = "isolate"
+        name = "behind"
+        place = "follower"
+        when = "join"
+        duration_ms = { min = 1000, max = 4000 }
+        per_minute = { min = 8, max = 16 }
+
+        [[faults]]
+        kind = "wipe"
+        after = "behind ends"
+        place = "follower but behind"
+        duration_ms = { min = 10, max = 300 }
+
+        [only]
+        seed = "3915542"
+        faults = [2, 4294967296]
+        operations = [274877906948, 274877906954, 274877906958, 274877906959]
+        from_ms = 1245
+        until_ms = 29917
+    "#;
+    let scenario = Scenario::parse("", text).expect("the scenario is valid");
+    assert_eq!(detcd_sim::run(&scenario, 311_481, &RunOptions::default()).verdict, Verdict::Ok);
+}

@@ -133,15 +133,18 @@ impl Cluster {
         self.is_majority(self.membership.voters.iter().filter(|machine| counts(**machine)).count())
     }
 
+    /// Returns whether a member is running, but has not applied any entry.
+    pub fn is_empty(&self, machine: MachineId) -> bool {
+        self.is_healthy(machine) && self[machine].process.status.applied.0 == 0
+    }
+
     /// Returns whether the voters that count can elect a leader. Among an odd number of voters, the vote of a single
     /// member that has joined and has no data yet is not counted (ARCHITECTURE.md, "Member identity"). An initial
     /// member that starts late may abstain until it has caught up.
     pub fn can_elect(&self, counts: impl Fn(MachineId) -> bool) -> bool {
         let votes = |machine: MachineId| self.first_start_at(machine) == 0 || self[machine].process.status.version > 0;
         let voters = || self.membership.voters.iter().copied().filter(|machine| counts(*machine) && votes(*machine));
-        let empty = voters()
-            .filter(|machine| self.is_healthy(*machine) && self[*machine].process.status.applied.0 == 0)
-            .count();
+        let empty = voters().filter(|machine| self.is_empty(*machine)).count();
         self.is_majority(voters().count() - usize::from(empty == 1 && self.membership.voters.len() % 2 == 1))
     }
 

@@ -75,7 +75,10 @@ impl World<'_> {
         // Who was damaged may refuse to start yet, or have no vote until others have repaired it. Nor has one
         // that was added and never started, before a leader has sent it something.
         let is_whole = |host: &Host| !host.refuses() && !host.drive.damages.may_lack && host.process.boot > 0;
-        if !self.cluster.can_elect(|machine| self.run.plan.core[machine] && is_whole(&self.cluster[machine])) {
+        let counts = |machine: MachineId| self.run.plan.core[machine] && is_whole(&self.cluster[machine]);
+        // Added members without a log can vote, but cannot campaign.
+        let has_candidate = self.cluster.membership.voters.iter().any(|it| counts(*it) && !self.cluster.is_empty(*it));
+        if !has_candidate || !self.cluster.can_elect(counts) {
             self.run.plan.core.iter_mut().for_each(|has_to| *has_to = true);
         }
         let left_behind: Vec<MachineId> =
