@@ -80,20 +80,19 @@ fn stalled_index(timeline: &Timeline, ending: &Ending) -> Option<u64> {
 }
 
 /// Finds the operations behind a message that names none: the maker of a revision, or those of the last event.
-fn unnamed_ops(timeline: &Timeline, ending: &Ending) -> Vec<u64> {
+fn unnamed_ops(timeline: &Timeline, ending: &Ending, stalled: Option<u64>) -> Vec<u64> {
     // The calls that are pending on the leader have nothing to do with a request that a follower has forwarded.
     if ending.detail.contains("answers a forwarded") {
         return Vec::new();
     }
     let mut flow = Flow::default();
-    if let Some(index) = stalled_index(timeline, ending) {
-        timeline.lines.iter().for_each(|line| drop(flow.take(line)));
-        return Vec::from_iter(flow.op_at(index));
-    }
     // A read is executed after the step that serves its call.
     let last = timeline.lines.len() - 1;
     let read = timeline.cause(last).filter(|_| ending.detail.contains("executed a read"));
     timeline.lines[..=read.unwrap_or(last)].iter().for_each(|line| drop(flow.take(line)));
+    if let Some(index) = stalled {
+        return Vec::from_iter(flow.op_at(index));
+    }
     if read.is_none() && !CALL_CHECKERS.contains(&ending.checker.as_str()) {
         let revisions = numbers_after(&ending.detail, &["revision"]);
         // A hash covers all revisions up to the one that it names.
@@ -145,11 +144,12 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
         let event = timeline.lines.len() - 1;
         return vec![Row { event, members: Vec::new(), text, part: Part::Context, changes_cluster: false }];
     }
+    let stalled = stalled_index(timeline, ending);
     if named.is_empty() {
-        named.extend(unnamed_ops(timeline, ending).into_iter().map(Subject::Op));
+        named.extend(unnamed_ops(timeline, ending, stalled).into_iter().map(Subject::Op));
     }
     let mut wanted = wanted(ending, named);
-    wanted.indexes.extend(stalled_index(timeline, ending));
+    wanted.indexes.extend(stalled);
     let names = words(&ending.detail).filter(|word| word.starts_with('m'));
     let accused: Vec<MachineId> = names.filter_map(|word| word.parse().ok()).collect();
     // Every member has files of the same names.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use detcd_scenarios::failure::Ending;
 use detcd_sim::describe;
 use detcd_sim::history::HistoryEvent;
+use detcd_sim::machine::MachineId;
 
 use super::{Part, numbers_after};
 use crate::flow::Flow;
@@ -23,7 +24,7 @@ const TOPICS: [(&[&str], &[&str]); 11] = [
     (&["bookmark", "progress "], &["ProgressRequest"]),
     (&["watch"], &["(watch:", "compacts at"]),
     (
-        &["nothing was committed", "no leader"],
+        &["nothing was committed", "no leader", "nobody leads"],
         &["is Candidate", "is PreCandidate", "(snapshot:", "(election:", "(leader:", "(peer:"],
     ),
     (&["compress"], &["(compression:"]),
@@ -53,6 +54,8 @@ pub(super) struct Related<'a> {
     /// The named leases, as texts spell them.
     leases: Vec<String>,
     requests: BTreeMap<u64, String>,
+    /// The last durable term and vote of each member.
+    votes: BTreeMap<Option<MachineId>, &'a str>,
 }
 
 impl<'a> Related<'a> {
@@ -79,6 +82,7 @@ impl<'a> Related<'a> {
             token: token.map(|token| format!("token_hash=\"{token}\"")),
             leases: leases.map(|id| timeline.ids.shorten(&id)).collect(),
             requests: BTreeMap::new(),
+            votes: BTreeMap::new(),
         }
     }
 
@@ -90,7 +94,7 @@ impl<'a> Related<'a> {
     fn judge(&self, text: &str, is_accused: bool) -> Option<Part> {
         let ends_id = |c: char| !c.is_ascii_alphanumeric() && c != '-';
         let lease = text.split_once("lease ").and_then(|(_, rest)| rest.split(ends_id).next());
-        if is_accused && !numbers_after(text, &["stream"]).is_disjoint(&self.streams) {
+        if is_accused && !self.streams.is_empty() && !numbers_after(text, &["stream"]).is_disjoint(&self.streams) {
             Some(if text.contains("has room") { Part::Routine } else { Part::Main })
         } else if lease.is_some_and(|lease| self.leases.iter().any(|it| it == lease))
             || text.starts_with("does ") && self.token.as_ref().is_some_and(|token| text.contains(token))
@@ -140,6 +144,11 @@ impl<'a> Related<'a> {
         }
         // Calls are told once, as operations.
         for part in line.text.split("; ").filter(|part| line.machine.is_some() && !part.contains("call ")) {
+            // Every fsync repeats the vote.
+            let vote = part.strip_prefix("is durable up to ").and_then(|rest| rest.split_once(", "));
+            if vote.is_some_and(|(_, vote)| self.votes.insert(line.machine, vote) == Some(vote)) {
+                continue;
+            }
             found.extend(self.judge(part, is_accused).map(|why| (why, part.into())));
         }
         found.extend((line.facts.kind == "program").then(|| (Part::Related, line.text.clone())));
