@@ -201,7 +201,7 @@ section_packaging() {
 # With --examples, dependencies have the features with which `lint` has already checked them. The programs that are left
 # out have the name of a library, and `doc = false`.
 section_docs() {
-    RUSTDOCFLAGS="-D warnings" cargo_beside doc --workspace --no-deps --locked --lib --examples \
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --lib --examples \
         --bin zoo --bin config --bin leader --bin lock --bin services
 }
 

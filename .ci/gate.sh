@@ -1,25 +1,35 @@
 # The sections of the gate. Sourced by .ci/run.
 
+TIMEFORMAT='took %0R s, with %0U s of user and %0S s of system CPU time'
+
 # Builds the programs as `cargo test --workspace` does: another selection of packages would resolve other features and
 # recompile most dependencies.
 programs() {
     cargo build --locked --workspace --bins --tests
 }
 
-# Runs a Go subcommand in the module that pins etcd. Without debug info, it compiles and links faster.
+# Go compiles and links faster without debug info. All sections use the same flags, and so share compiled packages.
+export GOFLAGS="${GOFLAGS:-} -gcflags=all=-dwarf=false -ldflags=-w"
+
+# Runs a Go subcommand in the module that pins etcd.
 etcd_go() {
-    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd "$1" -trimpath -gcflags=all=-dwarf=false -ldflags=-w "${@:2}"
+    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd "$1" -trimpath "${@:2}"
 }
 
-# Installs a C compiler and strace, and builds etcd, etcdctl and etcdutl with Go, at the version that tests/etcd/go.mod
-# pins. They are rebuilt only when the module changes.
-section_packages() {
-    local missing=() built=target/ci/etcd
+section_tools() {
+    local missing=()
     command -v cc >/dev/null || missing+=(gcc libc6-dev)
     command -v openssl >/dev/null || missing+=(openssl)
     command -v strace >/dev/null || missing+=(strace)
     command -v go >/dev/null || missing+=(golang-go)
     apt_install "${missing[@]}"
+}
+
+# Builds etcd, etcdctl and etcdutl with Go, at the version that tests/etcd/go.mod pins. They are rebuilt only when the
+# module changes.
+section_packages() {
+    section_tools
+    local built=target/ci/etcd
     if ! cmp -s tests/etcd/go.sum $built/go.sum || ! cmp -s tests/etcd/steady/main.go $built/steady.go; then
         mkdir -p $built
         # From 1.21 on, Go downloads the toolchain that the module requires.
@@ -44,14 +54,8 @@ section_format() {
     ! gofmt -l tests/etcd examples | grep .
 }
 
-# Runs cargo in a target directory of its own, whose lock does not hold up `test`.
-cargo_beside() {
-    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=target/lint cargo "$@"
-}
-
 # Also checks that the bans of clippy.toml take effect, on a crate that violates them.
 section_lint() {
-    cargo_beside clippy --workspace --all-targets --locked -- -D warnings
     # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
     cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
     # With the flags of `packages`, so that its compiled dependencies are reused.
@@ -79,12 +83,17 @@ RUST
         }
     done
     echo "clippy rejects each of them"
+    # It reuses the C libraries and proc macros of `build`. It runs last, when `test` has released the build lock.
+    heading "lint: clippy"
+    cargo clippy --workspace --all-targets --locked -- -D warnings
+}
+
+section_build() {
+    time cargo test --workspace --locked --no-run
 }
 
 # The README's test command.
 section_test() {
-    local TIMEFORMAT='took %0R s, with %0U s of user and %0S s of system CPU time'
-    time cargo test --workspace --locked --no-run
     time cargo test --workspace --locked --no-fail-fast
 }
 
