@@ -19,7 +19,7 @@ use super::{Cause, Step};
 const EQUAL_TIMEOUTS_MAX: u32 = 16;
 
 /// This many wakeups in a row without a result, each of which asks for the next at once, are a busy loop.
-const IDLE_STEPS_MAX: u32 = 1_000;
+const IDLE_WAKEUPS_MAX: u32 = 1_000;
 
 /// The state of the `timers` checker for one incarnation of a member.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(super) struct Timers {
     campaigned_at: Option<Instant>,
     /// The last election timeout in heartbeat intervals, and how often in a row it has occurred.
     timeouts: (u64, u32),
-    idle_steps: u32,
+    idle_wakeups: u32,
 }
 
 impl Timers {
@@ -63,8 +63,8 @@ impl Timers {
         let is_idle = step.wakeup <= step.now && step.out.notes.is_empty() && node.watcher_count() == 0;
         // While a wakeup is late, any number of stale messages may arrive, and the work for it stays pending.
         let is_wasted = matches!(step.cause, Cause::Wakeup) && step.out.effects.is_empty();
-        self.idle_steps = if is_idle { self.idle_steps + u32::from(is_wasted) } else { 0 };
-        if self.idle_steps >= IDLE_STEPS_MAX {
+        self.idle_wakeups = if is_idle { self.idle_wakeups + u32::from(is_wasted) } else { 0 };
+        if self.idle_wakeups >= IDLE_WAKEUPS_MAX {
             return Err("is in a busy loop");
         }
         step.facts.stop.map_or(Ok(()), |stop| self.check_shutdown(step, stop, has_no_calls))
