@@ -104,6 +104,10 @@ enum Focus {
     Reconfiguration,
     /// The same with two or three voters, and with faults that replace one quorum by another.
     QuorumFlips,
+    /// A single member grows into a cluster, whose quorums need not include it. Faults are of any kind.
+    Growth,
+    /// Two members replace each other through learners, so that voters are removed while a learner is present.
+    Replacement,
     /// Several disks stay full for long enough that the WAL runs out of space.
     FullDisks,
     /// Members keep hardly any log in memory, so that snapshots are frequent. Faults aim at them.
@@ -120,6 +124,8 @@ impl Focus {
     fn draw(weather: Weather, nodes: u64) -> Focus {
         match below(weather.choose(Choice::SwarmFocus, []), 10) {
             0..=2 if nodes <= 4 => Focus::Reconfiguration,
+            4 | 5 | 9 if nodes == 1 => Focus::Growth,
+            7 | 8 if nodes == 2 => Focus::Replacement,
             3..=5 if nodes <= 4 => Focus::QuorumFlips,
             8 if nodes >= 3 => Focus::Snapshots,
             9 if nodes >= 2 => Focus::FullDisks,
@@ -150,7 +156,9 @@ impl Focus {
         match self {
             Focus::Snapshots => drawn.ops_per_second = Span::new(40, 60),
             Focus::Nothing | Focus::Upgrade | Focus::LateStart | Focus::AbsentMember => {}
-            Focus::Reconfiguration | Focus::QuorumFlips => drawn.ops_per_second = Span::new(35, 50),
+            Focus::Reconfiguration | Focus::QuorumFlips | Focus::Growth | Focus::Replacement => {
+                drawn.ops_per_second = Span::new(35, 50)
+            }
             Focus::FullDisks => (drawn.timeout_ms, drawn.mix.delete) = (Span::new(500, 1_000), drawn.mix.delete.max(4)),
         }
         drawn
@@ -159,7 +167,9 @@ impl Focus {
     fn faults(self, weather: Weather, nodes: u64) -> Vec<FaultSpec> {
         let draw = weather.choose(Choice::SwarmFaults, []);
         match self {
-            Focus::Nothing | Focus::LateStart | Focus::AbsentMember => swarm_faults::mixed(draw, nodes),
+            Focus::Nothing | Focus::LateStart | Focus::AbsentMember | Focus::Growth | Focus::Replacement => {
+                swarm_faults::mixed(draw, nodes)
+            }
             Focus::Upgrade => [swarm_faults::mixed(draw, nodes), vec![swarm_faults::rolling_restart(draw)]].concat(),
             Focus::Reconfiguration => swarm_faults::around_changes(draw),
             Focus::QuorumFlips => swarm_faults::flips_at_changes(draw),
@@ -207,6 +217,8 @@ impl Focus {
                 Some(busy(size, one_of(nth(draw, 1), &[0, 400, 800])))
             }
             Focus::QuorumFlips => Some(busy((2, 3), one_of(nth(draw, 1), &[0, 300]))),
+            Focus::Growth => Some(busy((3, 4), 0)),
+            Focus::Replacement => Some(busy((2, 3), 1_000)),
             Focus::FullDisks | Focus::Snapshots => None,
         }
     }

@@ -59,10 +59,11 @@ impl ClientSide<'_, '_> {
         let session = self.lock_session(worker);
         let (draw, until) = (nth(nth(session.draw, 10), now), session.until);
         let machine = self.cluster.drawn(nth(draw, 0));
-        if !permille(draw, 200) || !self.cluster[machine].service.is_reachable() {
+        if !permille(draw, 400) || !self.cluster[machine].service.is_reachable() {
             return;
         }
-        let mut at = now + below(nth(draw, 1), 100 * MS);
+        // If it starts at once, it arrives first and creates the key, which the worker's own call then finds.
+        let mut at = now + if permille(nth(draw, 4), 600) { 0 } else { below(nth(draw, 1), 100 * MS) };
         for (n, patience_ns) in [(2, 200 * MS), (3, 4_000 * MS)] {
             let session = self.lock_session(worker);
             let Some(OpId(number)) = session.next_op().filter(|_| at < until) else { return };
