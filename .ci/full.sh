@@ -163,6 +163,7 @@ section_clients() {
     heading "PostgreSQL under Patroni"
     tests/clients/patroni target/debug/detcd
     heading "lints of these clients"
+    etcd_go vet ./...
     local scripts=(tests/clients tests/clients/patroni tests/etcdctl/compare examples/mistakes)
     $built/python/bin/ruff check --no-cache --line-length 120 "${scripts[@]}"
     $built/python/bin/ruff format --no-cache --check --line-length 120 "${scripts[@]}"

@@ -13,7 +13,7 @@ export GOFLAGS="${GOFLAGS:-} -gcflags=all=-dwarf=false -ldflags=-w"
 
 # Runs a Go subcommand in the module that pins etcd.
 etcd_go() {
-    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd "$1" -trimpath "${@:2}"
+    CGO_ENABLED=0 GOGC=400 GOTOOLCHAIN=auto go -C tests/etcd "$1" -trimpath "${@:2}"
 }
 
 section_tools() {
@@ -56,10 +56,10 @@ section_format() {
 
 # Also checks that the bans of clippy.toml take effect, on a crate that violates them.
 section_lint() {
+    # It reuses the C libraries and proc macros of `build`.
+    cargo clippy --workspace --all-targets --locked -- -D warnings
     # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
     cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
-    # With the flags of `packages`, so that its compiled dependencies are reused.
-    etcd_go vet ./...
     heading "lint: the bans of clippy.toml"
     local bad=target/ci/bans output banned
     mkdir -p "$bad/src"
@@ -83,13 +83,12 @@ RUST
         }
     done
     echo "clippy rejects each of them"
-    # It reuses the C libraries and proc macros of `build`. It runs last, when `test` has released the build lock.
-    heading "lint: clippy"
-    cargo clippy --workspace --all-targets --locked -- -D warnings
 }
 
 section_build() {
     time cargo test --workspace --locked --no-run
+    # Writes the dep-info files, without which a test runs cargo for its program, and waits for the lock of `lint`.
+    programs
 }
 
 # The README's test command.
@@ -97,7 +96,7 @@ section_test() {
     time cargo test --workspace --locked --no-fail-fast
 }
 
-# One seed of each scenario, with the binary that `test` has built; `catalogue` runs forty. The seed is fixed, so a
+# One seed of each scenario, with the binary of `build`; `catalogue` runs forty. The seed is fixed, so a
 # failure is due to the change. `cargo run --release` draws fresh ones.
 section_scenarios() {
     programs
