@@ -188,7 +188,7 @@ impl Cluster {
         self.reaching_quorum().len() == self.membership.voters.len()
     }
 
-    fn is_healthy(&self, machine: MachineId) -> bool {
+    pub fn is_healthy(&self, machine: MachineId) -> bool {
         self[machine].is_up() && self[machine].process.status.phase == Phase::Serving && !self.is_too_old(machine)
     }
 

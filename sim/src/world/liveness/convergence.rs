@@ -76,8 +76,12 @@ impl World<'_> {
         // that was added and never started, before a leader has sent it something.
         let is_whole = |host: &Host| !host.refuses() && !host.drive.damages.may_lack && host.process.boot > 0;
         let counts = |machine: MachineId| self.run.plan.core[machine] && is_whole(&self.cluster[machine]);
-        // Added members without a log can vote, but cannot campaign.
-        let has_candidate = self.cluster.membership.voters.iter().any(|it| counts(*it) && !self.cluster.is_empty(*it));
+        // Added members without a log can vote, but cannot campaign. One that is restarting may have none.
+        let has_log = |machine: MachineId| match self.cluster.is_healthy(machine) {
+            true => !self.cluster.is_empty(machine),
+            false => machine.number() <= self.run.plan.founders as u64,
+        };
+        let has_candidate = self.cluster.membership.voters.iter().any(|voter| counts(*voter) && has_log(*voter));
         if !has_candidate || !self.cluster.can_elect(counts) {
             self.run.plan.core.iter_mut().for_each(|has_to| *has_to = true);
         }
