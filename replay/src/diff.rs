@@ -1,6 +1,7 @@
 //! `detcd-replay diff`: compares a failing run with the closest run that passes.
 
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::describe;
 use detcd_sim::plan::Plan;
 use detcd_sim::run::RunOptions;
 
@@ -40,7 +41,7 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
         },
     )?;
     let common = failing.iter().zip(&passing).take_while(|(one, other)| one.digest == other.digest).count();
-    let mut page = format!("{}\nWithout {left_out}, the run passes.", timeline.said);
+    let mut page = format!("{}\nWithout {}, the run passes.", timeline.said, timeline.ids.shorten(&left_out));
     page.extend(failing[..common].last().map(|line| format!(" The first {} events are identical.", line.event)));
     page.push('\n');
     for (name, lines) in [("failing", &failing[common..]), ("passing", &passing[common..])] {
@@ -73,8 +74,8 @@ fn neighbours(run: &Simulated, timeline: &Timeline, end: u64, removal: Removal) 
         }
         Removal::Operation => {
             for op in plan.ops.iter().rev().filter(|op| op.at <= end) {
-                let name = timeline.ids.shorten(&op.id.to_string());
-                add(format!("operation {name} ({:?})", op.kind), &|less| less.removed_ops.extend([op.id]));
+                let name = format!("operation {} ({})", op.id, describe::planned(op.kind));
+                add(name, &|less| less.removed_ops.extend([op.id]));
             }
         }
         Removal::Message => {

@@ -254,5 +254,9 @@ mod tests {
                 assert_eq!(BTreeSet::from_iter(members), [&member].into(), "{step}");
             }
         }
+        let ending = Ending { kind: Verdict::Safety, checker: "elections".into(), detail: String::new(), at_ns: 0 };
+        let rows = rows(&timeline, &ending, &mut BTreeSet::new());
+        let votes = rows.iter().filter(|row| row.text.contains("with a vote for")).count();
+        assert!((2..15).contains(&votes), "each vote is told once, and not at every fsync: {votes} rows");
     }
 }

@@ -16,6 +16,15 @@ use crate::machine::MachineId;
 use crate::members::Members;
 use crate::terse::key;
 pub use crate::terse::terse;
+use crate::workload::OpKind;
+
+/// Describes a planned operation.
+pub fn planned(kind: OpKind) -> String {
+    match format!("{kind:?}").split_once(' ') {
+        Some((name, _)) => format!("{name} {}", terse(&kind)),
+        None => terse(&kind),
+    }
+}
 
 /// Describes a disk action.
 pub fn action(action: &DiskAction) -> String {

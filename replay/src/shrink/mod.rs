@@ -14,6 +14,7 @@ use detcd_scenarios::failure::Ending;
 use detcd_scenarios::size::Shrunk;
 use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::describe::planned;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use self::case::Case;
@@ -124,7 +125,8 @@ fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jo
 /// Returns a TOML comment that describes the operations and faults which `[only]` lists by number.
 fn preface(case: &Case, ending: &Ending) -> String {
     let plan = case.plan();
-    let ops = plan.ops.iter().map(|op| (op.at, format!("operation {}, client {}: {:?}", op.id, op.client, op.kind)));
+    let ops =
+        plan.ops.iter().map(|op| (op.at, format!("operation {}, client {}: {}", op.id, op.client, planned(op.kind))));
     let faults = plan.faults.iter().map(|fault| {
         let (kind, place) = (fault.kind.name(), String::from(plan.templates[fault.list()].place.clone()));
         (fault.start, format!("fault {}: {kind} ({place}) until {} ms", fault.id, fault.end / MS))
