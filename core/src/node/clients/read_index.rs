@@ -30,7 +30,7 @@ impl Clients {
         for (index, waiter) in self.reads.release(store.applied()) {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }
-        if store.is_slice_spent(ctx) || store.compression.is_behind {
+        if store.is_slice_spent(ctx) || store.compression.is_behind || store.is_apply_behind() {
             self.renew_before_apply(ctx, log, store, out);
         }
     }

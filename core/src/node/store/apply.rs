@@ -47,6 +47,12 @@ impl Store {
         self.cost_keys >= ctx.config.apply_slice_keys.max(1)
     }
 
+    /// Returns whether a wakeup has left committed entries unapplied, for whatever reason. A compaction may wait for
+    /// watchers, and a membership change for an fsync.
+    pub(crate) fn is_apply_behind(&self) -> bool {
+        self.is_wakeup && !self.unapplied.is_empty()
+    }
+
     /// Drops the committed entries that a snapshot supersedes, including one that is partly applied.
     pub(crate) fn discard_unapplied(&mut self, out: &mut Outputs) {
         self.unapplied.clear();

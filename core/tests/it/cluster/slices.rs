@@ -208,3 +208,26 @@ fn a_compaction_waits_until_watchers_have_passed_a_large_revision() {
     cluster.run_ms(1_000);
     assert_eq!(cluster.node(leader).watcher_count(), 1);
 }
+
+#[test]
+fn renewals_go_on_while_a_compaction_waits_for_the_watchers_of_a_large_deletion() {
+    use detcd_core::StreamOp;
+
+    let (mut cluster, leader) = loaded(|config| (config.apply_slice_keys, config.watch_slice_events) = (KEYS, 1));
+    for stream in (1..=4).map(detcd_core::types::StreamId) {
+        let create = pb::WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        for op in [StreamOp::Open, StreamOp::Credit(1 << 20), StreamOp::Request(pb::WatchRequest { request_union })] {
+            cluster.input(leader, Input::Stream { stream, op });
+        }
+    }
+    cluster.ask(leader, grant(OTHER, 2)).unwrap();
+    cluster.ask(leader, Request::DeleteRange(delete_all(false))).unwrap();
+    let revision = cluster.node(leader).view().revision();
+    let compaction = cluster.call(leader, Request::Compact(pb::CompactionRequest { revision, physical: false }));
+    for round in 0..5 {
+        cluster.run_ms(400);
+        assert_eq!(renew(&mut cluster, round % 3, OTHER), Ok(2));
+    }
+    assert!(!cluster.answers.contains_key(&compaction));
+}
