@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::contract::{ReadRequest, Status};
+use crate::contract::{ReadRequest, Request, Status};
 use crate::effect::Outputs;
 use crate::lease_clock::{Remaining, Renewal};
 use crate::node::clients::Clients;
@@ -13,6 +13,7 @@ use crate::node::context::{NodeContext, PeerCall};
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::detcdpeer as pb;
+use crate::proto::etcdserverpb::LeaseKeepAliveRequest;
 use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, NodeId, Term};
@@ -144,6 +145,11 @@ impl Clients {
         out: &mut Outputs,
     ) {
         for (call, op) in self.reads.take_lease_ops() {
+            if matches!(op, LeaseOp::KeepAlive { .. }) && self.has_unknown_token(store, call) {
+                let request = Box::new(Request::LeaseKeepAlive(LeaseKeepAliveRequest { id: op.lease().0 }));
+                self.reads.enqueue(Waiter::Reauthorize { call, request });
+                continue;
+            }
             let sequence = self.proposals.next_sequence();
             let (caller, id) = (self.identify(store, call), op.lease().0);
             let what = match op {

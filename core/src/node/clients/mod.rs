@@ -54,6 +54,12 @@ impl Clients {
         view.auth().identify(&self.calls.caller(call))
     }
 
+    /// Returns whether a call has a token that the applied state does not know, although auth is enabled. The token may
+    /// have ended while the call waited. Other members would take such a client for one without a token.
+    pub(crate) fn has_unknown_token(&self, store: &Store, call: CallId) -> bool {
+        store.state.as_view().auth().is_enabled() && matches!(self.identify(store, call), Caller::Token(_))
+    }
+
     /// Drops the reads and proposals whose calls are no longer pending.
     pub(crate) fn forget_unwanted(&mut self, ctx: &NodeContext) {
         let calls = &self.calls;

@@ -8,6 +8,7 @@ use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
 use crate::node::clients::proposals::ProposalState;
+use crate::node::clients::reads::Waiter;
 use crate::node::context::{NodeContext, request_id};
 use crate::node::log::{Log, ProposeError};
 use crate::node::peers::Peers;
@@ -46,6 +47,9 @@ impl Clients {
         request: Request,
         out: &mut Outputs,
     ) {
+        if self.has_unknown_token(store, call) {
+            return self.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
+        }
         let footprint = match &request {
             Request::Put(put) => Footprint::of_write(Some(put), None),
             Request::Txn(txn) => Footprint::of_write(None, Some(txn)),

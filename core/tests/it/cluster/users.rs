@@ -215,3 +215,23 @@ fn a_write_whose_token_no_leader_confirms_fails_as_one_that_found_no_leader() {
         assert_eq!(cluster.ask(alone, request.clone()), Err(expected), "{request:?}");
     }
 }
+
+#[test]
+fn a_keepalive_whose_token_ends_before_it_is_forwarded_again_fails_for_its_token() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    switch_on(&mut cluster, leader);
+    cluster.ask(leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: 60 })).unwrap();
+    cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+    cluster.run_ms(500);
+    cluster.filter(|kind| usize::from(kind != "forward-keep-alive"));
+    cluster.caller = Caller::Token("hash".into());
+    let call = cluster.call((leader + 1) % 3, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 1 }));
+    cluster.run_ms(10);
+    cluster.caller = Caller::certified("root");
+    let change = pb::AuthUserChangePasswordRequest { name: "root".into(), ..Default::default() };
+    cluster.ask(leader, Request::UserChangePassword(change)).unwrap();
+    cluster.filter(|_| 1);
+    cluster.run_ms(2_000);
+    assert_eq!(cluster.answers[&call], Err(Status::InvalidAuthToken));
+}
