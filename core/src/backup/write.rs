@@ -86,6 +86,8 @@ fn write_checkpoint(
 ) -> Result<(), DiskError> {
     let name = checkpoint_name(meta.term, meta.index);
     let file: FileName = format!("{name}.tmp").into();
+    // An interrupted attempt may have left a longer file, and no action truncates one.
+    perform(DiskAction::Remove { file: file.clone() })?;
     let mut writer = SnapshotWriter::new(view.clone(), meta.clone(), view.cluster_id());
     let mut offset = 0;
     while let Some(bytes) = writer.next_chunk(config.checkpoint_chunk_bytes) {

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 
 use detcd_core::api::{Request, Response};
 use detcd_core::backup::Survivor;
+use detcd_core::encryption::{Encryption, Entropy, Keyring, MasterKey};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::types::NodeId;
@@ -305,4 +306,25 @@ fn forcing_cannot_keep_a_hold_of_version_1() {
     let config = cluster.config_mut(0).clone();
     assert!(!found.breaks_hold(&config));
     assert!(found.breaks_hold(&NodeConfig { version: 4, holds_version: true, ..config }));
+}
+
+#[test]
+fn a_longer_temporary_checkpoint_of_an_interrupted_attempt_does_not_corrupt_the_next_one() {
+    let mut cluster = used(snapshots_soon);
+    let revision = cluster.node(0).view().revision();
+    lose_all(&mut cluster);
+    let (found, _) = survivor(&mut cluster, 0).expect("it is whole");
+    let config = cluster.config_mut(0).clone();
+    let keyring = Keyring { active: Some(MasterKey::new(&[1; 32])), ..Keyring::default() };
+    let encryption = Some(Encryption { keyring, entropy: Entropy::new([0; 32]) });
+    let interrupted = found.go_on_alone(&config, encryption, &mut |action| match action {
+        DiskAction::Rename { .. } => Err(DiskError::Io("it was killed".to_string())),
+        action => Ok(cluster.disk(0, action)),
+    });
+    assert!(interrupted.is_err());
+    force(&mut cluster, 0, usize::MAX).expect("it goes on without the key");
+    cluster.open(0);
+    cluster.run_ms(3_000);
+    assert_eq!(cluster.halted[0], None);
+    assert_eq!(cluster.node(0).view().revision(), revision);
 }
