@@ -40,7 +40,7 @@ impl Survivor {
     ///
     /// # Errors
     /// Fails if the directory holds no member or a removed one, or is so damaged that acknowledged entries may be
-    /// missing.
+    /// missing, or if this binary does not support its cluster version.
     pub fn find(
         config: &NodeConfig,
         keyring: &Keyring,
@@ -55,6 +55,11 @@ impl Survivor {
             return Err(HaltReason::Foreign { what: "it contains no cluster data".to_string() });
         }
         let state = newest_state(&log, keyring, listing, read)?;
+        let (version, supported) = (state.as_view().version(), config.version);
+        if version > supported {
+            let what = format!("the cluster version is {version}, and this binary supports up to {supported}");
+            return Err(HaltReason::TooOld { what });
+        }
         let this_member = state.as_view().members().find(|member| member.id == log.node_id.0).cloned();
         let this_member = this_member.ok_or(HaltReason::Removed)?;
         Ok(Survivor { log, state, this_member })

@@ -328,3 +328,13 @@ fn a_longer_temporary_checkpoint_of_an_interrupted_attempt_does_not_corrupt_the_
     assert_eq!(cluster.halted[0], None);
     assert_eq!(cluster.node(0).view().revision(), revision);
 }
+
+#[test]
+fn a_binary_that_is_too_old_for_the_cluster_version_does_not_force_a_new_cluster() {
+    let mut cluster = used(|_| {});
+    lose_all(&mut cluster);
+    let disk = cluster.disks[0].clone();
+    cluster.config_mut(0).version = detcd_core::config::CLUSTER_VERSION - 1;
+    assert!(matches!(force(&mut cluster, 0, usize::MAX), Err(HaltReason::TooOld { .. })));
+    assert!(cluster.disks[0] == disk, "nothing is written");
+}

@@ -58,7 +58,7 @@ pub(super) fn force_new_cluster(
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         let survivor = match Survivor::find(config, &keys.keyring(), &disk.listing(), &read) {
             Ok(survivor) => survivor,
-            Err(HaltReason::Removed | HaltReason::Foreign { .. }) => return Ok(None),
+            Err(HaltReason::Removed | HaltReason::Foreign { .. } | HaltReason::TooOld { .. }) => return Ok(None),
             Err(why) => return Err(format!("it refuses its disk: {why}")),
         };
         if survivor.others().next().is_none() {
