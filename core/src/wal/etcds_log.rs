@@ -155,6 +155,12 @@ impl Reader {
                 let snapshot = decode::<raftpb::SnapshotMark>(data).ok_or_else(malformed)?;
                 self.snapshot = LogIndex(snapshot.index());
                 self.last = self.last.max(self.snapshot);
+                // The database is a snapshot from a leader, which has replaced a conflicting log.
+                let term = Term(snapshot.term());
+                if self.snapshot == self.after.0 && self.term_here.is_some_and(|here| here != term) {
+                    self.entries.clear();
+                    (self.last, self.term_here) = (self.snapshot, Some(term));
+                }
             }
         }
         Ok(())

@@ -216,3 +216,20 @@ fn the_wal_of_a_member_that_the_database_does_not_know_is_refused() {
     let refused = restore_stopped_etcd(&stopped, &config, Revisions::default());
     assert!(refused.is_err_and(|why| why.to_string().contains("which the database does not know")));
 }
+
+#[test]
+fn a_snapshot_from_the_leader_discards_a_longer_log_that_conflicts_with_it() {
+    let mut etcd = Etcd::default();
+    etcd.cut(0);
+    (1..=9).for_each(|index| etcd.entry(1, index));
+    etcd.commit(4);
+    etcd.snapshot(6);
+    etcd.commit(6);
+    // A database before 3.5 records no term.
+    for term in [0, 2] {
+        let log = etcd.read(6, term).expect("the database is the snapshot");
+        assert_eq!((indexes(&log), log.last_term), (Vec::new(), Term(2)));
+    }
+    etcd.entry(2, 7);
+    assert_eq!(indexes(&etcd.read(6, 2).expect("the log continues from the snapshot")), [(7, 2)]);
+}
