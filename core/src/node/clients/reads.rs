@@ -39,6 +39,8 @@ pub(crate) enum Waiter {
     },
     /// The batch of new watchers whose permissions still have to be verified.
     Watchers,
+    /// A NOSPACE alarm that is proposed if the leases that still exist fill the quota.
+    Quota,
     /// A request that a follower forwarded.
     Forwarded {
         /// The follower's request, for the reply.
@@ -221,7 +223,7 @@ impl Reads {
             Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Reauthorize { call, .. } => {
                 is_pending(*call)
             }
-            Waiter::Watchers => true,
+            Waiter::Watchers | Waiter::Quota => true,
             Waiter::Forwarded { requester, .. } => now < requester.until,
         };
         self.waiting.retain(wanted);

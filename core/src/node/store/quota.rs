@@ -8,6 +8,9 @@
 //!
 //! A write is rejected only after the alarm is applied, so a client that gets the error also finds the alarm in the
 //! list. It also waits for a ReadIndex round, because a lagging member may still have an alarm that was disarmed.
+//!
+//! Apply checks the size of the store again, but takes the cost of the leases from the entry. So an alarm that depends
+//! on them is proposed only after a ReadIndex round: a lagging member may still have leases that were revoked.
 
 use crate::contract::quota::GRANT_BYTES;
 use crate::contract::{Request, Status};
@@ -32,6 +35,8 @@ pub(crate) struct Quota {
     alarm: InternalProposal,
     /// The earliest time at which to propose the alarm again.
     next_alarm: Instant,
+    /// The cost of the write that needs the alarm, while a ReadIndex round confirms the number of leases.
+    confirming: Option<i64>,
     /// Writes that would reach the quota, and wait for the alarm to be applied.
     waiting: Vec<(CallId, Request)>,
 }
@@ -100,10 +105,11 @@ impl Store {
         self.quota.waiting.iter().map(|(call, _)| *call)
     }
 
-    /// Returns whether no alarm proposal is in flight, and none was rejected recently.
+    /// Returns whether no alarm is being confirmed or proposed, and none was rejected recently.
     fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients) -> bool {
         let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
-        !clients.is_under_way(ctx, self.quota.alarm) && (is_on || ctx.now >= self.quota.next_alarm)
+        let is_under_way = self.quota.confirming.is_some() || clients.is_under_way(ctx, self.quota.alarm);
+        !is_under_way && (is_on || ctx.now >= self.quota.next_alarm)
     }
 
     fn propose_quota_alarm(&mut self, ctx: &NodeContext, clients: &mut Clients, cost_bytes: i64, out: &mut Outputs) {
@@ -111,7 +117,25 @@ impl Store {
         if is_on || ctx.is_stopping || !self.may_propose_alarm(ctx, clients) {
             return;
         }
-        let cost_bytes = self.with_leases(cost_bytes);
+        let (logical_bytes, _) = self.state.as_view().logical_bytes();
+        if logical_bytes.saturating_add(cost_bytes) >= ctx.config.quota_bytes {
+            self.queue_quota_alarm(ctx, clients, cost_bytes, out);
+        } else {
+            self.quota.confirming = Some(cost_bytes);
+            clients.reads.enqueue(Waiter::Quota);
+        }
+    }
+
+    /// Proposes the alarm that waited for a ReadIndex round, if the quota is still reached.
+    pub(crate) fn quota_confirmed(&mut self, ctx: &NodeContext, clients: &mut Clients, out: &mut Outputs) {
+        let Some(cost_bytes) = self.quota.confirming.take() else { return };
+        if !ctx.is_stopping && self.reaches_quota(ctx, cost_bytes) {
+            let cost_bytes = self.with_leases(cost_bytes);
+            self.queue_quota_alarm(ctx, clients, cost_bytes, out);
+        }
+    }
+
+    fn queue_quota_alarm(&mut self, ctx: &NodeContext, clients: &mut Clients, cost_bytes: i64, out: &mut Outputs) {
         let reached =
             etcd::QuotaReached { member_id: ctx.config.node_id.0, quota_bytes: ctx.config.quota_bytes, cost_bytes };
         let entry = etcd::InternalRaftRequest { quota_reached: Some(reached), ..Default::default() };

@@ -169,3 +169,25 @@ fn leases_add_up_against_the_quota() {
     assert_eq!(cluster.ask(0, grant(101)), Err(Status::NoSpace));
     assert_eq!(alarms(&mut cluster, 0), [1]);
 }
+
+#[test]
+fn a_lagging_member_raises_no_alarm_for_leases_that_were_revoked() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
+    let leader = cluster.leader();
+    let lagging = (leader + 1) % 3;
+    for id in 1..=12 {
+        assert!(cluster.ask(lagging, Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 3_600 })).is_ok());
+    }
+    cluster.held[lagging] = true;
+    for id in 1..=12 {
+        assert!(cluster.ask(leader, Request::LeaseRevoke(pb::LeaseRevokeRequest { id })).is_ok());
+    }
+    let call = cluster.call(lagging, put("k", 100));
+    cluster.run_ms(500);
+    cluster.held[lagging] = false;
+    let withheld = cluster.withheld[lagging].len();
+    cluster.release(lagging, withheld);
+    cluster.run_ms(2_000);
+    assert_eq!(alarms(&mut cluster, leader), [0; 0], "the store was empty when the put was sent");
+    assert!(matches!(cluster.answers.remove(&call), Some(Ok(_))));
+}
