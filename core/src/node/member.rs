@@ -580,7 +580,7 @@ impl Member {
         self.activate_key();
         self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
-        if self.store.state.as_view().store.mvcc.history.has_compressed() || self.snapshots.receiving.is_compressed() {
+        if self.store.state.as_view().needs_version_5() || self.snapshots.receiving.is_compressed() {
             self.log.writer.fence_older_releases();
         }
         self.record_membership();

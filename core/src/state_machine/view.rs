@@ -190,6 +190,11 @@ impl StoreView {
         self.store.alarms.any(pb::AlarmType::Corrupt)
     }
 
+    /// Returns whether the state has something that release 0.1.0 would misread: compressed values or NOMEMORY.
+    pub(crate) fn needs_version_5(&self) -> bool {
+        self.store.mvcc.history.has_compressed() || self.store.alarms.any(pb::AlarmType::Nomemory)
+    }
+
     /// Returns the `HashKV` hash up to `revision`, which must be readable. O(n).
     pub(crate) fn hash_up_to(&self, revision: Revision) -> u32 {
         hash::hash_up_to(&self.store.mvcc, revision)

@@ -108,8 +108,9 @@ pub(super) struct Watermark {
     pub(super) lost_until: Term,
     /// The membership that the member last applied, if it was recorded.
     pub(super) membership: Option<Membership>,
-    /// Whether the directory may have a compressed checkpoint. Release 0.1.0 would take that for corruption, and
-    /// abandon the log to rebuild from its peers. It cannot read fenced slots, and halts without writing if both are.
+    /// Whether the directory may have a compressed checkpoint or a NOMEMORY alarm. Release 0.1.0 would take the former
+    /// for corruption, and would apply the writes that the latter rejects. It cannot read fenced slots, and halts
+    /// without writing if both are.
     pub(super) is_fenced: bool,
     /// The master key with which the member writes.
     pub(super) key: Option<KeyId>,

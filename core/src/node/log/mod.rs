@@ -20,7 +20,7 @@ use crate::node::log::admission::InFlight;
 use crate::node::log::full_peers::FullPeers;
 use crate::node::log::writes::WritesInFlight;
 use crate::node_status::Role;
-use crate::state_machine::StoreView;
+use crate::state_machine::{Command, StoreView};
 use crate::time::Instant;
 use crate::types::{LeaseId, LogIndex, NodeId, Term, WriteId};
 use crate::wal;
@@ -196,6 +196,9 @@ impl Log {
             |entry: &Entry| Note::Appended { index: entry.index, term: entry.term, entry: entry_digest(entry) };
         out.notes.extend(ready.entries.iter().map(appended));
         let empty = ready.entries.is_empty() && ready.hard_state.is_none();
+        if ready.entries.iter().any(Command::is_memory_alarm) {
+            self.writer.fence_older_releases();
+        }
         let entries = std::mem::take(&mut ready.entries);
         let write = (!empty).then(|| self.writer.append(entries, ready.hard_state, None));
         let waits = write.filter(|write| ready.must_sync && *write > self.writer.durable());

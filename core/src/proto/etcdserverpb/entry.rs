@@ -144,6 +144,13 @@ pub struct Publication {
     pub cluster_member_attr_set: Option<ClusterMemberAttrSetRequest>,
 }
 
+/// A partial [`InternalRaftRequest`] that decodes only the alarm.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct AlarmEntry {
+    #[prost(message, optional, tag = "10")]
+    pub alarm: Option<AlarmRequest>,
+}
+
 /// Raises the cluster version. Members that do not support the new version are rejected from then on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct ClusterVersion {

@@ -155,10 +155,10 @@ impl Writer {
         self.sealing.active.clone().map(|master| self.sealing.generate(&master, purpose))
     }
 
-    /// Returns whether encrypted writes must wait for the watermarks. Both slots have to name a key first, or an older
-    /// release would take the ciphertext for corruption and discard the log.
+    /// Returns whether writes must wait until both watermark slots keep older releases out. Those would take ciphertext
+    /// for corruption and discard the log, or apply the entries after a NOMEMORY alarm differently.
     pub(super) fn waits_for_fence(&self) -> bool {
-        self.is_encrypted() && self.watermarks.keys().contains(&None)
+        self.watermarks.is_fence_pending() || self.is_encrypted() && self.watermarks.keys().contains(&None)
     }
 
     /// Returns whether a live segment may have records that do not match the active key.

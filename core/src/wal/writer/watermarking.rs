@@ -26,6 +26,8 @@ pub(super) struct Watermarks {
     membership: Option<Membership>,
     /// Whether the next watermark is fenced even if the newest is not.
     is_fenced: bool,
+    /// Whether the other slot than that of `newest` is known to be fenced.
+    is_other_fenced: bool,
     /// The master key in the other slot than that of `newest`.
     other_key: Option<KeyId>,
     /// The sequence number and position of the newest watermark issued to the disk.
@@ -72,6 +74,11 @@ impl Watermarks {
         [self.newest.key, self.other_key, self.writing.as_ref().unwrap_or(&self.newest).key]
     }
 
+    /// Returns whether a fence was requested, and a slot may still lack it.
+    pub(super) fn is_fence_pending(&self) -> bool {
+        self.is_fenced && !(self.newest.is_fenced && self.is_other_fenced)
+    }
+
     /// Returns whether a released segment still waits for its removal to be issued.
     pub(super) fn has_released(&self) -> bool {
         !self.released.is_empty()
@@ -106,9 +113,10 @@ impl Writer {
         }
     }
 
-    /// Fences both watermark slots, and all later watermarks, against releases without compressed checkpoints.
+    /// Fences both watermark slots, and all later watermarks, against releases without cluster version 5. No record is
+    /// written until that is durable.
     pub(crate) fn fence_older_releases(&mut self) {
-        self.watermarks.is_due |= !std::mem::replace(&mut self.watermarks.is_fenced, true);
+        self.watermarks.is_fenced = true;
     }
 
     /// Schedules an fsynced watermark with `membership`, if it differs from the recorded one and is newer. A restarted
@@ -131,6 +139,7 @@ impl Writer {
     /// Writes a watermark if one is due and none is in flight.
     pub(super) fn advance_watermarks(&mut self, disk: &mut DiskQueue) {
         let is_due = self.watermarks.is_due
+            || self.watermarks.is_fence_pending()
             || self.watermarks.keys() != [self.sealing.key_in_use(); 3]
             || self.watermarks.is_interval_over(self.config.mark_interval_bytes)
             || self.pending.front().is_some_and(|pending| self.is_barred(&pending.payload));
@@ -171,7 +180,7 @@ impl Writer {
             return;
         }
         // The watermark before this one is in the other slot.
-        self.watermarks.is_due |= self.watermarks.is_fenced && !self.watermarks.newest.is_fenced;
+        self.watermarks.is_other_fenced = self.watermarks.newest.is_fenced;
         self.watermarks.other_key = self.watermarks.newest.key;
         self.watermarks.newest = self.watermarks.writing.take().expect("a mark was on its way");
         while let Some(segment) = self.watermarks.released.front()

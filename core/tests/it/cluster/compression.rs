@@ -62,3 +62,28 @@ fn a_follower_that_compresses_slowly_limits_its_backlog_and_catches_up() {
     assert_eq!(cluster.node(slow).view().digest(), cluster.node(leader).view().digest());
     assert!(is_compressed(&cluster, slow));
 }
+
+/// Release 0.1.0 ignores NOMEMORY, and would apply the writes that it rejects.
+#[test]
+fn a_memory_alarm_reaches_the_wal_only_after_the_fence() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    cluster.run_ms(2_000);
+    let follower = (leader + 1) % 3;
+    let wal = |cluster: &Cluster| {
+        let segments = cluster.disks[follower].iter().filter(|(name, _)| name.ends_with(".wal"));
+        segments.map(|(_, bytes)| bytes.clone()).collect::<Vec<_>>()
+    };
+    let before = wal(&cluster);
+    assert_eq!(fenced_slots(&cluster, follower), 0);
+    cluster.held[follower] = true;
+    cluster.input(leader, Input::Memory(detcd_core::MemoryUse { used_bytes: 99 << 30, limit_bytes: 100 << 30 }));
+    cluster.run_ms(500);
+    assert_eq!(cluster.node(leader).view().alarms().len(), 1);
+    assert!(wal(&cluster) == before);
+    cluster.held[follower] = false;
+    cluster.release(follower, cluster.withheld[follower].len());
+    cluster.run_ms(500);
+    assert_eq!(cluster.node(follower).view().alarms().len(), 1);
+    assert!((0..3).all(|at| fenced_slots(&cluster, at) == 2));
+}

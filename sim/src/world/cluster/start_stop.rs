@@ -117,7 +117,7 @@ impl World<'_> {
 
     /// The member says that it must not go on. It may, if its disk has failed.
     pub(in crate::world) fn halted(&mut self, machine: MachineId, reason: &HaltReason) {
-        // Release 0.1.0 cannot read the watermarks of a member with compressed checkpoints.
+        // Release 0.1.0 cannot read the watermarks of a member with compressed checkpoints or a NOMEMORY alarm.
         let is_fenced = matches!(reason, HaltReason::Damaged { file, .. } if file == detcd_core::wal::MARKS_FILE)
             && self.cluster.is_too_old(machine);
         if let HaltReason::Damaged { file, offset, .. } = reason
