@@ -7,7 +7,7 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 47] = [
+const INVARIANTS: [(&str, &str); 49] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
@@ -16,16 +16,18 @@ const INVARIANTS: [(&str, &str); 47] = [
     ("contents", "A member's hashes, sizes and state digest are those of the history that it has applied."),
     ("convergence", "After all faults have healed, the members serve again and converge to the same state."),
     ("determinism", "The same seed always produces the same run."),
-    ("drills", "Without faults, corruption checks, compactions, the quota and the scan limit behave exactly."),
+    ("disk-actions", "A disk action that the server reports as done has had its effect on the disk."),
+    ("drills", "Without faults, each drill gets exactly the results that the contract specifies."),
     ("durability", "Committed entries are durable on a quorum, and a restarted member keeps all that it fsynced."),
     ("elections", "A term has at most one leader, elected by a quorum; each member casts one durable vote per term."),
     ("errors", "An error has a cause: it fits the request, and the role and phase of the member that returns it."),
     ("expect", "Outages, latencies and losses stay within the upper bounds of the scenario's [expect] section."),
+    ("flags", "A member's node has the settings that its flags specify."),
     ("hashes", "All members report the same hash for the same history."),
     ("kernel", "The simulation terminates."),
     ("leaks", "When all clients are gone, a member has no task, socket, call or watcher left for them."),
     ("leases", "A lease lasts for its TTL after each acknowledged renewal, then expires and its keys are deleted."),
-    ("links", "A member closes dead peer connections, and connects to every peer that it can reach."),
+    ("links", "A member connects to every peer that it can reach, and receives only frames that were sent to it."),
     ("lives", "Reads are monotonic across restarts: a restarted member never serves older state than before."),
     ("locks", "A lock has one owner at a time, in queue order, with a live lease. Observers see every change."),
     ("log-matching", "Logs that share an entry are identical up to it, and every leader has all committed entries."),

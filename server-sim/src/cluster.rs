@@ -20,7 +20,7 @@ use crate::flags::{self, ORIGINAL};
 use crate::host::executor::{spawn, spawn_in};
 use crate::host::process::{Death, Process};
 use crate::host::volume::Interrupt;
-use crate::pki::{self, Authority, FOREVER};
+use crate::pki::{Authority, Defect, Subject};
 use crate::world::{MS, Machine, SECOND, World, host_name, sleep, within};
 
 /// How long a shutdown may take, besides two election timeouts. It drains its connections twice for a second.
@@ -48,29 +48,35 @@ impl Cluster {
     pub fn start(world: &Arc<World>) -> Rc<Cluster> {
         let cluster = Rc::new(Cluster {
             world: Arc::clone(world),
-            ca: Authority::new(100, world.settings.has_intermediate_ca),
+            ca: Authority::new(100, world.settings.ca_key, world.settings.has_intermediate_ca),
             is_supervised: true.into(),
         });
         for machine in world.plan.nodes.machines() {
             if world.settings.has_jwt {
-                world.lock().machines[machine].volume.provision("jwt.key", pki::key(101).serialize_pem().as_bytes());
+                for (name, pem) in flags::jwt(world).1 {
+                    world.lock().machines[machine].volume.provision(name, pem.as_bytes());
+                }
+            }
+            if world.plan.has_encryption() {
+                world.lock().machines[machine].provision_keys(nth(world.settings.draw, 500 + machine.word()));
             }
             if world.settings.has_tls {
                 world.lock().machines[machine].volume.provision("ca.crt", cluster.ca.pem().as_bytes());
                 world.lock().machines[machine].volume.provision("ca.crl", cluster.ca.crl_pem().as_bytes());
-                cluster.certify(machine, FOREVER);
+                cluster.certify(machine, None);
             }
             spawn(Rc::clone(&cluster).supervise(machine));
         }
         cluster
     }
 
-    /// Gives a machine a certificate that is valid until the virtual time `until`.
-    pub fn certify(&self, machine: MachineId, until: Nanos) {
-        let identity = self.ca.issue(machine.number() as u8, vec![host_name(machine)], until);
+    /// Gives a machine a certificate, which is valid unless it has a `defect`.
+    pub fn certify(&self, machine: MachineId, defect: Option<Defect>) {
+        let (number, key) = (machine.number() as u8, self.world.settings.leaf_key);
+        let identity = self.ca.issue(&Subject { number, key, host: host_name(machine), user: None }, defect);
         let volume = &mut self.world.lock().machines[machine].volume;
-        volume.provision("own.key", identity.key.serialize_pem().as_bytes());
-        volume.provision("own.crt", identity.chain.iter().map(|it| it.pem()).collect::<String>().as_bytes());
+        volume.provision("own.key", identity.key.pem().as_bytes());
+        volume.provision("own.crt", identity.chain_pem().as_bytes());
     }
 
     async fn supervise(self: Rc<Self>, machine: MachineId) {
@@ -86,7 +92,7 @@ impl Cluster {
             if began < world.plan.heal_at {
                 maybe_interrupt_start(world, machine, world.settings.spec.interrupted_starts_permille);
             }
-            let arguments = flags::in_any_form(world, machine, self.command_line(machine, is_founder));
+            let arguments = flags::in_any_form(world, machine, self.command_line(machine));
             let exit = run_process(world, machine, arguments).await;
             let is_removed = || !world.members().contains(&machine);
             match exit {
@@ -115,8 +121,9 @@ impl Cluster {
         host.volume.failed_at.is_some_and(|at| at >= began && is_recent(at))
     }
 
-    fn command_line(&self, machine: MachineId, is_founder: bool) -> Vec<String> {
-        let world = &self.world;
+    /// Returns the flags of the member on `machine`.
+    pub fn command_line(&self, machine: MachineId) -> Vec<String> {
+        let (world, is_founder) = (&self.world, machine.place() < self.world.plan.founders);
         let mut members = if is_founder { MachineId::first(world.plan.founders).collect() } else { world.members() };
         members.extend((!members.contains(&machine)).then_some(machine));
         let state = format!("--initial-cluster-state={}", if is_founder { "new" } else { "existing" });
@@ -151,7 +158,7 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
             received.recv().await;
             Signal::Terminate
         };
-        let exit = main(arguments, next_signal).await.unwrap_or_else(Exit::Failure);
+        let exit = main(arguments, next_signal).await.map_or_else(Exit::Failure, |(exit, _)| exit);
         if own.is_alive() {
             Process::kill(&own.world, machine, Death::Exit, &format!("exited: {exit:?}"));
             drop(exited.send(exit));
@@ -171,30 +178,47 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
     }
 }
 
+/// Runs `detcd` with `arguments` beside the running process of a machine, whose fate it shares. Returns its output or
+/// its error, or `None` if there is no such process or it has ended.
+pub(crate) async fn run_beside(
+    world: &World,
+    machine: MachineId,
+    arguments: Vec<String>,
+) -> Option<Result<String, String>> {
+    let process = world.lock().machines[machine].environment.upgrade()?;
+    let (exited, exit) = oneshot::channel();
+    let life = async move { drop(exited.send(main(arguments, std::future::pending).await)) };
+    spawn_in(Some(process).filter(|process| process.is_alive())?, Box::pin(life));
+    Some(exit.await.ok()?.map(|(_, output)| output))
+}
+
 /// The server's `main`, without its runtime, log outputs and signal handlers. An argument that begins with `ETCD_` is
-/// an environment variable.
-async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) -> Result<Exit, String> {
+/// an environment variable. Also returns what it prints.
+async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) -> Result<(Exit, String), String> {
     let (variables, arguments): (Vec<String>, _) = arguments.into_iter().partition(|it| it.starts_with("ETCD_"));
     let variables =
         variables.iter().filter_map(|it| it.split_once('=')).map(|(name, value)| (name.into(), value.into()));
-    match parse(arguments, variables).map_err(|error| error.to_string())? {
+    let (output, is_success) = match parse(arguments, variables).map_err(|error| error.to_string())? {
         Command::Run(given) => {
             let file = given.get("config-file").map(|path| detcd::config_file::read(path.as_ref()));
             let given = file.unwrap_or(Ok(given)).map_err(|error| error.to_string())?;
             let config = Config::new(&given).map_err(|error| error.to_string())?;
+            config.log_adjustments();
             let signal = detcd::process::run(config, Host::start(), next_signal).await.map_err(|(_, error)| error)?;
-            Ok(signal.map_or(Exit::Success, |_| Exit::Signalled))
+            return Ok((signal.map_or(Exit::Success, |_| Exit::Signalled), String::new()));
         }
-        Command::Restore(arguments) => detcd::restore::restore(&arguments).map(|_| Exit::Success),
-        Command::Verify(arguments) => {
-            let found = detcd::verify::verify(&arguments)?;
-            if found.is_undamaged { Ok(Exit::Success) } else { Err(found.text) }
-        }
+        Command::Restore(arguments) => (detcd::restore::restore(&arguments)?, true),
+        Command::Verify(arguments) => detcd::verify::verify(&arguments).map(|it| (it.text, it.is_undamaged))?,
         Command::CheckCerts(arguments) => {
-            let checked = detcd::check_certs::check_certs(&arguments)?;
-            if checked.failures == 0 { Ok(Exit::Success) } else { Err(checked.text) }
+            detcd::check_certs::check_certs(&arguments).map(|it| (it.text, it.failures == 0))?
         }
-        Command::Gateway(proxy) => proxy.run(Host::start()).await.map(|()| Exit::Success).map_err(|it| it.to_string()),
-        _ => unreachable!("the simulator runs no other command"),
-    }
+        Command::Top(top) => {
+            top.run(Host::start()).await.map(|(text, errors)| (text + &errors.concat(), errors.is_empty()))?
+        }
+        Command::Gateway(proxy) => {
+            proxy.run(Host::start()).await.map(|()| (String::new(), true)).map_err(|error| error.to_string())?
+        }
+        Command::Version | Command::Help => unreachable!("the simulator does not ask for these"),
+    };
+    if is_success { Ok((Exit::Success, output)) } else { Err(output) }
 }

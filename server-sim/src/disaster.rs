@@ -1,29 +1,32 @@
 //! Ends a run with the loss of the whole cluster, and recovers it as an operator would.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use detcd_core::StoreView;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::config::AutoCompaction;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
+use detcd_sim::check::recovery::compare_restored;
 use detcd_sim::faults::some_of;
 use detcd_sim::history::Outcome;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Count;
-use detcd_sim::weather::{below, nth};
+use detcd_sim::weather::{below, nth, permille};
 
 use crate::check::restored_view;
 use crate::clients::{Clients, all_keys};
 use crate::cluster::{Exit, maybe_interrupt_start, run_process};
-use crate::ending::voters;
+use crate::ending::{self, voters};
 use crate::event::Event;
 use crate::flags::{self, ORIGINAL};
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
 use crate::host::tcp::CLIENT_PORT;
-use crate::world::{MS, World, host_name, sleep, within};
+use crate::world::{MS, World, host_name, machine_of, sleep, within};
 
 const RESTORED: &str = "restored";
 const BACKUP: &str = "backup.db";
@@ -41,32 +44,77 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     let force = [flags::identity(world, survivor, ORIGINAL, &[survivor]), vec!["--force-new-cluster".into()]].concat();
     match below(nth(draw, 1), 4) {
         0 | 1 => force_too_early(world, survivor, force.clone()).await,
-        2 if world.settings.has_tls => check_certificates(world, survivor).await,
         2 => read_through_proxy(clients, survivor).await,
         _ => {}
     }
     world.plan.nodes.machines().for_each(|machine| Process::kill(world, machine, Death::PowerLoss, "lost power"));
+    let before = {
+        let machines = &mut world.lock().machines;
+        machines.iter_mut().for_each(|machine| machine.first_view = None);
+        // Otherwise its disk may have more or fewer entries.
+        machines[survivor].is_settled.then(|| machines[survivor].view.clone())
+    };
     let recovered = match (below(nth(draw, 0), 3), clients.last_backup.take()) {
-        (0, Some(file)) => match restored_view(&file) {
-            Ok(view) => restore(world, &file).await.map(|members| (members, view.revision())),
-            Err(error) => Err(error),
-        },
+        (0, Some(file)) => restore(world, &file).await,
         (1, _) => {
             serve(world, survivor, force);
             world.mark("server: forced a new cluster");
-            Ok((vec![survivor], served))
+            Ok(Recovered { members: vec![survivor], revision: served, bump: 0, state: before })
         }
-        _ => async { Ok((restore(world, &save(world, survivor).await?).await?, served)) }.await,
-    };
-    match recovered {
-        Ok((members, revision)) => {
-            for machine in members {
-                let keys = read_all(clients, machine, revision).await.map(|response| response.kvs);
-                keys.into_iter().for_each(|keys| world.emit(Event::Recovered { revision, keys }));
+        _ => {
+            async {
+                let restored = restore(world, &save(world, survivor).await?).await?;
+                if restored.revision < served {
+                    return Err(format!(
+                        "`verify --save` keeps revision {}, but {served} was served",
+                        restored.revision
+                    ));
+                }
+                Ok(Recovered { state: before.or(restored.state), ..restored })
             }
+            .await
         }
-        Err(error) => world.fail(ViolationKind::Safety, "recovery", error),
+    };
+    if let Err(error) = async { check(clients, recovered?).await }.await {
+        world.fail(ViolationKind::Safety, "recovery", error);
     }
+}
+
+/// What a recovered cluster must have.
+struct Recovered {
+    members: Vec<MachineId>,
+    /// A revision of the lost cluster, and what `--bump-revision` has added to it.
+    revision: Revision,
+    bump: Revision,
+    /// The history, leases, users and roles, if they are known.
+    state: Option<StoreView>,
+}
+
+async fn check(clients: &Rc<Clients>, Recovered { members, revision, bump, state }: Recovered) -> Result<(), String> {
+    let world = clients.world();
+    for machine in members.iter().copied() {
+        let keys = read_all(clients, machine, revision + bump).await.map(|response| response.kvs);
+        keys.into_iter().for_each(|keys| world.emit(Event::Recovered { revision, keys }));
+        let Some(view) = world.lock().machines[machine].first_view.clone() else { continue };
+        if !view.members().map(machine_of).collect::<BTreeSet<_>>().into_iter().eq(members.iter().copied().map(Some)) {
+            return Err(format!("{machine} starts with other members than {members:?}"));
+        }
+        match &state {
+            _ if bump > 0 && view.compacted() != revision + bump => {
+                return Err(format!("{machine} starts compacted at {}, not {}", view.compacted(), revision + bump));
+            }
+            Some(state) if bump == 0 => compare_restored(state, &view).map_err(|why| format!("{machine}: {why}"))?,
+            _ => {}
+        }
+    }
+    let deadline = world.now() + world.plan.converge_within_ns;
+    while let Err(obstacle) = ending::probe(clients, members.clone()).await {
+        if world.now() > deadline {
+            return Err(format!("after the recovery, {obstacle}"));
+        }
+        sleep(200 * MS).await;
+    }
+    Ok(())
 }
 
 /// Returns those of `others` to which `machine` can connect.
@@ -90,16 +138,6 @@ async fn force_too_early(world: &Arc<World>, machine: MachineId, flags: Vec<Stri
             let detail = format!("{machine} did not refuse to force a cluster beside the old one: {exit:?}");
             world.fail(ViolationKind::Safety, "recovery", detail);
         }
-    }
-}
-
-/// Stops a member and runs `check-certs`, which must accept the certificates with which the member has worked.
-async fn check_certificates(world: &Arc<World>, machine: MachineId) {
-    Process::kill(world, machine, Death::Exit, "killed");
-    let check = ["check-certs", "--client=/own.crt", "--peer=/own.crt"].map(String::from).to_vec();
-    let arguments = [check, flags::identity(world, machine, ORIGINAL, &[machine]), flags::server(world, machine)];
-    if let Err(error) = command(world, machine, arguments.concat()).await {
-        world.fail(ViolationKind::Safety, "admission", error);
     }
 }
 
@@ -132,6 +170,7 @@ async fn command(world: &Arc<World>, machine: MachineId, arguments: Vec<String>)
 async fn save(world: &Arc<World>, machine: MachineId) -> Result<Vec<u8>, String> {
     let mut arguments = vec!["verify".into(), format!("/data/{ORIGINAL}"), "--save=/saved.db".into()];
     arguments.extend(world.settings.draw.is_multiple_of(2).then(|| "--write-out=json".into()));
+    arguments.extend(world.lock().machines[machine].key_flag());
     command(world, machine, arguments).await?;
     world.mark("server: saved a stopped member");
     let saved = world.lock().machines[machine].volume.contents("saved.db");
@@ -139,11 +178,14 @@ async fn save(world: &Arc<World>, machine: MachineId) -> Result<Vec<u8>, String>
 }
 
 /// Restores a backup on the machines of the initial members, and starts them. Each must first reject a corrupt copy.
-async fn restore(world: &Arc<World>, file: &[u8]) -> Result<Vec<MachineId>, String> {
+async fn restore(world: &Arc<World>, file: &[u8]) -> Result<Recovered, String> {
+    let (state, draw) = (restored_view(file)?, nth(world.settings.draw, 18));
+    let bump = if permille(draw, 250) { 1_000_000 + below(nth(draw, 0), 1 << 40) as Revision } else { 0 };
+    let revisions = [format!("--bump-revision={bump}"), format!("--mark-compacted={}", bump > 0)];
     let members: Vec<MachineId> = MachineId::first(world.plan.founders).collect();
     for machine in members.iter().copied() {
         let identity = flags::identity(world, machine, RESTORED, &members);
-        let arguments = [vec!["restore".into(), format!("/{BACKUP}")], identity.clone()].concat();
+        let arguments = [vec!["restore".into(), format!("/{BACKUP}")], identity.clone(), revisions.to_vec()].concat();
         let mut corrupt = file.to_vec();
         corrupt[below(nth(world.settings.draw, 300 + machine.word()), file.len() as u64) as usize] ^= 1;
         world.lock().machines[machine].volume.provision(BACKUP, &corrupt);
@@ -152,10 +194,11 @@ async fn restore(world: &Arc<World>, file: &[u8]) -> Result<Vec<MachineId>, Stri
         }
         world.lock().machines[machine].volume.provision(BACKUP, file);
         command(world, machine, arguments).await?;
+        world.lock().machines[machine].cluster = RESTORED;
         serve(world, machine, identity);
     }
     world.mark("server: restored a cluster");
-    Ok(members)
+    Ok(Recovered { members, revision: state.revision(), bump, state: Some(state) })
 }
 
 /// Runs a member of the recovered cluster. Its first start is often interrupted, and then repeated.

@@ -6,12 +6,11 @@ use detcd_core::api::{Request, Status};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Outcome;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{nth, permille};
 use detcd_sim::workload;
 
 use crate::clients::{Clients, all_keys, probes};
-use crate::host::tcp::{Connection, EndState, PEER_PORT};
-use crate::world::{MS, SECOND, World, machine_of, sleep};
+use crate::host::tcp::{Connection, EndState};
+use crate::world::{MS, SECOND, State, World, machine_of, sleep};
 
 /// How long after convergence a member may take to replace a dead peer connection. It should notice one in 5 s, and a
 /// slow lookup or a dial of a dead address may still be under way.
@@ -19,8 +18,14 @@ const RELINK_TIME_MAX: u64 = 30 * SECOND;
 /// How long a member may take to notice that a client has vanished: two periods of TCP keepalive, and its own timeouts.
 const RELEASE_TIME_MAX: u64 = 100 * SECOND;
 /// The gauges that must be 0 without clients.
-const IDLE_GAUGES: [&str; 3] =
-    ["etcd_server_proposals_pending", "etcd_debugging_mvcc_watch_stream_total", "etcd_debugging_mvcc_watcher_total"];
+const IDLE_GAUGES: [&str; 6] = [
+    "etcd_server_proposals_pending",
+    "etcd_debugging_mvcc_watch_stream_total",
+    "etcd_debugging_mvcc_watcher_total",
+    "detcd_server_large_reads",
+    "detcd_server_large_reads_bytes",
+    r#"detcd_memory_part_bytes{part="connections"}"#,
+];
 
 /// Waits until every member has logged that it is ready, and every voter has served a write and a read.
 pub(crate) async fn converge(clients: &Rc<Clients>) {
@@ -45,7 +50,16 @@ async fn probe_all(clients: &Rc<Clients>) -> Result<(), String> {
     if let Some(machine) = members.iter().find(|machine| !world.lock().machines[**machine].is_ready) {
         return Err(format!("{machine} has not logged that it is ready"));
     }
-    for machine in voters(world) {
+    if let Some(machine) = members.iter().find(|machine| !world.lock().machines[**machine].has_rewritten()) {
+        return Err(format!("{machine} has not rewritten its files under its active key"));
+    }
+    probe(clients, voters(world)).await?;
+    if members == world.members() { Ok(()) } else { Err("the members still change".into()) }
+}
+
+/// Makes a write and a read at each of these members.
+pub(crate) async fn probe(clients: &Clients, machines: Vec<MachineId>) -> Result<(), String> {
+    for machine in machines {
         let mut connection = clients.connect(machine, 0).await.ok_or(format!("{machine} accepts no client"))?;
         for request in [workload::probe_put(clients.new_op().0), Request::Range(all_keys(0))] {
             let name = request.name();
@@ -57,7 +71,7 @@ async fn probe_all(clients: &Rc<Clients>) -> Result<(), String> {
             }
         }
     }
-    if members == world.members() { Ok(()) } else { Err("the members still change".into()) }
+    Ok(())
 }
 
 /// Checks that each member has a live connection to every peer that it can dial, and no dead one.
@@ -68,11 +82,12 @@ pub(crate) async fn check_links(world: &World) {
 }
 
 fn broken_link(world: &World) -> Option<String> {
-    let (members, tcp) = (world.members(), &world.lock().tcp);
+    let (members, State { tcp, machines, .. }) = (world.members(), &*world.lock());
     let pairs = members.iter().flat_map(|from| members.iter().map(move |to| (*from, *to)));
     pairs.filter(|(from, to)| from != to && tcp.is_routed(Some(*from), *to)).find_map(|(from, to)| {
-        let is_theirs =
-            |it: &&Connection| it.port == PEER_PORT && it.ends.each_ref().map(|end| end.site) == [Some(from), Some(to)];
+        let is_theirs = |it: &&Connection| {
+            it.port == machines[to].peer_port && it.ends.each_ref().map(|end| end.site) == [Some(from), Some(to)]
+        };
         let is_live =
             |it: &Connection| tcp.carries(it) && it.ends.iter().all(|end| end.state == EndState::Open && !end.has_eof);
         let held: Vec<&Connection> =
@@ -85,10 +100,11 @@ fn broken_link(world: &World) -> Option<String> {
     })
 }
 
-/// Disconnects all clients, and checks that the members release what they had for them.
-pub(crate) async fn check_leaks(clients: &Rc<Clients>) {
+/// Disconnects all clients, and checks that the members release what they had for them. If the clients' host `crashes`,
+/// the members are not told.
+pub(crate) async fn check_leaks(clients: &Rc<Clients>, crashes: bool) {
     let world = clients.world();
-    world.lock().tcp.close_clients(permille(nth(world.settings.draw, 0), 200), world.now());
+    world.lock().tcp.close_clients(crashes, world.now());
     let deadline = world.now() + RELEASE_TIME_MAX;
     while let Some(leak) = find_leak(clients).await {
         if world.now() > deadline {
@@ -114,8 +130,13 @@ async fn find_leak(clients: &Rc<Clients>) -> Option<String> {
         let Some((_, metrics)) = probes::get(clients, machine, "/metrics").await else {
             return Some(format!("{machine} does not answer /metrics"));
         };
-        if let Some(gauge) = IDLE_GAUGES.iter().find(|gauge| !metrics.contains(&format!("\n{gauge} 0\n"))) {
+        if let Some(gauge) = IDLE_GAUGES.iter().find(|gauge| probes::metric(&metrics, gauge) != Some(0.0)) {
             return Some(format!("{gauge} of {machine} is not 0 without clients"));
+        }
+        let [begun, ended] =
+            ["started", "handled"].map(|it| probes::metric(&metrics, &format!("grpc_server_{it}_total")));
+        if begun.unwrap_or(0.0) != ended.unwrap_or(0.0) {
+            return Some(format!("{machine} counts calls as open without clients"));
         }
     }
     None

@@ -3,16 +3,21 @@
 use std::time::Duration;
 
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::weather::{below, nth};
+use rcgen::PublicKeyData as _;
 
-use crate::host::tcp::{CLIENT_PORT, METRICS_PORT, PEER_PORT};
+use crate::host::memory::{LIMIT_BYTES, MemoryLimit};
+use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
+use crate::pki::{self, CLIENT_HOST, Key, KeyKind};
 use crate::world::{World, host_name};
 
 /// The name of the first cluster of a run: its token, and the name of its directories.
 pub(crate) const ORIGINAL: &str = "original";
 
+const ROTATION: &str = r#"log-rotation-config-json={"maxsize":1,"maxbackups":2,"maxage":3,"compress":true}"#;
+
 pub(crate) fn peer_url(world: &World, machine: MachineId) -> String {
-    format!("{}://{}:{PEER_PORT}", world.settings.scheme(), host_name(machine))
+    format!("{}://{}:{}", world.settings.scheme(), host_name(machine), world.lock().machines[machine].peer_port)
 }
 
 /// Returns the lifetime of tokens. The flags take whole seconds.
@@ -29,6 +34,7 @@ pub(crate) fn identity(world: &World, machine: MachineId, cluster: &str, members
         format!("--initial-advertise-peer-urls={}", peer_url(world, machine)),
     ];
     flags.extend(world.settings.has_wal_dir(machine).then(|| format!("--wal-dir=/wal/{cluster}")));
+    flags.extend(world.lock().machines[machine].key_flag());
     let is_founder = cluster == ORIGINAL && machine.place() < world.plan.founders;
     let listed: Vec<String> = members.iter().map(|member| format!("{member}={}", peer_url(world, *member))).collect();
     flags.push(match is_founder && world.settings.has_discovery {
@@ -41,14 +47,13 @@ pub(crate) fn identity(world: &World, machine: MachineId, cluster: &str, members
 /// Returns the remaining flags of a server.
 pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
     let (node, scheme) = (&world.plan.nodes[machine], world.settings.scheme());
-    let has = |number: u64, odds| {
-        !world.settings.is_for_program && permille(nth(world.settings.draw, 1_000 * number + machine.word()), odds)
-    };
+    let has = |number, odds| world.settings.has(machine, number, odds);
+    let peer_port = world.lock().machines[machine].peer_port;
     let real_address = world.settings.real_addresses.get(machine.place()).map(ToString::to_string);
     let client_address = real_address.unwrap_or_else(|| format!("{}:{CLIENT_PORT}", host_name(machine)));
     let ms = |duration: Duration| duration.as_millis();
     let mut flags = vec![
-        format!("--listen-peer-urls={scheme}://0.0.0.0:{PEER_PORT}"),
+        format!("--listen-peer-urls={scheme}://0.0.0.0:{peer_port}"),
         format!("--listen-client-urls={scheme}://0.0.0.0:{CLIENT_PORT}"),
         format!("--listen-metrics-urls=http://0.0.0.0:{METRICS_PORT}"),
         format!("--advertise-client-urls={scheme}://{client_address}"),
@@ -60,37 +65,86 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
         format!("--compaction-batch-limit={}", node.sweep_records),
         format!("--compaction-sleep-interval={}ms", ms(node.sweep_interval)),
         format!("--watch-progress-notify-interval={}ms", ms(node.watch_progress_interval)),
-        format!("--initial-corrupt-check={}", node.compares_itself),
+        format!("--compress-values={}", node.compresses_values),
         format!("--corrupt-check-time={}ms", ms(node.history_check_interval.unwrap_or_default())),
         format!("--auto-promote-learner={}", node.seeks_promotion),
         format!("--auth-token-ttl={}", token_ttl_s(world)),
         format!("--metrics={}", if has(1, 300) { "extensive" } else { "basic" }),
         "--bcrypt-cost=4".into(),
     ];
-    if !world.settings.is_for_program {
-        flags.extend(["--cors=http://console.sim".into(), format!("--host-whitelist={}", host_name(machine))]);
-    }
     flags.extend(world.settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
-    if let Some(interval) = node.compaction_check_interval {
-        flags.extend(["--compact-hash-check-enabled".into(), format!("--compact-hash-check-time={}ms", ms(interval))]);
+    let (checks_at_start, checks_compactions) = (node.compares_itself, node.compaction_check_interval.is_some());
+    flags.extend(node.compaction_check_interval.map(|time| format!("--compact-hash-check-time={}ms", ms(time))));
+    if has(5, 500) {
+        let gates = format!("InitialCorruptCheck={checks_at_start},CompactHashCheck={checks_compactions}");
+        flags.push(format!("--feature-gates=AllAlpha={},{gates}", has(6, 500)));
+    } else {
+        flags.push(format!("--initial-corrupt-check={checks_at_start}"));
+        flags.push(format!("--experimental-compact-hash-check-enabled={checks_compactions}"));
     }
-    if has(2, 300) {
-        flags.extend(["--grpc-keepalive-interval=5s", "--grpc-keepalive-timeout=5s"].map(String::from));
+    if !world.settings.is_for_program {
+        flags.extend(optional(world, machine));
     }
-    flags.extend(has(40, 300).then(|| "--enable-console".into()));
-    flags.extend(has(3, 300).then(|| "--warning-unary-request-duration=20ms".into()));
-    if world.settings.has_jwt {
-        let method = if permille(nth(world.settings.draw, 2), 500) { "EdDSA" } else { "HS256" };
-        flags.push(format!("--auth-token=jwt,sign-method={method},priv-key=/jwt.key,ttl={}s", token_ttl_s(world)));
+    flags.extend(security(world, machine));
+    flags
+}
+
+/// Returns the flags that the members lack if they serve a user's program.
+fn optional(world: &World, machine: MachineId) -> Vec<String> {
+    let has = |number, odds| world.settings.has(machine, number, odds);
+    let mut flags = vec!["--cors=http://console.sim".into(), format!("--host-whitelist={}", host_name(machine))];
+    let requires_encryption = world.lock().machines[machine].keys.as_ref().is_some_and(|keys| keys.is_required);
+    let choices: [(bool, &[&str]); 8] = [
+        (has(2, 300), &["grpc-keepalive-interval=5s", "grpc-keepalive-timeout=5s"]),
+        (has(3, 300), &["warning-unary-request-duration=20ms"]),
+        (has(7, 200), &["warning-apply-duration=0s"]),
+        (has(8, 200), &["log-level=warn", "log-outputs=/detcd.log", "enable-log-rotation", ROTATION]),
+        // etcd takes these values. They stand for the default, or are reduced to a limit, or have no effect.
+        (has(9, 200), &["max-concurrent-streams=0", "self-signed-cert-validity=0x1000", "pre-vote=false"]),
+        (has(10, 200), &["auto-compaction-mode=revision", "auto-compaction-retention=1h"]),
+        (world.settings.has_console(machine), &["enable-console"]),
+        (requires_encryption, &["encryption-required"]),
+    ];
+    flags.extend(choices.iter().filter(|it| it.0).flat_map(|it| it.1).map(|flag| format!("--{flag}")));
+    let has_limit = MemoryLimit::of(world, machine) == MemoryLimit::Flag;
+    flags.extend(has_limit.then(|| format!("--memory-limit-bytes={LIMIT_BYTES}")));
+    flags
+}
+
+/// Returns the signing method of JWTs, and the names and contents of its key files.
+pub(crate) fn jwt(world: &World) -> (&'static str, Vec<(&'static str, String)>) {
+    let pair =
+        |key: Key| vec![("priv-key", key.pem()), ("pub-key", pki::pem("PUBLIC KEY", &key.subject_public_key_info()))];
+    match below(nth(world.settings.draw, 17), 8) {
+        0..3 => ("HS256", vec![("priv-key", "a secret".into())]),
+        3..6 => ("EdDSA", pair(Key::new(KeyKind::Ed25519, 101))),
+        6 => ("RS256", pair(Key::new(KeyKind::Rsa, 101))),
+        _ => ("ES512", vec![("priv-key", pki::p521_pem())]),
     }
-    if world.settings.has_tls && has(4, 300) {
-        let suites = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
-        flags.extend(["--tls-max-version=TLS1.2", suites].map(String::from));
+}
+
+/// Returns the flags for tokens and TLS.
+fn security(world: &World, machine: MachineId) -> Vec<String> {
+    let (settings, mut flags) = (&world.settings, Vec::new());
+    if settings.has_jwt {
+        let (method, files) = jwt(world);
+        let files: String = files.iter().map(|(name, _)| format!(",{name}=/{name}")).collect();
+        flags.push(format!("--auth-token=jwt,sign-method={method}{files},ttl={}s", token_ttl_s(world)));
     }
-    for side in ["", "peer-"].into_iter().filter(|_| world.settings.has_tls) {
-        let crl = if side.is_empty() { "client-crl-file" } else { "peer-crl-file" };
+    if !settings.has_tls {
+        return flags;
+    }
+    if settings.has(machine, 4, 300) {
+        let suites = ["ECDSA", "RSA"].map(|key| format!("TLS_ECDHE_{key}_WITH_AES_128_GCM_SHA256")).join(",");
+        flags.extend(["--tls-max-version=TLS1.2".into(), format!("--cipher-suites={suites}")]);
+    }
+    for (side, crl) in [("", "client-crl-file"), ("peer-", "peer-crl-file")] {
         let files = ["cert-file=/own.crt", "key-file=/own.key", "trusted-ca-file=/ca.crt", "client-cert-auth"];
         flags.extend(files.map(|flag| format!("--{side}{flag}")).into_iter().chain([format!("--{crl}=/ca.crl")]));
+    }
+    if settings.has_allowed_hosts() {
+        let hosts: Vec<String> = world.plan.nodes.machines().map(host_name).chain([CLIENT_HOST.into()]).collect();
+        flags.push(format!("--client-cert-allowed-hostname={}", hosts.join(",")));
     }
     flags
 }
@@ -101,7 +155,11 @@ pub(crate) fn in_any_form(world: &World, machine: MachineId, flags: Vec<String>)
     match below(nth(world.settings.draw, 200 + machine.word()), 4) {
         0 => pairs.map(|(name, value)| format!("ETCD_{}={value}", name.to_uppercase().replace('-', "_"))).collect(),
         1 => {
-            world.lock().machines[machine].volume.provision("etcd.yaml", yaml(pairs).as_bytes());
+            let text = yaml(pairs);
+            // As Windows PowerShell saves it.
+            let utf16 = || format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let file: Vec<u8> = if world.settings.has(machine, 11, 300) { utf16() } else { text.clone().into() };
+            world.lock().machines[machine].volume.provision("etcd.yaml", &file);
             vec!["--config-file=/etcd.yaml".into()]
         }
         _ => flags,
@@ -112,11 +170,19 @@ pub(crate) fn in_any_form(world: &World, machine: MachineId, flags: Vec<String>)
 fn yaml<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let mut sections = ["", "client-transport-security:\n", "peer-transport-security:\n"].map(String::from);
     for (name, value) in pairs {
-        match name.strip_prefix("peer-") {
-            Some(name) => sections[2] += &format!("  {name}: {value}\n"),
-            None if name.ends_with("-file") => sections[1] += &format!("  {}: {value}\n", name.replace("client-", "")),
-            None => sections[0] += &format!("{name}: {value}\n"),
-        }
+        let (section, name) = match name {
+            _ if let Some(name) = name.strip_prefix("peer-") => (2, name),
+            "client-crl-file" => (1, "crl-file"),
+            "client-cert-allowed-hostname" => (1, "allowed-hostname"),
+            "cert-file" | "key-file" | "trusted-ca-file" | "client-cert-auth" => (1, name),
+            _ => (0, name),
+        };
+        let value = match name {
+            "allowed-hostname" | "cipher-suites" | "log-outputs" => format!("[{value}]"),
+            _ if value.starts_with(['{', '?']) => format!("'{value}'"),
+            _ => value.into(),
+        };
+        sections[section] += &format!("{}{name}: {value}\n", if section > 0 { "  " } else { "" });
     }
     sections.concat()
 }

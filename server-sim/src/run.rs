@@ -9,7 +9,7 @@ use detcd_sim::history::Nanos;
 use detcd_sim::plan::Plan;
 use detcd_sim::record::Sink;
 use detcd_sim::run::Turn;
-use detcd_sim::weather::{Weather, nth};
+use detcd_sim::weather::{Weather, nth, permille};
 use detcd_sim::{RunOptions, RunReport, Scenario};
 use tokio::runtime::{Builder, Runtime};
 use tracing::subscriber::DefaultGuard;
@@ -24,7 +24,7 @@ use crate::logs::Logs;
 use crate::nemesis::Nemesis;
 use crate::settings::Settings;
 use crate::world::World;
-use crate::{disaster, ending};
+use crate::{disaster, drills, ending};
 
 /// More polls than this without the clock advancing are a busy loop.
 const POLLS_PER_INSTANT_MAX: u64 = 1_000_000;
@@ -133,7 +133,9 @@ async fn script(world: Arc<World>) {
     clients.finish().await;
     world.emit(Event::HistoryEnded);
     clients::locks::abandon(&clients, nth(world.settings.draw, 3)).await;
-    ending::check_leaks(&clients).await;
+    ending::check_leaks(&clients, permille(nth(world.settings.draw, 0), 200)).await;
+    drills::run(&clients).await;
+    ending::check_leaks(&clients, false).await;
     if world.settings.has_disaster {
         disaster::recover(&clients).await;
     }

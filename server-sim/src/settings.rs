@@ -7,6 +7,8 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::{ServerSpec, Span};
 use detcd_sim::weather::{Choice, Weather, nth, permille};
 
+use crate::pki::KeyKind;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub spec: ServerSpec,
@@ -17,6 +19,9 @@ pub(crate) struct Settings {
     pub request_bytes_max: Option<u32>,
     pub has_tls: bool,
     pub has_intermediate_ca: bool,
+    /// The kinds of key of the root CA, and of the members and clients.
+    pub ca_key: KeyKind,
+    pub leaf_key: KeyKind,
     pub has_jwt: bool,
     pub has_discovery: bool,
     pub has_dead_addresses: bool,
@@ -50,6 +55,9 @@ impl Settings {
             request_bytes_max: None,
             has_tls: has(0, spec.tls_permille),
             has_intermediate_ca: has(12, 400),
+            ca_key: if has(13, 300) { KeyKind::draw(nth(draw, 14)) } else { KeyKind::Ed25519 },
+            // Only these have signatures of a fixed length.
+            leaf_key: if has(15, 100) { KeyKind::Rsa } else { KeyKind::Ed25519 },
             has_jwt: has(1, spec.jwt_permille),
             has_discovery: has(2, spec.discovery_permille),
             has_dead_addresses: has(3, spec.dead_address_permille),
@@ -68,6 +76,21 @@ impl Settings {
 
     pub fn has_wal_dir(&self, machine: MachineId) -> bool {
         permille(nth(self.draw, 100 + machine.word()), self.spec.wal_dir_permille.into())
+    }
+
+    /// Draws whether a member has the optional setting `number`, with these odds out of 1,000. The members that serve a
+    /// user's program have none.
+    pub fn has(&self, machine: MachineId, number: u64, odds: u64) -> bool {
+        !self.is_for_program && permille(nth(self.draw, 1_000 * number + machine.word()), odds)
+    }
+
+    pub fn has_console(&self, machine: MachineId) -> bool {
+        self.has(machine, 40, 500)
+    }
+
+    /// Returns whether the members accept only certificates for the hosts of the run.
+    pub fn has_allowed_hosts(&self) -> bool {
+        permille(nth(self.draw, 16), 300)
     }
 
     pub fn scheme(&self) -> &'static str {

@@ -5,23 +5,27 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::LogIndex;
-use detcd_core::{NodeStatus, Role};
+use detcd_core::{NodeStatus, Phase, Role, StoreView};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::clock::Clock;
 use detcd_sim::history::Nanos;
+use detcd_sim::key_file::KeyFile;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::network::Impairment;
 use detcd_sim::plan::Plan;
 use detcd_sim::weather::{Domain, Position, Weather};
 
 use crate::event::Event;
+use crate::flags::ORIGINAL;
+use crate::host::audit::{DiskAudit, FrameAudit};
 use crate::host::executor::{Owner, Scheduler};
-use crate::host::tcp::Tcp;
+use crate::host::process::Process;
+use crate::host::tcp::{PEER_PORT, Tcp};
 use crate::host::volume::Volume;
 use crate::program::tap::Tap;
 use crate::settings::Settings;
@@ -72,6 +76,7 @@ pub(crate) struct State {
     pub impairments: BTreeMap<(u64, Option<MachineId>), Impairment>,
     /// The newest member list that any node has applied, with its index.
     pub roster: (LogIndex, Vec<pb::Member>),
+    pub frames: FrameAudit,
 }
 
 pub(crate) struct Draws {
@@ -84,10 +89,27 @@ pub(crate) struct Machine {
     pub clock: Clock,
     /// The running process.
     pub process: Option<Owner>,
+    /// The environment of the running process.
+    pub environment: Weak<Process>,
     /// How many processes have been started.
     pub boots: u32,
     /// The status of the running node.
     pub status: Option<NodeStatus>,
+    /// The store after the node's last step, and whether that had applied its whole log and fsynced it.
+    pub view: StoreView,
+    pub is_settled: bool,
+    /// The first store with which a node had applied its whole log, since this was last reset.
+    pub first_view: Option<StoreView>,
+    /// Whether the running node has received a frame.
+    pub has_heard: bool,
+    pub disk_audit: DiskAudit,
+    /// The name of the cluster whose data directory the member uses.
+    pub cluster: &'static str,
+    pub peer_port: u16,
+    /// The master keys, if the run has encryption.
+    pub keys: Option<KeyFile>,
+    /// How many `low-memory` faults are active.
+    pub memory_faults: u32,
     /// How many faults keep the member down, and how many pause it.
     pub downs: u32,
     pub pauses: u32,
@@ -105,6 +127,18 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    /// Records the state of the node after a step.
+    pub fn follow(&mut self, status: &NodeStatus, view: &StoreView) {
+        if status.phase == Phase::Serving {
+            if status.applied == status.last {
+                self.first_view.get_or_insert_with(|| view.clone());
+            }
+            self.view = view.clone();
+            self.is_settled = status.applied == status.last && status.durable == status.last;
+            self.retire_keys();
+        }
+    }
+
     /// Sends SIGTERM to the running process, if there is one.
     pub fn terminate(&mut self, now: Nanos) {
         self.signals.iter().for_each(|signals| _ = signals.send(()));
@@ -126,8 +160,18 @@ impl World {
             volume: Volume::new(id, plan.disk),
             clock: Clock::new(0, 0, plan.clock_ppm[id]),
             process: None,
+            environment: Weak::new(),
             boots: 0,
             status: None,
+            view: StoreView::default(),
+            is_settled: false,
+            first_view: None,
+            has_heard: false,
+            disk_audit: DiskAudit::default(),
+            cluster: ORIGINAL,
+            peer_port: PEER_PORT,
+            keys: None,
+            memory_faults: 0,
             downs: 0,
             pauses: 0,
             slowed_until: 0,
@@ -143,6 +187,7 @@ impl World {
             tcp: Tcp::new(&plan, &settings, weather),
             impairments: BTreeMap::new(),
             roster: Default::default(),
+            frames: FrameAudit::default(),
         };
         let (scheduler, began) = (Scheduler::default(), tokio::time::Instant::now());
         let (tap, is_over, events) = Default::default();

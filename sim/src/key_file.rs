@@ -16,7 +16,7 @@ pub struct KeyFile {
 }
 
 /// Expands a number to the bytes of a key.
-pub(crate) fn key_bytes(number: u64) -> [u8; KEY_BYTES] {
+pub fn key_bytes(number: u64) -> [u8; KEY_BYTES] {
     [0, 1, 2, 3].map(|word| nth(number, word).to_le_bytes()).as_flattened().try_into().expect("four words")
 }
 
@@ -27,7 +27,8 @@ impl KeyFile {
         Keyring { active: self.active.as_ref().map(key), previous, rejects_plaintext: self.is_required }
     }
 
-    pub(crate) fn active_id(&self) -> Option<KeyId> {
+    /// Returns the ID of the active key, or `None` for plaintext.
+    pub fn active_id(&self) -> Option<KeyId> {
         self.active.map(|number| MasterKey::new(&key_bytes(number)).id())
     }
 

@@ -85,12 +85,12 @@ impl Plan {
     }
 
     /// Returns whether a member may be low on memory. Before cluster version 5, it then raises NOSPACE.
-    pub(crate) fn has_low_memory(&self) -> bool {
+    pub fn has_low_memory(&self) -> bool {
         self.faults.iter().any(|fault| fault.kind == crate::scenario::FaultKind::LowMemory)
     }
 
     /// Returns whether members have encryption keys. They keep them if the shrinker removes all key changes.
-    pub(crate) fn has_encryption(&self) -> bool {
+    pub fn has_encryption(&self) -> bool {
         self.templates.iter().any(|fault| fault.kind == crate::scenario::FaultKind::KeyChange)
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 /// An invalid JSON value: the path to it, and a description of the problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct JsonError {
+pub struct JsonError {
     /// The dotted path to the invalid value; empty for the top-level value.
     path: String,
     what: String,
@@ -39,7 +39,7 @@ impl std::fmt::Display for JsonError {
 }
 
 /// A type that has a JSON representation in history files.
-pub(super) trait Json: Sized {
+pub trait Json: Sized {
     /// Returns whether this is the default value, which is omitted from files.
     fn is_default(&self) -> bool;
 
@@ -47,6 +47,9 @@ pub(super) trait Json: Sized {
     fn to_json(&self) -> Value;
 
     /// Parses the value from JSON.
+    ///
+    /// # Errors
+    /// Returns the path and a description of the first invalid value.
     fn from_json(value: &Value) -> Result<Self, JsonError>;
 }
 

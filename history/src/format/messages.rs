@@ -67,6 +67,8 @@ message! {
         key, range_end, start_revision, progress_notify, filters: [pb::watch_create_request::FilterType], prev_kv,
         watch_id, fragment,
     }
+    pb::WatchCancelRequest { watch_id }
+    pb::WatchProgressRequest {}
     pb::WatchResponse {
         header, watch_id, created, canceled, compact_revision, cancel_reason, fragment, events,
     }
@@ -115,6 +117,9 @@ one_of! {
     pb::ResponseOp, response: pb::response_op::Response {
         ResponseRange = "response_range", ResponsePut = "response_put",
         ResponseDeleteRange = "response_delete_range", ResponseTxn = "response_txn",
+    }
+    pb::WatchRequest, request_union: pb::watch_request::RequestUnion {
+        CreateRequest = "create_request", CancelRequest = "cancel_request", ProgressRequest = "progress_request",
     }
 }
 

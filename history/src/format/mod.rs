@@ -22,6 +22,7 @@ use detcd_sim::history::{HistoryEvent, Nanos};
 use detcd_sim::scenario::FaultKind;
 
 pub(crate) use gaps::{Gaps, Part, parts};
+pub use json::{Json, JsonError};
 pub use line::{event_to_json, outcome_of_error};
 pub use read::Reader;
 

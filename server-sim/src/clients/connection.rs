@@ -10,9 +10,12 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth, permille};
 use etcd_client::{Channel, Client, ConnectOptions};
 use http::{Request, Uri};
-use hyper::client::conn::http2;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 use tonic::body::Body;
@@ -24,7 +27,7 @@ use crate::host::socket::{self, TcpStream};
 use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
 use crate::world::{MS, host_name, within};
 
-pub(super) type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub(crate) type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// One HTTP/2 connection to a member. To the checkers, each connection is a client of its own.
 pub(crate) struct Connection {
@@ -98,7 +101,17 @@ impl Clients {
 
     /// Opens a connection to the client port, with TLS if the run has it.
     pub(super) async fn open(&self, machine: MachineId, tls: &ClientConfig, protocol: &[u8]) -> Option<Transport> {
-        let stream = self.open_tcp(machine, CLIENT_PORT).await?;
+        self.open_port((machine, CLIENT_PORT), tls, protocol).await
+    }
+
+    /// Like [`Clients::open`], for any port.
+    pub async fn open_port(
+        &self,
+        (machine, port): (MachineId, u16),
+        tls: &ClientConfig,
+        protocol: &[u8],
+    ) -> Option<Transport> {
+        let stream = self.open_tcp(machine, port).await?;
         if !self.world().settings.has_tls {
             return Some(Either::Left(stream));
         }
@@ -108,4 +121,20 @@ impl Clients {
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
         Some(Either::Right(Box::new(within(self.timeout(), handshake).await?.ok()?)))
     }
+}
+
+/// Sends one request on a new HTTP/1.1 connection.
+pub(super) async fn over_http1(
+    transport: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    mut request: Request<Body>,
+) -> Option<http::Response<Incoming>> {
+    let (mut sender, driver) = http1::handshake(TokioIo::new(transport)).await.ok()?;
+    spawn(async move { drop(driver.with_upgrades().await) });
+    *request.uri_mut() = request.uri().path_and_query()?.clone().into();
+    sender.send_request(request).await.ok()
+}
+
+/// Returns the body of a response, or `None` if it is incomplete.
+pub(crate) async fn text_of(response: http::Response<Incoming>) -> Option<String> {
+    Some(String::from_utf8_lossy(&response.into_body().collect().await.ok()?.to_bytes()).into_owned())
 }

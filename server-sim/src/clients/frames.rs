@@ -8,13 +8,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Clients;
 use super::connection::Transport;
-use crate::world::{Machine, host_name, within};
+use crate::world::{Machine, SECOND, host_name, within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 pub(super) const GRPC: (&str, &str) = ("content-type", "application/grpc");
 /// The initial flow control window of a connection.
 const WINDOW_BYTES: usize = 65_535;
+/// More than the window that a member grants a connection, and how long it may take to grant more.
+const SPENT_BYTES: usize = 5 << 20;
+const SPEND_TIME_MAX: u64 = 20 * SECOND;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -172,7 +175,7 @@ async fn reaction(transport: &mut Transport) -> Option<Reaction> {
 }
 
 /// Makes one call, whose frames are unusual or end with an illegal one.
-pub(super) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+pub(crate) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
     let process = clients.world().lock().machines[machine].process;
     let (mut transport, is_compressed) = (clients.open(machine, &clients.tls, b"h2").await?, permille(draw, 300));
     let (rest, expected) = match ILLEGAL.get(below(nth(draw, 20), 2 * ILLEGAL.len() as u64) as usize) {
@@ -225,6 +228,42 @@ pub(super) async fn exhaust_windows(clients: &Clients, machine: MachineId, draw:
     }
     if received.iter().sum::<usize>() == WINDOW_BYTES {
         clients.world().mark("server: a connection's flow control window was exhausted");
+    }
+    Some(())
+}
+
+/// Sends more than the member's connection window, in calls that it refuses, fails or loses to a reset. Returns `None`
+/// unless the member gives all that flow control credit back.
+pub(crate) async fn spend_window(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+    const PATHS: [&str; 5] = [HEALTH, "/no.Service/Call", "/etcdserverpb.Watch/Watch", "/v3/kv/range", "/nothing"];
+    let path = PATHS[below(nth(draw, 0), PATHS.len() as u64) as usize];
+    let host = host_name(machine);
+    let block = header_block("POST", path, &[if path.contains('.') { GRPC } else { (":authority", &host) }]);
+    // The announced message is short and invalid, incomplete, or too large.
+    let announced = [1u32, 1 << 20, 1 << 30][below(nth(draw, 1), 3) as usize];
+    let (data_bytes, padding) = [(16_000, 0), (8_000, 200), (5, 255)][below(nth(draw, 2), 3) as usize];
+    let mut payload = [&[padding, 0][..], &announced.to_be_bytes()].concat();
+    payload.resize(1 + data_bytes + usize::from(padding), 0);
+    let (mut transport, mut window) = (clients.open(machine, &clients.tls, b"h2").await?, WINDOW_BYTES);
+    let mut unsent = [PREFACE, &encode((SETTINGS, 0, 0, b""))].concat();
+    for stream in (1..).step_by(2).take(SPENT_BYTES / WINDOW_BYTES) {
+        unsent.extend(encode((HEADERS, END_HEADERS, stream, &block)));
+        for _ in 0..WINDOW_BYTES / payload.len() {
+            while window < payload.len() {
+                within(SPEND_TIME_MAX, write(&mut transport, &std::mem::take(&mut unsent))).await??;
+                if let (WINDOW_UPDATE, _, 0, credit) = within(SPEND_TIME_MAX, read(&mut transport)).await?? {
+                    window += u32::from_be_bytes(*credit.first_chunk()?) as usize;
+                }
+            }
+            window -= payload.len();
+            unsent.extend(encode((DATA, PADDED, stream, &payload)));
+        }
+        let end = if permille(nth(draw, 3), 500) {
+            (RST_STREAM, 0, stream, &[0, 0, 0, 8][..])
+        } else {
+            (DATA, END_STREAM, stream, &[][..])
+        };
+        unsent.extend(encode(end));
     }
     Some(())
 }

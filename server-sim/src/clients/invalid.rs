@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth};
-use http::header::{AUTHORIZATION, HOST};
+use http::header::HOST;
 use http_body_util::{BodyExt as _, Full};
 use tonic::body::Body;
 
 use super::Clients;
+use super::connection::over_http1;
 use super::frames::GRPC;
-use super::gateway::{log_in, over_http1};
+use super::raw::Protocol;
 use crate::world::{host_name, within};
 
 type Fields = &'static [(&'static str, &'static str)];
@@ -67,8 +68,8 @@ pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Opt
     let mut request = request.body(Body::new(Full::new(Bytes::from_static(body)))).expect("a valid request");
     let exchange = async {
         let mut connection = clients.connect_anonymously(machine, draw, &clients.tls).await?;
-        if let Some(token) = log_in(clients, &mut connection).await? {
-            request.headers_mut().insert(AUTHORIZATION, token.parse().expect("a token is ASCII"));
+        for (name, token) in clients.session_on(&connection, Protocol::JsonOverHttp2).authorized().await.ok()?.fields {
+            request.headers_mut().insert(name, token.parse().expect("a token is ASCII"));
         }
         let response = if fields.contains(&GRPC) {
             connection.http.send_request(request).await.ok()?

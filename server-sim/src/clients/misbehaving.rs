@@ -16,9 +16,9 @@ use http_body_util::StreamBody;
 use tokio::io::AsyncWriteExt as _;
 use tonic::body::Body;
 
-use super::Clients;
+use super::{Clients, peer_port};
 use crate::host::tcp::PEER_PORT;
-use crate::pki::{Authority, EXCLUDED_HOST, FOREVER, REVOKED};
+use crate::pki::{Defect, Key, KeyKind, Subject};
 use crate::world::{SECOND, sleep, within};
 
 /// A client's first bytes, of which it sends only a part, or which make no sense.
@@ -61,25 +61,30 @@ async fn babble(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> 
     Some(())
 }
 
-/// Tries a certificate that no member may accept.
+/// Tries a certificate that no member may accept, on the client port or the peer port.
 async fn intrude(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
-    let (world, ca) = (clients.world(), &clients.cluster.ca);
-    let (what, identity) = match below(nth(draw, 11), 7) {
-        0 => ("no certificate", None),
-        1 => ("a revoked certificate", Some(ca.issue(REVOKED, Vec::new(), FOREVER))),
-        2 => ("a certificate of another CA", Some(Authority::new(102, false).issue(51, Vec::new(), FOREVER))),
-        3 => ("a server's certificate", Some(ca.issue_for_server(51))),
-        number @ (4 | 5) if world.settings.has_intermediate_ca => {
-            let host = if number == 4 { EXCLUDED_HOST } else { "client.example" };
-            ("a name that its CA must not certify", Some(ca.issue(51, vec![host.into()], FOREVER)))
+    let (world, ca, is_peer) = (clients.world(), &clients.cluster.ca, permille(nth(draw, 12), 400));
+    let (subject, defect) = (Subject::client(&world.settings), Defect::draw(world, is_peer, nth(draw, 13)));
+    let (what, identity) = match below(nth(draw, 11), 12) {
+        0 => ("no certificate".into(), None),
+        1 => {
+            let mut stolen = ca.issue(&Subject { key: KeyKind::Ed25519, ..subject }, None);
+            stolen.key = Key::new(KeyKind::Ed25519, 51);
+            ("a certificate whose key it lacks".into(), Some(stolen))
         }
-        _ => ("an expired certificate", Some(ca.issue(51, Vec::new(), world.now().checked_sub(SECOND)?))),
+        _ => (format!("a certificate with the defect {defect:?}"), Some(ca.issue(&subject, Some(defect)))),
     };
-    let mut connection = clients.connect_anonymously(machine, 0, &ca.client_config(world, identity)).await?;
-    let request = http::Request::post(format!("{}/v3/maintenance/status", clients.origin(machine)));
-    let request = request.body(Body::empty()).expect("a valid request");
-    within(clients.timeout(), connection.http.send_request(request)).await?.ok()?;
-    world.fail(ViolationKind::Safety, "admission", format!("{machine} answered a client with {what}"));
+    let tls = ca.client_config(world, identity);
+    if is_peer {
+        peer_port::greet(clients, machine, &tls, peer_port::MEMBER_LIST_REQUEST).await?;
+    } else {
+        let mut connection = clients.connect_anonymously(machine, 0, &tls).await?;
+        let request = http::Request::post(format!("{}/v3/maintenance/status", clients.origin(machine)));
+        let request = request.body(Body::empty()).expect("a valid request");
+        within(clients.timeout(), connection.http.send_request(request)).await?.ok()?;
+    }
+    let who = if is_peer { "peer" } else { "client" };
+    world.fail(ViolationKind::Safety, "admission", format!("{machine} answered a {who} with {what}"));
     Some(())
 }
 

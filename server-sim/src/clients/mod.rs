@@ -2,16 +2,18 @@
 
 mod connection;
 mod errors;
-mod frames;
+pub(crate) mod frames;
 mod gateway;
 mod invalid;
 pub(crate) mod locks;
 mod messages;
 mod misbehaving;
 mod operator;
+pub(crate) mod peer_port;
 pub(crate) mod probes;
-mod streams;
-mod users;
+pub(crate) mod raw;
+pub(crate) mod streams;
+pub(crate) mod users;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -26,11 +28,12 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth, permille};
 use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
 
-pub(crate) use self::connection::Connection;
+pub(crate) use self::connection::{Connection, text_of};
 use crate::check::founder_id;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::host::executor::spawn;
+use crate::pki::Subject;
 use crate::world::{MS, SECOND, World, sleep, within};
 
 /// Operations that are not in the plan are numbered from here on.
@@ -42,7 +45,7 @@ pub(crate) struct Clients {
     pub cluster: Rc<Cluster>,
     /// The file of the last complete backup.
     pub last_backup: RefCell<Option<Arc<[u8]>>>,
-    tls: rustls::ClientConfig,
+    pub tls: rustls::ClientConfig,
     /// What each client of the plan has seen.
     seen: Vec<RefCell<Seen>>,
     /// The last number that was given to an operation, connection or watcher.
@@ -108,7 +111,7 @@ async fn admin(clients: Rc<Clients>, draw: u64) {
 
 impl Clients {
     pub fn new(cluster: &Rc<Cluster>) -> Rc<Clients> {
-        let identity = cluster.ca.issue(50, vec!["10.1.0.1".into()], crate::pki::FOREVER);
+        let identity = cluster.ca.issue(&Subject::client(&cluster.world.settings), None);
         Rc::new(Clients {
             cluster: Rc::clone(cluster),
             last_backup: RefCell::default(),
@@ -129,7 +132,8 @@ impl Clients {
     }
 
     pub fn may_have_alarms(&self) -> bool {
-        self.world().plan.has_quota() || self.world().plan.workload.mix.alarm > 0
+        let plan = &self.world().plan;
+        plan.has_quota() || plan.workload.mix.alarm > 0 || plan.has_low_memory()
     }
 
     /// Waits for the operations in flight. Afterwards, no client of the plan connects any more.
@@ -145,7 +149,7 @@ impl Clients {
         self.returned(op, result.map_or(Outcome::Unknown, |result| self.outcome(result)))
     }
 
-    fn new_number(&self) -> u32 {
+    pub fn new_number(&self) -> u32 {
         self.number.update(|number| number + 1);
         self.number.get()
     }

@@ -9,7 +9,7 @@ use http_body_util::Full;
 use tonic::body::Body;
 
 use super::Clients;
-use super::gateway::{over_http1, text_of};
+use super::connection::{over_http1, text_of};
 use crate::event::Event;
 use crate::host::tcp::METRICS_PORT;
 use crate::world::{host_name, within};
@@ -60,6 +60,14 @@ pub(super) async fn probe(clients: &Clients, machine: MachineId, draw: u64) -> O
     let claim = claim.filter(|_| status == StatusCode::OK)?;
     clients.world().emit(Event::Ready { machine, asked_at: Some(asked_at), claim });
     Some(())
+}
+
+/// Returns the sum of the samples in `metrics` whose name and labels begin with `series`.
+pub(crate) fn metric(metrics: &str, series: &str) -> Option<f64> {
+    let value = |line: &str| {
+        line.strip_prefix(series).filter(|it| it.starts_with([' ', '{']))?.rsplit(' ').next()?.parse().ok()
+    };
+    metrics.lines().filter_map(value).reduce(|sum: f64, value| sum + value)
 }
 
 async fn grpc_health(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {

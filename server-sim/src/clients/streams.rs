@@ -29,7 +29,7 @@ impl Clients {
 }
 
 /// Reads a range with `RangeStream`. The history has it as one `Range`.
-pub(super) async fn range(
+pub(crate) async fn range(
     clients: &Clients,
     machine: MachineId,
     op: OpId,
@@ -80,7 +80,7 @@ pub(super) async fn many_ranges(clients: &Clients, machine: MachineId, draw: u64
 }
 
 /// Takes a backup, and checks it as `etcdctl snapshot save` does.
-pub(super) async fn backup(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+pub(crate) async fn backup(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
     let mut client = clients.connect(machine, draw).await?.client;
     let local = Some(etcd_client::GetOptions::new().with_serializable());
     let not_before = within(clients.timeout(), client.get("probe", local)).await?.ok()?.header()?.revision();

@@ -13,11 +13,11 @@ use crate::flags::token_ttl_s;
 use crate::world::{MS, SECOND, sleep, within};
 
 /// The user who may read the keys with this prefix, and nothing else.
-const GUEST: &str = "guest";
+pub(crate) const GUEST: &str = "guest";
 /// How often a client logs in while its password is being changed.
 const LOGINS_MAX: u32 = 8;
 
-pub(super) fn root() -> (String, String) {
+pub(crate) fn root() -> (String, String) {
     ("root".into(), "root's password".into())
 }
 

@@ -84,6 +84,9 @@ impl FileSystem for Process {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        if let Some(text) = self.kernel_file(path) {
+            return Ok(text.into());
+        }
         let name = self.resolve(path, true)?;
         self.on_volume(|volume| volume.contents(&name).map(Vec::from).ok_or(ErrorKind::NotFound.into()))
     }

@@ -1,8 +1,10 @@
 //! The simulated hosts: what a process has in place of an operating system.
 
-pub(crate) mod dns;
+pub(crate) mod audit;
+mod dns;
 pub(crate) mod executor;
 pub(crate) mod files;
+pub(crate) mod memory;
 pub(crate) mod process;
 pub(crate) mod socket;
 pub(crate) mod tcp;

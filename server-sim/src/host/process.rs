@@ -15,6 +15,7 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{Domain, below, nth, permille};
 use futures_util::future::BoxFuture;
 
+use super::audit::DiskAudit;
 use super::executor::{self, Owner};
 use super::socket::{self, Listener};
 use crate::event::Event;
@@ -47,8 +48,10 @@ impl Process {
         host.boots += 1;
         let owner = Owner { machine, boot: host.boots };
         assert!(host.process.replace(owner).is_none(), "{machine} already runs a process");
+        let process = Arc::new_cyclic(|this| Process { world: Arc::clone(world), owner, this: this.clone() });
+        (host.environment, host.disk_audit, host.has_heard) = (process.this.clone(), DiskAudit::default(), false);
         state.tcp.power_on(machine);
-        Arc::new_cyclic(|this| Process { world: Arc::clone(world), owner, this: this.clone() })
+        process
     }
 
     /// Ends the process on `machine`, if there is one. Its tasks are dropped when the running task yields.
@@ -174,11 +177,21 @@ impl Environment for Process {
 
     fn tune(&self, config: &mut NodeConfig) {
         let planned = &self.world.plan.nodes[self.owner.machine];
+        macro_rules! check {
+            ($($field:ident)+) => { $(if config.$field != planned.$field {
+                let (field, machine) = (stringify!($field), self.owner.machine);
+                let detail = format!("{machine} has {field} {:?} instead of {:?}", config.$field, planned.$field);
+                self.world.fail(ViolationKind::Safety, "flags", detail);
+            })+ };
+        }
+        check!(heartbeat_interval election_timeout checkpoint_entries catchup_entries sweep_interval compares_itself);
+        check!(history_check_interval compaction_check_interval watch_progress_interval seeks_promotion);
+        check!(compresses_values strict_reconfiguration learners_max txn_ops_max);
         macro_rules! copy {
             ($($field:ident)+) => { $(config.$field = planned.$field;)+ };
         }
         copy!(wal_segment_bytes wal_writes_in_flight_max wal_write_bytes_max wal_mark_interval_bytes wal_terms_ahead);
-        copy!(compresses_values compress_value_bytes_min compress_hot_bytes compress_step_bytes);
+        copy!(compress_value_bytes_min compress_hot_bytes compress_step_bytes);
         copy!(log_bytes_max checkpoint_growth_percent checkpoint_chunk_bytes append_bytes_max appends_in_flight_max);
         copy!(forwards_in_flight_max calls_waiting_max apply_lag_max uncommitted_bytes_max scan_keys_max healthy_after);
         copy!(lease_checkpoint_interval auto_compaction watch_batch_bytes watch_fragment_bytes watch_slice_events);
@@ -199,7 +212,9 @@ impl Environment for Process {
     }
 
     fn observe_input(&self, input: &Input) {
+        self.audit_input(input);
         let Input::Peer { from, frame } = input else { return };
+        self.on_machine(|machine| machine.has_heard = true);
         let state = self.world.lock();
         let sender = state.machines.by_machine().find(|(_, it)| it.status.is_some_and(|status| status.member == *from));
         sender.into_iter().for_each(|(machine, _)| self.world.emit(Event::Heard(machine, frame.len())));
@@ -207,6 +222,9 @@ impl Environment for Process {
 
     fn observe_step(&self, Step { status, view, outputs, .. }: &Step<'_>) {
         let Some(previous) = self.on_machine(|machine| machine.status.replace(**status)) else { return };
+        // The status of a node that has halted has no ID.
+        self.audit_effects(previous.map_or(status.member, |it| it.member.max(status.member)), &outputs.effects);
+        self.on_machine(|machine| machine.follow(status, view));
         let roster = &mut self.world.lock().roster;
         if previous.is_none_or(|previous| previous.members != status.members) && view.applied() > roster.0 {
             let is_simulated = |machine: MachineId| machine.place() < self.world.plan.nodes.count();

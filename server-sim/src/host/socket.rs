@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::executor::{Lineage, Owner};
 use super::process::Process;
-use super::tcp::{Backlog, EndId, EndState, PEER_PORT};
+use super::tcp::{Backlog, CLIENT_PORT, EndId, EndState, METRICS_PORT};
 use crate::event::Event;
 use crate::world::{SECOND, State, Stream, World, sleep};
 
@@ -96,7 +96,7 @@ impl Listen for Listener {
         ends[1].keepalive = Some(idle);
         let from = SocketAddr::new(ends[0].address, dialler_port(number));
         tcp.schedule(world.now() + idle, (number, 1));
-        if self.port != PEER_PORT {
+        if [CLIENT_PORT, METRICS_PORT].contains(&self.port) {
             world.scheduler.lock().lineage = Lineage::Acceptor;
         }
         Poll::Ready((Box::new(TcpStream { world: Arc::clone(world), id: (number, 1) }), from))

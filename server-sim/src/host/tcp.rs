@@ -23,6 +23,8 @@ use crate::world::{SECOND, address};
 
 pub(crate) const CLIENT_PORT: u16 = 2379;
 pub(crate) const PEER_PORT: u16 = 2380;
+/// The peer port of a member whose peer URL has been updated.
+pub(crate) const MOVED_PEER_PORT: u16 = 2390;
 pub(crate) const METRICS_PORT: u16 = 2381;
 /// How long data may stay unacknowledged without `TCP_USER_TIMEOUT`.
 pub(crate) const RETRIES_TIMEOUT: Nanos = 900 * SECOND;

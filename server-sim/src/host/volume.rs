@@ -135,7 +135,7 @@ impl Volume {
         }
     }
 
-    pub(super) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         self.drive.disk.files().map(String::from).collect()
     }
 

@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::host::process::{Death, Process};
 use crate::host::volume::Interrupt;
-use crate::pki::FOREVER;
+use crate::pki::Defect;
 use crate::world::{MS, SECOND, State};
 
 pub(super) struct Strike {
@@ -47,12 +47,12 @@ impl Strike {
         }
         match fault.kind {
             FaultKind::Crash | FaultKind::PowerLoss | FaultKind::NewAddress => self.crash().await,
-            FaultKind::CertificateExpiry => self.cluster.certify(machine, world.now()),
+            FaultKind::CertificateExpiry => self.cluster.certify(machine, Some(Defect::Expired(world.now()))),
             _ => self.apply(&mut world.lock()),
         }
         self.last_until(fault.end).await;
         match fault.kind {
-            FaultKind::CertificateExpiry => self.cluster.certify(machine, FOREVER),
+            FaultKind::CertificateExpiry => self.cluster.certify(machine, None),
             _ => self.revert(&mut world.lock()),
         }
         world.scheduler.resume();
@@ -139,6 +139,8 @@ impl Strike {
                 self.impair(state, Some(Impairment { loss_permille: 0, delay_ns: fault.strength * MS }))
             }
             FaultKind::ClientCut => state.tcp.hosts[self.machine].client_cuts += 1,
+            FaultKind::LowMemory => host.memory_faults += 1,
+            FaultKind::KeyChange => host.change_key(nth(fault.draw, self.machine.word())),
             FaultKind::SlowDns => host.dns_delays.push(fault.strength * MS),
             FaultKind::WrongDns => host.dns_errors.push(fault.draw),
             FaultKind::ConnectionReset
@@ -163,6 +165,7 @@ impl Strike {
             FaultKind::ClockSkew => host.clock.set_rate(world.now(), world.plan.clock_ppm[self.machine]),
             FaultKind::Loss | FaultKind::Delay => self.impair(state, None),
             FaultKind::ClientCut => state.tcp.hosts[self.machine].client_cuts -= 1,
+            FaultKind::LowMemory => host.memory_faults -= 1,
             FaultKind::SlowDns => _ = remove(&mut host.dns_delays, fault.strength * MS),
             FaultKind::WrongDns => _ = remove(&mut host.dns_errors, fault.draw),
             _ => state.tcp.remove_trap(fault.id),

@@ -1,82 +1,153 @@
-//! The certificates of a run. All keys are Ed25519, whose signatures have a fixed length. The lengths of TLS records
-//! therefore repeat from run to run, although ring draws real entropy for the key exchange.
+//! The certificates of a run, valid and defective. Handshakes use Ed25519 or RSA, whose signatures have a fixed length.
+//! The lengths of TLS records therefore repeat from run to run, although ring draws real entropy for the key exchange.
+
+mod keys;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_sim::history::Nanos;
+use detcd_sim::weather::below;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, CidrSubnet,
-    CrlDistributionPoint, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, KeyIdMethod,
-    KeyPair, KeyUsagePurpose, NameConstraints, RevokedCertParams, SanType,
+    CrlDistributionPoint, CustomExtension, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
+    KeyIdMethod, KeyUsagePurpose, NameConstraints, RevokedCertParams, SanType,
 };
 use rustls::client::Resumption;
-use rustls::pki_types::{PrivatePkcs8KeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore};
 use time::OffsetDateTime;
 
+pub(crate) use self::keys::{Key, KeyKind, p521_pem, pem};
+use crate::settings::Settings;
 use crate::world::{EPOCH, SECOND, World};
 
+/// The address of the clients' host.
+pub(crate) const CLIENT_HOST: &str = "10.1.0.1";
 /// The end of a certificate that outlasts every run.
-pub(crate) const FOREVER: Nanos = 365 * 86_400 * SECOND;
+const FOREVER: Nanos = 365 * 86_400 * SECOND;
 /// The serial number that the CRL lists.
-pub(crate) const REVOKED: u8 = 200;
+const REVOKED: u8 = 200;
 /// A name that an intermediate CA must not certify.
-pub(crate) const EXCLUDED_HOST: &str = "excluded.sim";
-
-/// A PKCS #8 Ed25519 key, up to its 32-byte seed.
-const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const EXCLUDED_HOST: &str = "excluded.sim";
 
 pub(crate) struct Authority {
-    root: CertifiedIssuer<'static, KeyPair>,
-    /// Issues the certificates, if the root does not. It may only certify names in the zone `sim`.
-    intermediate: Option<CertifiedIssuer<'static, KeyPair>>,
+    root: CertifiedIssuer<'static, Key>,
+    /// Issues the certificates, if the root does not. It may only certify names in the zone `sim`, under its policy.
+    intermediate: Option<CertifiedIssuer<'static, Key>>,
+}
+
+/// Whom a certificate is for.
+pub(crate) struct Subject {
+    /// Selects the key and the serial number.
+    pub number: u8,
+    pub key: KeyKind,
+    pub host: String,
+    /// The Common Name, which identifies a user.
+    pub user: Option<String>,
 }
 
 pub(crate) struct Identity {
-    /// The certificate, followed by that of the intermediate CA, if there is one.
-    pub chain: Vec<rcgen::Certificate>,
-    pub key: KeyPair,
+    /// The certificate, followed by those of its intermediate CAs.
+    chain: Vec<CertificateDer<'static>>,
+    pub key: Key,
 }
 
-pub(crate) fn key(number: u8) -> KeyPair {
-    let der = PrivatePkcs8KeyDer::from([&PKCS8_PREFIX[..], &[number; 32]].concat());
-    KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ED25519).expect("any seed is a key")
+/// A reason why no member may accept a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Defect {
+    /// It expired at this virtual time.
+    Expired(Nanos),
+    NotYetValid,
+    Revoked,
+    OtherCa,
+    BadSignature,
+    /// Its issuer has a valid certificate, but is not a CA.
+    IssuerIsLeaf,
+    /// It is only for signing code.
+    OtherPurpose,
+    UnknownCriticalExtension,
+    /// It also has a name that the intermediate CA excludes.
+    ExcludedName,
+    /// It also has a name outside the zone of the intermediate CA.
+    ForeignName,
+    /// It lacks the policy that the intermediate CA requires.
+    NoPolicy,
+    /// It is for another host than its holder's.
+    OtherHost,
+}
+
+impl Defect {
+    /// Draws a defect for which the run's members reject a certificate, on their peer ports or their client ports.
+    pub fn draw(world: &World, is_peer: bool, draw: u64) -> Defect {
+        use Defect::*;
+        let mut defects = vec![NotYetValid, Revoked, OtherCa, BadSignature, IssuerIsLeaf, OtherPurpose];
+        defects.push(UnknownCriticalExtension);
+        defects.extend(world.now().checked_sub(2 * SECOND).map(Expired));
+        defects.extend([ExcludedName, ForeignName, NoPolicy].iter().filter(|_| world.settings.has_intermediate_ca));
+        defects.extend((is_peer || world.settings.has_allowed_hosts()).then_some(OtherHost));
+        defects[below(draw, defects.len() as u64) as usize]
+    }
+}
+
+impl Subject {
+    pub fn client(settings: &Settings) -> Subject {
+        Subject { number: 50, key: settings.leaf_key, host: CLIENT_HOST.into(), user: None }
+    }
+}
+
+impl Identity {
+    pub fn chain_pem(&self) -> String {
+        self.chain.iter().map(|der| pem("CERTIFICATE", der)).collect()
+    }
 }
 
 fn date(at: Nanos) -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + EPOCH + Duration::from_nanos(at)
 }
 
-/// The subject has no Common Name, which would identify a user.
-fn params(number: u8, hosts: Vec<String>, until: Nanos) -> CertificateParams {
+fn params(number: u8, hosts: Vec<String>) -> CertificateParams {
     let mut params = CertificateParams::new(hosts).expect("these are host names");
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, format!("sim {number}"));
-    (params.not_before, params.not_after) = (date(0) - Duration::from_secs(3_600), date(until));
+    (params.not_before, params.not_after) = (date(0) - Duration::from_secs(3_600), date(FOREVER));
     params.serial_number = Some(u64::from(number).into());
     params
 }
 
 fn ca_params(number: u8, is_ca: BasicConstraints) -> CertificateParams {
-    let mut params = params(number, Vec::new(), FOREVER);
+    let mut params = params(number, Vec::new());
     (params.is_ca, params.key_usages) = (IsCa::Ca(is_ca), vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign]);
     params
 }
 
+/// Returns the extension certificatePolicies, with the policy 2.999.`number`.
+fn policy(number: u8) -> CustomExtension {
+    CustomExtension::from_oid_content(&[2, 5, 29, 32], vec![0x30, 7, 0x30, 5, 6, 3, 0x88, 0x37, number])
+}
+
 impl Authority {
     /// Creates a CA whose keys are `number` and, for the intermediate one, `number + 10`.
-    pub fn new(number: u8, has_intermediate: bool) -> Authority {
-        let root = CertifiedIssuer::self_signed(ca_params(number, BasicConstraints::Unconstrained), key(number));
-        let root = root.expect("valid parameters");
+    pub fn new(number: u8, kind: KeyKind, has_intermediate: bool) -> Authority {
+        let root = ca_params(number, BasicConstraints::Unconstrained);
+        let root = CertifiedIssuer::self_signed(root, Key::new(kind, number)).expect("valid parameters");
         let mut params = ca_params(number + 10, BasicConstraints::Constrained(0));
         let network = GeneralSubtree::IpAddress(CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8));
         params.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("sim".into()), network],
             excluded_subtrees: vec![GeneralSubtree::DnsName(EXCLUDED_HOST.into())],
         });
-        let intermediate = has_intermediate.then(|| CertifiedIssuer::signed_by(params, key(number + 10), &root));
+        // policyMappings maps the policy 1 to 2, and policyConstraints requires a policy.
+        let mapping = vec![0x30, 12, 0x30, 10, 6, 3, 0x88, 0x37, 1, 6, 3, 0x88, 0x37, 2];
+        params.custom_extensions = vec![
+            policy(1),
+            CustomExtension::from_oid_content(&[2, 5, 29, 33], mapping),
+            CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 3, 0x80, 1, 0]),
+        ];
+        let key = Key::new(KeyKind::Ed25519, number + 10);
+        let intermediate = has_intermediate.then(|| CertifiedIssuer::signed_by(params, key, &root));
         Authority { intermediate: intermediate.transpose().expect("valid parameters"), root }
     }
 
@@ -84,19 +155,45 @@ impl Authority {
         self.root.pem()
     }
 
-    /// Issues a certificate that is valid until the virtual time `until`. `number` selects its key and serial number.
-    pub fn issue(&self, number: u8, hosts: Vec<String>, until: Nanos) -> Identity {
-        self.sign(number, params(number, hosts, until))
+    /// Issues a certificate, which is valid unless it has a `defect`.
+    pub fn issue(&self, subject: &Subject, defect: Option<Defect>) -> Identity {
+        let mut params = self.leaf_params(subject);
+        let mut chain: Vec<CertificateDer<'static>> = self.intermediate.iter().map(|ca| ca.der().clone()).collect();
+        let (name, mut other_issuer) = (|host: &str| SanType::DnsName(host.try_into().expect("ASCII")), None);
+        match defect {
+            None | Some(Defect::BadSignature) => {}
+            Some(Defect::Expired(at)) => params.not_after = date(at),
+            Some(Defect::NotYetValid) => params.not_before = date(FOREVER / 2),
+            Some(Defect::Revoked) => params.serial_number = Some(u64::from(REVOKED).into()),
+            Some(Defect::OtherCa) => return Authority::new(102, KeyKind::Ed25519, false).issue(subject, None),
+            Some(Defect::IssuerIsLeaf) => {
+                let mut leaf = self::params(60, Vec::new());
+                leaf.is_ca = IsCa::ExplicitNoCa;
+                let issuer = CertifiedIssuer::signed_by(leaf, Key::new(KeyKind::Ed25519, 60), &self.root);
+                chain = vec![other_issuer.insert(issuer.expect("valid parameters")).der().clone()];
+            }
+            Some(Defect::OtherPurpose) => params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning],
+            Some(Defect::UnknownCriticalExtension) => {
+                let mut extension = CustomExtension::from_oid_content(&[2, 999, 3], vec![5, 0]);
+                extension.set_criticality(true);
+                params.custom_extensions.push(extension);
+            }
+            Some(Defect::ExcludedName) => params.subject_alt_names.push(name(EXCLUDED_HOST)),
+            Some(Defect::ForeignName) => params.subject_alt_names.push(name("client.example")),
+            Some(Defect::NoPolicy) => params.custom_extensions.clear(),
+            Some(Defect::OtherHost) => params.subject_alt_names = vec![name("elsewhere.sim")],
+        }
+        let key = Key::new(subject.key, subject.number);
+        let issuer = other_issuer.as_ref().or(self.intermediate.as_ref()).unwrap_or(&self.root);
+        let mut der = params.signed_by(&key, issuer).expect("valid parameters").der().to_vec();
+        *der.last_mut().expect("it ends with the signature") ^= u8::from(defect == Some(Defect::BadSignature));
+        chain.insert(0, der.into());
+        Identity { chain, key }
     }
 
-    /// Issues a certificate that is only for servers.
-    pub fn issue_for_server(&self, number: u8) -> Identity {
-        let mut params = params(number, Vec::new(), FOREVER);
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.sign(number, params)
-    }
-
-    fn sign(&self, number: u8, mut params: CertificateParams) -> Identity {
+    fn leaf_params(&self, subject: &Subject) -> CertificateParams {
+        let mut params = params(subject.number, vec![subject.host.clone()]);
+        subject.user.iter().for_each(|user| params.distinguished_name.push(DnType::CommonName, user.as_str()));
         if self.intermediate.is_some() {
             // The extensions that a company's PKI usually adds.
             let text = |text: &str| text.try_into().expect("ASCII");
@@ -104,14 +201,11 @@ impl Authority {
             params.subject_alt_names.push(SanType::Rfc822Name(text("operator@cluster.sim")));
             params.crl_distribution_points.push(CrlDistributionPoint { uris: vec!["http://ca.sim/crl".into()] });
             params.key_usages.push(KeyUsagePurpose::DigitalSignature);
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            params.custom_extensions.push(policy(2));
             params.use_authority_key_identifier_extension = true;
         }
-        let (key, issuer) = (key(number), self.intermediate.as_ref().unwrap_or(&self.root));
-        let certificate = params.signed_by(&key, issuer).expect("valid parameters");
-        Identity {
-            chain: [certificate].into_iter().chain(self.intermediate.iter().map(|ca| ca.as_ref().clone())).collect(),
-            key,
-        }
+        params
     }
 
     pub fn crl_pem(&self) -> String {
@@ -137,13 +231,15 @@ impl Authority {
         let mut provider = rustls::crypto::ring::default_provider();
         // The other groups would take most of the CPU time of a run.
         provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
+        let keys = provider.key_provider;
         let builder = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(WallClock(Arc::clone(world))));
         let builder =
             builder.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);
         let mut config = match identity {
             Some(Identity { chain, key }) => {
-                let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-                builder.with_client_auth_cert(chain.into_iter().map(Into::into).collect(), key).expect("the key fits")
+                // Unlike `with_client_auth_cert`, this also takes defective certificates and foreign keys.
+                let key = keys.load_private_key(key.der).expect("ring supports the key");
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
             }
             None => builder.with_no_client_auth(),
         };

@@ -12,7 +12,7 @@ pub(crate) fn is_supported(kind: FaultKind, is_rust_test: bool) -> bool {
     match kind {
         FaultKind::ProgramPause | FaultKind::ProgramCrash => is_rust_test,
         FaultKind::CertificateExpiry => false,
-        _ => kind.is_of_server_level() || kind.is_for_programs(),
+        _ => kind.is_allowed_with_programs(),
     }
 }
 

@@ -303,8 +303,18 @@ impl Disk {
     }
 
     /// Reads what the running system sees of a file, which is nothing if it does not exist.
-    pub(crate) fn peek(&self, file: &str, offset: u64, len: u64) -> Bytes {
+    pub fn peek(&self, file: &str, offset: u64, len: u64) -> Bytes {
         self.names.get(file).map(|inode| self.inodes[inode].live.read(offset, len)).unwrap_or_default()
+    }
+
+    /// Like [`Disk::peek`], but reads only the contents that every crash leaves.
+    pub fn peek_durable(&self, file: &str, offset: u64, len: u64) -> Bytes {
+        self.names.get(file).map(|inode| self.inodes[inode].durable.read(offset, len)).unwrap_or_default()
+    }
+
+    /// Returns whether the last creation, rename or removal of this name is durable.
+    pub fn is_name_durable(&self, file: &str) -> bool {
+        self.names.get(file) == self.durable_names.get(file)
     }
 
     /// Returns the size of a file in bytes, if it exists.

@@ -30,14 +30,18 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 
 /// Draws the fault templates of a server-level run: some of any kind, and some that only this level has.
 pub(crate) fn of_server_level(draw: u64, nodes: u64) -> Vec<FaultSpec> {
-    let all: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_server_level()).collect();
+    let mut all: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_server_level()).collect();
+    all.retain(|kind| !matches!(kind, FaultKind::LowMemory | FaultKind::KeyChange));
     let mut own: Vec<FaultKind> = all.iter().copied().filter(|kind| !kind.is_of_core_level()).collect();
     own.extend([FaultKind::Restart, FaultKind::Restart, FaultKind::Crash]);
     let drawn = (0..3 + below(nth(draw, 0), 4)).map(|n| {
         let pick = nth(draw, 10 + n);
         template(one_of(pick, if n % 2 == 0 { &own } else { &all }), nth(pick, 0))
     });
-    drawn.chain([certain_blow(nth(draw, 1), nodes)]).collect()
+    let mut specs: Vec<FaultSpec> = drawn.chain([certain_blow(nth(draw, 1), nodes)]).collect();
+    specs.extend(permille(nth(draw, 2), 150).then(|| low_memory(nth(draw, 3))));
+    specs.extend(permille(nth(draw, 4), 300).then(|| key_changes(nth(draw, 5))));
+    specs
 }
 
 /// Draws the fault templates of a run with many membership changes. Most of the faults aim at those changes.

@@ -161,9 +161,12 @@ impl FaultKind {
 
     /// Returns whether the server level can inject this kind without a user's program.
     pub fn is_of_server_level(self) -> bool {
-        self.damage().is_none()
-            && !matches!(self, FaultKind::LateWakeups | FaultKind::LowMemory | FaultKind::KeyChange)
-            && !self.is_for_programs()
+        self.damage().is_none() && self != FaultKind::LateWakeups && !self.is_for_programs()
+    }
+
+    /// Returns whether this kind can strike a cluster that serves a user's program, whose members have ordinary flags.
+    pub fn is_allowed_with_programs(self) -> bool {
+        self.is_for_programs() || self.is_of_server_level() && !matches!(self, Self::LowMemory | Self::KeyChange)
     }
 
     /// Returns whether this kind requires a `[program]` section.

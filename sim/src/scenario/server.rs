@@ -39,6 +39,8 @@ section! {
         range_stream_permille: u32 = 200, 0..=1_000;
         /// Out of 1,000 range streams and backups, how many are read slowly or with a long pause.
         slow_readers_permille: u32 = 300, 0..=1_000;
+        /// Out of 1,000 runs, in how many each drill takes place after the faults.
+        drills_permille: u32 = 300, 0..=1_000;
         /// Out of 1,000 runs, how many end with the loss of the cluster. It is then recovered from a backup, from
         /// `verify --save`, or with `--force-new-cluster`.
         disaster_permille: u32 = 500, 0..=1_000;
@@ -80,7 +82,11 @@ impl Scenario {
             return unsupported(field, &format!("`{field}`"));
         }
         for fault in self.faults.iter().flatten() {
-            if !fault.kind.is_of_server_level() && !fault.kind.is_for_programs() {
+            let is_supported = match self.program {
+                Some(_) => fault.kind.is_allowed_with_programs(),
+                None => fault.kind.is_of_server_level(),
+            };
+            if !is_supported {
                 return unsupported("kind", &format!("fault `{}`", fault.kind.name()));
             }
             if let Some((field, what)) = fault.waits_for() {

@@ -131,7 +131,10 @@ fn all_keys(revision: Revision) -> ReadRequest {
 }
 
 /// Checks that clients read the same from both stores.
-fn compare_restored(before: &StoreView, restored: &StoreView) -> Result<(), String> {
+///
+/// # Errors
+/// Returns which part of the state differs.
+pub fn compare_restored(before: &StoreView, restored: &StoreView) -> Result<(), String> {
     let mut reads = vec![
         ("keys", all_keys(0)),
         ("history", ReadRequest::HashKv(pb::HashKvRequest::default())),

@@ -1,0 +1,254 @@
+//! The `drills` checker: after the faults, the members that went through them must do exactly what the contract says.
+//!
+//! During faults almost any call may fail, so the other checkers cannot require success. A drill has the cluster to
+//! itself, and can. The network and the disks keep their usual tail latencies, so a drill whose call fails is repeated.
+//! A wrong result is a violation at once.
+
+/// Ends the run with a violation unless the condition holds.
+macro_rules! ensure {
+    ($holds:expr, $($text:tt)+) => {
+        if !$holds {
+            return Err($crate::drills::Miss::Wrong(format!($($text)+)));
+        }
+    };
+}
+
+/// Fails this attempt unless the condition holds.
+macro_rules! expect {
+    ($holds:expr, $($text:tt)+) => {
+        if !$holds {
+            return Err($crate::drills::Miss::Failed(format!($($text)+)));
+        }
+    };
+}
+
+mod commands;
+mod console;
+mod messages;
+mod outages;
+mod peers;
+mod probes;
+mod streams;
+mod tokens;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use detcd_core::StoreView;
+use detcd_core::config::AutoCompaction;
+use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
+use detcd_sim::check::ViolationKind;
+use detcd_sim::history::Nanos;
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{below, nth, permille};
+use futures_util::future::LocalBoxFuture;
+
+use crate::clients::Clients;
+use crate::clients::raw::{ALARM, End, PUT, Protocol, Session};
+use crate::ending::voters;
+use crate::event::Event;
+use crate::world::{SECOND, World, sleep};
+
+const ATTEMPTS_MAX: u64 = 4;
+/// The pause before another attempt. Members count as connected after at most 5 s.
+const RETRY_INTERVAL: Nanos = 3 * SECOND;
+
+type Drilled<T = ()> = Result<T, Miss>;
+type Body = for<'a> fn(&'a Drill) -> LocalBoxFuture<'a, Drilled>;
+
+macro_rules! drills {
+    ($($module:ident::$name:ident),+ $(,)?) => {
+        &[$((concat!("drill: ", stringify!($name)), |drill| Box::pin($module::$name(drill)))),+]
+    };
+}
+
+/// Each drill with its coverage mark. Those that restart a member come last, because a restart ends its leaks.
+const DRILLS: &[(&str, Body)] = drills![
+    messages::large_values,
+    messages::size_limits,
+    messages::flow_control,
+    streams::watchers,
+    streams::keep_alives,
+    streams::abandoned_calls,
+    streams::backup,
+    tokens::passwords,
+    tokens::credentials,
+    tokens::permissions,
+    tokens::certified_users,
+    probes::alarms,
+    probes::low_memory,
+    probes::metrics,
+    console::pages,
+    commands::second_process,
+    commands::invalid_flags,
+    commands::check_certs,
+    commands::top,
+    peers::handshakes,
+    peers::delivery,
+    peers::new_learner,
+    outages::no_leader,
+    outages::shutdown,
+    outages::encrypted_files,
+    peers::defective_certificate,
+    peers::new_url,
+];
+
+/// Why an attempt at a drill has not passed.
+enum Miss {
+    /// The run lacks what the drill needs.
+    Skipped,
+    /// A call has failed, or was slow.
+    Failed(String),
+    Wrong(String),
+}
+
+impl From<End> for Miss {
+    fn from(end: End) -> Miss {
+        Miss::Failed(format!("a call ends with {end:?}"))
+    }
+}
+
+impl From<etcd_client::Error> for Miss {
+    fn from(error: etcd_client::Error) -> Miss {
+        Miss::Failed(format!("a call fails: {error}"))
+    }
+}
+
+/// Skips the drill unless it `applies` to the run.
+fn needs(applies: bool) -> Drilled {
+    if applies { Ok(()) } else { Err(Miss::Skipped) }
+}
+
+/// Fails the attempt if something that it needed has not happened.
+fn got<T>(result: Option<T>, what: &str) -> Drilled<T> {
+    result.ok_or_else(|| Miss::Failed(format!("{what} fails")))
+}
+
+/// One attempt at a drill.
+struct Drill {
+    clients: Rc<Clients>,
+    world: Arc<World>,
+    /// The voter that is drilled. All attempts have the same one, and the same `draw`.
+    machine: MachineId,
+    draw: u64,
+    /// The keys and users of this attempt begin with it. The guest may read the keys.
+    prefix: String,
+}
+
+/// Runs the drills that the seed draws. A run with a small quota has none, because it may refuse every write.
+pub(crate) async fn run(clients: &Rc<Clients>) {
+    let world = clients.world();
+    for (number, (mark, body)) in (0..).zip(DRILLS).filter(|_| !world.plan.has_quota()) {
+        let (draw, voters) = (nth(nth(world.settings.draw, 19), number), voters(world));
+        if !permille(draw, world.settings.spec.drills_permille.into()) {
+            continue;
+        }
+        let machine = voters[below(nth(draw, 100), voters.len() as u64) as usize];
+        for attempt in 1.. {
+            world.emit(Event::Noted(format!("{mark} at {machine}, attempt {attempt}")));
+            let prefix = format!("guest-{number}-{attempt}/");
+            let drill = Drill { clients: Rc::clone(clients), world: Arc::clone(world), machine, draw, prefix };
+            let (kind, detail) = match async { drill.prepare().await.map(|()| body(&drill))?.await }.await {
+                Ok(()) => {
+                    world.mark(mark);
+                    break;
+                }
+                Err(Miss::Skipped) => break,
+                Err(Miss::Failed(why)) if attempt < ATTEMPTS_MAX => {
+                    world.emit(Event::Noted(why));
+                    world.mark("server: a drill was repeated");
+                    sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                Err(Miss::Failed(why)) => (ViolationKind::Liveness, format!("{why}, in {attempt} attempts")),
+                Err(Miss::Wrong(what)) => (ViolationKind::Safety, what),
+            };
+            return world.fail(kind, "drills", format!("{mark} at {machine}: {detail}"));
+        }
+    }
+}
+
+impl Drill {
+    /// Waits for a healthy cluster, and disarms the alarms that the workload or an earlier attempt has left.
+    async fn prepare(&self) -> Drilled {
+        self.wait_until_healthy().await?;
+        for alarm in self.view().alarms() {
+            self.set_alarm(AlarmAction::Deactivate, alarm).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_until_healthy(&self) -> Drilled {
+        self.wait(self.world.plan.converge_within_ns, "the cluster is not healthy", || self.world.is_healthy()).await
+    }
+
+    /// Waits until something `holds`, and fails the attempt with `otherwise` if that takes longer than `limit`.
+    async fn wait(&self, limit: Nanos, otherwise: &str, holds: impl Fn() -> bool) -> Drilled {
+        expect!(self.world.wait_until(self.world.now() + limit, holds).await, "{otherwise}");
+        Ok(())
+    }
+
+    /// Returns the drill's choice number `n`, below `bound`.
+    fn pick(&self, n: u64, bound: usize) -> usize {
+        below(nth(self.draw, n), bound as u64) as usize
+    }
+
+    fn flip(&self, n: u64) -> bool {
+        self.pick(n, 2) == 0
+    }
+
+    fn key(&self, name: impl std::fmt::Display) -> Bytes {
+        format!("{}{name}", self.prefix).into()
+    }
+
+    /// Returns the request for all keys of this attempt.
+    fn keys(&self) -> pb::RangeRequest {
+        pb::RangeRequest { key: self.key(""), range_end: self.prefix.replace('/', "0").into(), ..Default::default() }
+    }
+
+    /// Returns the store of the drilled member.
+    fn view(&self) -> StoreView {
+        self.world.lock().machines[self.machine].view.clone()
+    }
+
+    fn election_timeout(&self) -> Nanos {
+        detcd_core::time::nanos(self.world.plan.nodes[self.machine].election_timeout)
+    }
+
+    fn compacts_itself(&self) -> bool {
+        self.world.plan.nodes.iter().any(|node| node.auto_compaction != AutoCompaction::Off)
+    }
+
+    /// Returns the other members.
+    fn others(&self) -> Vec<MachineId> {
+        self.world.members().into_iter().filter(|other| *other != self.machine).collect()
+    }
+
+    /// Connects to the drilled member as root, with the protocol of choice number `n`.
+    async fn session(&self, n: u64) -> Drilled<Session<'_>> {
+        Ok(self.clients.session(self.machine, Protocol::draw(nth(self.draw, n))).await?)
+    }
+
+    /// Like [`Drill::session`], at any voter.
+    async fn session_anywhere(&self, n: u64) -> Drilled<Session<'_>> {
+        let voters = voters(&self.world);
+        Ok(self.clients.session(voters[self.pick(200 + n, voters.len())], Protocol::draw(nth(self.draw, n))).await?)
+    }
+
+    /// Connects `etcd-client` to the drilled member, as root.
+    async fn client(&self) -> Drilled<etcd_client::Client> {
+        Ok(got(self.clients.connect(self.machine, 0).await, "connecting")?.client)
+    }
+
+    /// Writes a key, and returns its revision.
+    async fn put(&self, session: &Session<'_>, key: Bytes, value: impl Into<Bytes>) -> Drilled<i64> {
+        let request = pb::PutRequest { key, value: value.into(), ..Default::default() };
+        Ok(session.unary::<pb::PutResponse>(PUT, &request).await?.header.unwrap_or_default().revision)
+    }
+
+    async fn set_alarm(&self, action: AlarmAction, pb::AlarmMember { member_id, alarm }: pb::AlarmMember) -> Drilled {
+        let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
+        Ok(self.session(99).await?.unary::<pb::AlarmResponse>(ALARM, &request).await.map(drop)?)
+    }
+}

@@ -1,0 +1,58 @@
+//! The files in `/proc` and `/sys` from which a member learns its memory limit and use.
+
+use std::path::Path;
+
+use detcd_sim::machine::MachineId;
+use detcd_sim::weather::{below, nth};
+
+use super::process::Process;
+use crate::world::World;
+
+/// One percent of the limit. No simulated store comes near it.
+const PERCENT_KIB: u64 = 1 << 20;
+pub(crate) const LIMIT_BYTES: u64 = (100 * PERCENT_KIB) << 10;
+
+/// Where the limit of a member comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemoryLimit {
+    CgroupV1,
+    CgroupV2,
+    Flag,
+    Physical,
+}
+
+impl MemoryLimit {
+    pub fn of(world: &World, machine: MachineId) -> MemoryLimit {
+        use MemoryLimit::{CgroupV1, CgroupV2, Flag, Physical};
+        [CgroupV1, CgroupV2, Flag, Physical][below(nth(world.settings.draw, 400 + machine.word()), 4) as usize]
+    }
+}
+
+impl Process {
+    /// Returns the contents of one of these files. The page cache always fills the rest of a cgroup.
+    pub(super) fn kernel_file(&self, path: &Path) -> Option<String> {
+        use MemoryLimit::{CgroupV1, CgroupV2, Physical};
+        if self.world.settings.is_for_program {
+            return None;
+        }
+        let used_kib = PERCENT_KIB * if self.on_machine(|machine| machine.memory_faults)? > 0 { 95 } else { 60 };
+        let (used, cache) = (used_kib << 10, LIMIT_BYTES - (used_kib << 10));
+        Some(match (path.to_str()?, MemoryLimit::of(&self.world, self.owner.machine)) {
+            // Another process in the container uses most of the memory.
+            ("/proc/self/status", CgroupV1 | CgroupV2) => format!("RssAnon:\t{PERCENT_KIB} kB\n"),
+            ("/proc/self/status", _) => format!("RssAnon:\t{used_kib} kB\nRssFile:\t{} kB\n", cache >> 10),
+            ("/proc/meminfo", Physical) => format!("MemTotal: {} kB\n", LIMIT_BYTES >> 10),
+            ("/proc/meminfo", _) => format!("MemTotal: {} kB\n", LIMIT_BYTES >> 8),
+            ("/proc/self/cgroup", CgroupV1) => "4:memory:/pod\n0::/\n".into(),
+            ("/proc/self/cgroup", CgroupV2) => "0::/pod\n".into(),
+            ("/proc/self/mountinfo", _) => {
+                "2 1 0:2 / /sys/v2 rw - cgroup2 cgroup2 rw\n3 1 0:3 / /sys/v1 rw - cgroup cgroup rw,memory\n".into()
+            }
+            ("/sys/v1/pod/memory.limit_in_bytes" | "/sys/v2/pod/memory.max", _) => format!("{LIMIT_BYTES}\n"),
+            ("/sys/v2/pod/memory.high", _) => "max\n".into(),
+            ("/sys/v1/pod/memory.stat", _) => format!("total_cache {cache}\ntotal_rss {used}\n"),
+            ("/sys/v2/pod/memory.stat", _) => format!("anon {used}\nfile {cache}\n"),
+            _ => return None,
+        })
+    }
+}
