@@ -44,7 +44,8 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     let force = [flags::identity(world, survivor, ORIGINAL, &[survivor]), vec!["--force-new-cluster".into()]].concat();
     match below(nth(draw, 1), 4) {
         0 | 1 => force_too_early(world, survivor, force.clone()).await,
-        2 => read_through_proxy(clients, survivor).await,
+        // The proxy has no certificate for its own name.
+        2 if !world.settings.has_tls => read_through_proxy(clients, survivor).await,
         _ => {}
     }
     world.plan.nodes.machines().for_each(|machine| Process::kill(world, machine, Death::PowerLoss, "lost power"));

@@ -88,7 +88,12 @@ pub(super) async fn new_url(drill: &Drill) -> Drilled {
     let (world, machine) = (&drill.world, drill.machine);
     let url = format!("{}://{}:{MOVED_PEER_PORT}", world.settings.scheme(), host_name(machine));
     if peer_url(world, machine) != url {
-        drill.client().await?.member_update(drill.member_id()?, [url]).await?;
+        drill.client().await?.member_update(drill.member_id()?, [url.clone()]).await?;
+        // Behind the firewall, it could not tell a peer that lags.
+        let knows = |it| world.lock().machines[it].view.members().any(|member| member.peer_ur_ls == [&url[..]]);
+        drill
+            .wait(10 * SECOND, "a member does not apply the update", || world.members().into_iter().all(knows))
+            .await?;
         world.lock().machines[machine].peer_port = MOVED_PEER_PORT;
         drill.restart(Death::Exit).await?;
     }

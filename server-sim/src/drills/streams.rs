@@ -135,7 +135,9 @@ pub(super) async fn abandoned_calls(drill: &Drill) -> Drilled {
     sleep(500 * MS).await;
     let session = session.authorized().await?;
     let slots = slots.min(drill.world.plan.nodes[drill.machine].calls_waiting_max / 2).max(1);
-    let begin = async |_| session.request(method, &all_keys(0)).await?.next().await;
+    // Values could exceed the memory that one connection may hold.
+    let keys = pb::RangeRequest { keys_only: true, ..all_keys(0) };
+    let begin = async |_| session.request(method, &keys).await?.next().await;
     join_all((0..slots).map(begin)).await.into_iter().try_for_each(|first| first.map(drop))?;
     Ok(())
 }
