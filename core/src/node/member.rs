@@ -569,7 +569,7 @@ impl Member {
             }
             if !self.clients.to_reauthorize.is_empty() {
                 self.reauthorize(out);
-            } else if !self.log.consensus.has_work() {
+            } else if !self.log.consensus.has_work() && !self.store.quota.is_confirmed {
                 break;
             }
         }

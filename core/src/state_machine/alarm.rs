@@ -19,6 +19,13 @@ pub(crate) struct Alarms {
     contents: Digest,
 }
 
+impl pb::AlarmRequest {
+    /// Returns whether the request activates NOMEMORY.
+    pub(crate) fn raises_no_memory(&self) -> bool {
+        self.action() == pb::alarm_request::AlarmAction::Activate && self.alarm() == pb::AlarmType::Nomemory
+    }
+}
+
 impl Alarms {
     /// Activates an alarm. Does nothing if it is already active.
     pub(crate) fn activate(&mut self, alarm: Alarm) {

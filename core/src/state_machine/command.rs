@@ -138,10 +138,10 @@ impl<'a> Command<'a> {
         pb::Publication::decode(entry.data.clone()).ok()?.cluster_member_attr_set
     }
 
-    /// Returns whether an entry raises or clears NOMEMORY. This is cheaper than decoding the whole entry.
-    pub(crate) fn is_memory_alarm(entry: &Entry) -> bool {
+    /// Returns whether an entry raises NOMEMORY. This is cheaper than decoding the whole entry.
+    pub(crate) fn raises_memory_alarm(entry: &Entry) -> bool {
         let alarm = || pb::AlarmEntry::decode(&entry.data[..]).ok()?.alarm;
-        entry.kind == EntryKind::Normal && alarm().is_some_and(|it| it.alarm() == pb::AlarmType::Nomemory)
+        entry.kind == EntryKind::Normal && alarm().is_some_and(|it| it.raises_no_memory())
     }
 
     /// Returns whether this version supports the command. A request from a later version decodes with no known field

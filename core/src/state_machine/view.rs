@@ -192,7 +192,8 @@ impl StoreView {
 
     /// Returns whether the state has something that release 0.1.0 would misread: compressed values or NOMEMORY.
     pub(crate) fn needs_version_5(&self) -> bool {
-        self.store.mvcc.history.has_compressed() || self.store.alarms.any(pb::AlarmType::Nomemory)
+        self.store.mvcc.history.has_compressed()
+            || self.version() >= crate::config::MEMORY_ALARM_SINCE && self.store.alarms.any(pb::AlarmType::Nomemory)
     }
 
     /// Returns the `HashKV` hash up to `revision`, which must be readable. O(n).

@@ -4,6 +4,7 @@
 //! Internal proposals, which a member makes without a client, are in flight one at a time for each purpose, and are
 //! repeated if they appear to be lost.
 
+use crate::config::MEMORY_ALARM_SINCE;
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
@@ -49,6 +50,12 @@ impl Clients {
     ) {
         if self.has_unknown_token(store, call) {
             return self.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
+        }
+        // Its entry would fence the WAL, and so end a hold on the version.
+        if matches!(&request, Request::Alarm(alarm) if alarm.raises_no_memory())
+            && store.state.as_view().version() < MEMORY_ALARM_SINCE
+        {
+            return self.reply(call, Err(Status::NotCapable), out);
         }
         let footprint = match &request {
             Request::Put(put) => Footprint::of_write(Some(put), None),

@@ -89,7 +89,7 @@ impl Clients {
             Waiter::Lease { call, op } => self.lease_op(ctx, log, store, call, op, out),
             Waiter::Reauthorize { call, request } => self.to_reauthorize.push((call, *request)),
             Waiter::Watchers => store.unverified_watchers.start_next_round(&mut self.reads),
-            Waiter::Quota => store.quota_confirmed(ctx, self, out),
+            Waiter::Quota => store.quota.is_confirmed = true,
             Waiter::Forwarded { requester, lease: None } => {
                 ctx.reply_to_peer(&requester, pb::forward_reply::What::ReadIndex(index.0), out);
             }

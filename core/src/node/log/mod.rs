@@ -196,7 +196,7 @@ impl Log {
             |entry: &Entry| Note::Appended { index: entry.index, term: entry.term, entry: entry_digest(entry) };
         out.notes.extend(ready.entries.iter().map(appended));
         let empty = ready.entries.is_empty() && ready.hard_state.is_none();
-        if ready.entries.iter().any(Command::is_memory_alarm) {
+        if ready.entries.iter().any(Command::raises_memory_alarm) {
             self.writer.fence_older_releases();
         }
         let entries = std::mem::take(&mut ready.entries);

@@ -63,7 +63,7 @@ pub(crate) struct Store {
     /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
     attributes: Attributes,
-    quota: Quota,
+    pub(crate) quota: Quota,
     pub(crate) memory: MemoryAlarm,
     sweep: Sweep,
     /// The earliest time at which to propose a newer cluster version.

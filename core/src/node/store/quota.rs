@@ -37,6 +37,8 @@ pub(crate) struct Quota {
     next_alarm: Instant,
     /// The cost of the write that needs the alarm, while a ReadIndex round confirms the number of leases.
     confirming: Option<i64>,
+    /// Whether that round has completed, so that `enforce_quota` has to run again in this step.
+    pub(crate) is_confirmed: bool,
     /// Writes that would reach the quota, and wait for the alarm to be applied.
     waiting: Vec<(CallId, Request)>,
 }
@@ -87,6 +89,13 @@ impl Store {
     /// Proposes the alarm if the applied data has reached the quota. Retries the held writes once the alarm is applied
     /// or presumed lost, since the store may have shrunk.
     pub(crate) fn enforce_quota(&mut self, ctx: &NodeContext, clients: &mut Clients, out: &mut Outputs) {
+        if std::mem::take(&mut self.quota.is_confirmed)
+            && let Some(cost_bytes) = self.quota.confirming.take()
+            && !ctx.is_stopping
+            && self.reaches_quota(ctx, cost_bytes)
+        {
+            self.queue_quota_alarm(ctx, clients, self.with_leases(cost_bytes), out);
+        }
         if std::mem::take(&mut self.quota.has_grown) && self.reaches_quota(ctx, 0) {
             self.propose_quota_alarm(ctx, clients, 0, out);
         }
@@ -123,15 +132,6 @@ impl Store {
         } else {
             self.quota.confirming = Some(cost_bytes);
             clients.reads.enqueue(Waiter::Quota);
-        }
-    }
-
-    /// Proposes the alarm that waited for a ReadIndex round, if the quota is still reached.
-    pub(crate) fn quota_confirmed(&mut self, ctx: &NodeContext, clients: &mut Clients, out: &mut Outputs) {
-        let Some(cost_bytes) = self.quota.confirming.take() else { return };
-        if !ctx.is_stopping && self.reaches_quota(ctx, cost_bytes) {
-            let cost_bytes = self.with_leases(cost_bytes);
-            self.queue_quota_alarm(ctx, clients, cost_bytes, out);
         }
     }
 

@@ -87,3 +87,17 @@ fn a_memory_alarm_reaches_the_wal_only_after_the_fence() {
     assert_eq!(cluster.node(follower).view().alarms().len(), 1);
     assert!((0..3).all(|at| fenced_slots(&cluster, at) == 2));
 }
+
+#[test]
+fn no_client_fences_the_wal_before_version_5() {
+    let mut cluster = Cluster::new(3, |config| config.version = 4);
+    let leader = cluster.leader();
+    cluster.run_ms(2_000);
+    let alarm = |action: pb::alarm_request::AlarmAction| {
+        Request::Alarm(pb::AlarmRequest { action: action.into(), member_id: 1, alarm: pb::AlarmType::Nomemory.into() })
+    };
+    assert_eq!(cluster.ask(leader, alarm(pb::alarm_request::AlarmAction::Activate)), Err(Status::NotCapable));
+    cluster.ask(leader, alarm(pb::alarm_request::AlarmAction::Deactivate)).unwrap();
+    cluster.run_ms(500);
+    assert!((0..3).all(|at| fenced_slots(&cluster, at) == 0));
+}
