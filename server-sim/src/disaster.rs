@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use detcd_core::StoreView;
 use detcd_core::api::{Request, Response, Status};
-use detcd_core::config::AutoCompaction;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
@@ -26,7 +25,7 @@ use crate::flags::{self, ORIGINAL};
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
 use crate::host::tcp::CLIENT_PORT;
-use crate::world::{MS, World, host_name, machine_of, sleep, within};
+use crate::world::{World, host_name, machine_of, within};
 
 const RESTORED: &str = "restored";
 const BACKUP: &str = "backup.db";
@@ -96,7 +95,12 @@ async fn check(clients: &Rc<Clients>, Recovered { members, revision, bump, state
     for machine in members.iter().copied() {
         let keys = read_all(clients, machine, revision + bump).await.map(|response| response.kvs);
         keys.into_iter().for_each(|keys| world.emit(Event::Recovered { revision, keys }));
-        let Some(view) = world.lock().machines[machine].first_view.clone() else { continue };
+    }
+    let serving = ending::retry(world, world.now(), async || ending::probe(clients, members.clone()).await).await;
+    serving.map_err(|obstacle| format!("after the recovery, {obstacle}"))?;
+    for machine in members.iter().copied() {
+        let view =
+            world.lock().machines[machine].first_view.clone().ok_or(format!("{machine} never applies its log"))?;
         if !view.members().map(machine_of).collect::<BTreeSet<_>>().into_iter().eq(members.iter().copied().map(Some)) {
             return Err(format!("{machine} starts with other members than {members:?}"));
         }
@@ -107,13 +111,6 @@ async fn check(clients: &Rc<Clients>, Recovered { members, revision, bump, state
             Some(state) if bump == 0 => compare_restored(state, &view).map_err(|why| format!("{machine}: {why}"))?,
             _ => {}
         }
-    }
-    let deadline = world.now() + world.plan.converge_within_ns;
-    while let Err(obstacle) = ending::probe(clients, members.clone()).await {
-        if world.now() > deadline {
-            return Err(format!("after the recovery, {obstacle}"));
-        }
-        sleep(200 * MS).await;
     }
     Ok(())
 }
@@ -219,24 +216,18 @@ fn serve(world: &Arc<World>, machine: MachineId, identity: Vec<String>) {
 /// Reads all keys at `revision`. Returns `None` if auto-compaction or an alarm prevents that.
 async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision) -> Option<pb::RangeResponse> {
     let world = clients.world();
-    let deadline = world.now() + world.plan.converge_within_ns;
-    let compacts_itself = world.plan.nodes.iter().any(|node| node.auto_compaction != AutoCompaction::Off);
-    let mut obstacle = "it accepts no client".to_string();
-    while world.now() < deadline {
-        if let Some(mut connection) = clients.connect(machine, 0).await {
-            match clients.call(&mut connection, clients.new_op(), Request::Range(all_keys(revision))).await {
-                Outcome::Ok(Response::Range(response)) => return Some(response),
-                Outcome::Failed(Status::Compacted) if compacts_itself => return None,
-                Outcome::Failed(Status::Corrupt) if clients.may_have_alarms() => return None,
-                other => obstacle = detcd_sim::describe::outcome(&other),
-            }
+    let read = async || {
+        let mut connection = clients.connect(machine, 0).await.ok_or("it accepts no client")?;
+        match clients.call(&mut connection, clients.new_op(), Request::Range(all_keys(revision))).await {
+            Outcome::Ok(Response::Range(response)) => Ok(Some(response)),
+            Outcome::Failed(Status::Compacted) if world.compacts_itself() => Ok(None),
+            Outcome::Failed(status @ Status::Corrupt) if clients.may_have_alarm(status) => Ok(None),
+            other => Err(detcd_sim::describe::outcome(&other)),
         }
-        sleep(200 * MS).await;
-    }
-    world.fail(
-        ViolationKind::Liveness,
-        "recovery",
-        format!("{machine} does not serve revision {revision}: {obstacle}"),
-    );
-    None
+    };
+    ending::retry(world, world.now(), read).await.unwrap_or_else(|obstacle| {
+        let detail = format!("{machine} does not serve revision {revision}: {obstacle}");
+        world.fail(ViolationKind::Liveness, "recovery", detail);
+        None
+    })
 }

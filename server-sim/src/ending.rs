@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use detcd_core::api::{Request, Status};
+use detcd_core::api::Request;
 use detcd_sim::check::ViolationKind;
-use detcd_sim::history::Outcome;
+use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::workload;
 
@@ -31,11 +31,22 @@ const IDLE_GAUGES: [&str; 6] = [
 pub(crate) async fn converge(clients: &Rc<Clients>) {
     let world = clients.world();
     world.lock().machines.iter_mut().for_each(|machine| machine.volume.interrupt = None);
-    while let Err(obstacle) = probe_all(clients).await {
-        if world.now() > world.plan.heal_at + world.plan.converge_within_ns {
-            return world.fail(ViolationKind::Liveness, "convergence", obstacle);
+    if let Err(obstacle) = retry(world, world.plan.heal_at, async || probe_all(clients).await).await {
+        world.fail(ViolationKind::Liveness, "convergence", obstacle);
+    }
+}
+
+/// Repeats `attempt` until it succeeds, or the time to converge has passed `since` then.
+pub(crate) async fn retry<T>(
+    world: &World,
+    since: Nanos,
+    attempt: impl AsyncFn() -> Result<T, String>,
+) -> Result<T, String> {
+    loop {
+        match attempt().await {
+            Err(_) if world.now() <= since + world.plan.converge_within_ns => sleep(200 * MS).await,
+            result => return result,
         }
-        sleep(200 * MS).await;
     }
 }
 
@@ -66,7 +77,7 @@ pub(crate) async fn probe(clients: &Clients, machines: Vec<MachineId>) -> Result
             match clients.call(&mut connection, clients.new_op(), request).await {
                 Outcome::Ok(_) => {}
                 // The workload may have left an alarm.
-                Outcome::Failed(Status::NoSpace | Status::Corrupt) if clients.may_have_alarms() => break,
+                Outcome::Failed(status) if clients.may_have_alarm(status) => break,
                 other => return Err(format!("{machine} serves no {name}: {}", detcd_sim::describe::outcome(&other))),
             }
         }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use detcd_core::config::AutoCompaction;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::LogIndex;
 use detcd_core::{NodeStatus, Phase, Role, StoreView};
@@ -128,7 +129,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Records the state of the node after a step.
-    pub fn follow(&mut self, status: &NodeStatus, view: &StoreView) {
+    pub fn record_step(&mut self, status: &NodeStatus, view: &StoreView) {
         if status.phase == Phase::Serving {
             if status.applied == status.last {
                 self.first_view.get_or_insert_with(|| view.clone());
@@ -213,6 +214,11 @@ impl World {
         let leader_of = |machine: MachineId| state.machines[machine].status.map(|status| status.leader);
         let follows = |it: &MachineId| state.machines[*it].is_ready && leader_of(*it) == leader.and_then(leader_of);
         members.iter().all(follows)
+    }
+
+    /// Returns whether any member has auto-compaction.
+    pub fn compacts_itself(&self) -> bool {
+        self.plan.nodes.iter().any(|node| node.auto_compaction != AutoCompaction::Off)
     }
 
     pub fn sleep_until(&self, at: Nanos) -> tokio::time::Sleep {

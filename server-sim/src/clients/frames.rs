@@ -175,7 +175,7 @@ async fn reaction(transport: &mut Transport) -> Option<Reaction> {
 }
 
 /// Makes one call, whose frames are unusual or end with an illegal one.
-pub(crate) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
+pub(super) async fn call(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
     let process = clients.world().lock().machines[machine].process;
     let (mut transport, is_compressed) = (clients.open(machine, &clients.tls, b"h2").await?, permille(draw, 300));
     let (rest, expected) = match ILLEGAL.get(below(nth(draw, 20), 2 * ILLEGAL.len() as u64) as usize) {

@@ -13,8 +13,6 @@ use super::raw::{End, KEEP_ALIVE, Protocol, Received, from_gateway, to_gateway};
 use super::{Clients, Connection};
 use crate::world::within;
 
-const PROTOCOLS: [Protocol; 3] = [Protocol::JsonOverHttp2, Protocol::JsonOverHttp1, Protocol::WebSocket];
-
 /// The workload grants no lease with an ID from here on, except by a chance of about 2^-60.
 const UNUSED_LEASE: u64 = 0x7654_3210_0000_0000;
 
@@ -42,7 +40,7 @@ pub(super) async fn call(
     request: Request,
     draw: u64,
 ) -> Option<Outcome> {
-    let session = clients.session_on(connection, PROTOCOLS[below(draw, 3) as usize]);
+    let session = clients.session_on(connection, Protocol::JSON[below(draw, 3) as usize]);
     let session = within(clients.timeout(), session.authorized()).await?.ok()?;
     let (path, invoked) = (path(&request)?, HistoryEvent::Invoke { op, client: connection.id, request });
     let (name, body) = event_to_json(&invoked)?["request"].as_object()?.clone().into_iter().next()?;
@@ -66,7 +64,7 @@ pub(super) async fn call(
 pub(super) async fn stream(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
     let connection = clients.connect_anonymously(machine, draw, &clients.tls).await?;
     // Over WebSocket, each message has to be a whole request.
-    let session = clients.session_on(&connection, PROTOCOLS[below(nth(draw, 11), 2) as usize]);
+    let session = clients.session_on(&connection, Protocol::JSON[below(nth(draw, 11), 2) as usize]);
     let session = within(clients.timeout(), session.authorized()).await?.ok()?;
     // Auth may be enabled at any moment, and a request without a token is then invalid.
     if session.fields.is_empty() && clients.world().plan.users.is_some() {

@@ -76,7 +76,7 @@ async fn intrude(clients: &Clients, machine: MachineId, draw: u64) -> Option<()>
     };
     let tls = ca.client_config(world, identity);
     if is_peer {
-        peer_port::greet(clients, machine, &tls, peer_port::MEMBER_LIST_REQUEST).await?;
+        peer_port::handshake(clients, machine, &tls, peer_port::MEMBER_LIST_REQUEST).await?;
     } else {
         let mut connection = clients.connect_anonymously(machine, 0, &tls).await?;
         let request = http::Request::post(format!("{}/v3/maintenance/status", clients.origin(machine)));

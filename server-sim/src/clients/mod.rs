@@ -20,7 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use detcd_core::api::{Request, Response, read_stream};
+use detcd_core::api::{Request, Response, Status, read_stream};
 use detcd_core::proto::etcdserverpb::RangeRequest;
 use detcd_core::types::Revision;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
@@ -131,9 +131,14 @@ impl Clients {
         OpId(FIRST_UNPLANNED + u64::from(self.new_number()))
     }
 
-    pub fn may_have_alarms(&self) -> bool {
+    /// Returns whether `status` is the error of an alarm that the run may have left active.
+    pub fn may_have_alarm(&self, status: Status) -> bool {
         let plan = &self.world().plan;
-        plan.has_quota() || plan.workload.mix.alarm > 0 || plan.has_low_memory()
+        match status {
+            Status::NoSpace => plan.workload.mix.alarm > 0 || plan.has_quota() || plan.has_low_memory(),
+            Status::Corrupt => plan.workload.mix.alarm > 0,
+            _ => false,
+        }
     }
 
     /// Waits for the operations in flight. Afterwards, no client of the plan connects any more.
@@ -149,7 +154,7 @@ impl Clients {
         self.returned(op, result.map_or(Outcome::Unknown, |result| self.outcome(result)))
     }
 
-    pub fn new_number(&self) -> u32 {
+    fn new_number(&self) -> u32 {
         self.number.update(|number| number + 1);
         self.number.get()
     }

@@ -19,7 +19,7 @@ pub(crate) const REMOVED: u8 = 4;
 pub(crate) const MEMBER_LIST: u8 = 6;
 
 /// Sends a handshake to a member's peer port, and returns the first byte of the response, if there is one.
-pub(crate) async fn greet(clients: &Clients, machine: MachineId, tls: &ClientConfig, hello: Hello) -> Option<u8> {
+pub(crate) async fn handshake(clients: &Clients, machine: MachineId, tls: &ClientConfig, hello: Hello) -> Option<u8> {
     let port = clients.world().lock().machines[machine].peer_port;
     let mut transport = clients.open_port((machine, port), tls, b"h2").await?;
     let exchange = async {

@@ -29,7 +29,7 @@ impl Clients {
 }
 
 /// Reads a range with `RangeStream`. The history has it as one `Range`.
-pub(crate) async fn range(
+pub(super) async fn range(
     clients: &Clients,
     machine: MachineId,
     op: OpId,

@@ -2,7 +2,7 @@
 
 use detcd_sim::weather::nth;
 
-use super::{Drill, Drilled, got, needs};
+use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::users::root;
 use crate::cluster::run_beside;
 use crate::flags::{self, ORIGINAL};
@@ -28,14 +28,14 @@ const FREE_FORM: [&str; 12] = [
 
 impl Drill {
     /// Runs a command on the drilled member's machine, and returns its output or its error.
-    async fn command(&self, arguments: Vec<String>) -> Drilled<Result<String, String>> {
+    async fn command(&self, arguments: Vec<String>) -> DrillResult<Result<String, String>> {
         let ended = within(90 * SECOND, run_beside(&self.world, self.machine, arguments.clone())).await;
         ensure!(ended.is_some(), "`detcd {}` does not end", arguments.join(" "));
-        got(ended.flatten(), "a command")
+        or_retry(ended.flatten(), "a command")
     }
 
     /// Checks that a command fails with an error that contains `cause`.
-    async fn check_refused(&self, arguments: Vec<String>, cause: &str) -> Drilled {
+    async fn check_refused(&self, arguments: Vec<String>, cause: &str) -> DrillResult {
         let (text, result) = (arguments.join(" "), self.command(arguments).await?);
         ensure!(result.as_ref().is_err_and(|error| error.contains(cause)), "no `{cause}` in {result:?} of `{text}`");
         Ok(())
@@ -60,7 +60,7 @@ fn words(words: &[&str]) -> Vec<String> {
 }
 
 /// No other process touches the directories or takes the ports of a running member.
-pub(super) async fn second_process(drill: &Drill) -> Drilled {
+pub(super) async fn second_process(drill: &Drill) -> DrillResult {
     let (dir, scheme) = (format!("/data/{ORIGINAL}"), drill.world.settings.scheme());
     let ports = ["peer", "client", "metrics"].iter().zip(3_000..);
     let ports: Vec<String> = ports.map(|(of, port)| format!("--listen-{of}-urls={scheme}://0.0.0.0:{port}")).collect();
@@ -77,7 +77,7 @@ pub(super) async fn second_process(drill: &Drill) -> Drilled {
 }
 
 /// An invalid value is refused with the name of its flag, whether it is an argument, a variable or in a file.
-pub(super) async fn invalid_flags(drill: &Drill) -> Drilled {
+pub(super) async fn invalid_flags(drill: &Drill) -> DrillResult {
     for n in 0..4 {
         let mut flags = drill.flags_with(&[]);
         let place = drill.pick(n, flags.len());
@@ -92,8 +92,8 @@ pub(super) async fn invalid_flags(drill: &Drill) -> Drilled {
 }
 
 /// `check-certs` accepts a valid certificate with any kind of key, and rejects a defective one.
-pub(super) async fn check_certs(drill: &Drill) -> Drilled {
-    needs(drill.world.settings.has_tls)?;
+pub(super) async fn check_certs(drill: &Drill) -> DrillResult {
+    skip_unless(drill.world.settings.has_tls)?;
     let subject = Subject { key: KeyKind::draw(nth(drill.draw, 0)), ..Subject::client(&drill.world.settings) };
     let check = |others: &[&str]| [words(&["check-certs"]), drill.flags_with(others)].concat();
     drill.provision("new", &subject, None);
@@ -107,7 +107,7 @@ pub(super) async fn check_certs(drill: &Drill) -> Drilled {
 }
 
 /// `detcd top` reports on a member that has the console, and says so if it has none.
-pub(super) async fn top(drill: &Drill) -> Drilled {
+pub(super) async fn top(drill: &Drill) -> DrillResult {
     let ((user, password), settings) = (root(), &drill.world.settings);
     let endpoint = format!("--endpoints={}:{CLIENT_PORT}", host_name(drill.machine));
     let format = if drill.flip(0) { "json" } else { "simple" };
@@ -120,6 +120,6 @@ pub(super) async fn top(drill: &Drill) -> Drilled {
         true => result.as_ref().is_ok_and(|text| text.contains(&drill.machine.to_string())),
         false => result.as_ref().is_err_and(|error| error.contains("--enable-console")),
     };
-    expect!(is_expected, "`detcd top` gives {result:?}");
+    retry_unless!(is_expected, "`detcd top` gives {result:?}");
     Ok(())
 }

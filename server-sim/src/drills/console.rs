@@ -8,7 +8,7 @@ use http_body_util::Full;
 use serde_json::{Value, json};
 use tonic::body::Body;
 
-use super::{Drill, Drilled, got, needs};
+use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::raw::{GRANT, PUT, Protocol, Session};
 use crate::clients::text_of;
 use crate::clients::users::GUEST;
@@ -22,18 +22,18 @@ async fn post(
     call: &str,
     query: &Value,
     fields: &[(&'static str, &str)],
-) -> Drilled<(StatusCode, String)> {
+) -> DrillResult<(StatusCode, String)> {
     let mut session = session.authorized().await?;
     session.fields.extend(fields.iter().map(|(name, value)| (*name, value.to_string())));
     let request = session.post(&format!("console/api/{call}"), Body::new(Full::new(Bytes::from(query.to_string()))));
-    let response = got(within(20 * SECOND, session.send(request).await?).await, call)??;
-    Ok((response.status(), got(text_of(response).await, call)?))
+    let response = or_retry(within(20 * SECOND, session.send(request).await?).await, call)??;
+    Ok((response.status(), or_retry(text_of(response).await, call)?))
 }
 
-async fn query(session: &Session<'_>, call: &str, query: Value) -> Drilled<Value> {
+async fn query(session: &Session<'_>, call: &str, query: Value) -> DrillResult<Value> {
     let (status, text) = post(session, call, &query, &[OWN_HEADER]).await?;
-    expect!(status.is_success(), "the console answers `{call}` with {status}: {text}");
-    got(serde_json::from_str(&text).ok(), call)
+    retry_unless!(status.is_success(), "the console answers `{call}` with {status}: {text}");
+    or_retry(serde_json::from_str(&text).ok(), call)
 }
 
 /// Returns a field of each element of a list.
@@ -42,8 +42,8 @@ fn column(list: &Value, field: &str) -> Vec<Value> {
 }
 
 /// The console shows the store and the cluster as they are, and to each caller only what it may read.
-pub(super) async fn pages(drill: &Drill) -> Drilled {
-    needs(drill.world.settings.has_console(drill.machine))?;
+pub(super) async fn pages(drill: &Drill) -> DrillResult {
+    skip_unless(drill.world.settings.has_console(drill.machine))?;
     let protocol = if drill.flip(0) { Protocol::JsonOverHttp1 } else { Protocol::JsonOverHttp2 };
     let root = drill.clients.session(drill.machine, protocol).await?;
     let lease = root.unary::<pb::LeaseGrantResponse>(GRANT, &pb::LeaseGrantRequest { id: 0, ttl: 100 }).await?.id;
@@ -70,7 +70,7 @@ pub(super) async fn pages(drill: &Drill) -> Drilled {
     let roles = column(&cluster["members"], "role");
     // A member behind the firewall cannot probe its peers.
     let has_leader = roles.contains(&json!("leader")) || drill.world.settings.has_firewall;
-    expect!(roles.len() == drill.view().members().count() && has_leader, "the cluster is shown as {cluster}");
+    retry_unless!(roles.len() == drill.view().members().count() && has_leader, "the cluster is shown as {cluster}");
     for call in ["session", "load", "charts"] {
         query(&root, call, json!({})).await?;
     }
@@ -81,8 +81,8 @@ pub(super) async fn pages(drill: &Drill) -> Drilled {
     if drill.view().auth().is_enabled() { as_guest(drill, &root).await } else { Ok(()) }
 }
 
-async fn as_guest(drill: &Drill, root: &Session<'_>) -> Drilled {
-    let guest = async || Drilled::Ok(root.with(vec![("authorization", root.log_in(GUEST, GUEST).await?)]));
+async fn as_guest(drill: &Drill, root: &Session<'_>) -> DrillResult {
+    let guest = async || DrillResult::Ok(root.with(vec![("authorization", root.log_in(GUEST, GUEST).await?)]));
     let tree = query(&guest().await?, "tree", json!({})).await?;
     let leases = query(&guest().await?, "leases", json!({})).await?;
     let of_leases = column(&leases["leases"], "keys").into_iter().map(|keys| keys[0].clone());

@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
 use detcd_sim::weather::nth;
 
-use super::{Drill, Drilled, got, needs};
+use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::frames;
 use crate::clients::raw::{DELETE, End, PUT, RANGE};
 
@@ -20,7 +20,7 @@ pub(super) fn noise(draw: u64, bytes: usize) -> Bytes {
 }
 
 /// Large values that are written over one protocol come back unchanged over another, from any member.
-pub(super) async fn large_values(drill: &Drill) -> Drilled {
+pub(super) async fn large_values(drill: &Drill) -> DrillResult {
     // A value that takes many round trips would hold up the heartbeats behind it.
     let bytes_max = (512 << drill.pick(0, 11)).min(8 * drill.world.settings.socket_buffer_bytes).min(300 << 10);
     let (writer, reader) = (drill.session(1).await?, drill.session_anywhere(2).await?);
@@ -43,9 +43,9 @@ pub(super) async fn large_values(drill: &Drill) -> Drilled {
 }
 
 /// A message of the maximum size is served, and a larger one is refused. So is a write above its own limit.
-pub(super) async fn size_limits(drill: &Drill) -> Drilled {
+pub(super) async fn size_limits(drill: &Drill) -> DrillResult {
     let settings = &drill.world.settings;
-    needs(settings.memory_budget_bytes >= 3 << 20 && settings.socket_buffer_bytes >= 64 << 10)?;
+    skip_unless(settings.memory_budget_bytes >= 3 << 20 && settings.socket_buffer_bytes >= 64 << 10)?;
     let session = drill.session(0).await?;
     // The tag and the length of the key take four bytes.
     let read = |bytes: usize| pb::RangeRequest { key: vec![b'k'; bytes - 4].into(), ..Default::default() };
@@ -60,11 +60,11 @@ pub(super) async fn size_limits(drill: &Drill) -> Drilled {
         }
     };
     ensure!(result.is_err(), "a request above the size limit succeeds");
-    expect!(result.as_ref().is_err_and(is_expected), "a request above the size limit ends with {result:?}");
+    retry_unless!(result.as_ref().is_err_and(is_expected), "a request above the size limit ends with {result:?}");
     Ok(())
 }
 
 /// A connection stays usable, however many bytes its failed calls had.
-pub(super) async fn flow_control(drill: &Drill) -> Drilled {
-    got(frames::spend_window(&drill.clients, drill.machine, drill.draw).await, "sending more than one window")
+pub(super) async fn flow_control(drill: &Drill) -> DrillResult {
+    or_retry(frames::spend_window(&drill.clients, drill.machine, drill.draw).await, "sending more than one window")
 }

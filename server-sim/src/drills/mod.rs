@@ -8,16 +8,16 @@
 macro_rules! ensure {
     ($holds:expr, $($text:tt)+) => {
         if !$holds {
-            return Err($crate::drills::Miss::Wrong(format!($($text)+)));
+            return Err($crate::drills::DrillError::Wrong(format!($($text)+)));
         }
     };
 }
 
 /// Fails this attempt unless the condition holds.
-macro_rules! expect {
+macro_rules! retry_unless {
     ($holds:expr, $($text:tt)+) => {
         if !$holds {
-            return Err($crate::drills::Miss::Failed(format!($($text)+)));
+            return Err($crate::drills::DrillError::Failed(format!($($text)+)));
         }
     };
 }
@@ -36,7 +36,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::StoreView;
-use detcd_core::config::AutoCompaction;
 use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
@@ -54,8 +53,8 @@ const ATTEMPTS_MAX: u64 = 4;
 /// The pause before another attempt. Members count as connected after at most 5 s.
 const RETRY_INTERVAL: Nanos = 3 * SECOND;
 
-type Drilled<T = ()> = Result<T, Miss>;
-type Body = for<'a> fn(&'a Drill) -> LocalBoxFuture<'a, Drilled>;
+type DrillResult<T = ()> = Result<T, DrillError>;
+type Body = for<'a> fn(&'a Drill) -> LocalBoxFuture<'a, DrillResult>;
 
 macro_rules! drills {
     ($($module:ident::$name:ident),+ $(,)?) => {
@@ -95,7 +94,7 @@ const DRILLS: &[(&str, Body)] = drills![
 ];
 
 /// Why an attempt at a drill has not passed.
-enum Miss {
+enum DrillError {
     /// The run lacks what the drill needs.
     Skipped,
     /// A call has failed, or was slow.
@@ -103,26 +102,26 @@ enum Miss {
     Wrong(String),
 }
 
-impl From<End> for Miss {
-    fn from(end: End) -> Miss {
-        Miss::Failed(format!("a call ends with {end:?}"))
+impl From<End> for DrillError {
+    fn from(end: End) -> DrillError {
+        DrillError::Failed(format!("a call ends with {end:?}"))
     }
 }
 
-impl From<etcd_client::Error> for Miss {
-    fn from(error: etcd_client::Error) -> Miss {
-        Miss::Failed(format!("a call fails: {error}"))
+impl From<etcd_client::Error> for DrillError {
+    fn from(error: etcd_client::Error) -> DrillError {
+        DrillError::Failed(format!("a call fails: {error}"))
     }
 }
 
 /// Skips the drill unless it `applies` to the run.
-fn needs(applies: bool) -> Drilled {
-    if applies { Ok(()) } else { Err(Miss::Skipped) }
+fn skip_unless(applies: bool) -> DrillResult {
+    if applies { Ok(()) } else { Err(DrillError::Skipped) }
 }
 
 /// Fails the attempt if something that it needed has not happened.
-fn got<T>(result: Option<T>, what: &str) -> Drilled<T> {
-    result.ok_or_else(|| Miss::Failed(format!("{what} fails")))
+fn or_retry<T>(result: Option<T>, what: &str) -> DrillResult<T> {
+    result.ok_or_else(|| DrillError::Failed(format!("{what} fails")))
 }
 
 /// One attempt at a drill.
@@ -154,15 +153,15 @@ pub(crate) async fn run(clients: &Rc<Clients>) {
                     world.mark(mark);
                     break;
                 }
-                Err(Miss::Skipped) => break,
-                Err(Miss::Failed(why)) if attempt < ATTEMPTS_MAX => {
+                Err(DrillError::Skipped) => break,
+                Err(DrillError::Failed(why)) if attempt < ATTEMPTS_MAX => {
                     world.emit(Event::Noted(why));
                     world.mark("server: a drill was repeated");
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }
-                Err(Miss::Failed(why)) => (ViolationKind::Liveness, format!("{why}, in {attempt} attempts")),
-                Err(Miss::Wrong(what)) => (ViolationKind::Safety, what),
+                Err(DrillError::Failed(why)) => (ViolationKind::Liveness, format!("{why}, in {attempt} attempts")),
+                Err(DrillError::Wrong(what)) => (ViolationKind::Safety, what),
             };
             return world.fail(kind, "drills", format!("{mark} at {machine}: {detail}"));
         }
@@ -171,7 +170,7 @@ pub(crate) async fn run(clients: &Rc<Clients>) {
 
 impl Drill {
     /// Waits for a healthy cluster, and disarms the alarms that the workload or an earlier attempt has left.
-    async fn prepare(&self) -> Drilled {
+    async fn prepare(&self) -> DrillResult {
         self.wait_until_healthy().await?;
         for alarm in self.view().alarms() {
             self.set_alarm(AlarmAction::Deactivate, alarm).await?;
@@ -179,13 +178,13 @@ impl Drill {
         Ok(())
     }
 
-    async fn wait_until_healthy(&self) -> Drilled {
+    async fn wait_until_healthy(&self) -> DrillResult {
         self.wait(self.world.plan.converge_within_ns, "the cluster is not healthy", || self.world.is_healthy()).await
     }
 
     /// Waits until something `holds`, and fails the attempt with `otherwise` if that takes longer than `limit`.
-    async fn wait(&self, limit: Nanos, otherwise: &str, holds: impl Fn() -> bool) -> Drilled {
-        expect!(self.world.wait_until(self.world.now() + limit, holds).await, "{otherwise}");
+    async fn wait(&self, limit: Nanos, otherwise: &str, holds: impl Fn() -> bool) -> DrillResult {
+        retry_unless!(self.world.wait_until(self.world.now() + limit, holds).await, "{otherwise}");
         Ok(())
     }
 
@@ -216,38 +215,38 @@ impl Drill {
         detcd_core::time::nanos(self.world.plan.nodes[self.machine].election_timeout)
     }
 
-    fn compacts_itself(&self) -> bool {
-        self.world.plan.nodes.iter().any(|node| node.auto_compaction != AutoCompaction::Off)
-    }
-
     /// Returns the other members.
     fn others(&self) -> Vec<MachineId> {
         self.world.members().into_iter().filter(|other| *other != self.machine).collect()
     }
 
     /// Connects to the drilled member as root, with the protocol of choice number `n`.
-    async fn session(&self, n: u64) -> Drilled<Session<'_>> {
+    async fn session(&self, n: u64) -> DrillResult<Session<'_>> {
         Ok(self.clients.session(self.machine, Protocol::draw(nth(self.draw, n))).await?)
     }
 
     /// Like [`Drill::session`], at any voter.
-    async fn session_anywhere(&self, n: u64) -> Drilled<Session<'_>> {
+    async fn session_anywhere(&self, n: u64) -> DrillResult<Session<'_>> {
         let voters = voters(&self.world);
         Ok(self.clients.session(voters[self.pick(200 + n, voters.len())], Protocol::draw(nth(self.draw, n))).await?)
     }
 
     /// Connects `etcd-client` to the drilled member, as root.
-    async fn client(&self) -> Drilled<etcd_client::Client> {
-        Ok(got(self.clients.connect(self.machine, 0).await, "connecting")?.client)
+    async fn client(&self) -> DrillResult<etcd_client::Client> {
+        Ok(or_retry(self.clients.connect(self.machine, 0).await, "connecting")?.client)
     }
 
     /// Writes a key, and returns its revision.
-    async fn put(&self, session: &Session<'_>, key: Bytes, value: impl Into<Bytes>) -> Drilled<i64> {
+    async fn put(&self, session: &Session<'_>, key: Bytes, value: impl Into<Bytes>) -> DrillResult<i64> {
         let request = pb::PutRequest { key, value: value.into(), ..Default::default() };
         Ok(session.unary::<pb::PutResponse>(PUT, &request).await?.header.unwrap_or_default().revision)
     }
 
-    async fn set_alarm(&self, action: AlarmAction, pb::AlarmMember { member_id, alarm }: pb::AlarmMember) -> Drilled {
+    async fn set_alarm(
+        &self,
+        action: AlarmAction,
+        pb::AlarmMember { member_id, alarm }: pb::AlarmMember,
+    ) -> DrillResult {
         let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
         Ok(self.session(99).await?.unary::<pb::AlarmResponse>(ALARM, &request).await.map(drop)?)
     }

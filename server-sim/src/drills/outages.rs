@@ -6,7 +6,7 @@ use detcd_sim::weather::nth;
 
 use super::messages::noise;
 use super::streams::watch_keys;
-use super::{Drill, Drilled, needs};
+use super::{Drill, DrillResult, skip_unless};
 use crate::clients::raw::{AUTH_STATUS, Call, End, KEEP_ALIVE, PUT, Protocol, RANGE, Session, WATCH};
 use crate::ending::voters;
 use crate::host::process::{Death, Process};
@@ -16,16 +16,16 @@ const DEADLINE_MS: u64 = 300;
 
 impl Drill {
     /// Opens a stream with a watcher on the drill's keys.
-    async fn watch(&self, session: &Session<'_>) -> Drilled<Call> {
+    async fn watch(&self, session: &Session<'_>) -> DrillResult<Call> {
         let mut call = session.open(WATCH).await?;
         call.send(&watch_keys(self, 1));
         let response: pb::WatchResponse = call.receive().await?;
-        expect!(!response.canceled, "a watcher is canceled: {}", response.cancel_reason);
+        retry_unless!(!response.canceled, "a watcher is canceled: {}", response.cancel_reason);
         Ok(call)
     }
 
     /// Kills the drilled member, and waits until its next process has started.
-    pub(super) async fn restart(&self, death: Death) -> Drilled {
+    pub(super) async fn restart(&self, death: Death) -> DrillResult {
         Process::kill(&self.world, self.machine, death, "killed in a drill");
         self.wait(SECOND, "the member does not restart", || self.world.lock().machines[self.machine].process.is_some())
             .await
@@ -34,8 +34,8 @@ impl Drill {
 
 /// A member without a leader fails the calls that require one, keeps deadlines and other streams, and says that it is
 /// not ready. All that ends when it has a leader again.
-pub(super) async fn no_leader(drill: &Drill) -> Drilled {
-    needs(voters(&drill.world).len() > 1)?;
+pub(super) async fn no_leader(drill: &Drill) -> DrillResult {
+    skip_unless(voters(&drill.world).len() > 1)?;
     let (plain, mut demanding) = (drill.session(0).await?, drill.session(1).await?);
     let name = if demanding.protocol.is_grpc() { "hasleader" } else { "grpc-metadata-hasleader" };
     demanding.fields.push((name, "true".into()));
@@ -50,31 +50,40 @@ pub(super) async fn no_leader(drill: &Drill) -> Drilled {
     let response: pb::WatchResponse = kept.receive().await?;
     let has_event =
         response.events.first().and_then(|event| event.kv.as_ref()).is_some_and(|kv| kv.mod_revision == revision);
-    needs(response.compact_revision == 0)?;
+    skip_unless(response.compact_revision == 0 || !drill.world.compacts_itself())?;
     ensure!(has_event, "a watcher that outlasted the partition gets {response:?}");
     drill.check_health("with a leader", &[("/health", true), ("/readyz", true)]).await
 }
 
-async fn while_alone(drill: &Drill, demanding: &Session<'_>, mut watch: Call) -> Drilled {
+async fn while_alone(drill: &Drill, demanding: &Session<'_>, mut watch: Call) -> DrillResult {
     // It takes up to two election timeouts to notice, and three more until the leader counts as lost.
     let (began, timeout) = (drill.world.now(), drill.election_timeout());
     let end = within(6 * timeout + SECOND, watch.finish()).await;
     let is_cut_off = matches!(&end, Some(Err(end)) if end.is(Status::NoLeader));
-    expect!(is_cut_off && drill.world.now() > began + 2 * timeout, "a watch that requires a leader ends with {end:?}");
+    retry_unless!(
+        is_cut_off && drill.world.now() > began + 2 * timeout,
+        "a watch that requires a leader ends with {end:?}"
+    );
     let end = within(SECOND, demanding.unary::<pb::RangeResponse>(RANGE, &drill.keys())).await;
-    expect!(matches!(&end, Some(Err(end)) if end.is(Status::NoLeader)), "a call that requires a leader ends {end:?}");
+    retry_unless!(
+        matches!(&end, Some(Err(end)) if end.is(Status::NoLeader)),
+        "a call that requires a leader ends {end:?}"
+    );
     let (hurried, began) = (demanding.with(vec![("grpc-timeout", format!("{DEADLINE_MS}m"))]), drill.world.now());
     let end = hurried.request(AUTH_STATUS, &pb::StatusRequest {}).await?.finish().await;
     let took_ms = (drill.world.now() - began) / MS;
     let is_late = matches!(end, Err(End::Failed(code, _)) if code == Code::DeadlineExceeded as i32);
     let is_on_time = (DEADLINE_MS * 9 / 10..DEADLINE_MS + 1_000).contains(&took_ms);
-    expect!(is_late && is_on_time, "a call with a deadline of {DEADLINE_MS} ms ends after {took_ms} ms with {end:?}");
+    retry_unless!(
+        is_late && is_on_time,
+        "a call with a deadline of {DEADLINE_MS} ms ends after {took_ms} ms with {end:?}"
+    );
     let expected = [("/health", false), ("/health?serializable=true", true), ("/livez", true)];
     drill.check_health("without a leader", &expected).await
 }
 
 /// On SIGTERM, a member transfers its leadership, ends its streams with "server stopped", and finishes its open calls.
-pub(super) async fn shutdown(drill: &Drill) -> Drilled {
+pub(super) async fn shutdown(drill: &Drill) -> DrillResult {
     let (world, voters) = (&drill.world, voters(&drill.world));
     let machine = world.leader().filter(|_| drill.flip(0)).unwrap_or(drill.machine);
     let session = async |n| drill.clients.session(machine, Protocol::draw(nth(drill.draw, n))).await;
@@ -87,13 +96,19 @@ pub(super) async fn shutdown(drill: &Drill) -> Drilled {
         for stream in &mut streams {
             let end = stream.finish().await;
             ensure!(end.is_err(), "a stream ends with OK when its member stops");
-            expect!(end.as_ref().is_err_and(|end| end.is(Status::Stopped)), "a stream ends with {end:?} in a shutdown");
+            retry_unless!(
+                end.as_ref().is_err_and(|end| end.is(Status::Stopped)),
+                "a stream ends with {end:?} in a shutdown"
+            );
         }
         let leader = world.leader();
         put.send(&pb::PutRequest { key: drill.key(0), ..Default::default() });
         put.close();
         put.receive::<pb::PutResponse>().await?;
-        expect!(voters.len() == 1 || leader.is_some_and(|it| it != machine), "{machine} stops without a successor");
+        retry_unless!(
+            voters.len() == 1 || leader.is_some_and(|it| it != machine),
+            "{machine} stops without a successor"
+        );
         Ok(())
     };
     let stopping = stopping.await;
@@ -102,8 +117,8 @@ pub(super) async fn shutdown(drill: &Drill) -> Drilled {
 }
 
 /// A value is in no file of a member that has a key, and survives a power loss there.
-pub(super) async fn encrypted_files(drill: &Drill) -> Drilled {
-    needs(drill.world.lock().machines[drill.machine].keys.as_ref().is_some_and(|keys| keys.active.is_some()))?;
+pub(super) async fn encrypted_files(drill: &Drill) -> DrillResult {
+    skip_unless(drill.world.lock().machines[drill.machine].keys.as_ref().is_some_and(|keys| keys.active.is_some()))?;
     let value = noise(drill.draw, 16);
     drill.put(&drill.session(0).await?, drill.key(0), value.clone()).await?;
     let names = drill.world.lock().machines[drill.machine].volume.names();

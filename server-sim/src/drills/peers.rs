@@ -6,9 +6,9 @@ use etcd_client::MemberAddOptions;
 use futures_util::future::join_all;
 
 use super::messages::noise;
-use super::{Drill, Drilled, got, needs};
+use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::check::founder_id;
-use crate::clients::peer_port::{MEMBER_LIST, MEMBER_LIST_REQUEST, OTHER_CLUSTER, OTHER_MEMBER, REMOVED, greet};
+use crate::clients::peer_port::{MEMBER_LIST, MEMBER_LIST_REQUEST, OTHER_CLUSTER, OTHER_MEMBER, REMOVED, handshake};
 use crate::ending::check_links;
 use crate::flags::peer_url;
 use crate::host::process::Death;
@@ -17,13 +17,13 @@ use crate::pki::Defect;
 use crate::world::{SECOND, host_name, machine_of, sleep};
 
 impl Drill {
-    fn member_id(&self) -> Drilled<u64> {
-        got(self.world.lock().machines[self.machine].status, "the member").map(|status| status.member.0)
+    fn member_id(&self) -> DrillResult<u64> {
+        or_retry(self.world.lock().machines[self.machine].status, "the member").map(|status| status.member.0)
     }
 }
 
 /// A member turns away a dialler that belongs to another cluster, wants another member, or was removed.
-pub(super) async fn handshakes(drill: &Drill) -> Drilled {
+pub(super) async fn handshakes(drill: &Drill) -> DrillResult {
     let (view, own) = (drill.view(), drill.member_id()?);
     let (cluster, peer) = (view.cluster_id().0, view.members().map(|it| it.id).find(|id| *id != own).unwrap_or(7));
     let mut founders = drill.world.plan.nodes.machines().map(|machine| founder_id(&drill.world, machine));
@@ -35,14 +35,15 @@ pub(super) async fn handshakes(drill: &Drill) -> Drilled {
         ([cluster, peer, own ^ 1], OTHER_MEMBER),
     ];
     for (hello, expected) in cases.into_iter().chain(removed) {
-        let verdict = got(greet(&drill.clients, drill.machine, &drill.clients.tls, hello).await, "a peer handshake")?;
+        let verdict =
+            or_retry(handshake(&drill.clients, drill.machine, &drill.clients.tls, hello).await, "a peer handshake")?;
         ensure!(verdict == expected, "the handshake {hello:x?} is answered with {verdict} instead of {expected}");
     }
     Ok(())
 }
 
 /// Without faults, every frame arrives. Raft's retransmissions would hide a loss from the clients.
-pub(super) async fn delivery(drill: &Drill) -> Drilled {
+pub(super) async fn delivery(drill: &Drill) -> DrillResult {
     let (began, session) = (drill.world.now(), drill.session(0).await?.authorized().await?);
     let value = |n| noise(drill.draw, (16 << drill.pick(n, 13)).min(drill.world.settings.socket_buffer_bytes));
     // Some may be refused for overload.
@@ -50,29 +51,29 @@ pub(super) async fn delivery(drill: &Drill) -> Drilled {
     let ended = drill.world.now();
     sleep(3 * SECOND).await;
     let missing = drill.world.lock().frames.missing(began..ended);
-    expect!(missing.is_none(), "a frame is lost, with the sender and recipient {missing:?}");
+    retry_unless!(missing.is_none(), "a frame is lost, with the sender and recipient {missing:?}");
     Ok(())
 }
 
 /// The leader knows that its peers are connected, so the strict check lets a member be added.
-pub(super) async fn new_learner(drill: &Drill) -> Drilled {
+pub(super) async fn new_learner(drill: &Drill) -> DrillResult {
     let (mut client, view) = (drill.client().await?, drill.view());
-    needs(view.members().all(|member| !member.is_learner || machine_of(member).is_none()))?;
+    skip_unless(view.members().all(|member| !member.is_learner || machine_of(member).is_none()))?;
     let id = match view.members().find(|member| member.is_learner) {
         Some(left_by_an_earlier_attempt) => left_by_an_earlier_attempt.id,
         None => {
             let url = format!("{}://nowhere.sim:1", drill.world.settings.scheme());
             let added = client.member_add([url], Some(MemberAddOptions::new().with_is_learner())).await?;
-            got(added.member(), "adding a member")?.id()
+            or_retry(added.member(), "adding a member")?.id()
         }
     };
     Ok(drill.client().await?.member_remove(id).await.map(drop)?)
 }
 
 /// A member with a defective certificate has no link in either direction, until it gets a valid one.
-pub(super) async fn defective_certificate(drill: &Drill) -> Drilled {
+pub(super) async fn defective_certificate(drill: &Drill) -> DrillResult {
     let (world, cluster) = (&drill.world, &drill.clients.cluster);
-    needs(world.settings.has_tls && !drill.others().is_empty())?;
+    skip_unless(world.settings.has_tls && !drill.others().is_empty())?;
     let defect = Defect::draw(world, true, nth(drill.draw, 0));
     cluster.certify(drill.machine, Some(defect));
     let restarted = drill.restart(Death::Exit).await;
@@ -84,7 +85,7 @@ pub(super) async fn defective_certificate(drill: &Drill) -> Drilled {
 }
 
 /// After a member's peer URL is updated, its peers dial the new one.
-pub(super) async fn new_url(drill: &Drill) -> Drilled {
+pub(super) async fn new_url(drill: &Drill) -> DrillResult {
     let (world, machine) = (&drill.world, drill.machine);
     let url = format!("{}://{}:{MOVED_PEER_PORT}", world.settings.scheme(), host_name(machine));
     if peer_url(world, machine) != url {

@@ -4,7 +4,7 @@ use detcd_core::Role;
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 
-use super::{Drill, Drilled, got, needs};
+use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::probes;
 use crate::clients::raw::PUT;
 use crate::world::{MS, SECOND, sleep};
@@ -14,18 +14,18 @@ const MEMORY_ALARM_TIME_MAX: u64 = 4 * SECOND;
 
 impl Drill {
     /// Checks for each path whether the drilled member reports itself healthy.
-    pub(super) async fn check_health(&self, when: &str, expected: &[(&str, bool)]) -> Drilled {
+    pub(super) async fn check_health(&self, when: &str, expected: &[(&str, bool)]) -> DrillResult {
         for (path, is_healthy) in expected {
-            let (status, text) = got(probes::get(&self.clients, self.machine, path).await, path)?;
+            let (status, text) = or_retry(probes::get(&self.clients, self.machine, path).await, path)?;
             ensure!(*is_healthy || !status.is_success(), "{path} reports success {when}");
-            expect!(status == if *is_healthy { 200 } else { 503 }, "{path} answers {status} {when}: {text}");
+            retry_unless!(status == if *is_healthy { 200 } else { 503 }, "{path} answers {status} {when}: {text}");
         }
         Ok(())
     }
 }
 
 /// The probes follow the alarms.
-pub(super) async fn alarms(drill: &Drill) -> Drilled {
+pub(super) async fn alarms(drill: &Drill) -> DrillResult {
     let kind = if drill.flip(0) { AlarmType::Nospace } else { AlarmType::Corrupt };
     let members: Vec<u64> = drill.view().members().map(|member| member.id).collect();
     let alarm = pb::AlarmMember { member_id: members[drill.pick(1, members.len())], alarm: kind.into() };
@@ -45,14 +45,17 @@ pub(super) async fn alarms(drill: &Drill) -> Drilled {
 }
 
 /// A member that is low on memory refuses writes, until it has room again.
-pub(super) async fn low_memory(drill: &Drill) -> Drilled {
+pub(super) async fn low_memory(drill: &Drill) -> DrillResult {
     let (session, has_alarm) = (drill.session(0).await?, || !drill.view().alarms().is_empty());
     drill.world.lock().machines[drill.machine].memory_faults += 1;
     let refusal = async {
         drill.wait(MEMORY_ALARM_TIME_MAX, "a member that is low on memory raises no alarm", has_alarm).await?;
         let put = pb::PutRequest { key: drill.key(0), ..Default::default() };
         let result = session.unary::<pb::PutResponse>(PUT, &put).await;
-        expect!(result.as_ref().is_err_and(|end| end.is(Status::NoMemory)), "a put without memory ends {result:?}");
+        retry_unless!(
+            result.as_ref().is_err_and(|end| end.is(Status::NoMemory)),
+            "a put without memory ends {result:?}"
+        );
         drill.check_health("without memory", &[("/health", false), ("/health?exclude=NOSPACE", true)]).await
     };
     let refusal = refusal.await;
@@ -62,7 +65,7 @@ pub(super) async fn low_memory(drill: &Drill) -> Drilled {
 }
 
 /// The gauges show the member's state.
-pub(super) async fn metrics(drill: &Drill) -> Drilled {
+pub(super) async fn metrics(drill: &Drill) -> DrillResult {
     let state = || {
         let (view, status) = (drill.view(), drill.world.lock().machines[drill.machine].status);
         [
@@ -75,8 +78,8 @@ pub(super) async fn metrics(drill: &Drill) -> Drilled {
     };
     let before = state();
     sleep(600 * MS).await;
-    let (_, metrics) = got(probes::get(&drill.clients, drill.machine, "/metrics").await, "a scrape")?;
-    needs(before == state())?;
+    let (_, metrics) = or_retry(probes::get(&drill.clients, drill.machine, "/metrics").await, "a scrape")?;
+    skip_unless(before == state())?;
     for (name, expected) in before {
         let value = probes::metric(&metrics, name);
         ensure!(value == Some(expected as f64), "{name} is {value:?} instead of {expected}");

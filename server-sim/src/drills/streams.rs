@@ -10,7 +10,7 @@ use detcd_sim::weather::nth;
 use futures_util::future::join_all;
 
 use super::messages::noise;
-use super::{Drill, Drilled, Miss, got, needs};
+use super::{Drill, DrillError, DrillResult, or_retry, skip_unless};
 use crate::check::restored_view;
 use crate::clients::raw::{Call, DELETE, GRANT, KEEP_ALIVE, Protocol, RANGE, RANGE_STREAM, SNAPSHOT, WATCH, encode};
 use crate::clients::{all_keys, streams};
@@ -37,14 +37,14 @@ pub(super) fn watch_keys(drill: &Drill, watch_id: i64) -> pb::WatchRequest {
 
 /// Many watchers share a stream whose client reads late. Each gets all its events, unless it was canceled. A client may
 /// close its side of the stream.
-pub(super) async fn watchers(drill: &Drill) -> Drilled {
+pub(super) async fn watchers(drill: &Drill) -> DrillResult {
     let (count, writer) = (2 + drill.pick(0, 24) as i64, drill.session_anywhere(1).await?);
     let mut call = drill.session(2).await?.open(WATCH).await?;
     (1..=count).for_each(|id| call.send(&watch_keys(drill, id)));
     call.send(&watch_request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 })));
     for (id, is_create) in (1..=count).map(|id| (id, true)).chain([(1, false)]) {
         let response: pb::WatchResponse = call.receive().await?;
-        expect!(response.cancel_reason.is_empty(), "watcher {id} is canceled: {}", response.cancel_reason);
+        retry_unless!(response.cancel_reason.is_empty(), "watcher {id} is canceled: {}", response.cancel_reason);
         let answers = (response.watch_id, response.created, response.canceled) == (id, is_create, !is_create);
         ensure!(answers, "a request about watcher {id} is answered with {response:?}");
     }
@@ -75,16 +75,17 @@ pub(super) async fn watchers(drill: &Drill) -> Drilled {
 }
 
 /// Receives exactly these changes for each watcher.
-async fn receive_all(drill: &Drill, call: &mut Call, mut expected: BTreeMap<i64, Vec<Change>>) -> Drilled {
+async fn receive_all(drill: &Drill, call: &mut Call, mut expected: BTreeMap<i64, Vec<Change>>) -> DrillResult {
     while expected.values().any(|changes| !changes.is_empty()) {
         let response: pb::WatchResponse = call.receive().await?;
-        needs(response.compact_revision == 0 || !drill.compacts_itself())?;
+        skip_unless(response.compact_revision == 0 || !drill.world.compacts_itself())?;
         let (id, changes) = (response.watch_id, expected.entry(response.watch_id).or_default());
         ensure!(!response.events.is_empty() && (id % 2 == 0 || !response.fragment), "watcher {id} gets {response:?}");
         for event @ mvccpb::Event { kv, prev_kv, .. } in &response.events {
             let (kv, previous) = (kv.clone().unwrap_or_default(), prev_kv.as_ref().map(|kv| kv.value.clone()));
             // A compaction may have taken the previous value.
-            let previous = previous.or(changes.first().filter(|_| drill.compacts_itself()).and_then(|it| it.4.clone()));
+            let previous =
+                previous.or(changes.first().filter(|_| drill.world.compacts_itself()).and_then(|it| it.4.clone()));
             let change = (event.r#type(), kv.key, kv.value, kv.mod_revision, previous);
             ensure!(changes.first() == Some(&change), "watcher {id} gets a wrong event at revision {}", change.3);
             changes.remove(0);
@@ -94,7 +95,7 @@ async fn receive_all(drill: &Drill, call: &mut Call, mut expected: BTreeMap<i64,
 }
 
 /// Renewals that are sent at once are answered in order. The stream ends with OK once the client has closed its side.
-pub(super) async fn keep_alives(drill: &Drill) -> Drilled {
+pub(super) async fn keep_alives(drill: &Drill) -> DrillResult {
     let session = drill.session(0).await?;
     let grant = pb::LeaseGrantRequest { id: 0, ttl: 100 };
     let lease = session.unary::<pb::LeaseGrantResponse>(GRANT, &grant).await?.id;
@@ -118,8 +119,8 @@ pub(super) async fn keep_alives(drill: &Drill) -> Drilled {
     Ok(())
 }
 
-/// Calls that their clients drop at any moment give back their slots: as many as a member serves at once then succeed.
-pub(super) async fn abandoned_calls(drill: &Drill) -> Drilled {
+/// Calls that their clients drop at any moment give back their slots. There are more such calls than slots.
+pub(super) async fn abandoned_calls(drill: &Drill) -> DrillResult {
     let settings = &drill.world.settings;
     let (method, slots) =
         [(SNAPSHOT, BACKUPS_MAX), (RANGE_STREAM, settings.range_streams_max), (RANGE, 1)][drill.pick(0, 3)];
@@ -143,14 +144,14 @@ pub(super) async fn abandoned_calls(drill: &Drill) -> Drilled {
 }
 
 /// A backup has the history, leases, users and roles of its member.
-pub(super) async fn backup(drill: &Drill) -> Drilled {
+pub(super) async fn backup(drill: &Drill) -> DrillResult {
     // The disaster needs backups from the time of the faults, too.
     let (earlier, before) = (drill.clients.last_backup.take(), drill.view());
     let taken = streams::backup(&drill.clients, drill.machine, nth(drill.draw, drill.world.now())).await;
     let file = drill.clients.last_backup.borrow().clone();
     drill.clients.last_backup.replace(earlier.filter(|_| drill.flip(0)).or(file.clone()));
-    let restored = restored_view(&got(taken.and(file), "a backup")?).map_err(Miss::Wrong)?;
+    let restored = restored_view(&or_retry(taken.and(file), "a backup")?).map_err(DrillError::Wrong)?;
     // Leases expire, and auto-compaction continues.
-    needs(compare_restored(&before, &drill.view()).is_ok())?;
-    compare_restored(&before, &restored).map_err(Miss::Wrong)
+    skip_unless(compare_restored(&before, &drill.view()).is_ok())?;
+    compare_restored(&before, &restored).map_err(DrillError::Wrong)
 }

@@ -7,7 +7,7 @@ use etcd_client::UserAddOptions;
 use http::StatusCode;
 
 use super::streams::watch_keys;
-use super::{Drill, Drilled, Miss, needs};
+use super::{Drill, DrillError, DrillResult, skip_unless};
 use crate::clients::raw::{End, Method, PUT, Protocol, RANGE, RANGE_STREAM, SNAPSHOT, Session, WATCH};
 use crate::clients::users::GUEST;
 use crate::flags::token_ttl_s;
@@ -16,6 +16,9 @@ use crate::world::{SECOND, sleep};
 
 /// bcrypt's limit.
 const PASSWORD_BYTES_MAX: usize = 72;
+
+/// No drill waits for the expiry of a token with a longer TTL.
+const AWAITED_TTL_S_MAX: u64 = 30;
 
 /// Methods that the guest must not call with a request whose first field, a key or a name, is `k`.
 const FORBIDDEN: [Method; 14] = [
@@ -36,19 +39,19 @@ const FORBIDDEN: [Method; 14] = [
 ];
 
 /// Checks that the result of a call by `who` is a refusal of the caller.
-fn refused<T>(result: Result<T, End>, who: &str) -> Drilled {
-    let Err(end) = result else { return Err(Miss::Wrong(format!("{who} is served"))) };
+fn refused<T>(result: Result<T, End>, who: &str) -> DrillResult {
+    let Err(end) = result else { return Err(DrillError::Wrong(format!("{who} is served"))) };
     let is_refusal =
         |status: Status| status.refuses_caller() || [Status::AuthFailed, Status::NoPasswordUser].contains(&status);
     let says_so = matches!(&end, End::Failed(_, message) if Status::of_message(message).is_some_and(is_refusal));
-    expect!(says_so, "{who} is not refused, but ends with {end:?}");
+    retry_unless!(says_so, "{who} is not refused, but ends with {end:?}");
     Ok(())
 }
 
 impl Drill {
     /// Adds a user with the guest's role, and returns its name. Skips the drill unless auth is enabled.
-    async fn add_user(&self, password: &str) -> Drilled<String> {
-        needs(self.view().auth().is_enabled())?;
+    async fn add_user(&self, password: &str) -> DrillResult<String> {
+        skip_unless(self.view().auth().is_enabled())?;
         let mut root = self.client().await?;
         root.user_add(&self.prefix, password, None).await?;
         root.user_grant_role(&self.prefix, GUEST).await?;
@@ -73,7 +76,7 @@ impl Drill {
 }
 
 /// Only the right password logs a user in, and only until it is changed.
-pub(super) async fn passwords(drill: &Drill) -> Drilled {
+pub(super) async fn passwords(drill: &Drill) -> DrillResult {
     let password: String =
         ('a'..='z').cycle().take(PASSWORD_BYTES_MAX - drill.pick(0, 2) * drill.pick(1, 70)).collect();
     let (user, session) = (drill.add_user(&password).await?, drill.session_anywhere(2).await?);
@@ -95,7 +98,7 @@ pub(super) async fn passwords(drill: &Drill) -> Drilled {
 }
 
 /// A token works at once at every member, and nothing that resembles it does. It ends when the contract says so.
-pub(super) async fn credentials(drill: &Drill) -> Drilled {
+pub(super) async fn credentials(drill: &Drill) -> DrillResult {
     let (user, session) = (drill.add_user("secret").await?, drill.session(0).await?);
     let token = drill.session_anywhere(1).await?.log_in(&user, "secret").await?;
     let holder = drill.presenting(&session, &token, 2);
@@ -103,7 +106,7 @@ pub(super) async fn credentials(drill: &Drill) -> Drilled {
         let mut call = holder.open(WATCH).await?;
         call.send(&watch_keys(drill, 1));
         let response: pb::WatchResponse = call.receive().await?;
-        expect!(!response.canceled, "a watcher with a new token is canceled: {}", response.cancel_reason);
+        retry_unless!(!response.canceled, "a watcher with a new token is canceled: {}", response.cancel_reason);
     }
     drill.read(&holder).await?;
     for forged in forgeries(drill, &token, &user) {
@@ -114,7 +117,7 @@ pub(super) async fn credentials(drill: &Drill) -> Drilled {
     browser.protocol = Protocol::WebSocket;
     refused(drill.read(&browser).await, "a cookie from another origin")?;
     let mut root = drill.client().await?;
-    let cause = match drill.pick(4, 4) {
+    let cause = match drill.pick(4, if token_ttl_s(&drill.world) <= AWAITED_TTL_S_MAX { 4 } else { 3 }) {
         0 => root.user_change_password(&user, "secret").await.map(|_| "a password change")?,
         1 => {
             root.user_delete(&user).await?;
@@ -154,8 +157,8 @@ fn forgeries(drill: &Drill, token: &str, user: &str) -> Vec<String> {
 }
 
 /// No service acts for a caller who lacks the permission.
-pub(super) async fn permissions(drill: &Drill) -> Drilled {
-    needs(drill.view().auth().is_enabled())?;
+pub(super) async fn permissions(drill: &Drill) -> DrillResult {
+    skip_unless(drill.view().auth().is_enabled())?;
     let mut session = drill.session(0).await?;
     let protocol = session.protocol;
     for method in FORBIDDEN {
@@ -171,8 +174,8 @@ pub(super) async fn permissions(drill: &Drill) -> Drilled {
 }
 
 /// The Common Name of a client certificate is the user, unless there is a token or the call comes through the gateway.
-pub(super) async fn certified_users(drill: &Drill) -> Drilled {
-    needs(drill.world.settings.has_tls)?;
+pub(super) async fn certified_users(drill: &Drill) -> DrillResult {
+    skip_unless(drill.world.settings.has_tls)?;
     let (user, ca) = (drill.add_user("secret").await?, &drill.clients.cluster.ca);
     let connect = async |user: &str, protocol| {
         let identity = ca.issue(&Subject { user: Some(user.into()), ..Subject::client(&drill.world.settings) }, None);
@@ -189,9 +192,12 @@ pub(super) async fn certified_users(drill: &Drill) -> Drilled {
     for token in ["invalid".into(), guest.log_in(&user, "secret").await?] {
         refused(write(&drill.presenting(&root, &token, 0)).await, "root's certificate with another token")?;
     }
-    root.protocol = [Protocol::JsonOverHttp2, Protocol::JsonOverHttp1, Protocol::WebSocket][drill.pick(1, 3)];
+    root.protocol = Protocol::JSON[drill.pick(1, 3)];
     let result = write(&root).await;
     ensure!(result.is_err(), "the gateway serves the user of a certificate");
-    expect!(result == Err(End::Http(StatusCode::BAD_REQUEST)), "the gateway answers a certified user with {result:?}");
+    retry_unless!(
+        result == Err(End::Http(StatusCode::BAD_REQUEST)),
+        "the gateway answers a certified user with {result:?}"
+    );
     Ok(())
 }

@@ -16,6 +16,9 @@ use detcd_sim::history::Nanos;
 use super::process::Process;
 use super::volume::{Volume, parent};
 
+/// Far more frames than the queues and sockets of a cluster hold.
+const FRAMES_MAX: usize = 1 << 20;
+
 /// What the running node expects of its disk. The node learns of a completion late, so an expectation is dropped as
 /// soon as a later action may have changed its subject.
 #[derive(Default)]
@@ -32,12 +35,29 @@ pub(crate) struct DiskAudit {
 /// The frames that nodes have sent, by sender, recipient and contents. Each has the time at which it was last sent,
 /// unless it has arrived since.
 #[derive(Default)]
-pub(crate) struct FrameAudit(BTreeMap<(NodeId, NodeId, u128), Option<Nanos>>);
+pub(crate) struct FrameAudit {
+    sent: BTreeMap<(NodeId, NodeId, u128), Option<Nanos>>,
+    /// The frames before the last `FRAMES_MAX`. Still older ones are forgotten.
+    earlier: BTreeMap<(NodeId, NodeId, u128), Option<Nanos>>,
+}
 
 impl FrameAudit {
+    fn send(&mut self, from: NodeId, to: NodeId, frame: &[u8], now: Nanos) {
+        if self.sent.len() == FRAMES_MAX {
+            self.earlier = std::mem::take(&mut self.sent);
+        }
+        self.sent.insert((from, to, Digest::of(frame).0), Some(now));
+    }
+
+    /// Records the arrival of a frame, and returns whether it was sent.
+    fn receive(&mut self, from: NodeId, to: NodeId, frame: &[u8]) -> bool {
+        let key = (from, to, Digest::of(frame).0);
+        self.sent.get_mut(&key).or_else(|| self.earlier.get_mut(&key)).map(Option::take).is_some()
+    }
+
     /// Returns the sender and the recipient of a frame that was sent `during` this time and has not arrived.
     pub fn missing(&self, during: Range<Nanos>) -> Option<(NodeId, NodeId)> {
-        self.0.iter().find(|(_, sent)| sent.is_some_and(|at| during.contains(&at))).map(|(key, _)| (key.0, key.1))
+        self.sent.iter().find(|(_, sent)| sent.is_some_and(|at| during.contains(&at))).map(|(key, _)| (key.0, key.1))
     }
 }
 
@@ -127,9 +147,7 @@ impl Process {
         for effect in effects.iter().filter(|_| !self.world.settings.is_for_program) {
             match effect {
                 Effect::Disk { op, action } => _ = self.on_machine(|machine| machine.disk_audit.issue(*op, action)),
-                Effect::Send { to, frame, .. } => {
-                    self.world.lock().frames.0.insert((member, *to, Digest::of(frame).0), Some(self.world.now()));
-                }
+                Effect::Send { to, frame, .. } => self.world.lock().frames.send(member, *to, frame, self.world.now()),
                 _ => {}
             }
         }
@@ -149,12 +167,9 @@ impl Process {
             }
             Input::Peer { from, frame } => {
                 let Some(Some(status)) = self.on_machine(|machine| machine.status) else { return };
-                match world.lock().frames.0.get_mut(&(*from, status.member, Digest::of(frame).0)) {
-                    Some(sent) => *sent = None,
-                    None => {
-                        let detail = format!("{machine} receives a frame from {from}, which has not sent it there");
-                        world.fail(ViolationKind::Safety, "links", detail);
-                    }
+                if !world.lock().frames.receive(*from, status.member, frame) {
+                    let detail = format!("{machine} receives a frame from {from}, which has not sent it there");
+                    world.fail(ViolationKind::Safety, "links", detail);
                 }
             }
             _ => {}

@@ -224,7 +224,7 @@ impl Environment for Process {
         let Some(previous) = self.on_machine(|machine| machine.status.replace(**status)) else { return };
         // The status of a node that has halted has no ID.
         self.audit_effects(previous.map_or(status.member, |it| it.member.max(status.member)), &outputs.effects);
-        self.on_machine(|machine| machine.follow(status, view));
+        self.on_machine(|machine| machine.record_step(status, view));
         let roster = &mut self.world.lock().roster;
         if previous.is_none_or(|previous| previous.members != status.members) && view.applied() > roster.0 {
             let is_simulated = |machine: MachineId| machine.place() < self.world.plan.nodes.count();

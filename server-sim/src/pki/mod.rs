@@ -68,6 +68,8 @@ pub(crate) enum Defect {
     IssuerIsLeaf,
     /// It is only for signing code.
     OtherPurpose,
+    /// It is only for servers. Its holder could still accept peer connections.
+    ServerOnly,
     UnknownCriticalExtension,
     /// It also has a name that the intermediate CA excludes.
     ExcludedName,
@@ -87,6 +89,7 @@ impl Defect {
         defects.push(UnknownCriticalExtension);
         defects.extend(world.now().checked_sub(2 * SECOND).map(Expired));
         defects.extend([ExcludedName, ForeignName, NoPolicy].iter().filter(|_| world.settings.has_intermediate_ca));
+        defects.extend((!is_peer).then_some(ServerOnly));
         defects.extend((is_peer || world.settings.has_allowed_hosts()).then_some(OtherHost));
         defects[below(draw, defects.len() as u64) as usize]
     }
@@ -173,6 +176,7 @@ impl Authority {
                 chain = vec![other_issuer.insert(issuer.expect("valid parameters")).der().clone()];
             }
             Some(Defect::OtherPurpose) => params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning],
+            Some(Defect::ServerOnly) => params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth],
             Some(Defect::UnknownCriticalExtension) => {
                 let mut extension = CustomExtension::from_oid_content(&[2, 999, 3], vec![5, 0]);
                 extension.set_criticality(true);

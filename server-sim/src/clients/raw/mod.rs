@@ -34,8 +34,8 @@ use super::{Clients, Connection, users};
 use crate::host::executor::spawn;
 use crate::world::{MS, SECOND, World, host_name, sleep, within};
 
-/// How long a call waits for its next message.
-const RECEIVE_TIMEOUT: Nanos = 20 * SECOND;
+/// How long a call waits for its next message, besides ten election timeouts.
+const RECEIVE_TIMEOUT: Nanos = 15 * SECOND;
 
 /// The gRPC path of a method, and its path in the gateway.
 pub(crate) type Method = (&'static str, &'static str);
@@ -62,6 +62,8 @@ pub(crate) enum Protocol {
 }
 
 impl Protocol {
+    pub const JSON: [Protocol; 3] = [Protocol::JsonOverHttp2, Protocol::JsonOverHttp1, Protocol::WebSocket];
+
     pub fn draw(draw: u64) -> Protocol {
         use Protocol::*;
         [Grpc, Grpc, GrpcWithGzip, JsonOverHttp2, JsonOverHttp1, WebSocket][below(draw, 6) as usize]
@@ -321,7 +323,11 @@ impl Call {
 
     /// Returns the next message, or the end of the call.
     pub async fn next(&mut self) -> Result<Received, End> {
-        within(RECEIVE_TIMEOUT, self.responses.recv()).await.flatten().unwrap_or(Err(End::Broken))
+        let election_timeout = detcd_core::time::nanos(self.world.plan.nodes[MachineId::at(0)].election_timeout);
+        within(RECEIVE_TIMEOUT + 10 * election_timeout, self.responses.recv())
+            .await
+            .flatten()
+            .unwrap_or(Err(End::Broken))
     }
 
     /// Like [`Call::next`], and decodes the message.
