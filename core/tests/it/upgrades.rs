@@ -202,3 +202,22 @@ fn a_learner_makes_its_own_round_trip_through_the_leader_but_none_for_clients() 
     cluster.filter(|kind| usize::from(kind != "forward-read-index"));
     assert_eq!(cluster.ask(learner, read()), Err(Status::Timeout));
 }
+
+#[test]
+fn the_version_does_not_rise_behind_the_addition_of_a_member_that_was_not_asked() {
+    let mut cluster = Cluster::new(1, |config| {
+        with_client_urls(config);
+        config.version = CLUSTER_VERSION - 1;
+    });
+    cluster.run_ms(3_000);
+    restart(&mut cluster, 0, CLUSTER_VERSION, true);
+    cluster.held[0] = true;
+    let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://m2:2380".into()], is_learner: true, id: 2 };
+    cluster.call(0, Request::MemberAdd(add));
+    assert!(finalize(&mut cluster, 0).is_err());
+    cluster.held[0] = false;
+    cluster.release(0, cluster.withheld[0].len());
+    cluster.run_ms(1_000);
+    assert_eq!(cluster.node(0).view().members().count(), 2);
+    assert_eq!(versions(&cluster), [CLUSTER_VERSION - 1]);
+}

@@ -38,6 +38,10 @@ impl Store {
         if version == before && !(lacks_id && hears_all) {
             return;
         }
+        // The entry would follow the addition of a member that was not asked. None is added at version 1.
+        if before > 1 && version > before && !log.consensus.may_change() {
+            return;
+        }
         let sequence = clients.proposals.next_sequence();
         let drawn = seed::draw(ctx.config.seed, &[ctx.config.node_id.0, ctx.boot, INCARNATION_ID, sequence]);
         let founding = if hears_all { drawn >> 8 | 1 } else { 0 };
