@@ -25,6 +25,7 @@ use crate::flags::{self, ORIGINAL};
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
 use crate::host::tcp::CLIENT_PORT;
+use crate::host::volume::Volume;
 use crate::world::{World, host_name, machine_of, within};
 
 const RESTORED: &str = "restored";
@@ -61,19 +62,7 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
             world.mark("server: forced a new cluster");
             Ok(Recovered { members: vec![survivor], revision: served, bump: 0, state: before })
         }
-        _ => {
-            async {
-                let restored = restore(world, &save(world, survivor).await?).await?;
-                if restored.revision < served {
-                    return Err(format!(
-                        "`verify --save` keeps revision {}, but {served} was served",
-                        restored.revision
-                    ));
-                }
-                Ok(Recovered { state: before.or(restored.state), ..restored })
-            }
-            .await
-        }
+        _ => restore_saved(world, survivor, served).await.map(|it| Recovered { state: before.or(it.state), ..it }),
     };
     if let Err(error) = async { check(clients, recovered?).await }.await {
         world.fail(ViolationKind::Safety, "recovery", error);
@@ -165,14 +154,33 @@ async fn command(world: &Arc<World>, machine: MachineId, arguments: Vec<String>)
     if exit == Exit::Success { Ok(()) } else { Err(format!("`{name}` failed on {machine}: {exit:?}")) }
 }
 
-async fn save(world: &Arc<World>, machine: MachineId) -> Result<Vec<u8>, String> {
-    let mut arguments = vec!["verify".into(), format!("/data/{ORIGINAL}"), "--save=/saved.db".into()];
-    arguments.extend(world.settings.draw.is_multiple_of(2).then(|| "--write-out=json".into()));
-    arguments.extend(world.lock().machines[machine].key_flag());
-    command(world, machine, arguments).await?;
+/// Restores what `verify --save` finds on a stopped member, which has served the revision `served`.
+async fn restore_saved(world: &Arc<World>, machine: MachineId, served: Revision) -> Result<Recovered, String> {
+    let mut verify = vec!["verify".into(), format!("/data/{ORIGINAL}")];
+    verify.extend(world.settings.draw.is_multiple_of(2).then(|| "--write-out=json".into()));
+    verify.extend(world.lock().machines[machine].key_flag());
+    command(world, machine, [&verify[..], &["--save=/saved.db".into()]].concat()).await?;
     world.mark("server: saved a stopped member");
     let saved = world.lock().machines[machine].volume.contents("saved.db");
-    saved.map(Vec::from).ok_or("a power loss took the file of `verify --save`".into())
+    let saved = saved.ok_or("a power loss took the file of `verify --save`")?;
+    let corrupted = corrupt_files(&mut world.lock().machines[machine].volume, nth(world.settings.draw, 21));
+    if command(world, machine, verify).await.is_ok() {
+        return Err(format!("`verify` on {machine} misses the corruption of {corrupted:?}"));
+    }
+    let restored = restore(world, &saved).await?;
+    if restored.revision < served {
+        return Err(format!("`verify --save` keeps revision {}, but {served} was served", restored.revision));
+    }
+    Ok(restored)
+}
+
+/// Flips a bit near the start of all WAL segments or, if there are any, all checkpoints. Returns their names.
+fn corrupt_files(volume: &mut Volume, draw: u64) -> Vec<String> {
+    let mut names = volume.names();
+    let suffix = if permille(draw, 500) && names.iter().any(|name| name.ends_with(".ckpt")) { ".ckpt" } else { ".wal" };
+    names.retain(|name| name.ends_with(suffix));
+    names.iter().for_each(|name| volume.flip_bit(name, 9));
+    names
 }
 
 /// Restores a backup on the machines of the initial members, and starts them. Each must first reject a corrupt copy.

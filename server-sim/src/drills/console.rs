@@ -78,6 +78,11 @@ pub(super) async fn pages(drill: &Drill) -> DrillResult {
         let (status, _) = post(&root, "v3/kv/range", &json!({"key": encoded("a")}), fields).await?;
         ensure!(!status.is_success(), "the console serves a request with the header fields {fields:?}");
     }
+    let mut page = root.post("console/", Body::empty());
+    *page.method_mut() = http::Method::GET;
+    let page = or_retry(within(20 * SECOND, root.send(page).await?).await, "loading the page")??;
+    let has_policy = page.headers().contains_key("content-security-policy");
+    ensure!(page.status().is_success() && has_policy, "the page comes with {:?}", page.headers());
     if drill.view().auth().is_enabled() { as_guest(drill, &root).await } else { Ok(()) }
 }
 

@@ -126,6 +126,13 @@ impl Volume {
         self.durably(DiskAction::SyncDir { dir: "".into() });
     }
 
+    /// Flips the lowest bit of a byte of a file.
+    pub fn flip_bit(&mut self, name: &str, offset: u64) {
+        let bytes = self.drive.disk.peek(name, offset, 1).iter().map(|byte| byte ^ 1).collect();
+        self.durably(DiskAction::Append { file: name.into(), offset, bytes });
+        self.durably(DiskAction::Sync { file: name.into() });
+    }
+
     /// Returns the contents of a file, if it exists.
     pub fn contents(&mut self, name: &str) -> Option<Bytes> {
         let len = self.drive.disk.size_of(name)?;
