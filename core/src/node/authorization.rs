@@ -11,6 +11,7 @@ use super::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
 use crate::contract::{Caller, Request, Status, validate};
 use crate::effect::Outputs;
 use crate::mark::Mark;
+use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::time::Instant;
 use crate::types::{CallId, NodeId};
 
@@ -26,7 +27,7 @@ impl Member {
     /// ReadIndex round.
     pub(super) fn authorize_and_dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
         match self.check_permission(call, &request) {
-            Ok(()) if self.must_confirm_token(call, &request) => {
+            Ok(()) if self.must_confirm(call, &request) => {
                 self.clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
             }
             Ok(()) => self.dispatch(call, request, out),
@@ -42,7 +43,7 @@ impl Member {
         for (call, request) in std::mem::take(&mut self.clients.to_reauthorize) {
             match self.check_permission(call, &request) {
                 Ok(()) if self.clients.calls.is_pending(call) => {
-                    if !self.must_confirm_token(call, &request) && !self.clients.calls.confirms_alarm(call) {
+                    if !self.must_confirm(call, &request) && !self.clients.calls.confirms_alarm(call) {
                         out.mark(Mark::RefusalWithdrawn);
                     }
                     self.dispatch(call, request, out);
@@ -61,6 +62,14 @@ impl Member {
         let caller = self.clients.calls.caller(call);
         self.store.token_clock.record_use(view, &caller);
         view.permits(&caller, request)
+    }
+
+    /// Returns whether a permitted request must be checked again after a ReadIndex round. Finalizing an upgrade cannot
+    /// be undone, and no entry names its caller. The round also tells this member whether the version is held.
+    fn must_confirm(&self, call: CallId, request: &Request) -> bool {
+        let cancels = matches!(request, Request::Downgrade(it) if it.action() == DowngradeAction::Cancel);
+        cancels && self.store.state.as_view().version() < self.ctx.config.version
+            || self.must_confirm_token(call, request)
     }
 
     /// Returns whether the caller's token must be looked up again after a ReadIndex round. An entry names only the

@@ -221,3 +221,45 @@ fn the_version_does_not_rise_behind_the_addition_of_a_member_that_was_not_asked(
     assert_eq!(cluster.node(0).view().members().count(), 2);
     assert_eq!(versions(&cluster), [CLUSTER_VERSION - 1]);
 }
+
+#[test]
+fn a_member_that_has_not_applied_auth_enable_lets_no_anonymous_client_finalize() {
+    let mut cluster = started(4, false);
+    (0..3).for_each(|at| restart(&mut cluster, at, CLUSTER_VERSION, true));
+    let leader = cluster.leader();
+    let lags = (leader + 1) % 3;
+    let paused = cluster.nodes[lags].take();
+    let add = Request::UserAdd(pb::AuthUserAddRequest { name: "root".into(), ..Default::default() });
+    let grant = Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
+    for request in [add, grant, Request::AuthEnable(pb::AuthEnableRequest {})] {
+        cluster.ask(leader, request).unwrap();
+    }
+    cluster.filter(|kind| usize::from(kind != "append"));
+    cluster.nodes[lags] = paused;
+    let action = pb::downgrade_request::DowngradeAction::Cancel.into();
+    let call = cluster.call(lags, Request::Downgrade(pb::DowngradeRequest { action, version: String::new() }));
+    cluster.run_ms(500);
+    cluster.filter(|_| 1);
+    cluster.run_ms(5_000);
+    assert!(cluster.answers[&call].is_err());
+    assert_eq!(versions(&cluster), [4; 3]);
+}
+
+#[test]
+fn a_restarted_member_that_has_not_heard_of_the_hold_still_finalizes() {
+    let mut cluster = started(4, false);
+    (0..3).for_each(|at| restart(&mut cluster, at, CLUSTER_VERSION, true));
+    let asked = (cluster.leader() + 1) % 3;
+    cluster.kill(asked);
+    cluster.config_mut(asked).holds_version = false;
+    cluster.filter(|_| 0);
+    cluster.open(asked);
+    cluster.run_ms(200);
+    let action = pb::downgrade_request::DowngradeAction::Cancel.into();
+    let call = cluster.call(asked, Request::Downgrade(pb::DowngradeRequest { action, version: String::new() }));
+    cluster.run_ms(10);
+    cluster.filter(|_| 1);
+    cluster.run_ms(7_000);
+    assert!(cluster.answers[&call].is_ok(), "{:?}", cluster.answers[&call]);
+    assert_eq!(versions(&cluster), [CLUSTER_VERSION; 3]);
+}
