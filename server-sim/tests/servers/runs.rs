@@ -3,12 +3,12 @@
 use detcd_sim::scenario::FaultKind;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict};
 
-/// A short run with everything that has a probability switched on.
-fn scenario(faults: &str) -> Scenario {
+/// A short run with TLS, JWTs and a disaster.
+fn scenario(faults: &str, drills_permille: u32) -> Scenario {
     let text = format!(
         "name = 'short'\nwhy = ''\nnodes = 3\nfaults = [{faults}]\n\
          [server]\ntls_permille = 1000\njwt_permille = 1000\ndisaster_permille = 1000\ngateway_permille = 200\n\
-         slow_readers_permille = 0\n\
+         slow_readers_permille = 0\ndrills_permille = {drills_permille}\n\
          [phases]\nfaults_ms = 3000\n[users]\nedits_per_minute = 0\n[knobs]\nwal_segment_bytes = 65536\n\
          [workload]\nclients = 3\nops_per_second = 30\nmix = {{ admin = 10 }}\n"
     );
@@ -23,7 +23,7 @@ fn passing(scenario: &Scenario, seed: u64) -> RunReport {
 
 #[test]
 fn a_seed_has_the_same_digest_with_and_without_a_trace() {
-    let scenario = scenario("{ kind = 'restart', place = 'leader', at_ms = [500], duration_ms = 500 }");
+    let scenario = scenario("{ kind = 'restart', place = 'leader', at_ms = [500], duration_ms = 500 }", 0);
     let (first, mut text) = (passing(&scenario, 1), String::new());
     let second = detcd_server_sim::run(&scenario, 1, &RunOptions::default(), Some(&mut |line| text += &line.text));
     assert_eq!((first.digest, first.events), (second.digest, second.events));
@@ -32,16 +32,18 @@ fn a_seed_has_the_same_digest_with_and_without_a_trace() {
 }
 
 #[test]
-fn a_cluster_survives_every_kind_of_fault_of_this_level() {
+fn a_cluster_survives_every_kind_of_fault_of_this_level_and_passes_the_drills() {
     let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_server_level()).collect();
     let fault = |(n, kind): (usize, &FaultKind)| {
         let duration = if kind.is_instant() { "" } else { ", duration_ms = 300" };
         let strength = if kind.strengths().is_some() { ", strength = 300" } else { "" };
         format!("{{ kind = '{}', at_ms = [{}]{duration}{strength} }}", kind.name(), n * 100)
     };
-    let report = passing(&scenario(&kinds.iter().enumerate().map(fault).collect::<Vec<_>>().join(", ")), 2);
+    let report = passing(&scenario(&kinds.iter().enumerate().map(fault).collect::<Vec<_>>().join(", "), 1_000), 2);
     // Three members in a ring all reach each other, and a bridge may cut nothing.
     assert!(report.faults.len() >= kinds.len() - 2, "{:?}", report.faults);
+    // A few of the 27 depend on the settings that the seed draws.
+    assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 23, "{:?}", report.marks);
 }
 
 #[test]
