@@ -54,10 +54,11 @@ pub(super) async fn read(response: http::Response<Incoming>, received: &Response
     let mut take = async |line: Vec<u8>| {
         let message = parse(&line);
         let code = if let Err(End::Failed(code, _)) = &message { *code as usize } else { 0 };
-        match status.take().filter(|status| Some(&status.as_u16()) != STATUSES.get(code)) {
-            Some(status) => Err(End::Malformed(format!("the code {code} comes with the HTTP status {status}"))),
-            None => Ok(drop(received.send(Ok(message?)).await)),
+        if let Some(status) = status.take().filter(|status| Some(&status.as_u16()) != STATUSES.get(code)) {
+            return Err(End::Malformed(format!("the code {code} comes with the HTTP status {status}")));
         }
+        drop(received.send(Ok(message?)).await);
+        Ok(())
     };
     while let Some(frame) = body.frame().await {
         for part in frame.or(Err(End::Broken))?.into_data().unwrap_or_default().split_inclusive(|byte| *byte == b'\n') {
