@@ -36,6 +36,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::StoreView;
+use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
@@ -47,9 +48,10 @@ use crate::clients::Clients;
 use crate::clients::raw::{ALARM, End, PUT, Protocol, Session};
 use crate::ending::voters;
 use crate::event::Event;
-use crate::world::{SECOND, World, sleep};
+use crate::world::{MS, SECOND, World, sleep};
 
 const ATTEMPTS_MAX: u64 = 4;
+const PUT_RETRIES_MAX: u64 = 20;
 /// The pause before another attempt. Members count as connected after at most 5 s.
 const RETRY_INTERVAL: Nanos = 3 * SECOND;
 
@@ -236,10 +238,18 @@ impl Drill {
         Ok(or_retry(self.clients.connect(self.machine, 0).await, "connecting")?.client)
     }
 
-    /// Writes a key, and returns its revision.
+    /// Writes a key, and returns its revision. With a small `uncommitted_bytes_max`, a large value is refused whenever
+    /// another entry is in flight, so it is sent again.
     async fn put(&self, session: &Session<'_>, key: Bytes, value: impl Into<Bytes>) -> DrillResult<i64> {
         let request = pb::PutRequest { key, value: value.into(), ..Default::default() };
-        Ok(session.unary::<pb::PutResponse>(PUT, &request).await?.header.unwrap_or_default().revision)
+        let mut result = session.unary::<pb::PutResponse>(PUT, &request).await;
+        for _ in 0..PUT_RETRIES_MAX {
+            if result.as_ref().is_err_and(|end| end.is(Status::TooManyRequests)) {
+                sleep(50 * MS).await;
+                result = session.unary(PUT, &request).await;
+            }
+        }
+        Ok(result?.header.unwrap_or_default().revision)
     }
 
     async fn set_alarm(
