@@ -322,7 +322,7 @@ fn a_longer_temporary_checkpoint_of_an_interrupted_attempt_does_not_corrupt_the_
         action => Ok(cluster.disk(0, action)),
     });
     assert!(interrupted.is_err());
-    force(&mut cluster, 0, usize::MAX).expect("it goes on without the key");
+    force(&mut cluster, 0, usize::MAX).expect("the second attempt needs no key");
     cluster.open(0);
     cluster.run_ms(3_000);
     assert_eq!(cluster.halted[0], None);
