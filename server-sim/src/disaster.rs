@@ -51,7 +51,7 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     world.plan.nodes.machines().for_each(|machine| Process::kill(world, machine, Death::PowerLoss, "lost power"));
     let before = {
         let machines = &mut world.lock().machines;
-        machines.iter_mut().for_each(|machine| machine.first_view = None);
+        machines.iter_mut().for_each(|machine| (machine.first_log_end, machine.first_view) = (None, None));
         // Otherwise its disk may have more or fewer entries.
         machines[survivor].is_settled.then(|| machines[survivor].view.clone())
     };

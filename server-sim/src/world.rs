@@ -99,7 +99,8 @@ pub(crate) struct Machine {
     /// The store after the node's last step, and whether that had applied its whole log and fsynced it.
     pub view: StoreView,
     pub is_settled: bool,
-    /// The first store with which a node had applied its whole log, since this was last reset.
+    /// The end of the log with which a node first served, and the store once it had applied that.
+    pub first_log_end: Option<LogIndex>,
     pub first_view: Option<StoreView>,
     /// Whether the running node has received a frame.
     pub has_heard: bool,
@@ -131,7 +132,7 @@ impl Machine {
     /// Records the state of the node after a step.
     pub fn record_step(&mut self, status: &NodeStatus, view: &StoreView) {
         if status.phase == Phase::Serving {
-            if status.applied == status.last {
+            if status.applied >= *self.first_log_end.get_or_insert(status.last) {
                 self.first_view.get_or_insert_with(|| view.clone());
             }
             self.view = view.clone();
@@ -166,6 +167,7 @@ impl World {
             status: None,
             view: StoreView::default(),
             is_settled: false,
+            first_log_end: None,
             first_view: None,
             has_heard: false,
             disk_audit: DiskAudit::default(),
