@@ -191,3 +191,25 @@ fn a_lagging_member_raises_no_alarm_for_leases_that_were_revoked() {
     assert_eq!(alarms(&mut cluster, leader), [0; 0], "the store was empty when the put was sent");
     assert!(matches!(cluster.answers.remove(&call), Some(Ok(_))));
 }
+
+/// Contract, section 1.5 NOSPACE: with `ignore_value`, the current value counts.
+#[test]
+fn a_lagging_member_raises_no_alarm_for_a_kept_value_that_was_replaced() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = 25_000);
+    let leader = cluster.leader();
+    let lagging = (leader + 1) % 3;
+    for _ in 0..2 {
+        assert!(cluster.ask(lagging, put("k", 10_000)).is_ok());
+    }
+    cluster.held[lagging] = true;
+    assert!(cluster.ask(leader, put("k", 1)).is_ok());
+    let keep = pb::PutRequest { key: "k".into(), ignore_value: true, ..Default::default() };
+    let call = cluster.call(lagging, Request::Put(keep));
+    cluster.run_ms(500);
+    cluster.held[lagging] = false;
+    let withheld = cluster.withheld[lagging].len();
+    cluster.release(lagging, withheld);
+    cluster.run_ms(2_000);
+    assert_eq!(alarms(&mut cluster, leader), [0; 0], "the value had one byte when the put was sent");
+    assert!(matches!(cluster.answers.remove(&call), Some(Ok(_))));
+}
