@@ -10,7 +10,8 @@
 //! list. It also waits for a ReadIndex round, because a lagging member may still have an alarm that was disarmed.
 //!
 //! Apply checks the size of the store again, but takes the cost of the leases from the entry. So an alarm that depends
-//! on them is proposed only after a ReadIndex round: a lagging member may still have leases that were revoked.
+//! on them is proposed only after a ReadIndex round: a lagging member may still have leases that were revoked. The same
+//! holds for the values that `ignore_value` keeps, which may have been replaced.
 
 use crate::contract::quota::GRANT_BYTES;
 use crate::contract::{Request, Status};
@@ -74,11 +75,13 @@ impl Store {
         (request, cost_bytes): (Request, i64),
         out: &mut Outputs,
     ) {
-        if self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id) {
-            if !clients.calls.confirms_alarm(call) {
-                clients.calls.confirm_alarm(call);
-                return clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
-            }
+        let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
+        let keeps_values = cost_bytes > request.cost_bytes();
+        if (is_on || keeps_values) && !clients.calls.confirms_alarm(call) {
+            clients.calls.confirm_alarm(call);
+            return clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
+        }
+        if is_on {
             out.mark(Mark::QuotaReached);
             return clients.reply(call, Err(Status::NoSpace), out);
         }
