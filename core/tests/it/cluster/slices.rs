@@ -231,3 +231,26 @@ fn renewals_go_on_while_a_compaction_waits_for_the_watchers_of_a_large_deletion(
     }
     assert!(!cluster.answers.contains_key(&compaction));
 }
+
+#[test]
+fn watchers_that_keep_replaying_a_large_revision_do_not_hold_up_a_compaction() {
+    use detcd_core::StreamOp;
+
+    let (mut cluster, leader) = loaded(|config| (config.apply_slice_keys, config.watch_slice_events) = (KEYS, 1));
+    cluster.ask(leader, Request::DeleteRange(delete_all(false))).unwrap();
+    let revision = cluster.node(leader).view().revision();
+    let replay = |cluster: &mut Cluster, id: u64| {
+        let keys = pb::WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let create = pb::WatchCreateRequest { start_revision: revision, ..keys };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        for op in [StreamOp::Open, StreamOp::Credit(1 << 20), StreamOp::Request(pb::WatchRequest { request_union })] {
+            cluster.input(leader, Input::Stream { stream: detcd_core::types::StreamId(id), op });
+        }
+        cluster.run_ms(100);
+    };
+    replay(&mut cluster, 1);
+    cluster.call(leader, Request::Compact(pb::CompactionRequest { revision, physical: false }));
+    let write = cluster.call(leader, put("a", ""));
+    (2..100).for_each(|id| replay(&mut cluster, id));
+    assert_eq!(cluster.answers.remove(&write).map(|answer| answer.map(drop)), Some(Ok(())));
+}
