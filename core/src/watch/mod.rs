@@ -302,8 +302,14 @@ impl WatchHub {
     }
 
     /// Returns whether a large revision is partly processed, and can be finished without waiting for a client.
+    ///
+    /// Watchers that were created after the revision do not count, because clients can add those without end.
     pub(crate) fn is_collecting_revision(&self) -> bool {
-        self.unmet.is_some() || self.streams.values().any(|stream| stream.credit > 0 && stream.unfinished.is_some())
+        let is_collecting = |(&stream, state): (&StreamId, &Stream)| {
+            let watcher = state.unfinished.as_ref().map(|it| &self.watchers[&WatcherKey { stream, id: it.id }]);
+            state.credit > 0 && watcher.is_some_and(|watcher| watcher.next > watcher.created_at)
+        };
+        self.unmet.is_some() || self.streams.iter().any(is_collecting)
     }
 
     /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
@@ -394,6 +400,7 @@ impl WatchHub {
         let watcher = Watcher {
             range,
             start,
+            created_at: self.head,
             next,
             lagging,
             no_put: create.filters.contains(&(FilterType::Noput as i32)),

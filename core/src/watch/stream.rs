@@ -95,6 +95,8 @@ pub(super) struct Watcher {
     pub range: KeyRange,
     /// The `start_revision` of its creation; 0 for "from now on".
     pub start: Revision,
+    /// The store's revision when the watcher was created.
+    pub created_at: Revision,
     /// If it lags: everything of its range before this revision was sent, from its start on, and nothing else. If it is
     /// synced: the same holds for the hub's cursor, and nothing before `next` is its business.
     pub next: Revision,
