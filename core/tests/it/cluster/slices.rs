@@ -254,3 +254,33 @@ fn watchers_that_keep_replaying_a_large_revision_do_not_hold_up_a_compaction() {
     (2..100).for_each(|id| replay(&mut cluster, id));
     assert_eq!(cluster.answers.remove(&write).map(|answer| answer.map(drop)), Some(Ok(())));
 }
+
+/// Every entry sweeps 16 compacted records, and hashes their values to update the digest.
+#[test]
+fn a_backlog_of_small_entries_does_not_sweep_many_large_values_in_one_step() {
+    let mut cluster = Cluster::new(1, |config| config.apply_slice_keys = 1);
+    cluster.leader();
+    for _ in 0..100 {
+        cluster.ask(0, put("large", &"v".repeat(10_000))).unwrap();
+    }
+    let revision = cluster.node(0).view().revision();
+    for n in 0..100 {
+        cluster.ask(0, put(&format!("k{n}"), "")).unwrap();
+    }
+    // The other entries are committed while this one is applied.
+    cluster.call(0, Request::DeleteRange(delete_all(false)));
+    cluster.call(0, Request::Compact(pb::CompactionRequest { revision, physical: false }));
+    for _ in 0..20 {
+        cluster.call(0, put("small", ""));
+    }
+    cluster.run_ms(20);
+    let (mut node, now) = (cluster.nodes[0].take().unwrap(), Instant::from_millis(cluster.now_ms));
+    assert!(node.view().stored_bytes() > 1_000_000, "the sweep has not begun");
+    for _ in 0..200 {
+        let before = node.view().stored_bytes();
+        node.step(now, Input::Wakeup, &mut detcd_core::Outputs::default());
+        let swept_bytes = before.saturating_sub(node.view().stored_bytes());
+        assert!(swept_bytes < 200_000, "one step swept {swept_bytes} bytes");
+    }
+    assert!(node.view().stored_bytes() < 100_000, "the sweep has finished");
+}
