@@ -23,7 +23,7 @@ use crate::types::LeaseId;
 pub(super) type Path = Vec<bool>;
 
 /// Comparing this many bytes takes about as long as visiting a key.
-pub(super) const SCAN_BYTES_PER_KEY: u64 = 1024;
+pub(crate) const SCAN_BYTES_PER_KEY: u64 = 1024;
 
 /// Returns how many keys it counts as when a compare visits `record`. The index compares keys as it scans them.
 pub(super) fn scan_cost(compare: &pb::Compare, record: &Record) -> u64 {

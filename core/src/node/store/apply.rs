@@ -9,6 +9,7 @@ use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::seed;
 use crate::state_machine::footprint::{long_read, response_cost};
+use crate::state_machine::txn::SCAN_BYTES_PER_KEY;
 use crate::state_machine::{Asker, Command, LeaseChange};
 use crate::types::{LeaseId, LogIndex, NodeId};
 
@@ -114,7 +115,11 @@ impl Store {
                     break;
                 }
             }
+            let stored_bytes = self.state.as_view().stored_bytes();
             self.apply(ctx, clients, log, &entry, &command, out);
+            // Any entry may sweep compacted records, which hashes their plain values.
+            let swept_bytes = stored_bytes.saturating_sub(self.state.as_view().stored_bytes());
+            self.cost_keys = self.cost_keys.saturating_add(swept_bytes / SCAN_BYTES_PER_KEY);
             self.unapplied_bytes -= entry.data.len() as u64;
             entries += 1;
             payload_bytes += entry.data.len() as u64;
