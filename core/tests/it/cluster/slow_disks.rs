@@ -101,3 +101,26 @@ fn members_on_slow_and_full_disks_keep_a_leader_and_accept_deletions() {
     assert!((0..3).all(|at| cluster.node(at).status().is_disk_full));
     assert_eq!(cluster.ask(0, delete("k0")).map(drop), Ok(()));
 }
+
+/// Raft's flow control does not stop the leader: each heartbeat response lets it send another append.
+#[test]
+fn a_follower_with_a_stalled_disk_queues_a_bounded_log_and_catches_up_later() {
+    let mut cluster = Cluster::new(3, |config| {
+        (config.log_bytes_max, config.uncommitted_bytes_max) = (16_000, 32_000);
+        config.appends_in_flight_max = 8;
+    });
+    let leader = cluster.leader();
+    cluster.run_ms(2_000);
+    let stalled = (leader + 1) % 3;
+    cluster.held[stalled] = true;
+    for _ in 0..200 {
+        assert_eq!(cluster.ask(leader, put("k", &"v".repeat(1_000))).map(drop), Ok(()));
+    }
+    let (_, log_bytes) = cluster.node(stalled).log_in_memory();
+    assert!(log_bytes < 64_000, "{log_bytes} bytes of the log are in memory");
+    cluster.held[stalled] = false;
+    let withheld = cluster.withheld[stalled].len();
+    cluster.release(stalled, withheld);
+    let Ok(Response::Range(range)) = cluster.ask(stalled, get("k")) else { panic!("it does not catch up") };
+    assert_eq!(range.kvs[0].version, 200);
+}
