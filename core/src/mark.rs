@@ -116,7 +116,7 @@ marks! {
         CompressedAsDelta = "compression: a value as a delta",
         /// Committed entries waited because compression had fallen behind.
         ApplyWaitsForCompression = "compression: apply waits for it",
-        /// A follower dropped an append because too many committed entries were not applied yet.
+        /// A follower dropped an append because too many entries were not written or not applied yet.
         AppendBehindApply = "apply: a follower with a backlog drops an append",
         /// A write would have reached the member's quota, and the NOSPACE alarm was proposed.
         QuotaReached = "quota: a write was refused",

@@ -400,8 +400,8 @@ impl Member {
             return;
         }
         let is_backlogged = self.store.unapplied_bytes / 2 > self.ctx.config.log_bytes_max;
-        if is_backlogged && matches!(carried(&bytes), Carried::Entries(_)) {
-            // A follower that applies more slowly than its leader would queue without limit. The leader retries.
+        if (is_backlogged || self.log.is_wal_backlogged(&self.ctx)) && matches!(carried(&bytes), Carried::Entries(_)) {
+            // A follower that is slower than the quorum would queue without limit. The leader retries.
             return out.mark(Mark::AppendBehindApply);
         }
         match self.log.consensus.receive(from, &bytes) {

@@ -181,6 +181,13 @@ impl Log {
         self.commit_write.is_some()
     }
 
+    /// Returns whether so much waits for the disk that a follower must take no more entries. The limit on appends in
+    /// flight does not bound this, because each heartbeat response lets the leader send another one.
+    pub(crate) fn is_wal_backlogged(&self, ctx: &NodeContext) -> bool {
+        let bytes_max = ctx.config.log_bytes_max.saturating_mul(2).max(ctx.config.uncommitted_bytes_max);
+        self.writer.pending_bytes() > bytes_max && !self.consensus.has_no_writes_in_flight()
+    }
+
     /// Records that all WAL writes up to and including `write` are durable.
     pub(crate) fn on_durable(&mut self, write: WriteId) {
         self.writes.on_durable(write);
