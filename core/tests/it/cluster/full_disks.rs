@@ -175,3 +175,15 @@ fn a_member_that_cannot_store_a_snapshot_reports_a_full_disk() {
         assert_eq!(cluster.node(behind).status().is_disk_full, is_full);
     }
 }
+
+/// Among equally long logs, a leader prefers the lowest ID, so the first two members would choose each other.
+#[test]
+fn leadership_leaves_a_minority_of_full_disks() {
+    let mut cluster = Cluster::new(5, |_| {});
+    let first = cluster.leader();
+    assert!(cluster.ask(first, Request::MoveLeader(pb::MoveLeaderRequest { target_id: 1 })).is_ok());
+    cluster.run_ms(2_000);
+    cluster.full[..2].fill(true);
+    assert!(refused(&mut cluster, 200) > 0, "the leader's disk fills");
+    assert_eq!(refused(&mut cluster, 20), 0, "three of five members have space");
+}
