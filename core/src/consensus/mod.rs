@@ -294,8 +294,13 @@ impl Consensus {
 
     /// Returns the best target for a leadership transfer: the recently active other voter with the highest match index.
     pub(crate) fn best_successor(&self) -> Option<NodeId> {
+        self.best_successor_among(|_| true)
+    }
+
+    /// Like [`Consensus::best_successor`], among the voters for which `is_eligible` holds.
+    pub(crate) fn best_successor_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let conf = &self.applied().conf_state;
-        let peers = conf.voters.iter().filter(|id| **id != self.node);
+        let peers = conf.voters.iter().filter(|id| **id != self.node && is_eligible(**id));
         let reach = |id: &&NodeId| {
             let progress = self.raw.raft.prs().get(id.0)?;
             progress.recent_active.then_some((progress.matched, u64::MAX - id.0))
