@@ -714,3 +714,25 @@ fn a_flipped_byte_in_the_log_is_refused_by_file_and_offset_and_nothing_is_writte
     assert!((500..=700).contains(offset), "{offset}");
     assert_eq!(cluster.writes, writes);
 }
+
+/// Contract, section 1.4: the member list has each member's client URLs after it has started.
+#[test]
+fn a_member_that_returns_to_its_former_client_urls_publishes_them_again() {
+    let mut cluster = Cluster::new(3, |config| config.client_urls = vec!["http://old:2379".to_string()]);
+    let leader = cluster.leader();
+    cluster.run_ms(3_000);
+    // More than one step applies, so that a restart passes through a state with the old URL.
+    for _ in 0..30 {
+        cluster.ask(leader, put("k", &"v".repeat(30_000))).unwrap();
+    }
+    let follower = (leader + 1) % 3;
+    for url in ["http://new:2379", "http://old:2379"] {
+        cluster.kill(follower);
+        cluster.config_mut(follower).client_urls = vec![url.to_string()];
+        cluster.open(follower);
+        cluster.run_ms(10_000);
+        let view = cluster.node(leader).view();
+        let listed = view.members().nth(follower).expect("it is a member");
+        assert_eq!(listed.client_ur_ls, [url]);
+    }
+}
