@@ -35,7 +35,7 @@ impl Store {
     ) {
         let version = self.state.as_view().version();
         // One that joins has the list from hearsay until it has the state.
-        if self.attributes.done_in == version || ctx.is_stopping || self.applied() == LogIndex(0) {
+        if ctx.is_stopping || self.applied() == LogIndex(0) {
             return;
         }
         let directory = if version > 1 { ctx.speaker.directory } else { 0 };
@@ -43,7 +43,9 @@ impl Store {
         let known = self.state.as_view().members().find(|member| member.id == ctx.config.node_id.0);
         let Some(known) = known else { return };
         let has_directory = directory == 0 || self.state.as_view().directory_of(ctx.config.node_id) == directory;
-        if known.name == wanted.name && known.client_ur_ls == wanted.client_urls && has_directory {
+        // The name and URLs are compared every time, because an entry from before a restart may still replace them.
+        let is_current = known.name == wanted.name && known.client_ur_ls == wanted.client_urls;
+        if is_current && (has_directory || self.attributes.done_in == version) {
             self.attributes.done_in = version;
             return;
         }
