@@ -23,7 +23,7 @@ pub(super) fn check(operations: &[pb::RequestOp]) -> Result<(), Status> {
 }
 
 fn writes(operations: &[pb::RequestOp]) -> Result<Writes<'_>, Status> {
-    let mut all = Writes::default();
+    let mut all = Branch::default();
     for operation in operations {
         match &operation.request {
             Some(Op::RequestPut(put)) => {
@@ -43,25 +43,45 @@ fn writes(operations: &[pb::RequestOp]) -> Result<Writes<'_>, Status> {
             Some(Op::RequestRange(_)) | None => {}
         }
     }
-    Ok(all)
+    all.finish()
 }
 
-impl<'a> Writes<'a> {
-    /// Adds what another operation of the same branch may write, unless the two collide.
-    fn add(&mut self, other: Writes<'a>) -> Result<(), Status> {
-        let twice = other.puts.iter().any(|key| self.puts.contains(key));
-        if twice || other.puts_into(&self.deletes) || self.puts_into(&other.deletes) {
+/// The operations of one branch. Each deletion is looked up once among the puts before it, and once among those after
+/// it, so that the work is not quadratic.
+#[derive(Default)]
+struct Branch<'a> {
+    puts: BTreeSet<&'a Bytes>,
+    operations: Vec<Writes<'a>>,
+}
+
+impl<'a> Branch<'a> {
+    /// Adds what the next operation may write, unless it collides with an earlier put.
+    fn add(&mut self, next: Writes<'a>) -> Result<(), Status> {
+        if next.deletes_any(&self.puts) || !next.puts.iter().all(|key| self.puts.insert(*key)) {
             return Err(Status::DuplicateKey);
         }
-        self.puts.extend(other.puts);
-        self.deletes.extend(other.deletes);
+        self.operations.push(next);
         Ok(())
     }
 
-    fn puts_into(&self, deletes: &[KeyRange]) -> bool {
-        deletes.iter().any(|range| {
-            !range.is_empty()
-                && self.puts.range::<Bytes, _>(range.start()..).next().is_some_and(|key| range.contains(key))
-        })
+    /// Returns what the whole branch may write, unless a deletion collides with a later put.
+    fn finish(mut self) -> Result<Writes<'a>, Status> {
+        let mut later = self.operations.pop().unwrap_or_default();
+        for operation in self.operations.into_iter().rev() {
+            if operation.deletes_any(&later.puts) {
+                return Err(Status::DuplicateKey);
+            }
+            later.puts.extend(operation.puts);
+            later.deletes.extend(operation.deletes);
+        }
+        Ok(later)
+    }
+}
+
+impl Writes<'_> {
+    fn deletes_any(&self, keys: &BTreeSet<&Bytes>) -> bool {
+        self.deletes
+            .iter()
+            .any(|range| keys.range::<Bytes, _>(range.start()..).next().is_some_and(|key| range.contains(key)))
     }
 }
