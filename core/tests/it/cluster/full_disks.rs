@@ -22,7 +22,11 @@ fn on_a_full_disk(keys: usize) -> Cluster {
 
 /// Puts so many keys; how many were refused because the disk is full.
 fn refused(cluster: &mut Cluster, puts: usize) -> usize {
-    let is_refused = |cluster: &mut Cluster, n| match cluster.ask(0, put(&format!("k{n}"), &"w".repeat(1_000))) {
+    refused_at(cluster, 0, puts)
+}
+
+fn refused_at(cluster: &mut Cluster, member: usize, puts: usize) -> usize {
+    let is_refused = |cluster: &mut Cluster, n| match cluster.ask(member, put(&format!("k{n}"), &"w".repeat(1_000))) {
         Ok(_) => false,
         Err(Status::DiskFull) => true,
         Err(status) => panic!("{status:?}"),
@@ -184,6 +188,6 @@ fn leadership_leaves_a_minority_of_full_disks() {
     assert!(cluster.ask(first, Request::MoveLeader(pb::MoveLeaderRequest { target_id: 1 })).is_ok());
     cluster.run_ms(2_000);
     cluster.full[..2].fill(true);
-    assert!(refused(&mut cluster, 200) > 0, "the leader's disk fills");
-    assert_eq!(refused(&mut cluster, 20), 0, "three of five members have space");
+    assert!(refused_at(&mut cluster, 4, 200) > 0, "the leader's disk fills");
+    assert_eq!(refused_at(&mut cluster, 4, 20), 0, "three of five members have space");
 }
