@@ -8,7 +8,7 @@ use http::StatusCode;
 
 use super::streams::watch_keys;
 use super::{Drill, DrillError, DrillResult, skip_unless};
-use crate::clients::raw::{End, Method, PUT, Protocol, RANGE, RANGE_STREAM, SNAPSHOT, Session, WATCH};
+use crate::clients::raw::{DELETE, End, Method, PUT, Protocol, RANGE, RANGE_STREAM, SNAPSHOT, Session, WATCH};
 use crate::clients::users::GUEST;
 use crate::flags::token_ttl_s;
 use crate::pki::Subject;
@@ -26,7 +26,7 @@ const FORBIDDEN: [Method; 14] = [
     RANGE_STREAM,
     PUT,
     SNAPSHOT,
-    ("etcdserverpb.KV/DeleteRange", "kv/deleterange"),
+    DELETE,
     ("etcdserverpb.Maintenance/Hash", "maintenance/hash"),
     ("etcdserverpb.Auth/UserAdd", ""),
     ("etcdserverpb.Auth/UserChangePassword", ""),

@@ -57,7 +57,9 @@ impl FrameAudit {
 
     /// Returns the sender and the recipient of a frame that was sent `during` this time and has not arrived.
     pub fn missing(&self, during: Range<Nanos>) -> Option<(NodeId, NodeId)> {
-        self.sent.iter().find(|(_, sent)| sent.is_some_and(|at| during.contains(&at))).map(|(key, _)| (key.0, key.1))
+        let earlier = self.earlier.iter().filter(|(key, _)| !self.sent.contains_key(key));
+        let mut frames = self.sent.iter().chain(earlier);
+        frames.find(|(_, sent)| sent.is_some_and(|at| during.contains(&at))).map(|(key, _)| (key.0, key.1))
     }
 }
 
