@@ -179,7 +179,7 @@ impl Clients {
         let is_alone = log.consensus.applied().conf_state.is_alone();
         if change.action == MemberAction::Remove && change.node_id == ctx.config.node_id && !is_alone {
             // The next leader removes this one: it can tell the others that it is done.
-            if let Some(successor) = log.consensus.best_successor() {
+            if let Some(successor) = log.best_successor() {
                 log.consensus.transfer_leadership(successor);
             }
             return Err(ProposeError::Later);

@@ -22,9 +22,9 @@ pub(super) struct Stopping {
 }
 
 impl Member {
-    /// If this member is the leader, transfers leadership to the active voter with the longest log.
+    /// If this member is the leader, transfers leadership to its best successor.
     pub(super) fn transfer_to_successor(&mut self) {
-        if let Some(successor) = self.log.consensus.best_successor().filter(|_| self.log.consensus.is_leader()) {
+        if let Some(successor) = self.log.best_successor().filter(|_| self.log.consensus.is_leader()) {
             self.log.consensus.transfer_leadership(successor);
         }
     }

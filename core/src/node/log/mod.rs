@@ -254,7 +254,7 @@ impl Log {
         let tried_lately = self.transferred_at.is_some_and(|at| ctx.now - at < 2 * timeout);
         if (stalled && !tried_lately || self.should_transfer_for_disk_space(ctx))
             && self.consensus.is_leader()
-            && let Some(successor) = self.successor_with_space().or_else(|| self.consensus.best_successor())
+            && let Some(successor) = self.best_successor()
         {
             self.consensus.transfer_leadership(successor);
             self.transferred_at = Some(ctx.now);

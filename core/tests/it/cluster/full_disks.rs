@@ -191,3 +191,21 @@ fn leadership_leaves_a_minority_of_full_disks() {
     assert!(refused_at(&mut cluster, 4, 200) > 0, "the leader's disk fills");
     assert_eq!(refused_at(&mut cluster, 4, 20), 0, "three of five members have space");
 }
+
+#[test]
+fn a_stopping_leader_prefers_a_successor_with_disk_space() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let first = cluster.leader();
+    assert!(cluster.ask(first, Request::MoveLeader(pb::MoveLeaderRequest { target_id: 1 })).is_ok());
+    cluster.full[1] = true;
+    while !cluster.node(1).status().is_disk_full {
+        assert_eq!(refused(&mut cluster, 1), 0);
+    }
+    cluster.run_ms(500);
+    let before = cluster.node(0).status();
+    assert_eq!(cluster.node(1).status().last, before.last, "the full member's log is as long as any");
+    cluster.input(0, detcd_core::Input::Stop);
+    cluster.run_ms(500);
+    let after = cluster.node(2).status();
+    assert_eq!((after.leader, after.term.0), (after.member, before.term.0 + 1));
+}
