@@ -141,7 +141,9 @@ pub struct NodeConfig {
     pub checkpoint_growth_percent: u64,
     /// The approximate size of the chunks in which checkpoints are written and snapshots are sent, in bytes.
     pub checkpoint_chunk_bytes: usize,
-    /// The size of the in-memory log at which applied entries are dropped from it, in bytes.
+    /// The size of the in-memory log at which applied entries are dropped from it, in bytes. A follower drops
+    /// appends while twice as much waits for apply, or while that and `uncommitted_bytes_max` are exceeded by what
+    /// waits for the WAL.
     pub log_bytes_max: u64,
     /// The number of applied entries kept in memory after a truncation, so that slow followers can catch up.
     pub catchup_entries: u64,
@@ -214,7 +216,7 @@ pub struct NodeConfig {
     #[serde(default = "scan_keys_max")]
     pub scan_keys_max: u64,
     /// The approximate number of keys that one step deletes or compares, where each KiB of a key or of a value that is
-    /// read counts as another key. An entry that costs more is applied in slices of this size.
+    /// read or swept counts as another key. An entry that costs more is applied in slices of this size.
     #[serde(default = "apply_slice_keys")]
     pub apply_slice_keys: u64,
     /// The approximate size of the events in one watch response, in bytes. A response holds at least one revision.

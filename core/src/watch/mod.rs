@@ -304,6 +304,7 @@ impl WatchHub {
     /// Returns whether a large revision is partly processed, and can be finished without waiting for a client.
     ///
     /// Watchers that were created after the revision do not count, because clients can add those without end.
+    /// Nor do watchers that wait behind one of them: a cancellation costs less than a member that applies nothing.
     pub(crate) fn is_collecting_revision(&self) -> bool {
         let is_collecting = |(&stream, state): (&StreamId, &Stream)| {
             let watcher = state.unfinished.as_ref().map(|it| &self.watchers[&WatcherKey { stream, id: it.id }]);

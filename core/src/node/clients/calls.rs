@@ -21,7 +21,7 @@ struct Waiting {
     caller: Caller,
     deadline: Instant,
     kind: Kind,
-    /// Whether the call has been sent through a ReadIndex round to confirm the NOSPACE alarm.
+    /// Whether the call has been sent through a ReadIndex round to confirm NOSPACE or its cost.
     confirms_alarm: bool,
 }
 
@@ -68,7 +68,7 @@ impl Calls {
         self.waiting.get(call).is_some()
     }
 
-    /// Notes that a pending call goes through a ReadIndex round to confirm the NOSPACE alarm.
+    /// Notes that a pending call goes through a ReadIndex round to confirm NOSPACE or its cost.
     pub(crate) fn confirm_alarm(&mut self, call: CallId) {
         if let Some(waiting) = self.waiting.get_mut(call) {
             waiting.confirms_alarm = true;
