@@ -182,11 +182,6 @@ impl History {
         self.get(if jump.revision > revision { jump } else { previous })
     }
 
-    /// Returns the first record at or after `at`.
-    pub(crate) fn next_from(&self, at: Position) -> Option<&Record> {
-        self.range(at..).next()
-    }
-
     /// The records within `positions`, in order.
     pub(crate) fn range(&self, positions: impl RangeBounds<Position>) -> impl Iterator<Item = &Record> {
         let end = positions.end_bound().cloned();
@@ -199,17 +194,16 @@ impl History {
         // Most of the time somebody asks for what is new, which stands in the last row.
         let is_last = first >= self.last.0;
         let before = if is_last { None } else { self.rows.get_prev(&first) };
-        let (row_start, row) = before.map_or((first, &self.last.1), |(start, row)| (*start, row));
-        let skipped = if is_last || before.is_some() {
-            match index_in_row(row, first) {
-                Some(index) => index + usize::from(!is_wanted),
-                None => row.partition_point(stands_before),
-            }
-        } else {
-            0
+        let row: &[Record] = if is_last { &self.last.1 } else { before.map_or(&[], |(_, row)| row) };
+        let skipped = match index_in_row(row, first) {
+            Some(index) => index + usize::from(!is_wanted),
+            None => row.partition_point(stands_before),
         };
-        let rows = (!is_last).then(|| self.rows.range(row_start..)).into_iter().flatten();
-        let records = rows.flat_map(|(_, row)| row.iter()).chain(self.last.1.iter()).skip(skipped);
+        // A range of the map is slow to create, and most callers stop within the first row.
+        let later_rows = (!is_last).then_some(first).into_iter().flat_map(|first| {
+            self.rows.range((Bound::Excluded(first), Bound::Unbounded)).map(|(_, row)| row).chain([&self.last.1])
+        });
+        let records = row[skipped..].iter().chain(later_rows.flat_map(|row| row.iter()));
         records.take_while(move |record| match end {
             Bound::Included(last) => record.at() <= last,
             Bound::Excluded(end) => record.at() < end,
@@ -261,10 +255,14 @@ fn saved_bytes(record: &Record) -> u64 {
 }
 
 /// Returns the index in `row` of the record at position `at`.
-fn index_in_row(row: &Row, at: Position) -> Option<usize> {
-    // Most revisions are one record, and most of those are there.
-    let first = row.first()?.at().revision;
-    let guess = usize::try_from(at.revision - first).unwrap_or(usize::MAX);
+fn index_in_row(row: &[Record], at: Position) -> Option<usize> {
+    // Most rows have one record for each revision, or only one revision, and no gaps.
+    let first = row.first()?.at();
+    let distance = match at.revision - first.revision {
+        0 => i64::from(at.sub) - i64::from(first.sub),
+        revisions => revisions,
+    };
+    let guess = usize::try_from(distance).unwrap_or(usize::MAX);
     if row.get(guess).is_some_and(|record| record.at() == at) {
         return Some(guess);
     }

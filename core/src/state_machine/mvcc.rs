@@ -190,17 +190,16 @@ impl Mvcc {
     }
 
     fn sweep_some(&mut self, records: u32) {
-        for _ in 0..records.min(SWEEP_RECORDS_MAX) {
-            if !self.is_sweeping() {
-                return;
-            }
-            match self.history.next_from(self.sweep_next).cloned() {
-                Some(record) if record.at().revision <= self.compacted => {
-                    self.sweep_record(&record);
-                    self.sweep_next = record.at().next();
-                }
-                _ => self.sweep_next = Position::first_of(self.compacted + 1),
-            }
+        let records = records.min(SWEEP_RECORDS_MAX) as usize;
+        // Sweeping a record removes no later one, so one lookup finds them all.
+        let end = Position::first_of(self.compacted + 1);
+        let batch: Vec<Record> = self.history.range(self.sweep_next..end).take(records).cloned().collect();
+        for record in &batch {
+            self.sweep_record(record);
+            self.sweep_next = record.at().next();
+        }
+        if batch.len() < records {
+            self.sweep_next = end;
         }
     }
 
