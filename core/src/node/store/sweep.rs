@@ -11,9 +11,14 @@ use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::time::Instant;
+use crate::types::LogIndex;
 
 /// The minimum time between two slices.
 const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// Each entry since the previous slice delays the next one by a millisecond, up to this limit. Those entries sweep,
+/// too, and slices at the full rate would take the CPU from their clients.
+const BACKOFF_MS_MAX: u64 = 100;
 
 /// A slice removes about this much at most, because each plain value is hashed to update the state digest.
 const SLICE_BYTES_MAX: usize = 16 << 20;
@@ -24,6 +29,8 @@ pub(crate) struct Sweep {
     slice: InternalProposal,
     /// The earliest time at which to propose the next slice.
     next_at: Instant,
+    /// The applied index when this member last proposed a slice of the current sweep.
+    proposed_at: Option<LogIndex>,
 }
 
 impl Store {
@@ -38,9 +45,14 @@ impl Store {
 
     /// On the leader, proposes the next slice of the sweep if it is due.
     pub(crate) fn advance_sweep(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
-        if self.next_sweep(ctx, clients, log).is_some_and(|at| at <= ctx.now) {
+        if !self.state.as_view().is_sweeping() {
+            self.sweep.proposed_at = None;
+        } else if self.next_sweep(ctx, clients, log).is_some_and(|at| at <= ctx.now) {
+            let applied = self.applied();
+            let entries = self.sweep.proposed_at.replace(applied).map_or(0, |at| applied.0.saturating_sub(at.next().0));
+            let backoff = Duration::from_millis(entries.min(BACKOFF_MS_MAX));
             // A slice that is refused is tried again, but not at once.
-            self.sweep.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN);
+            self.sweep.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN) + backoff;
             let records = self.state.as_view().store.mvcc.sweep_batch(ctx.config.sweep_records, SLICE_BYTES_MAX);
             let sweep = Some(etcd::SweepRequest { records });
             let entry = etcd::InternalRaftRequest { sweep, ..Default::default() };

@@ -284,3 +284,26 @@ fn a_backlog_of_small_entries_does_not_sweep_many_large_values_in_one_step() {
     }
     assert!(node.view().stored_bytes() < 100_000, "the sweep has finished");
 }
+
+#[test]
+fn the_sweep_backs_off_while_clients_write() {
+    let slices_in_100_ms = |puts_per_ms: u64| {
+        let (mut cluster, leader) = loaded(|config| {
+            (config.apply_slice_keys, config.sweep_records) = (KEYS, 1);
+            config.sweep_interval = Duration::from_millis(2);
+        });
+        let revision = cluster.node(leader).view().revision();
+        cluster.ask(leader, Request::Compact(pb::CompactionRequest { revision, physical: false })).unwrap();
+        let before = cluster.node(leader).status().last;
+        for _ in 0..100 {
+            for _ in 0..puts_per_ms {
+                cluster.call(leader, put("a", ""));
+            }
+            cluster.run_ms(1);
+        }
+        assert!(cluster.node(leader).view().is_sweeping());
+        cluster.node(leader).status().last.0 - before.0 - 100 * puts_per_ms
+    };
+    let (idle, busy) = (slices_in_100_ms(0), slices_in_100_ms(1));
+    assert!(idle >= 45 && (1..15).contains(&busy), "{idle} slices when idle, {busy} when busy");
+}
