@@ -45,7 +45,9 @@ fn links_and_partitions_apply_to_both_peer_protocols() {
         faults = [{ kind = 'one-way-cut', place = 'all follower', to = 'leader', at_ms = [0], duration_ms = 2500 }]";
     for server in [launch::detcd()].into_iter().chain(etcd::peer("relays between etcd members")) {
         let directory = tempdir().expect("a directory");
-        let run = result(&mut real(directory.path(), &server, scenario), 0);
+        // On a busy machine, the fault may fall into an election, and then has no link to cut.
+        let mut runs = (0..5).map(|_| result(&mut real(directory.path(), &server, scenario), 0));
+        let run = runs.find(|run| run["faults"] != json!({})).expect("the fault is injected");
         assert!(run["impact"]["write_latency_us"]["p50"].as_u64() >= Some(40_000), "{run}");
         assert!(run["impact"]["faults"][0]["write_outage_ms"].as_u64() >= Some(300), "{run}");
         assert!(run["by_key"].is_null(), "{run}");
