@@ -159,7 +159,7 @@ impl World<'_> {
     fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
         self.retire_keys(machine, status.encryption);
         self.plan_probe(machine, status);
-        self.note_cluster_version(status.version);
+        self.note_cluster_version(view.version());
         let host = &mut self.cluster[machine];
         let was_serving = host.process.status.phase == Phase::Serving;
         let may_know_others = self.cluster.membership.may_learn(&self.cluster.hosts[machine].process.status, status);
