@@ -16,6 +16,8 @@ use detcd_sim::machine::MachineId;
 pub(crate) enum Event {
     /// A client sent or received something.
     History(HistoryEvent),
+    /// A client could not send this request: its attempt to connect, which began at this time, has failed.
+    Unsent(Nanos, Request),
     /// A member received or answered a call of a user's program. The status is that of an indeterminate outcome.
     Served(MachineId, HistoryEvent, Option<Status>),
     /// A fault has ended this watcher of a user's program.

@@ -68,7 +68,8 @@ pub(crate) struct Checkers<'a> {
     ops: u64,
     messages: u64,
     message_bytes: u64,
-    faults: BTreeMap<usize, &'static str>,
+    /// The number and kind of each fault, by its index in the plan and its target.
+    faults: BTreeMap<(usize, Option<MachineId>), (usize, &'static str)>,
     marks: BTreeMap<&'static str, u64>,
 }
 
@@ -166,6 +167,7 @@ impl<'a> Checkers<'a> {
         let violation = |checker| move |detail| Violation::safety(checker, now, detail);
         match event {
             Event::History(event) => self.client_event(now, event)?,
+            Event::Unsent(since, request) => self.record.meter.unsent((since, now), &request),
             Event::Served(machine, event, status) => {
                 self.client_event(now, event)?;
                 self.record.number(machine.word());
@@ -211,7 +213,9 @@ impl<'a> Checkers<'a> {
             }
             Event::Fault { index, fault, machine, is_active, cut } => {
                 self.begin(now, FAULT, machine);
-                self.fault(now, index, &fault, is_active, cut);
+                let next = (self.faults.len(), fault.kind.name());
+                let (number, _) = *self.faults.entry((index, machine)).or_insert(next);
+                self.fault(now, number, &fault, is_active, cut);
             }
             Event::Acquired(key) => self.store.check_owner(&key).map_err(violation("locks"))?,
             Event::BackedUp { file, not_before } => {
@@ -232,7 +236,6 @@ impl<'a> Checkers<'a> {
 
     fn fault(&mut self, now: Nanos, index: usize, fault: &Episode, is_active: bool, cut: Vec<(MachineId, MachineId)>) {
         let Episode { id, kind, .. } = *fault;
-        self.faults.insert(index, kind.name());
         self.record.number(id);
         self.record.say(|| match is_active {
             true if fault.end == Nanos::MAX || kind.is_instant() => format!("FAULT {} (number {id})", kind.name()),
@@ -342,7 +345,7 @@ impl<'a> Checkers<'a> {
 
     pub fn report(self, scenario: &Scenario, seed: u64, world: &World) -> RunReport {
         let mut faults = BTreeMap::new();
-        self.faults.into_values().for_each(|kind| *faults.entry(kind).or_default() += 1);
+        self.faults.into_values().for_each(|(_, kind)| *faults.entry(kind).or_default() += 1);
         let report = RunReport {
             scenario: scenario.name.clone(),
             seed,

@@ -200,10 +200,12 @@ impl Clients {
             if let Request::Alarm(alarm) = &mut request {
                 alarm.member_id = founder_id(world, MachineId::at(alarm.member_id as usize - 1));
             }
+            let began = world.now();
             if current.is_none() {
                 current = self.connect(self.member(nth(op.draw, 900)), nth(op.draw, 901)).await;
             }
             let Some(connection) = &mut current else {
+                world.emit(Event::Unsent(began, request));
                 sleep(20 * MS).await;
                 continue;
             };

@@ -56,3 +56,13 @@ fn each_level_rejects_what_it_cannot_do() {
     assert!(error(&format!("[server]\n{}", fault("wipe"))).contains("fault `wipe` is not supported"));
     assert!(error("[server]\n[members]\nold_members = 1").contains("`old_members` is not supported"));
 }
+
+#[test]
+fn an_outage_of_all_members_counts_although_no_client_can_connect() {
+    let text = "name = 'outage'\nwhy = ''\nnodes = 3\nphases = { faults_ms = 15000 }\nworkload = { clients = 2 }
+        server = { drills_permille = 0, disaster_permille = 0 }
+        faults = [{ kind = 'restart', place = 'all members', at_ms = [500], duration_ms = 10000 }]";
+    let report = passing(&Scenario::parse("outage.toml", text).expect("a valid scenario"), 3);
+    assert!(report.impact.write_outage_ms >= 8_000, "{:?}", report.impact);
+    assert_eq!(report.faults["restart"], 3);
+}

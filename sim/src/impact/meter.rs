@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use detcd_core::api::{Code, Request, Response};
+use detcd_core::api::{Code, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{TxnRequest, request_op::Request as Op};
 use detcd_core::types::Revision;
 
@@ -82,7 +82,10 @@ impl Meter {
         match event {
             // A probe insists on one member, which may lag while the cluster is available.
             HistoryEvent::Invoke { op, .. } if PROBES.contains(&op.0) => {}
-            HistoryEvent::Invoke { op, request, .. } => self.invoke(at, *op, request),
+            HistoryEvent::Invoke { op, request, .. } => {
+                let call = self.invoke(at, request);
+                self.open.insert(*op, (at, call));
+            }
             HistoryEvent::Return { op, outcome } => {
                 if let Some((invoked_at, call)) = self.open.remove(op) {
                     self.follow_lease(invoked_at, call, outcome);
@@ -120,7 +123,18 @@ impl Meter {
         }
     }
 
-    fn invoke(&mut self, at: Nanos, op: OpId, request: &Request) {
+    /// Adds an operation that is in no history, because its client tried in vain to connect from `since` until `at`.
+    pub fn unsent(&mut self, (since, at): (Nanos, Nanos), request: &Request) {
+        let call = self.invoke(at, request);
+        if let Call::Measured(class) = call {
+            let class = &mut self.classes[class];
+            let since = since.max(class.outages.last().map_or(0, |(_, succeeded_at)| *succeeded_at));
+            class.wanted_since = class.wanted_since.min(Some(since));
+        }
+        self.complete(since, at, call, &Outcome::Failed(Status::Stopped));
+    }
+
+    fn invoke(&mut self, at: Nanos, request: &Request) -> Call {
         let call = match request {
             Request::Put(_) | Request::DeleteRange(_) => Call::Measured(WRITES),
             Request::Txn(txn) if writes(txn) => Call::Measured(WRITES),
@@ -139,7 +153,7 @@ impl Meter {
             self.classes[class].pending += 1;
             self.classes[class].wanted_since.get_or_insert(at);
         }
-        self.open.insert(op, (at, call));
+        call
     }
 
     fn follow_lease(&mut self, invoked_at: Nanos, call: Call, outcome: &Outcome) {
