@@ -15,7 +15,7 @@ use crate::input::{DiskError, Input};
 use crate::log::{ConfState, Entry};
 use crate::mark::Mark;
 use crate::proto::etcdserverpb::ResponseHeader;
-use crate::state_machine::StoreView;
+use crate::state_machine::{StoreView, hash};
 use crate::types::{CallId, DiskOp, HashId, LeaseId, LogIndex, NodeId, Revision, StreamId, Term};
 use crate::watch_message::WatchMessage;
 
@@ -102,7 +102,13 @@ pub struct HashWork {
 impl HashWork {
     /// Computes the hash and returns the input that delivers it to the node. Takes time linear in the history size.
     pub fn execute(self) -> Input {
-        Input::Hashed { id: self.id, hash: self.view.hash_up_to(self.revision) }
+        Input::Hashed { id: self.id, hash: hash::hash_up_to(&self.view.store.mvcc, self.revision) }
+    }
+
+    /// Computes the hash record by record, for a driver that pauses in between. The last item is the result, to be
+    /// passed to the node in [`Input::Hashed`]. There is at least one.
+    pub fn partial_hashes(&self) -> impl Iterator<Item = u32> {
+        hash::partial_hashes(&self.view.store.mvcc, self.revision)
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use detcd_core::api::{Caller, Request};
 use detcd_core::config::CLUSTER_VERSION;
-use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::encryption::{Encryption, EncryptionStatus};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Unheard};
@@ -40,6 +39,7 @@ use crate::peers::{Dialer, Links, Outboxes};
 use crate::runtime::calls::Calls;
 use crate::runtime::driver::{Driver, End, Published};
 use crate::runtime::environment::Limit;
+use crate::runtime::hashing;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::Inbox;
 use crate::runtime::real_backend::{self, RealBackend};
@@ -329,13 +329,9 @@ fn start_driver(
         Arc::new(move |op, result| inbox.enqueue(Input::DiskDone { op, result }.into()))
     };
     let disk = Disk::new(host.clone(), dir, done, Arc::new(move |what, time| disk_metrics.record(what, time)));
-    let garbage = start_worker(host, "garbage", drop::<Garbage>)?;
-    let (hashed, hashing) = (Arc::clone(inbox), host.clone());
-    let hashes = start_worker(host, "hashes", move |work: HashWork| {
-        // Each compaction hashes the whole store, which must not slow down the writers.
-        hashing.lower_priority();
-        hashed.enqueue(work.execute().into())
-    })?;
+    let (garbage, mut discarded) = mpsc::unbounded_channel();
+    host.dedicated("garbage", async move { while discarded.recv().await.is_some() {} })?;
+    let (hashes, hash_queue) = mpsc::unbounded_channel();
     let (end, ended) = watch::channel(None);
     let inbox = Arc::clone(inbox);
     let backend = RealBackend {
@@ -353,6 +349,7 @@ fn start_driver(
     let driver =
         catch_unwind(AssertUnwindSafe(open)).map_err(|_| io::Error::other("the node failed during startup"))?;
     let published = driver.published();
+    host.dedicated("hashes", hashing::run(host.clone(), hash_queue, Arc::clone(&published), Arc::clone(&inbox)))?;
     host.clone().dedicated("node", async move {
         if let Err(error) = crate::observe::log_outputs::queue_on_this_thread(&host) {
             tracing::warn!(%error, "cannot start the log thread; a blocked log output will block this member");
@@ -379,21 +376,6 @@ fn start_monitors(
     let task =
         encryption::reload(settings, keys.keyring(), Arc::clone(calls), metrics.encryption.reload_failures.clone());
     calls.host().dedicated("keys", after_loading(calls.published().status(), task))
-}
-
-/// Starts a thread that calls `work` with each value that is sent to the returned channel.
-fn start_worker<T: Send + 'static>(
-    host: &Host,
-    name: &str,
-    work: impl Fn(T) + Send + 'static,
-) -> io::Result<mpsc::UnboundedSender<T>> {
-    let (sender, mut values) = mpsc::unbounded_channel();
-    host.dedicated(name, async move {
-        while let Some(value) = values.recv().await {
-            work(value);
-        }
-    })?;
-    Ok(sender)
 }
 
 /// Runs `task` once the node has loaded its data, or never if loading fails.

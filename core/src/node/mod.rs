@@ -160,6 +160,12 @@ impl Node {
         }
     }
 
+    /// Returns whether the driver should finish the current [`crate::Effect::Hash`] without pausing: a request or
+    /// another compaction waits for it, or a NOMEMORY alarm needs the memory that its view holds.
+    pub fn is_hash_urgent(&self) -> bool {
+        matches!(&self.lifecycle, Lifecycle::Serving(member) if member.store.is_hash_urgent())
+    }
+
     /// Returns the number of watchers that the member currently serves.
     pub fn watcher_count(&self) -> usize {
         match &self.lifecycle {

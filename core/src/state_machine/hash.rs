@@ -39,15 +39,21 @@ pub(crate) fn hash_kv(mvcc: &Mvcc, revision: Revision) -> Result<(u32, Revision)
 
 /// Computes the `HashKV` hash up to `revision`, which must be readable.
 pub(crate) fn hash_up_to(mvcc: &Mvcc, revision: Revision) -> u32 {
+    partial_hashes(mvcc, revision).last().expect("it starts with the hash of no records")
+}
+
+/// Yields the state of [`hash_up_to`] at its start, and after each record that it visits.
+pub(crate) fn partial_hashes(mvcc: &Mvcc, revision: Revision) -> impl Iterator<Item = u32> {
     let mut crc = crc32c::crc32c(KEYS);
     let mut stored = Vec::new();
-    for record in mvcc.records_after(None).take_while(|record| record.at().revision <= revision) {
+    let records = mvcc.records_after(None).take_while(move |record| record.at().revision <= revision);
+    std::iter::once(crc).chain(records.map(move |record| {
         if counts(mvcc, record, revision) {
             stored.clear();
             crc = append_record(crc, record, &mut stored);
         }
-    }
-    crc
+        crc
+    }))
 }
 
 /// Extends `crc` by what [`store_record`] writes, without decompressing the value. `buffer` must be empty.

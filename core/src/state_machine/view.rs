@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::auth::Auth;
-use super::hash;
 use super::lease::{LeaseRecord, LeaseTime};
 use super::mvcc::ReadAt;
 use super::record::Record;
@@ -194,11 +193,6 @@ impl StoreView {
     pub(crate) fn needs_version_5(&self) -> bool {
         self.store.mvcc.history.has_compressed()
             || self.version() >= crate::config::MEMORY_ALARM_SINCE && self.store.alarms.any(pb::AlarmType::Nomemory)
-    }
-
-    /// Returns the `HashKV` hash up to `revision`, which must be readable. O(n).
-    pub(crate) fn hash_up_to(&self, revision: Revision) -> u32 {
-        hash::hash_up_to(&self.store.mvcc, revision)
     }
 
     /// Returns the users, roles and tokens.

@@ -104,6 +104,7 @@ pub struct Published {
     status: watch::Sender<NodeStatus>,
     auth_enabled: CachePadded<AtomicBool>,
     watchers: AtomicUsize,
+    is_hash_urgent: AtomicBool,
     /// The totals of the console's statistics, if it is enabled.
     pub(crate) usage: Mutex<Option<Usage>>,
 }
@@ -119,6 +120,7 @@ impl Published {
         Published {
             auth_enabled,
             watchers: AtomicUsize::new(0),
+            is_hash_urgent: AtomicBool::new(false),
             usage: Mutex::default(),
             view: Mutex::new(view),
             status: watch::Sender::new(status),
@@ -138,6 +140,11 @@ impl Published {
     /// Returns the number of watchers on this node.
     pub(crate) fn watchers(&self) -> usize {
         self.watchers.load(Ordering::Relaxed)
+    }
+
+    /// See [`Node::is_hash_urgent`].
+    pub(crate) fn is_hash_urgent(&self) -> bool {
+        self.is_hash_urgent.load(Ordering::Relaxed)
     }
 
     /// Subscribes to the node's status. The receiver always holds the latest value, but is not woken when only the log
@@ -328,6 +335,7 @@ impl<B: IoBackend> Driver<B> {
             self.status = status;
         }
         self.published.watchers.store(self.node.watcher_count(), Ordering::Relaxed);
+        self.published.is_hash_urgent.store(self.node.is_hash_urgent(), Ordering::Relaxed);
         for effect in self.outputs.effects.drain(..) {
             match effect {
                 Effect::Send { to, kind: _, frame } => self.backend.send(to, frame),

@@ -34,7 +34,7 @@ pub struct Lanes {
 
 /// A token bucket of CPU time.
 #[derive(Default)]
-struct Pace {
+pub(super) struct Pace {
     /// When the work so far will have been paid for.
     paid_at: Instant,
     applied: LogIndex,
@@ -43,7 +43,7 @@ struct Pace {
 
 impl Pace {
     /// Returns how long to rest before the next job.
-    fn rest(&mut self, now: Instant, applied: LogIndex) -> Duration {
+    pub(super) fn rest(&mut self, now: Instant, applied: LogIndex) -> Duration {
         if applied != self.applied {
             (self.applied, self.quiet_at) = (applied, now + QUIET_AFTER);
         }
@@ -51,8 +51,9 @@ impl Pace {
         self.paid_at.since(now).saturating_sub(BURST)
     }
 
-    fn charge(&mut self, work: Duration) {
-        self.paid_at = self.paid_at + work * TIME_PER_WORK;
+    /// Charges for a job that, together with its rest, should take `time`.
+    pub(super) fn charge(&mut self, time: Duration) {
+        self.paid_at = self.paid_at + time;
     }
 }
 
@@ -92,7 +93,7 @@ impl Lanes {
             let result = job();
             let took = host.cpu_time().saturating_sub(began);
             busy_seconds.inc_by(took.as_secs_f64());
-            lock(&pace).charge((took + later) / count);
+            lock(&pace).charge((took + later) / count * TIME_PER_WORK);
             drop((lane, turn));
             result
         };
@@ -114,7 +115,7 @@ mod tests {
             let (mut pace, mut now) = (Pace::default(), Instant::default());
             for index in 1..=jobs {
                 now = now + pace.rest(now, LogIndex(if has_writes { index } else { 0 })) + job;
-                pace.charge(job);
+                pace.charge(job * TIME_PER_WORK);
             }
             now.since(Instant::default())
         };

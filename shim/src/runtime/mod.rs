@@ -6,6 +6,7 @@ pub mod driver;
 pub mod environment;
 #[cfg(test)]
 pub(crate) mod fake_node;
+pub(crate) mod hashing;
 pub mod host;
 pub mod inbox;
 mod interceptor;

@@ -105,9 +105,12 @@ impl Hashes {
         }
     }
 
+    fn is_compaction_due(&self) -> bool {
+        self.compactions.back().is_some_and(|last| matches!(last.hash, OfCompaction::Due(_)))
+    }
+
     fn has_work(&self) -> bool {
-        let is_due = |last: &Compaction| matches!(last.hash, OfCompaction::Due(_));
-        let waits = self.begun.is_none() && self.compactions.back().is_some_and(is_due);
+        let waits = self.begun.is_none() && self.is_compaction_due();
         waits || !self.requesters.is_empty() || self.taken.is_some()
     }
 
@@ -169,6 +172,14 @@ fn discard(compaction: Compaction, out: &mut Outputs) {
 }
 
 impl Store {
+    /// See [`crate::Node::is_hash_urgent`].
+    pub(crate) fn is_hash_urgent(&self) -> bool {
+        self.hashes.begun.is_some()
+            && (!self.hashes.requesters.is_empty()
+                || self.hashes.is_compaction_due()
+                || self.state.as_view().store.alarms.any(etcd::AlarmType::Nomemory))
+    }
+
     /// Answers the requests whose hash is ready, and starts the next computation.
     pub(crate) fn advance_hashes(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         if !self.hashes.has_work() {

@@ -85,6 +85,27 @@ fn who_asks_for_the_hash_of_a_compaction_waits_until_it_is_taken() {
 }
 
 #[test]
+fn a_hash_is_urgent_only_while_something_waits_for_it() {
+    for by_request in [true, false] {
+        let mut cluster = Cluster::new(1, |_| {});
+        cluster.leader();
+        cluster.holds_hashes = true;
+        let (revision, _) = compact(&mut cluster);
+        assert!(cluster.hashing.len() == 1 && !cluster.node(0).is_hash_urgent());
+        if by_request {
+            cluster.call(0, Request::HashKv(pb::HashKvRequest { revision }));
+        } else {
+            compact(&mut cluster).1.expect("a hash");
+        }
+        cluster.run_ms(1);
+        assert!(cluster.node(0).is_hash_urgent());
+        cluster.release_hashes();
+        cluster.run_ms(1);
+        assert!(!cluster.node(0).is_hash_urgent());
+    }
+}
+
+#[test]
 fn a_member_that_began_with_a_checkpoint_answers_from_what_is_left() {
     let mut cluster = Cluster::new(3, small);
     cluster.leader();
