@@ -17,7 +17,7 @@ use detcd_sim::scenario::Count;
 use detcd_sim::weather::{below, nth, permille};
 
 use crate::check::restored_view;
-use crate::clients::{Clients, all_keys};
+use crate::clients::Clients;
 use crate::cluster::{Exit, maybe_interrupt_start, run_process};
 use crate::ending::{self, voters};
 use crate::event::Event;
@@ -226,11 +226,22 @@ async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision)
     let world = clients.world();
     let read = async || {
         let mut connection = clients.connect(machine, 0).await.ok_or("it accepts no client")?;
-        match clients.call(&mut connection, clients.new_op(), Request::Range(all_keys(revision))).await {
-            Outcome::Ok(Response::Range(response)) => Ok(Some(response)),
-            Outcome::Failed(Status::Compacted) if world.compacts_itself() => Ok(None),
-            Outcome::Failed(status @ Status::Corrupt) if clients.may_have_alarm(status) => Ok(None),
-            other => Err(detcd_sim::describe::outcome(&other)),
+        let (mut request, mut kvs) = (ending::first_page(world, revision), Vec::new());
+        loop {
+            let mut page = match clients.call(&mut connection, clients.new_op(), Request::Range(request.clone())).await
+            {
+                Outcome::Ok(Response::Range(page)) => page,
+                Outcome::Failed(Status::Compacted) if world.compacts_itself() => return Ok(None),
+                Outcome::Failed(status @ Status::Corrupt) if clients.may_have_alarm(status) => return Ok(None),
+                other => return Err(detcd_sim::describe::outcome(&other)),
+            };
+            let next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0u8][..]].concat());
+            kvs.append(&mut page.kvs);
+            let Some(next) = next else { return Ok(Some(pb::RangeResponse { count: kvs.len() as i64, kvs, ..page })) };
+            request.key = next.into();
+            if request.revision == 0 {
+                request.revision = page.header.unwrap_or_default().revision;
+            }
         }
     };
     ending::retry(world, world.now(), read).await.unwrap_or_else(|obstacle| {

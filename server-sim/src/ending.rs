@@ -3,6 +3,8 @@
 use std::rc::Rc;
 
 use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb::RangeRequest;
+use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::machine::MachineId;
@@ -17,6 +19,8 @@ use crate::world::{MS, SECOND, State, World, machine_of, sleep};
 const RELINK_TIME_MAX: u64 = 30 * SECOND;
 /// How long a member may take to notice that a client has vanished: two periods of TCP keepalive, and its own timeouts.
 const RELEASE_TIME_MAX: u64 = 100 * SECOND;
+/// How many bytes of values one read asks for. The memory budget of a member's connections may be only 1 MiB.
+const PAGE_BYTES: u64 = 256 << 10;
 /// The gauges that must be 0 without clients.
 const IDLE_GAUGES: [&str; 6] = [
     "etcd_server_proposals_pending",
@@ -68,11 +72,18 @@ async fn probe_all(clients: &Rc<Clients>) -> Result<(), String> {
     if members == world.members() { Ok(()) } else { Err("the members still change".into()) }
 }
 
+/// Returns the request for all keys at `revision`. It has a limit if the workload's values may exceed one page.
+pub(crate) fn first_page(world: &World, revision: Revision) -> RangeRequest {
+    let load = &world.plan.workload;
+    let limit = if load.keys * load.value_bytes > PAGE_BYTES { (PAGE_BYTES / load.value_bytes).max(1) } else { 0 };
+    RangeRequest { limit: limit as i64, ..all_keys(revision) }
+}
+
 /// Makes a write and a read at each of these members.
 pub(crate) async fn probe(clients: &Clients, machines: Vec<MachineId>) -> Result<(), String> {
     for machine in machines {
         let mut connection = clients.connect(machine, 0).await.ok_or(format!("{machine} accepts no client"))?;
-        for request in [workload::probe_put(clients.new_op().0), Request::Range(all_keys(0))] {
+        for request in [workload::probe_put(clients.new_op().0), Request::Range(first_page(clients.world(), 0))] {
             let name = request.name();
             match clients.call(&mut connection, clients.new_op(), request).await {
                 Outcome::Ok(_) => {}

@@ -65,7 +65,7 @@ impl Settings {
             has_disaster: has(5, spec.disaster_permille),
             short_io_permille: pick(6, spec.short_io_permille),
             socket_buffer_bytes: pick(7, spec.socket_buffer_bytes) as usize,
-            memory_budget_bytes: pick(8, spec.memory_budget_bytes) as usize,
+            memory_budget_bytes: pick(8, spec.memory_budget_bytes).max(scenario.memory_budget_bytes_min()) as usize,
             range_chunk_bytes: pick(10, spec.range_chunk_bytes) as usize,
             range_streams_max: pick(11, spec.range_streams_max) as usize,
             response_piece_bytes: 1 << pick(20, Span::new(4, 13)),

@@ -52,6 +52,7 @@ fn each_level_rejects_what_it_cannot_do() {
         Scenario::parse("x.toml", &format!("name = 'x'\nwhy = ''\nnodes = 3\n{rest}")).expect_err(rest).to_string()
     };
     let fault = |kind| format!("[[faults]]\nkind = '{kind}'\nat_ms = [1]\nduration_ms = 1\n");
+    assert!(error("server.memory_budget_bytes = 1048576\nworkload.value_bytes = 1048576").contains("at least 2162688"));
     assert!(error(&fault("wrong-dns")).contains("requires a `[server]` section"));
     assert!(error(&format!("[server]\n{}", fault("wipe"))).contains("fault `wipe` is not supported"));
     assert!(error("[server]\n[members]\nold_members = 1").contains("`old_members` is not supported"));
@@ -65,4 +66,20 @@ fn an_outage_of_all_members_counts_although_no_client_can_connect() {
     let report = passing(&Scenario::parse("outage.toml", text).expect("a valid scenario"), 3);
     assert!(report.impact.write_outage_ms >= 8_000, "{:?}", report.impact);
     assert_eq!(report.faults["restart"], 3);
+}
+
+#[test]
+fn the_drills_and_final_checks_allow_for_extreme_settings() {
+    let cases = [
+        (0, "drills_permille = 0, disaster_permille = 1000", "workload.value_bytes = 1048576"),
+        (1, "drills_permille = 0, disaster_permille = 1000", "workload.value_bytes = 1048576"),
+    ];
+    for (seed, server, rest) in cases {
+        let text = format!(
+            "name = 'extreme'\nwhy = ''\nnodes = 3\nphases.faults_ms = 1500\nworkload.ops_per_second = 5\n\
+             server = {{ tls_permille = 0, {server} }}\n{rest}"
+        );
+        let scenario = Scenario::parse("extreme.toml", &text).expect("a valid scenario");
+        assert_eq!(detcd_server_sim::run(&scenario, seed, &RunOptions::default(), None).verdict, Verdict::Ok, "{text}");
+    }
 }

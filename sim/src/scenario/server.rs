@@ -62,6 +62,12 @@ impl Scenario {
         self.server.as_ref().map(|_| "server").or(self.program.as_ref().map(|_| "program"))
     }
 
+    /// Returns the smallest `memory_budget_bytes` with which a member serves one value of the workload. It refuses a
+    /// response of more than half the budget.
+    pub fn memory_budget_bytes_min(&self) -> u64 {
+        self.workload.as_ref().map_or(0, |load| 2 * (load.value_bytes.max + (32 << 10)))
+    }
+
     /// Rejects what the scenario's level cannot do.
     pub(super) fn check_level(&self) -> Result<(), Broken> {
         for kind in self.faults.iter().flatten().map(|fault| fault.kind) {
@@ -92,6 +98,11 @@ impl Scenario {
             if let Some((field, what)) = fault.waits_for() {
                 return unsupported(field, what);
             }
+        }
+        let needed = self.memory_budget_bytes_min();
+        if self.server.as_ref().is_some_and(|server| server.memory_budget_bytes.max < needed) {
+            let what = format!("`memory_budget_bytes` must be at least {needed} for this `value_bytes`");
+            return Err(("memory_budget_bytes", what));
         }
         let workload = self.workload.clone().unwrap_or_default();
         if workload.regions.len() > 1 {
