@@ -149,7 +149,7 @@ async fn find_leak(clients: &Rc<Clients>) -> Option<String> {
         }
     }
     for machine in world.members() {
-        let Some((_, metrics)) = probes::get(clients, machine, "/metrics").await else {
+        let Some(metrics) = probes::scrape(clients, machine).await else {
             return Some(format!("{machine} does not answer /metrics"));
         };
         if let Some(gauge) = IDLE_GAUGES.iter().find(|gauge| probes::metric(&metrics, gauge) != Some(0.0)) {

@@ -250,7 +250,10 @@ pub(crate) async fn spend_window(clients: &Clients, machine: MachineId, draw: u6
         unsent.extend(encode((HEADERS, END_HEADERS, stream, &block)));
         for _ in 0..WINDOW_BYTES / payload.len() {
             while window < payload.len() {
-                within(SPEND_TIME_MAX, write(&mut transport, &std::mem::take(&mut unsent))).await??;
+                // Each socket buffer takes a round trip, and a window may be hundreds of them.
+                for chunk in std::mem::take(&mut unsent).chunks(16 * clients.world().settings.socket_buffer_bytes) {
+                    within(SPEND_TIME_MAX, write(&mut transport, chunk)).await??;
+                }
                 if let (WINDOW_UPDATE, _, 0, credit) = within(SPEND_TIME_MAX, read(&mut transport)).await?? {
                     window += u32::from_be_bytes(*credit.first_chunk()?) as usize;
                 }

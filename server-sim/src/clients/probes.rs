@@ -1,6 +1,7 @@
 //! Health probes and scrapes, as an orchestrator and a monitoring system make them.
 
 use bytes::Bytes;
+use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::weather::{below, nth, permille};
 use http::header::{HOST, ORIGIN};
@@ -13,6 +14,9 @@ use super::connection::{over_http1, text_of};
 use crate::event::Event;
 use crate::host::tcp::METRICS_PORT;
 use crate::world::{host_name, within};
+
+/// More than the size of `/metrics`.
+const METRICS_BYTES_MAX: usize = 1 << 20;
 
 /// Each path, with what a member claims by answering it with 200, if that needs a quorum.
 const PATHS: [(&str, Option<&str>); 12] = [
@@ -37,12 +41,24 @@ fn request(machine: MachineId, method: Method, path: &str) -> http::Request<Body
 
 /// Gets a path from the metrics port.
 pub(crate) async fn get(clients: &Clients, machine: MachineId, path: &str) -> Option<(StatusCode, String)> {
+    get_within(clients, machine, path, clients.timeout()).await
+}
+
+/// Gets `/metrics` for a checker. Besides the clients' timeout, each socket buffer of it may take a round trip.
+pub(crate) async fn scrape(clients: &Clients, machine: MachineId) -> Option<String> {
+    let world = clients.world();
+    let round_trips = (METRICS_BYTES_MAX / world.settings.socket_buffer_bytes) as u64;
+    let limit = clients.timeout() + round_trips * world.plan.topology.client_round_trip_ns(0, machine);
+    Some(get_within(clients, machine, "/metrics", limit).await?.1)
+}
+
+async fn get_within(clients: &Clients, machine: MachineId, path: &str, limit: Nanos) -> Option<(StatusCode, String)> {
     let exchange = async {
         let response =
             over_http1(clients.open_tcp(machine, METRICS_PORT).await?, request(machine, Method::GET, path)).await?;
         Some((response.status(), text_of(response).await?))
     };
-    within(clients.timeout(), exchange).await?
+    within(limit, exchange).await?
 }
 
 pub(super) async fn probe(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {

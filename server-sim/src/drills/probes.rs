@@ -78,7 +78,7 @@ pub(super) async fn metrics(drill: &Drill) -> DrillResult {
     };
     let before = state();
     sleep(600 * MS).await;
-    let (_, metrics) = or_retry(probes::get(&drill.clients, drill.machine, "/metrics").await, "a scrape")?;
+    let metrics = or_retry(probes::scrape(&drill.clients, drill.machine).await, "a scrape")?;
     skip_unless(before == state())?;
     for (name, expected) in before {
         let value = probes::metric(&metrics, name);

@@ -73,6 +73,8 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
     let cases = [
         (0, "drills_permille = 0, disaster_permille = 1000", "workload.value_bytes = 1048576"),
         (1, "drills_permille = 0, disaster_permille = 1000", "workload.value_bytes = 1048576"),
+        (0, "drills_permille = 1000", "links = [{ latency_us = 75000 }]"),
+        (0, "drills_permille = 0, socket_buffer_bytes = 1024", "links = [{ latency_us = 100000 }]"),
     ];
     for (seed, server, rest) in cases {
         let text = format!(

@@ -86,6 +86,11 @@ impl Topology {
         }
     }
 
+    /// Returns the shortest round trip between a client and a machine.
+    pub fn client_round_trip_ns(&self, client: u32, machine: MachineId) -> u64 {
+        self.clients[client as usize % self.clients.len()][machine].iter().map(|link| link.delay_min_ns).sum()
+    }
+
     /// Maps the random number `draw` to the latency from a client to a machine, or back if `is_response`.
     pub fn client_delay_ns(&self, client: u32, machine: MachineId, is_response: bool, draw: u64) -> u64 {
         self.clients[client as usize % self.clients.len()][machine][usize::from(is_response)].delay_ns(draw)
