@@ -14,8 +14,8 @@ use crate::clients::{Clients, all_keys, probes};
 use crate::host::tcp::{Connection, EndState};
 use crate::world::{MS, SECOND, State, World, machine_of, sleep};
 
-/// How long after convergence a member may take to replace a dead peer connection. It should notice one in 5 s, and a
-/// slow lookup or a dial of a dead address may still be under way.
+/// How long after convergence and the last slow lookup a member may take to replace a dead peer connection. It should
+/// notice one in 5 s, and a dial of a dead address may still be under way.
 const RELINK_TIME_MAX: u64 = 30 * SECOND;
 /// How long a member may take to notice that a client has vanished: two periods of TCP keepalive, and its own timeouts.
 const RELEASE_TIME_MAX: u64 = 100 * SECOND;
@@ -98,7 +98,8 @@ pub(crate) async fn probe(clients: &Clients, machines: Vec<MachineId>) -> Result
 
 /// Checks that each member has a live connection to every peer that it can dial, and no dead one.
 pub(crate) async fn check_links(world: &World) {
-    if !world.wait_until(world.now() + RELINK_TIME_MAX, || broken_link(world).is_none()).await {
+    let lookups_end = world.lock().machines.iter().map(|machine| machine.looks_up_until).max().unwrap_or(0);
+    if !world.wait_until(world.now().max(lookups_end) + RELINK_TIME_MAX, || broken_link(world).is_none()).await {
         world.fail(ViolationKind::Liveness, "links", broken_link(world).expect("there was one just now"));
     }
 }

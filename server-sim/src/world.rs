@@ -120,6 +120,8 @@ pub(crate) struct Machine {
     /// The time that each active `slow-dns` fault adds to a lookup, and the draw of each `wrong-dns` fault.
     pub dns_delays: Vec<Nanos>,
     pub dns_errors: Vec<u64>,
+    /// When all lookups that have begun will have ended. A slow one outlasts its fault.
+    pub looks_up_until: Nanos,
     /// Whether the member's process has logged that it is ready.
     pub is_ready: bool,
     /// The running process exits upon a message here.
@@ -180,6 +182,7 @@ impl World {
             slowed_until: 0,
             dns_delays: Vec::new(),
             dns_errors: Vec::new(),
+            looks_up_until: 0,
             is_ready: false,
             signals: None,
             signalled_at: None,

@@ -17,8 +17,11 @@ const DEAD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 9, 9, 9);
 impl Process {
     /// Charges the time of a lookup. Returns the draw of an active `wrong-dns` fault.
     fn look_up(&self) -> Option<u64> {
+        let now = self.world.now();
         self.on_machine(|machine| {
-            machine.volume.block(machine.dns_delays.iter().sum());
+            let delay_ns: u64 = machine.dns_delays.iter().sum();
+            machine.volume.block(delay_ns);
+            machine.looks_up_until = machine.looks_up_until.max(now + delay_ns);
             machine.dns_errors.first().copied()
         })?
     }

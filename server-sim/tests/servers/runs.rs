@@ -75,6 +75,13 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
         (1, "drills_permille = 0, disaster_permille = 1000", "workload.value_bytes = 1048576"),
         (0, "drills_permille = 1000", "links = [{ latency_us = 75000 }]"),
         (0, "drills_permille = 0, socket_buffer_bytes = 1024", "links = [{ latency_us = 100000 }]"),
+        (
+            1,
+            "drills_permille = 0, discovery_permille = 0",
+            "phases.converge_within_ms = 200000
+             faults = [{ kind = 'slow-dns', place = 'all members', strength = 60000, at_ms = [0], duration_ms = 1500 },
+                       { kind = 'restart', at_ms = [100], duration_ms = 100 }]",
+        ),
     ];
     for (seed, server, rest) in cases {
         let text = format!(
