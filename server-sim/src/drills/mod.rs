@@ -52,7 +52,7 @@ use crate::world::{MS, SECOND, World, sleep};
 
 const ATTEMPTS_MAX: u64 = 4;
 const PUT_RETRIES_MAX: u64 = 20;
-/// The pause before another attempt. Members count as connected after at most 5 s.
+/// The pause before another attempt. By default, members count as connected after at most 5 s.
 const RETRY_INTERVAL: Nanos = 3 * SECOND;
 
 type DrillResult<T = ()> = Result<T, DrillError>;
@@ -215,6 +215,11 @@ impl Drill {
 
     fn election_timeout(&self) -> Nanos {
         detcd_core::time::nanos(self.world.plan.nodes[self.machine].election_timeout)
+    }
+
+    /// Returns the true time in which the clock of `machine` advances by `duration`.
+    fn true_time(&self, machine: MachineId, duration: Nanos) -> Nanos {
+        duration * 1_000_000 / self.world.plan.clock_ppm[machine]
     }
 
     /// Returns the other members.

@@ -1,12 +1,14 @@
 //! Drills of the peer transport.
 
+use detcd_core::time::nanos;
 use detcd_core::types::NodeId;
+use detcd_sim::machine::MachineId;
 use detcd_sim::weather::nth;
 use etcd_client::MemberAddOptions;
 use futures_util::future::join_all;
 
 use super::messages::noise;
-use super::{Drill, DrillResult, or_retry, skip_unless};
+use super::{Drill, DrillResult, RETRY_INTERVAL, or_retry, skip_unless};
 use crate::check::founder_id;
 use crate::clients::peer_port::{MEMBER_LIST, MEMBER_LIST_REQUEST, OTHER_CLUSTER, OTHER_MEMBER, REMOVED, handshake};
 use crate::ending::check_links;
@@ -57,6 +59,12 @@ pub(super) async fn delivery(drill: &Drill) -> DrillResult {
 
 /// The leader knows that its peers are connected, so the strict check lets a member be added.
 pub(super) async fn new_learner(drill: &Drill) -> DrillResult {
+    let healthy_after = |it: MachineId| drill.true_time(it, nanos(drill.world.plan.nodes[it].healthy_after));
+    let wait_ns = drill.world.members().into_iter().map(healthy_after).max().unwrap_or(0);
+    // Repeated attempts outlast a shorter time.
+    if wait_ns > 2 * RETRY_INTERVAL {
+        sleep(wait_ns).await;
+    }
     let (mut client, view) = (drill.client().await?, drill.view());
     skip_unless(view.members().all(|member| !member.is_learner || machine_of(member).is_none()))?;
     let id = match view.members().find(|member| member.is_learner) {

@@ -82,6 +82,7 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
              faults = [{ kind = 'slow-dns', place = 'all members', strength = 60000, at_ms = [0], duration_ms = 1500 },
                        { kind = 'restart', at_ms = [100], duration_ms = 100 }]",
         ),
+        (0, "drills_permille = 1000", "members.healthy_after_ms = 60000"),
     ];
     for (seed, server, rest) in cases {
         let text = format!(
