@@ -57,7 +57,7 @@ pub(super) async fn no_leader(drill: &Drill) -> DrillResult {
 
 async fn while_alone(drill: &Drill, demanding: &Session<'_>, mut watch: Call) -> DrillResult {
     // It takes up to two election timeouts to notice, and three more until the leader counts as lost.
-    let (began, timeout) = (drill.world.now(), drill.election_timeout());
+    let (began, timeout) = (drill.world.now(), drill.true_time(drill.machine, drill.election_timeout()));
     let end = within(6 * timeout + SECOND, watch.finish()).await;
     let is_cut_off = matches!(&end, Some(Err(end)) if end.is(Status::NoLeader));
     retry_unless!(
@@ -73,7 +73,9 @@ async fn while_alone(drill: &Drill, demanding: &Session<'_>, mut watch: Call) ->
     let end = hurried.request(AUTH_STATUS, &pb::StatusRequest {}).await?.finish().await;
     let took_ms = (drill.world.now() - began) / MS;
     let is_late = matches!(end, Err(End::Failed(code, _)) if code == Code::DeadlineExceeded as i32);
-    let is_on_time = (DEADLINE_MS * 9 / 10..DEADLINE_MS + 1_000).contains(&took_ms);
+    let due_ms = drill.true_time(drill.machine, DEADLINE_MS * MS) / MS;
+    // A timer of the runtime, unlike the clock of the member, keeps true time.
+    let is_on_time = (due_ms.min(DEADLINE_MS) * 9 / 10..due_ms.max(DEADLINE_MS) + 1_000).contains(&took_ms);
     retry_unless!(
         is_late && is_on_time,
         "a call with a deadline of {DEADLINE_MS} ms ends after {took_ms} ms with {end:?}"

@@ -83,6 +83,7 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
                        { kind = 'restart', at_ms = [100], duration_ms = 100 }]",
         ),
         (0, "drills_permille = 1000", "members.healthy_after_ms = 60000"),
+        (4, "drills_permille = 1000", "clock.skew_ppm = 500000"),
     ];
     for (seed, server, rest) in cases {
         let text = format!(
