@@ -51,8 +51,9 @@ impl Scenario {
         if let (None, Some(workload)) = (&written.workload, &mut self.workload) {
             workload.mix.admin = workload.mix.admin.max(2);
         }
-        if let Some(members) = &mut self.members {
-            members.old_members = Span::fixed(0);
+        if let (None, Some(members)) = (&written.members, &mut self.members) {
+            let MemberSpec { old_members, old_version, upgrade_after_ms, hold_permille, .. } = MemberSpec::default();
+            *members = MemberSpec { old_members, old_version, upgrade_after_ms, hold_permille, ..members.clone() };
         }
     }
 

@@ -4,7 +4,7 @@
 use detcd_core::config::{ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN};
 use detcd_core::state_machine::SWEEP_RECORDS_MAX;
 
-use super::{Cue, FaultKind, FaultSpec, FaultTarget, Group, KnobSpec, Scenario, Span, When};
+use super::{Cue, FaultKind, FaultSpec, FaultTarget, Group, KnobSpec, MemberSpec, Scenario, Span, When};
 
 impl Scenario {
     /// Returns one line for each field that is ignored or cut short, or that a real member would refuse.
@@ -67,11 +67,13 @@ impl Scenario {
         };
         let is_small = self.machines_max() < needed && !(self.swarm && self.members.is_none());
         let damages = self.faults.iter().flatten().any(|other| other.kind.damage().is_some());
+        let lacks_tls = self.server.as_ref().is_some_and(|server| server.tls_permille == 0);
         let reasons = [
             (fault.per_minute == Some(Span::fixed(0)), "`per_minute` is 0".to_string()),
             (fault.at_ms.as_ref().is_some_and(Vec::is_empty), "`at_ms` is empty".into()),
             (is_small, format!("it needs at least {needed} members")),
             (fault.kind.damage().is_some() && !may_damage, "`disk.damaged_members_max` is 0".into()),
+            (fault.kind == FaultKind::CertificateExpiry && lacks_tls, "`server.tls_permille` is 0".into()),
             (fault.when == Some(When::MembershipChange) && !may_change, "`[members]` changes nothing".into()),
             (fault.when == Some(When::Join) && !may_join, "`[members]` adds no member".into()),
             (fault.when == Some(When::Repair) && !damages, "no fault corrupts a disk, so nothing is repaired".into()),
@@ -91,6 +93,14 @@ impl Scenario {
             let is_limited =
                 network.bandwidth_kbit.is_some() || self.links.iter().any(|it| it.bandwidth_kbit.is_some());
             fields.push((network.snapshot_scale.is_some() && !is_limited, "snapshot_scale", "no link has a bandwidth"));
+        }
+        if let Some(members) = self.members.as_ref().filter(|_| self.releases.is_some()) {
+            let usual = MemberSpec::default();
+            fields.extend([
+                (members.old_version != usual.old_version, "old_version", "use `releases.previous_version`"),
+                (members.upgrade_after_ms.max > 0, "upgrade_after_ms", "use `releases.upgrade_permille`"),
+                (members.hold_permille > 0, "hold_permille", "use `releases.held_permille`"),
+            ]);
         }
         if let Some(load) = &self.workload {
             fields.extend([
