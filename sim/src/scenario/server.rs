@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
 use super::section::{check, section};
+use super::warnings::refused_knobs;
 use super::{Field, LockSpec, MemberSpec, Scenario, Span, UserSpec};
 
 section! {
@@ -80,6 +81,9 @@ impl Scenario {
         }
         let Some(section) = self.server_level_section() else { return Ok(()) };
         check(self.server.iter().flat_map(ServerSpec::fields))?;
+        if let Some(refused) = self.knobs.iter().flat_map(refused_knobs).next() {
+            return Err(refused);
+        }
         let unsupported =
             |field, what: &str| Err((field, format!("{what} is not supported with a `[{section}]` section")));
         let sections = [("members", self.members.is_some()), ("users", self.users.is_some()), ("swarm", self.swarm)];

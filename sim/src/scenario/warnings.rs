@@ -4,6 +4,7 @@
 use detcd_core::config::{ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN};
 use detcd_core::state_machine::SWEEP_RECORDS_MAX;
 
+use super::bounds::Broken;
 use super::{Cue, FaultKind, FaultSpec, FaultTarget, Group, KnobSpec, MemberSpec, Scenario, Span, When};
 
 impl Scenario {
@@ -14,7 +15,8 @@ impl Scenario {
             warnings.into_iter().map(move |what| format!("fault {number} (`{kind}`): {what}"))
         };
         let faults = self.faults.iter().flatten().zip(1..).flat_map(of_fault);
-        faults.chain(self.knobs.iter().flat_map(knob_warnings)).chain(self.disabled_fields()).collect()
+        let knobs = self.knobs.iter().flat_map(refused_knobs).map(|(_, what)| what);
+        faults.chain(knobs).chain(self.disabled_fields()).collect()
     }
 
     fn fault_warnings(&self, fault: &FaultSpec) -> Vec<String> {
@@ -116,20 +118,26 @@ impl Scenario {
 }
 
 /// Lists the values with which a real member would not start.
-fn knob_warnings(knobs: &KnobSpec) -> Vec<String> {
+pub(super) fn refused_knobs(knobs: &KnobSpec) -> Vec<Broken> {
     let heartbeat = knobs.heartbeat_interval_ms.unwrap_or(Span::fixed(100));
     let election = knobs.election_timeout_ms.unwrap_or(Span::fixed(1_000));
     let limits = [
         (
             election.min < heartbeat.max * HEARTBEATS_PER_ELECTION_MIN,
+            if knobs.election_timeout_ms.is_some() { "election_timeout_ms" } else { "heartbeat_interval_ms" },
             format!("`election_timeout_ms` below {HEARTBEATS_PER_ELECTION_MIN} times `heartbeat_interval_ms`"),
         ),
-        (election.max > ELECTION_TIMEOUT_MS_MAX, format!("`election_timeout_ms` above {ELECTION_TIMEOUT_MS_MAX}")),
+        (
+            election.max > ELECTION_TIMEOUT_MS_MAX,
+            "election_timeout_ms",
+            format!("`election_timeout_ms` above {ELECTION_TIMEOUT_MS_MAX}"),
+        ),
         (
             knobs.sweep_records.is_some_and(|records| records.max > SWEEP_RECORDS_MAX.into()),
+            "sweep_records",
             format!("`sweep_records` above {SWEEP_RECORDS_MAX}"),
         ),
     ];
-    let broken = limits.into_iter().filter(|(is_broken, _)| *is_broken);
-    broken.map(|(_, what)| format!("a real member refuses to start with {what}")).collect()
+    let broken = limits.into_iter().filter(|(is_broken, ..)| *is_broken);
+    broken.map(|(_, field, what)| (field, format!("a real member refuses to start with {what}"))).collect()
 }
