@@ -262,7 +262,10 @@ impl<'a> Checkers<'a> {
         let is_alone =
             view.members().all(|other| other.is_learner || other.id == status.member.0) && view.applied().0 > 0;
         member.alone_until = if is_alone { Some(Nanos::MAX) } else { member.alone_until.map(|until| until.min(now)) };
-        member.id = status.member;
+        // A node reports no ID while it loads or after it halts, but its votes still need a name.
+        if status.member != NodeId(0) {
+            member.id = status.member;
+        }
         let names = Members::in_order(self.members.iter().map(|member| member.id));
         self.record.status(status);
         self.record.notes(notes, &names);
