@@ -27,9 +27,14 @@ impl ScenarioError {
 
     /// Creates the error for an invalid value of `field`, and finds the line of that field in `text`.
     pub(super) fn of_field(file: &str, text: &str, field: &str, what: String) -> ScenarioError {
-        let names_field = |line: &str, field: &str| {
-            let rest = line.trim_start_matches([' ', '\t', '[']).strip_prefix(field).unwrap_or("x");
+        let starts_with_field = |part: &str, field: &str| {
+            let rest = part.trim_start_matches([' ', '\t', '[']).strip_prefix(field).unwrap_or("x");
             rest.trim_start().starts_with(['=', ']'])
+        };
+        // It may also be in an inline table, or end a dotted key.
+        let names_field = |line: &str, field: &str| {
+            let code = line.split('#').next().unwrap_or_default();
+            code.split(['{', ',', '.']).any(|part| starts_with_field(part, field))
         };
         // If the file uses an alias, so does the error.
         let is_used = |alias: &str| text.lines().any(|line| names_field(line, alias));
@@ -40,7 +45,8 @@ impl ScenarioError {
         // Each fault may have the field: it is rather the one with the word that is quoted.
         let quoted = what.split('`').nth(1).unwrap_or_default();
         let lines = text.lines().zip(1..).filter(|(line, _)| names_field(line, field));
-        let line = lines.min_by_key(|(line, _)| !line.contains(quoted)).map_or(1, |(_, number)| number);
+        let best = lines.min_by_key(|(line, _)| (!line.contains(quoted), !starts_with_field(line, field)));
+        let line = best.map_or(1, |(_, number)| number);
         ScenarioError { file: file.into(), line, what }
     }
 }

@@ -107,6 +107,8 @@ fn numbers_that_no_run_comes_to_its_end_with_are_refused() {
         "`election_timeout_ms` must be greater than the heartbeat interval",
     );
     wrong("[phases]\nfaults_ms = 18446744073709551615", "`faults_ms` must be between 1 and 86400000");
+    wrong("network = { tail_us = 1, loss_permille = 2000 }", "`loss_permille` must be between 0 and 1000");
+    wrong("network.loss_permille = 2000", "`loss_permille` must be between 0 and 1000");
     wrong("[network]\nloss_permille = 2000", "`loss_permille` must be between 0 and 1000");
     wrong("[workload]\nvalue_bytes = 9223372036854775807", "`value_bytes` must be between 0 and 1048576");
     wrong("[workload]\nops_per_second = 9223372036854775807", "`ops_per_second` must be between 0 and 1000000");
