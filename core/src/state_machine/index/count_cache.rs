@@ -10,9 +10,12 @@ use crate::types::Revision;
 /// The bits of a slot that hold the count; the others hold the revision. Larger subtrees add up their children.
 const COUNT_BITS: u32 = 20;
 
+/// The number of revisions at which lists can page in turn without evicting each other's counts.
+const SLOTS: usize = 32;
+
 /// The newest entry comes first. An empty slot reads as no keys at revision 0, which is true.
 #[derive(Debug, Default)]
-pub(super) struct CountCache([AtomicU64; 8]);
+pub(super) struct CountCache([AtomicU64; SLOTS]);
 
 impl Clone for CountCache {
     fn clone(&self) -> CountCache {
@@ -31,7 +34,10 @@ impl CountCache {
         if count >> COUNT_BITS == 0 {
             let mut entry = tag | count as u64;
             for slot in &self.0 {
-                entry = slot.swap(entry, Relaxed);
+                // Cheaper than a swap. A race can only lose or repeat an entry.
+                let older = slot.load(Relaxed);
+                slot.store(entry, Relaxed);
+                entry = older;
             }
         }
         count

@@ -97,3 +97,17 @@ fn a_list_pays_once_for_later_changes_and_never_for_earlier_deletions() {
         assert!(lookups_of_page(&mvcc, start, 2) < 300, "the page at {start}");
     }
 }
+
+#[test]
+fn thirty_lists_at_different_revisions_each_pay_once() {
+    let mut mvcc = Mvcc::default();
+    (0..2_000).for_each(|number| drop(mvcc.put(&key(number), Some(b""), Some(0))));
+    for _ in 0..30 {
+        mvcc.put(&key(0), Some(b""), Some(0));
+        mvcc.commit();
+    }
+    (0..2_000).for_each(|number| drop(mvcc.delete_key(&key(number))));
+    mvcc.commit();
+    assert!((2..32).all(|revision| lookups_of_page(&mvcc, 0, revision) >= 2_000));
+    assert!((2..32).all(|revision| lookups_of_page(&mvcc, 10, revision) < 300));
+}
