@@ -19,7 +19,13 @@ struct Writes<'a> {
 /// Rejects a branch that puts a key twice, or both puts and deletes it, at any nesting depth. Deletions may overlap,
 /// and so may the two branches of a nested transaction, since only one of them runs.
 pub(super) fn check(operations: &[pb::RequestOp]) -> Result<(), Status> {
-    writes(operations).map(|_| ())
+    if may_collide(operations) { writes(operations).map(|_| ()) } else { Ok(()) }
+}
+
+/// Returns whether a branch has several writes or a nested transaction. Most have neither, and need no allocation.
+fn may_collide(operations: &[pb::RequestOp]) -> bool {
+    let mut others = operations.iter().flat_map(|op| &op.request).filter(|op| !matches!(op, Op::RequestRange(_)));
+    matches!(others.next(), Some(Op::RequestTxn(_))) || others.next().is_some()
 }
 
 fn writes(operations: &[pb::RequestOp]) -> Result<Writes<'_>, Status> {
@@ -66,6 +72,9 @@ impl<'a> Branch<'a> {
 
     /// Returns what the whole branch may write, unless a deletion collides with a later put.
     fn finish(mut self) -> Result<Writes<'a>, Status> {
+        if self.operations.iter().all(|operation| operation.deletes.is_empty()) {
+            return Ok(Writes { puts: self.puts, deletes: Vec::new() });
+        }
         let mut later = self.operations.pop().unwrap_or_default();
         for operation in self.operations.into_iter().rev() {
             if operation.deletes_any(&later.puts) {
