@@ -57,6 +57,8 @@ pub(crate) struct Mvcc {
     live_bytes: i64,
     /// The number of records removed since the store was loaded. Only metrics use it; it is not replicated state.
     pub(super) swept_records: u64,
+    /// The stored bytes that their removal freed. It depends on compression, and only paces this member's steps.
+    pub(super) swept_bytes: u64,
 }
 
 impl Default for Mvcc {
@@ -70,6 +72,7 @@ impl Default for Mvcc {
             sweep_next: Position::default(),
             live_bytes: 0,
             swept_records: 0,
+            swept_bytes: 0,
         }
     }
 }
@@ -183,9 +186,10 @@ impl Mvcc {
     pub(crate) fn sweep(&mut self, records: u32) {
         // Every entry asks, and most of the time there is nothing to do.
         if self.is_sweeping() {
-            let before = self.history.len();
+            let (before, bytes_before) = (self.history.len(), self.history.stored_bytes());
             self.sweep_some(records);
             self.swept_records += (before - self.history.len()) as u64;
+            self.swept_bytes += bytes_before.saturating_sub(self.history.stored_bytes());
         }
     }
 

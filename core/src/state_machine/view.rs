@@ -75,6 +75,11 @@ impl StoreView {
         self.store.mvcc.swept_records
     }
 
+    /// Returns the stored bytes that the sweep has freed on this member since the store was loaded.
+    pub(crate) fn swept_bytes(&self) -> u64 {
+        self.store.mvcc.swept_bytes
+    }
+
     /// Returns the number of keys that currently exist, in O(1).
     pub fn key_count(&self) -> u64 {
         self.store.mvcc.live_keys()

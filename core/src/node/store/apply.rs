@@ -115,10 +115,10 @@ impl Store {
                     break;
                 }
             }
-            let stored_bytes = self.state.as_view().stored_bytes();
+            let swept_before = self.state.as_view().swept_bytes();
             self.apply(ctx, clients, log, &entry, &command, out);
             // Any entry may sweep compacted records, which hashes their plain values.
-            let swept_bytes = stored_bytes.saturating_sub(self.state.as_view().stored_bytes());
+            let swept_bytes = self.state.as_view().swept_bytes() - swept_before;
             self.cost_keys = self.cost_keys.saturating_add(swept_bytes / SCAN_BYTES_PER_KEY);
             self.unapplied_bytes -= entry.data.len() as u64;
             entries += 1;

@@ -61,3 +61,20 @@ fn a_response_with_many_bytes_of_values_is_left_to_the_driver() {
     let list = |keys_only| txn(Vec::new(), vec![Op::RequestRange(pb::RangeRequest { keys_only, ..everything() })]);
     assert_eq!([true, false].map(list).map(is_long), [false, true]);
 }
+
+#[test]
+fn the_writes_of_an_entry_do_not_hide_the_bytes_that_it_sweeps() {
+    let mut machine = Machine::new();
+    for _ in 0..50 {
+        machine.put("k", &"v".repeat(1_000));
+    }
+    machine.compact(51).unwrap();
+    let before = machine.machine.view();
+    machine.put("other", &"v".repeat(100_000));
+    let after = machine.machine.view();
+    assert!(after.stored_bytes() > before.stored_bytes());
+    assert_eq!(
+        after.swept_bytes() - before.swept_bytes(),
+        16 * before.store.mvcc.newest(b"k").unwrap().logical_bytes().unsigned_abs()
+    );
+}
