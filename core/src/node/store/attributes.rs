@@ -39,12 +39,12 @@ impl Store {
             return;
         }
         let directory = if version > 1 { ctx.speaker.directory } else { 0 };
-        let wanted = ctx.attributes();
+        let name = ctx.config.name.as_deref().unwrap_or_default();
         let known = self.state.as_view().members().find(|member| member.id == ctx.config.node_id.0);
         let Some(known) = known else { return };
         let has_directory = directory == 0 || self.state.as_view().directory_of(ctx.config.node_id) == directory;
         // The name and URLs are compared every time, because an entry from before a restart may still replace them.
-        let is_current = known.name == wanted.name && known.client_ur_ls == wanted.client_urls;
+        let is_current = known.name == name && known.client_ur_ls == ctx.config.client_urls;
         if is_current && (has_directory || self.attributes.done_in == version) {
             self.attributes.done_in = version;
             return;
