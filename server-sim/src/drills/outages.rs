@@ -73,9 +73,7 @@ async fn while_alone(drill: &Drill, demanding: &Session<'_>, mut watch: Call) ->
     let end = hurried.request(AUTH_STATUS, &pb::StatusRequest {}).await?.finish().await;
     let took_ms = (drill.world.now() - began) / MS;
     let is_late = matches!(end, Err(End::Failed(code, _)) if code == Code::DeadlineExceeded as i32);
-    let due_ms = drill.true_time(drill.machine, DEADLINE_MS * MS) / MS;
-    // A timer of the runtime, unlike the clock of the member, keeps true time.
-    let is_on_time = (due_ms.min(DEADLINE_MS) * 9 / 10..due_ms.max(DEADLINE_MS) + 1_000).contains(&took_ms);
+    let is_on_time = (DEADLINE_MS * 9 / 10..DEADLINE_MS + 1_000).contains(&took_ms);
     retry_unless!(
         is_late && is_on_time,
         "a call with a deadline of {DEADLINE_MS} ms ends after {took_ms} ms with {end:?}"
