@@ -15,7 +15,7 @@ use super::inbox::Inbox;
 use super::lanes::Pace;
 
 /// While entries are applied, hashing takes one part in this many of a CPU.
-const TIME_PER_WORK: u32 = 16;
+const TIME_PER_WORK: u32 = 32;
 const RECORDS_PER_SLICE: usize = 256;
 
 /// Computes each hash in `queue`, and passes it to the node. Needs a dedicated thread.
