@@ -161,7 +161,7 @@ impl Node {
     }
 
     /// Returns whether the driver should finish the current [`crate::Effect::Hash`] without pausing: a request or
-    /// another compaction waits for it, or a NOMEMORY alarm needs the memory that its view holds.
+    /// another compaction waits for it, or memory is scarce. Its view keeps the compacted records allocated.
     pub fn is_hash_urgent(&self) -> bool {
         matches!(&self.lifecycle, Lifecycle::Serving(member) if member.store.is_hash_urgent())
     }

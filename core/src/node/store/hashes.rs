@@ -175,9 +175,7 @@ impl Store {
     /// See [`crate::Node::is_hash_urgent`].
     pub(crate) fn is_hash_urgent(&self) -> bool {
         self.hashes.begun.is_some()
-            && (!self.hashes.requesters.is_empty()
-                || self.hashes.is_compaction_due()
-                || self.state.as_view().store.alarms.any(etcd::AlarmType::Nomemory))
+            && (!self.hashes.requesters.is_empty() || self.hashes.is_compaction_due() || self.memory.is_scarce)
     }
 
     /// Answers the requests whose hash is ready, and starts the next computation.

@@ -62,6 +62,8 @@ impl Pressure {
 #[derive(Default)]
 pub(crate) struct MemoryAlarm {
     pressure: Pressure,
+    /// Whether the last measurement reached the warning level. Compactions then run at full speed.
+    pub(super) is_scarce: bool,
     proposal: InternalProposal,
 }
 
@@ -84,6 +86,7 @@ impl Store {
     ) {
         let (view, own) = (self.state.as_view(), ctx.config.node_id);
         self.memory.pressure = self.memory.pressure.after(memory, view.memory_bytes());
+        self.memory.is_scarce = memory.reaches(MemoryUse::WARNING_PERCENT);
         if self.memory.is_low() {
             let has_version = view.version() >= MEMORY_ALARM_SINCE;
             let alarm = if has_version { AlarmType::Nomemory } else { AlarmType::Nospace };

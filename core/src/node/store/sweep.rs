@@ -50,7 +50,7 @@ impl Store {
         } else if self.next_sweep(ctx, clients, log).is_some_and(|at| at <= ctx.now) {
             let applied = self.applied();
             let entries = self.sweep.proposed_at.replace(applied).map_or(0, |at| applied.0.saturating_sub(at.next().0));
-            let backoff = Duration::from_millis(entries.min(BACKOFF_MS_MAX));
+            let backoff = Duration::from_millis(if self.memory.is_scarce { 0 } else { entries.min(BACKOFF_MS_MAX) });
             // A slice that is refused is tried again, but not at once.
             self.sweep.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN) + backoff;
             let records = self.state.as_view().store.mvcc.sweep_batch(ctx.config.sweep_records, SLICE_BYTES_MAX);

@@ -2,7 +2,7 @@
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::{Mark, NodeConfig};
+use detcd_core::{Input, Mark, MemoryUse, NodeConfig};
 
 use crate::cluster::put;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
@@ -86,19 +86,21 @@ fn who_asks_for_the_hash_of_a_compaction_waits_until_it_is_taken() {
 
 #[test]
 fn a_hash_is_urgent_only_while_something_waits_for_it() {
-    for by_request in [true, false] {
+    for reason in ["request", "compaction", "memory"] {
         let mut cluster = Cluster::new(1, |_| {});
         cluster.leader();
         cluster.holds_hashes = true;
         let (revision, _) = compact(&mut cluster);
         assert!(cluster.hashing.len() == 1 && !cluster.node(0).is_hash_urgent());
-        if by_request {
+        if reason == "request" {
             cluster.call(0, Request::HashKv(pb::HashKvRequest { revision }));
+        } else if reason == "memory" {
+            cluster.input(0, Input::Memory(MemoryUse { used_bytes: 81 << 30, limit_bytes: 100 << 30 }));
         } else {
             compact(&mut cluster).1.expect("a hash");
         }
         cluster.run_ms(1);
-        assert!(cluster.node(0).is_hash_urgent());
+        assert!(cluster.node(0).is_hash_urgent(), "{reason}");
         cluster.release_hashes();
         cluster.run_ms(1);
         assert!(!cluster.node(0).is_hash_urgent());
