@@ -55,7 +55,7 @@ fn each_level_rejects_what_it_cannot_do() {
     assert!(error("server.memory_budget_bytes = 1048576\nworkload.value_bytes = 1048576").contains("at least 2162688"));
     assert!(error(&fault("wrong-dns")).contains("requires a `[server]` section"));
     assert!(error(&format!("[server]\n{}", fault("wipe"))).contains("fault `wipe` is not supported"));
-    for knob in ["election_timeout_ms = 300", "heartbeat_interval_ms = 300", "sweep_records = 10001"] {
+    for knob in ["election_timeout_ms = 300", "heartbeat_interval_ms = 300"] {
         assert!(error(&format!("[server]\n[knobs]\n{knob}")).starts_with("x.toml:6: a real member refuses"), "{knob}");
     }
     assert!(error("[server]\n[members]\nold_members = 1").contains("`old_members` is not supported"));

@@ -16,7 +16,11 @@ impl Scenario {
         };
         let faults = self.faults.iter().flatten().zip(1..).flat_map(of_fault);
         let knobs = self.knobs.iter().flat_map(refused_knobs).map(|(_, what)| what);
-        faults.chain(knobs).chain(self.disabled_fields()).collect()
+        let sweep_records = self.knobs.as_ref().and_then(|knobs| knobs.sweep_records);
+        let reduced = sweep_records
+            .filter(|records| records.max > SWEEP_RECORDS_MAX.into())
+            .map(|_| format!("`sweep_records` above {SWEEP_RECORDS_MAX} is reduced to that"));
+        faults.chain(knobs).chain(reduced).chain(self.disabled_fields()).collect()
     }
 
     fn fault_warnings(&self, fault: &FaultSpec) -> Vec<String> {
@@ -131,11 +135,6 @@ pub(super) fn refused_knobs(knobs: &KnobSpec) -> Vec<Broken> {
             election.max > ELECTION_TIMEOUT_MS_MAX,
             "election_timeout_ms",
             format!("`election_timeout_ms` above {ELECTION_TIMEOUT_MS_MAX}"),
-        ),
-        (
-            knobs.sweep_records.is_some_and(|records| records.max > SWEEP_RECORDS_MAX.into()),
-            "sweep_records",
-            format!("`sweep_records` above {SWEEP_RECORDS_MAX}"),
         ),
     ];
     let broken = limits.into_iter().filter(|(is_broken, ..)| *is_broken);
