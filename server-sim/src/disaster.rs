@@ -235,10 +235,10 @@ async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision)
                 Outcome::Failed(status @ Status::Corrupt) if clients.may_have_alarm(status) => return Ok(None),
                 other => return Err(detcd_sim::describe::outcome(&other)),
             };
-            let next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0u8][..]].concat());
+            let next = ending::next_key(&page);
             kvs.append(&mut page.kvs);
             let Some(next) = next else { return Ok(Some(pb::RangeResponse { count: kvs.len() as i64, kvs, ..page })) };
-            request.key = next.into();
+            request.key = next;
             if request.revision == 0 {
                 request.revision = page.header.unwrap_or_default().revision;
             }

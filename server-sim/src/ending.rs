@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
-use detcd_core::api::Request;
-use detcd_core::proto::etcdserverpb::RangeRequest;
+use bytes::Bytes;
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{Nanos, Outcome};
@@ -79,14 +80,24 @@ pub(crate) fn first_page(world: &World, revision: Revision) -> RangeRequest {
     RangeRequest { limit: limit as i64, ..all_keys(revision) }
 }
 
-/// Makes a write and a read at each of these members.
+/// Returns the key at which the page after `page` starts, if there is one.
+pub(crate) fn next_key(page: &RangeResponse) -> Option<Bytes> {
+    page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], b"\0"].concat().into())
+}
+
+/// Makes a write and reads all keys at each of these members.
 pub(crate) async fn probe(clients: &Clients, machines: Vec<MachineId>) -> Result<(), String> {
     for machine in machines {
         let mut connection = clients.connect(machine, 0).await.ok_or(format!("{machine} accepts no client"))?;
-        for request in [workload::probe_put(clients.new_op().0), Request::Range(first_page(clients.world(), 0))] {
+        let range = first_page(clients.world(), 0);
+        let mut next = Some(workload::probe_put(clients.new_op().0));
+        while let Some(request) = next {
             let name = request.name();
-            match clients.call(&mut connection, clients.new_op(), request).await {
-                Outcome::Ok(_) => {}
+            next = match clients.call(&mut connection, clients.new_op(), request).await {
+                Outcome::Ok(Response::Range(page)) => {
+                    next_key(&page).map(|key| Request::Range(RangeRequest { key, ..range.clone() }))
+                }
+                Outcome::Ok(_) => Some(Request::Range(range.clone())),
                 // The workload may have left an alarm.
                 Outcome::Failed(status) if clients.may_have_alarm(status) => break,
                 other => return Err(format!("{machine} serves no {name}: {}", detcd_sim::describe::outcome(&other))),
