@@ -139,6 +139,7 @@ impl Plan {
         let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(weather.choose(Choice::Changes, [2])));
 
         let mut configs = node_configs(weather, Weather::new(seed), nodes, &knobs, members.as_ref(), joins);
+        configs.iter_mut().for_each(|config| scenario.fit_timing_to_level(config));
         let users = users.map(|spec| Users::draw(weather, &spec));
         let clock_ppm: PerMachine<u64> = (0..nodes + joins).map(|node| clock_rate(weather, &clock, node)).collect();
         let skew_ppm = clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);

@@ -55,9 +55,6 @@ fn each_level_rejects_what_it_cannot_do() {
     assert!(error("server.memory_budget_bytes = 1048576\nworkload.value_bytes = 1048576").contains("at least 2162688"));
     assert!(error(&fault("wrong-dns")).contains("requires a `[server]` section"));
     assert!(error(&format!("[server]\n{}", fault("wipe"))).contains("fault `wipe` is not supported"));
-    for knob in ["election_timeout_ms = 300", "heartbeat_interval_ms = 300"] {
-        assert!(error(&format!("[server]\n[knobs]\n{knob}")).starts_with("x.toml:6: a real member refuses"), "{knob}");
-    }
     assert!(error("[server]\n[members]\nold_members = 1").contains("`old_members` is not supported"));
 }
 
@@ -86,6 +83,7 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
                        { kind = 'restart', at_ms = [100], duration_ms = 100 }]",
         ),
         (0, "drills_permille = 1000", "members.healthy_after_ms = 60000"),
+        (0, "drills_permille = 0", "knobs.election_timeout_ms = 300"),
         (4, "drills_permille = 1000", "clock.skew_ppm = 500000"),
     ];
     for (seed, server, rest) in cases {

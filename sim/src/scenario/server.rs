@@ -1,10 +1,13 @@
 //! The `[server]` and `[program]` sections, which select the server level, and what each level cannot do.
 
+use std::time::Duration;
+
+use detcd_core::NodeConfig;
+use detcd_core::config::{ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN};
 use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
 use super::section::{check, section};
-use super::warnings::refused_knobs;
 use super::{Field, LockSpec, MemberSpec, Scenario, Span, UserSpec};
 
 section! {
@@ -69,6 +72,17 @@ impl Scenario {
         self.workload.as_ref().map_or(0, |load| 2 * (load.value_bytes.max + (32 << 10)))
     }
 
+    /// At the server level, moves the election timeout and then the heartbeat interval into the range of the flags.
+    pub(crate) fn fit_timing_to_level(&self, config: &mut NodeConfig) {
+        if self.server_level_section().is_some() {
+            let election_ms = detcd_core::time::nanos(config.election_timeout) / 1_000_000;
+            let election_ms = election_ms.clamp(HEARTBEATS_PER_ELECTION_MIN, ELECTION_TIMEOUT_MS_MAX);
+            let heartbeat_max = Duration::from_millis(election_ms / HEARTBEATS_PER_ELECTION_MIN);
+            config.election_timeout = Duration::from_millis(election_ms);
+            config.heartbeat_interval = config.heartbeat_interval.min(heartbeat_max);
+        }
+    }
+
     /// Rejects what the scenario's level cannot do.
     pub(super) fn check_level(&self) -> Result<(), Broken> {
         for kind in self.faults.iter().flatten().map(|fault| fault.kind) {
@@ -81,9 +95,6 @@ impl Scenario {
         }
         let Some(section) = self.server_level_section() else { return Ok(()) };
         check(self.server.iter().flat_map(ServerSpec::fields))?;
-        if let Some(refused) = self.knobs.iter().flat_map(refused_knobs).next() {
-            return Err(refused);
-        }
         let unsupported =
             |field, what: &str| Err((field, format!("{what} is not supported with a `[{section}]` section")));
         let sections = [("members", self.members.is_some()), ("users", self.users.is_some()), ("swarm", self.swarm)];

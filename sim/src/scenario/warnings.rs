@@ -4,7 +4,6 @@
 use detcd_core::config::{ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN};
 use detcd_core::state_machine::SWEEP_RECORDS_MAX;
 
-use super::bounds::Broken;
 use super::{Cue, FaultKind, FaultSpec, FaultTarget, Group, KnobSpec, MemberSpec, Scenario, Span, When};
 
 impl Scenario {
@@ -15,7 +14,7 @@ impl Scenario {
             warnings.into_iter().map(move |what| format!("fault {number} (`{kind}`): {what}"))
         };
         let faults = self.faults.iter().flatten().zip(1..).flat_map(of_fault);
-        let knobs = self.knobs.iter().flat_map(refused_knobs).map(|(_, what)| what);
+        let knobs = self.knobs.iter().flat_map(refused_knobs);
         let sweep_records = self.knobs.as_ref().and_then(|knobs| knobs.sweep_records);
         let reduced = sweep_records
             .filter(|records| records.max > SWEEP_RECORDS_MAX.into())
@@ -122,21 +121,16 @@ impl Scenario {
 }
 
 /// Lists the values with which a real member would not start.
-pub(super) fn refused_knobs(knobs: &KnobSpec) -> Vec<Broken> {
+fn refused_knobs(knobs: &KnobSpec) -> Vec<String> {
     let heartbeat = knobs.heartbeat_interval_ms.unwrap_or(Span::fixed(100));
     let election = knobs.election_timeout_ms.unwrap_or(Span::fixed(1_000));
     let limits = [
         (
             election.min < heartbeat.max * HEARTBEATS_PER_ELECTION_MIN,
-            if knobs.election_timeout_ms.is_some() { "election_timeout_ms" } else { "heartbeat_interval_ms" },
             format!("`election_timeout_ms` below {HEARTBEATS_PER_ELECTION_MIN} times `heartbeat_interval_ms`"),
         ),
-        (
-            election.max > ELECTION_TIMEOUT_MS_MAX,
-            "election_timeout_ms",
-            format!("`election_timeout_ms` above {ELECTION_TIMEOUT_MS_MAX}"),
-        ),
+        (election.max > ELECTION_TIMEOUT_MS_MAX, format!("`election_timeout_ms` above {ELECTION_TIMEOUT_MS_MAX}")),
     ];
-    let broken = limits.into_iter().filter(|(is_broken, ..)| *is_broken);
-    broken.map(|(_, field, what)| (field, format!("a real member refuses to start with {what}"))).collect()
+    let broken = limits.into_iter().filter(|(is_broken, _)| *is_broken);
+    broken.map(|(_, what)| format!("a real member refuses to start with {what}")).collect()
 }
