@@ -352,6 +352,24 @@ fn a_member_that_is_killed_while_its_data_directory_is_made_begins_anew() {
     }
 }
 
+/// Contract, section 4: a member that is told to stop transfers leadership.
+#[test]
+fn a_stopping_leader_prefers_a_successor_that_is_still_connected() {
+    let mut cluster = Cluster::new(5, |_| {});
+    let first = cluster.leader();
+    assert!(cluster.ask(first, Request::MoveLeader(pb::MoveLeaderRequest { target_id: 1 })).is_ok());
+    cluster.run_ms(2_300);
+    let before = cluster.node(0).status();
+    assert_eq!(before.role, Role::Leader);
+    assert_eq!(cluster.node(1).status().last, before.last, "the lost member's log is as long as any");
+    cluster.kill(1);
+    cluster.input(0, Input::Link { peer: NodeId(2), up: false });
+    cluster.input(0, Input::Stop);
+    cluster.run_ms(500);
+    assert!((2..5).any(|at| cluster.node(at).status().role == Role::Leader), "sooner than any election timeout");
+    assert!(cluster.stopped[0]);
+}
+
 #[test]
 fn a_leader_that_stops_hands_leadership_on_first() {
     let mut cluster = Cluster::new(3, |_| {});
