@@ -1,10 +1,11 @@
 //! Tests members with different quotas: when one is exceeded, all reject writes until an operator intervenes.
 
+use detcd_core::Note;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 
-use detcd_core::testing::cluster::Cluster;
+use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 
 fn put(key: &str, value_bytes: usize) -> Request {
     let value = vec![b'x'; value_bytes].into();
@@ -212,4 +213,25 @@ fn a_lagging_member_raises_no_alarm_for_a_kept_value_that_was_replaced() {
     cluster.run_ms(2_000);
     assert_eq!(alarms(&mut cluster, leader), [0; 0], "the value had one byte when the put was sent");
     assert!(matches!(cluster.answers.remove(&call), Some(Ok(_))));
+}
+
+/// Contract, section 1.5 NOSPACE: writes that other members accepted count, too.
+#[test]
+fn a_member_raises_its_alarm_when_a_snapshot_fills_its_quota() {
+    let mut cluster = Cluster::new(3, snapshots_soon);
+    let leader = cluster.leader();
+    let small = (leader + 1) % 3;
+    cluster.run_ms(1_000);
+    cluster.kill(small);
+    assert!(cluster.ask(leader, put("k", 2_000)).is_ok());
+    // These add no data, and push the put out of the leader's log.
+    let deletion = pb::DeleteRangeRequest { key: "missing".into(), ..Default::default() };
+    for _ in 0..100 {
+        assert!(cluster.ask(leader, Request::DeleteRange(deletion.clone())).is_ok());
+    }
+    cluster.config_mut(small).quota_bytes = 1_000;
+    cluster.open(small);
+    cluster.run_ms(5_000);
+    assert!(cluster.notes[small].iter().any(|note| matches!(note, Note::Installed { .. })), "it needed a snapshot");
+    assert_eq!(alarms(&mut cluster, leader), [small as u64 + 1]);
 }
