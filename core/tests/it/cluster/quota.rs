@@ -235,3 +235,19 @@ fn a_member_raises_its_alarm_when_a_snapshot_fills_its_quota() {
     assert!(cluster.notes[small].iter().any(|note| matches!(note, Note::Installed { .. })), "it needed a snapshot");
     assert_eq!(alarms(&mut cluster, leader), [small as u64 + 1]);
 }
+
+/// Contract, section 1.5 NOSPACE: writes that other members accepted count, too.
+#[test]
+fn a_member_raises_its_alarm_again_for_a_write_just_after_it_was_disarmed() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = if config.node_id.0 == 3 { 1_000 } else { -1 });
+    cluster.leader();
+    cluster.run_ms(1_000);
+    // All three fit into one heartbeat interval, during which a member proposes at most one alarm.
+    for request in [put("k", 2_000), alarm(AlarmAction::Deactivate, 3), put("k", 2_000)] {
+        let call = cluster.call(0, request);
+        cluster.run_ms(20);
+        assert!(matches!(cluster.answers.remove(&call), Some(Ok(_))));
+    }
+    cluster.run_ms(1_000);
+    assert_eq!(alarms(&mut cluster, 0), [3]);
+}
