@@ -303,7 +303,9 @@ impl Consensus {
         let peers = conf.voters.iter().filter(|id| **id != self.node && is_eligible(**id));
         let reach = |id: &&NodeId| {
             let progress = self.raw.raft.prs().get(id.0)?;
-            progress.recent_active.then_some((progress.matched, u64::MAX - id.0))
+            // A peer whose connection was lost is probed, but counts as active until the next quorum check.
+            let is_replicating = progress.state == ProgressState::Replicate;
+            progress.recent_active.then_some((progress.matched, is_replicating, u64::MAX - id.0))
         };
         peers.filter(|id| reach(id).is_some()).max_by_key(reach).copied()
     }
