@@ -521,6 +521,7 @@ impl Snapshots {
         out.effects.push(Effect::Discard(Garbage(before.view())));
         let state = store.state.digest();
         out.notes.push(Note::Installed { index: meta.index, term: meta.term, state });
+        store.quota.installed(before.as_view(), store.state.as_view());
         store.divergence.applied(meta.index, state);
         out.notes.push(Note::Configured { index: meta.index, conf: meta.conf_state });
         log.consensus.installed(hard_state);

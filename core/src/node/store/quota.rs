@@ -23,7 +23,7 @@ use crate::node::clients::reads::Waiter;
 use crate::node::context::NodeContext;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
-use crate::state_machine::Command;
+use crate::state_machine::{Command, StoreView};
 use crate::time::Instant;
 use crate::types::CallId;
 
@@ -48,6 +48,12 @@ impl Quota {
     /// Records whether an applied entry may have added data.
     pub(crate) fn applied(&mut self, command: &Command<'_>) {
         self.has_grown |= !command.adds_no_data();
+    }
+
+    /// Records whether an installed snapshot has more data or more leases than the state that it replaced.
+    pub(crate) fn installed(&mut self, before: &StoreView, after: &StoreView) {
+        self.has_grown |= after.logical_bytes().0 > before.logical_bytes().0;
+        self.has_grown |= after.lease_count() > before.lease_count();
     }
 }
 
