@@ -105,7 +105,10 @@ impl Store {
         {
             self.queue_quota_alarm(ctx, clients, self.with_leases(cost_bytes), out);
         }
-        if std::mem::take(&mut self.quota.has_grown) && self.reaches_quota(ctx, 0) {
+        // The check stays due while no alarm can be proposed, because no further write may come to trigger it.
+        let is_due = self.quota.has_grown && self.may_propose_alarm(ctx, clients);
+        self.quota.has_grown &= !is_due;
+        if is_due && self.reaches_quota(ctx, 0) {
             self.propose_quota_alarm(ctx, clients, 0, out);
         }
         if self.quota.waiting.is_empty() || !self.may_propose_alarm(ctx, clients) {
