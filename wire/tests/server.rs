@@ -9,8 +9,8 @@ use bytes::Bytes;
 use detcd_wire::frame::{self, HEAD_BYTES, Head, PREFACE, flag, kind};
 use detcd_wire::grpc::{Code, Status};
 use detcd_wire::{
-    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Part, Peer, Report, RequestCount, Server,
-    Service,
+    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Part, Peer, Pieces, Report, RequestCount,
+    Server, Service,
 };
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, Full};
@@ -58,9 +58,8 @@ impl Service for Echo {
     fn find(&self, path: &[u8]) -> Result<Method, Status> {
         match path {
             b"/echo/Many" | b"/echo/Deaf" => Ok(Method { number: 2, asks: RequestCount::Often }),
-            b"/echo/One" | b"/echo/Never" | b"/echo/Panics" | b"/echo/Flood" | b"/echo/Whose" | b"/echo/Ends" => {
-                Ok(Method { number: 1, asks: RequestCount::Once })
-            }
+            b"/echo/One" | b"/echo/Never" | b"/echo/Panics" | b"/echo/Flood" | b"/echo/Whose" | b"/echo/Ends"
+            | b"/echo/Slow" => Ok(Method { number: 1, asks: RequestCount::Once }),
             _ => Err(Status::unknown_method(path, path.starts_with(b"/echo/"))),
         }
     }
@@ -89,6 +88,13 @@ impl Service for Echo {
                     _ => None,
                 }))))
             }),
+            b"/echo/Slow" => {
+                let pieces = stream::repeat(Bytes::from_static(b"piece")).then(|piece| async move {
+                    tokio::time::sleep(Duration::from_millis(30)).await;
+                    Ok(piece)
+                });
+                CallResponse::One(Box::pin(async { Ok(Pieces::new(15, pieces).into_reply()) }))
+            }
             b"/echo/Whose" => {
                 CallResponse::one(async move { Ok(Text { text: format!("{:?}", call.peer.address).into() }) })
             }
@@ -380,6 +386,16 @@ async fn a_panic_ends_its_own_call_alone() {
     let ended: Vec<Code> =
         Vec::from_iter(served.server.service().ended.lock().expect("free").iter().map(|call| call.code));
     assert_eq!(ended, [Code::Internal, Code::Ok]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_does_not_truncate_a_message() {
+    let served = Served::new();
+    let mut client = served.client().await;
+    let late = client.call("/echo/Slow", b"", &[("grpc-timeout", "50m")]).await;
+    let (body, status) = client.answer(late).await;
+    assert_eq!(body, b"\0\0\0\0\x0fpiecepiecepiece");
+    assert!(status.contains("context deadline exceeded"), "{status}");
 }
 
 #[tokio::test(start_paused = true)]

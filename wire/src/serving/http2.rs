@@ -257,8 +257,19 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let took = Duration::ZERO;
         let report = Report { method, path, code: Code::Ok, received_bytes: 0, sent_bytes: 0, peer, took };
         let begun = self.now;
-        let running =
-            Running { intake, work, call_waker, waker, begun, deadline, is_call, is_head, head_bytes, report };
+        let running = Running {
+            intake,
+            work,
+            call_waker,
+            waker,
+            begun,
+            deadline,
+            error: None,
+            is_call,
+            is_head,
+            head_bytes,
+            report,
+        };
         self.running.insert(number, Box::new(running));
         self.requests += 1;
         self.head_bytes += head_bytes;
@@ -348,7 +359,14 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
 
     /// Ends a call with a reason of the server's.
     fn refuse(&mut self, number: u32, status: Status) {
-        let Some(running) = self.running.get(&number) else { return };
+        let Some(running) = self.running.get_mut(&number) else { return };
+        // Trailers within a message reach a gRPC client as "unexpected EOF", without their status.
+        if matches!(running.work, Work::Many(_, Some(_))) {
+            self.assembling_bytes -= std::mem::replace(&mut running.intake, Intake::Nothing).held_bytes();
+            running.error.get_or_insert(status);
+            running.deadline = None;
+            return;
+        }
         let (has_begun, code) = (running.has_begun(), status.code);
         match running.is_call {
             true => running::end(&mut self.connection, number, has_begun, &Err(status)),

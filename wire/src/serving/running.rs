@@ -62,6 +62,8 @@ pub struct Running {
     pub begun: Duration,
     /// When the client's timeout expires, relative to the start of the connection.
     pub deadline: Option<Duration>,
+    /// The error that ends the call once the message that is being sent is complete.
+    pub error: Option<Status>,
     /// Whether this is a gRPC call rather than a plain HTTP request.
     pub is_call: bool,
     /// Whether the method is HEAD, so that the response has no body.
@@ -233,6 +235,9 @@ impl Running {
                             None => *unfinished = None,
                         }
                         continue;
+                    }
+                    if let Some(status) = self.error.take() {
+                        return Poll::Ready(Err(status));
                     }
                     match std::task::ready!(answers.poll_part(context))? {
                         Part::Message(message) => {
