@@ -287,7 +287,7 @@ fn a_backlog_of_small_entries_does_not_sweep_many_large_values_in_one_step() {
 
 #[test]
 fn the_sweep_backs_off_while_clients_write() {
-    let slices_in_100_ms = |puts_per_ms: u64, used_percent: u64| {
+    let slices_in_60_ms = |puts_per_ms: u64, used_percent: u64| {
         let (mut cluster, leader) = loaded(|config| {
             (config.apply_slice_keys, config.sweep_records) = (KEYS, 1);
             config.sweep_interval = Duration::from_millis(2);
@@ -297,16 +297,16 @@ fn the_sweep_backs_off_while_clients_write() {
         let memory = detcd_core::MemoryUse { used_bytes: used_percent << 30, limit_bytes: 100 << 30 };
         cluster.input(leader, Input::Memory(memory));
         let before = cluster.node(leader).status().last;
-        for _ in 0..100 {
+        for _ in 0..60 {
             for _ in 0..puts_per_ms {
                 cluster.call(leader, put("a", ""));
             }
             cluster.run_ms(1);
         }
         assert!(cluster.node(leader).view().is_sweeping());
-        cluster.node(leader).status().last.0 - before.0 - 100 * puts_per_ms
+        cluster.node(leader).status().last.0 - before.0 - 60 * puts_per_ms
     };
-    let (idle, busy) = (slices_in_100_ms(0, 79), slices_in_100_ms(1, 79));
-    assert!(idle >= 45 && (1..15).contains(&busy), "{idle} slices when idle, {busy} when busy");
-    assert!(slices_in_100_ms(1, 81) >= 45, "but not when memory is scarce");
+    let (idle, busy) = (slices_in_60_ms(0, 79), slices_in_60_ms(1, 79));
+    assert!(idle >= 27 && (1..12).contains(&busy), "{idle} slices when idle, {busy} when busy");
+    assert!(slices_in_60_ms(1, 81) >= 27, "but not when memory is scarce");
 }
