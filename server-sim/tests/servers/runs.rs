@@ -84,6 +84,7 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
         ),
         (0, "drills_permille = 1000", "members.healthy_after_ms = 60000"),
         (0, "drills_permille = 0", "knobs.election_timeout_ms = 300"),
+        (0, "drills_permille = 0, socket_buffer_bytes = 1024", "network.delay_spread_us = 100000"),
         (4, "drills_permille = 1000", "clock.skew_ppm = 500000"),
     ];
     for (seed, server, rest) in cases {

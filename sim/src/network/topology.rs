@@ -86,9 +86,12 @@ impl Topology {
         }
     }
 
-    /// Returns the shortest round trip between a client and a machine.
+    /// Returns the round trip between a client and a machine with the most jitter.
     pub fn client_round_trip_ns(&self, client: u32, machine: MachineId) -> u64 {
-        self.clients[client as usize % self.clients.len()][machine].iter().map(|link| link.delay_min_ns).sum()
+        self.clients[client as usize % self.clients.len()][machine]
+            .iter()
+            .map(|link| link.delay_min_ns + link.delay_spread_ns)
+            .sum()
     }
 
     /// Maps the random number `draw` to the latency from a client to a machine, or back if `is_response`.
