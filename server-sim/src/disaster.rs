@@ -226,7 +226,7 @@ async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision)
     let world = clients.world();
     let read = async || {
         let mut connection = clients.connect(machine, 0).await.ok_or("it accepts no client")?;
-        let (mut request, mut kvs) = (ending::first_page(world, revision), Vec::new());
+        let (mut request, mut kvs, mut first_count) = (ending::first_page(world, revision), Vec::new(), None);
         loop {
             let mut page = match clients.call(&mut connection, clients.new_op(), Request::Range(request.clone())).await
             {
@@ -235,9 +235,9 @@ async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision)
                 Outcome::Failed(status @ Status::Corrupt) if clients.may_have_alarm(status) => return Ok(None),
                 other => return Err(detcd_sim::describe::outcome(&other)),
             };
-            let next = ending::next_key(&page);
+            let (next, count) = (ending::next_key(&page), *first_count.get_or_insert(page.count));
             kvs.append(&mut page.kvs);
-            let Some(next) = next else { return Ok(Some(pb::RangeResponse { count: kvs.len() as i64, kvs, ..page })) };
+            let Some(next) = next else { return Ok(Some(pb::RangeResponse { count, kvs, ..page })) };
             request.key = next;
             if request.revision == 0 {
                 request.revision = page.header.unwrap_or_default().revision;
