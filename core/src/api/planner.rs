@@ -17,6 +17,7 @@ use crate::state_machine::range::{self, Fields, Selection, value_cost};
 use crate::state_machine::store::{Store, header};
 use crate::state_machine::txn::decide;
 use crate::state_machine::{Asker, Put, Record, StoreView};
+use crate::types::Revision;
 
 /// A `Range`, `Txn` or `DeleteRange` whose response is being planned.
 #[derive(Debug)]
@@ -74,6 +75,8 @@ pub struct Totals {
     pub bytes: usize,
     /// The number of deleted keys.
     pub deleted: u64,
+    /// The lowest revision that a range names.
+    pub oldest_revision: Option<Revision>,
 }
 
 impl Planner {
@@ -182,6 +185,9 @@ impl Planner {
             Step::Op(Op::RequestRange(request)) => {
                 let selection = self.select(&request)?;
                 self.totals.ranges += 1;
+                if request.revision > 0 && self.totals.oldest_revision.is_none_or(|oldest| request.revision < oldest) {
+                    self.totals.oldest_revision = Some(request.revision);
+                }
                 Some((1, Encoder::range(self.header(0), selection)))
             }
             Step::Op(Op::RequestPut(put)) => {

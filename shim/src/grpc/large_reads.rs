@@ -71,7 +71,7 @@ struct Account {
 #[derive(Clone)]
 pub(super) struct Reader {
     pub connection: Arc<Peer>,
-    /// The revision of the view.
+    /// The oldest revision that it reads. Once that is compacted, the response may be all that keeps its records.
     pub revision: Revision,
     /// Whether the read computes the response to a write that is already applied.
     pub has_written: bool,
@@ -134,14 +134,17 @@ impl LargeReads {
         let reader = Reader { connection: Arc::clone(connection), revision: view.revision(), has_written };
         let inline = Effort::Latest(self.piece_bytes / BYTES_PER_INLINE_KEY);
         let planner = match Planner::new(view, request, header).advance(inline)? {
-            Progress::Done(encoder, totals) => return Ok((self.reply(reader, encoder)?, totals)),
+            Progress::Done(encoder, totals) => return Ok((self.reply(reader.planned(&totals), encoder)?, totals)),
             Progress::Paused(planner) | Progress::Blocked(planner) => planner,
         };
         let (mut ticket, (done, planned)) = (self.ticket(reader), oneshot::channel());
         let _task = self.calls.host().spawn(async move {
             let result = ticket.plan(planner).await;
             // The ticket of a short response stays until the connection takes that.
-            drop(done.send(result.and_then(|(encoder, totals)| Ok((ticket.reply(encoder)?, totals)))));
+            drop(done.send(result.and_then(|(encoder, totals)| {
+                ticket.reader = ticket.reader.clone().planned(&totals);
+                Ok((ticket.reply(encoder)?, totals))
+            })));
         });
         planned.await.expect("planning has panicked").map(|((reply, _), totals)| (reply, totals))
     }
@@ -166,6 +169,11 @@ impl LargeReads {
 }
 
 impl Reader {
+    /// Accounts for the revisions that the ranges of a planned response name.
+    fn planned(self, totals: &Totals) -> Reader {
+        Reader { revision: self.revision.min(totals.oldest_revision.unwrap_or(Revision::MAX)), ..self }
+    }
+
     fn key(&self) -> usize {
         Arc::as_ptr(&self.connection).addr()
     }

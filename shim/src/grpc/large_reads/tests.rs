@@ -54,3 +54,30 @@ async fn stalled_responses_fail_only_when_their_memory_is_needed() {
     }
     assert!(read(open().await).await.expect("it has waited").concat().len() > BUDGET / 3 * 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_response_fails_when_the_revision_that_it_reads_is_compacted() {
+    let (fake, mut machine) = (FakeNode::new(1), StateMachine::default());
+    let reads = large_reads(&fake);
+    let mut apply = |request| {
+        machine.apply(machine.applied().next(), &Command::from(request));
+        machine.view()
+    };
+    let [.., view] = ["a", "b", "c", "a", "a"].map(|key| {
+        let put = Some(pb::PutRequest { key: key.into(), value: vec![0; BUDGET / 8].into(), ..Default::default() });
+        apply(pb::InternalRaftRequest { put, ..Default::default() })
+    });
+    let compaction = Some(pb::CompactionRequest { revision: 5, physical: false });
+    fake.published().publish_view(apply(pb::InternalRaftRequest { compaction, ..Default::default() }));
+    for (revision, expected) in [(0, None), (5, None), (4, Some(grpc::Code::OutOfRange))] {
+        let range = pb::RangeRequest { key: "a".into(), range_end: "d".into(), revision, ..Default::default() };
+        let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range.clone())) }];
+        for request in [ReadRequest::Range(range), ReadRequest::Txn(pb::TxnRequest { success, ..Default::default() })] {
+            let unread = Unread { request, view: view.clone(), header: Default::default() };
+            let (mut reply, _) = reads.answer(&Arc::default(), unread).await.expect("admitted");
+            tokio::time::sleep(Duration::from_secs(3600)).await;
+            let read = reply.take_pieces().expect("a long response").try_collect::<Vec<_>>().await;
+            assert_eq!(read.err().map(|why| why.code), expected, "at revision {revision}");
+        }
+    }
+}
