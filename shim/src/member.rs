@@ -30,7 +30,7 @@ use crate::net::port::Port;
 use crate::net::tls::{Tls, TlsConfig, TlsError};
 use crate::observe::http;
 use crate::observe::log_rate_limit::limited;
-use crate::observe::memory::monitor;
+use crate::observe::memory::{fit_to_limit, monitor};
 use crate::observe::metrics::{DiskMetrics, Metrics};
 use crate::observe::node::{NodeObserver, name_of};
 use crate::observe::probes::Probes;
@@ -300,6 +300,7 @@ async fn prepare_directory(
     crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
     let dir = Arc::new(DataDir::open(&config.data_dir)?);
     let mut node = config.node_config(host.seed()?);
+    fit_to_limit(&mut node, config.memory_limit_bytes, host);
     host.simulated().inspect(|environment| environment.tune(&mut node));
     etcdutl::convert(config, &node, keys.for_writing()?, &dir)?;
     if let Some(joining) = joining {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use detcd_core::{Input, Instant, MemoryUse};
+use detcd_core::{Input, Instant, MemoryUse, NodeConfig};
 use detcd_wire::Memory;
 use rustix::io::Errno;
 
@@ -16,6 +16,7 @@ use self::probe::Probe;
 use crate::disk::fs::fs;
 use crate::observe::metrics::MemoryMetrics;
 use crate::runtime::calls::Calls;
+use crate::runtime::host::Host;
 
 /// What to do when memory is low.
 pub const FREE_MEMORY: &str = "delete keys and run `etcdctl compact`, or give the member more memory";
@@ -30,6 +31,25 @@ const WATCHER_BYTES: u64 = 512;
 const STREAM_BYTES: u64 = 8 << 10;
 /// An allocation of this size gets one of mimalloc's pages to itself.
 const PURGE_BYTES: usize = 1 << 20;
+/// The in-memory Raft log takes at most one of this many parts of the memory limit, down to [`LOG_BYTES_MIN`].
+const LOG_PARTS: u64 = 16;
+const LOG_BYTES_MIN: u64 = 1 << 20;
+/// Below this limit, transparent huge pages are disabled. Each thread's partly used ones add about 40 MB in all.
+const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 512 << 20;
+
+/// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
+/// limit. `flag` is `--memory-limit-bytes`.
+pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
+    let read = |path: &Path| Some(String::from_utf8_lossy(&fs().read(path).ok()?).into_owned());
+    let Some(MemoryUse { limit_bytes: limit_bytes @ 1.., .. }) = Probe::new(&read).measure(&read, flag) else { return };
+    node.log_bytes_max = node.log_bytes_max.min((limit_bytes / LOG_PARTS).max(LOG_BYTES_MIN));
+    if limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
+        && host.simulated().is_none()
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::warn!(%error, "failed to disable transparent huge pages");
+    }
+}
 
 /// Measures the memory for as long as the node runs. `flag` is `--memory-limit-bytes`. This needs a dedicated thread,
 /// so that overload does not delay it.

@@ -24,3 +24,19 @@ fn a_member_that_is_low_on_memory_says_so_and_rejects_puts_until_it_has_more() {
     cluster.restart(0).expect("it has its data");
     wait_for("a put", || block_on(async { client(&cluster, 0).await.put("k", "v", None).await.is_ok() }));
 }
+
+#[test]
+fn deletion_and_compaction_end_the_alarm_under_a_small_limit() {
+    let cluster = start(1, "--memory-limit-bytes=50000000 --compress-values=false");
+    let put = |key: String| block_on(async { client(&cluster, 0).await.put(key, vec![7; 100_000], None).await });
+    let (written, refusal) = (0..1_000).find_map(|n| Some((n, put(format!("k{n}")).err()?))).expect("the alarm");
+    assert!(refusal.to_string().contains("low on memory"), "{refusal}");
+    assert!(written >= 100, "only {written} values fit");
+    block_on(async {
+        let mut client = client(&cluster, 0).await;
+        let all = etcd_client::DeleteOptions::new().with_prefix();
+        let deleted = client.delete("k", Some(all)).await.expect("deletions work");
+        client.compact(deleted.header().expect("a header").revision(), None).await.expect("compactions work");
+    });
+    wait_for("a put", || put("k".into()).is_ok());
+}
