@@ -15,7 +15,7 @@ pub(super) struct Stopping {
     /// The last log index when shutdown began. The member waits to apply it, so that after a restart it can serve reads
     /// without its peers.
     logged: LogIndex,
-    /// The deadline for pending calls to finish.
+    /// The deadline for pending calls to finish, and for the uses of tokens to be reported.
     answers_until: Instant,
     /// Whether the WAL writer has been stopped.
     log_stopped: bool,
@@ -54,8 +54,8 @@ impl Member {
         }
     }
 
-    /// Advances a shutdown, if one has begun. Stops the WAL when the leadership transfer and the pending calls have
-    /// finished or timed out, and terminates the member when the WAL has stopped.
+    /// Advances a shutdown, if one has begun. Stops the WAL when the leadership transfer, the pending calls and the
+    /// report of used tokens have finished or timed out, and terminates the member when the WAL has stopped.
     pub(super) fn finish_stop(&mut self, out: &mut Outputs) {
         let Some(stopping) = &mut self.stopping else { return };
         if !stopping.log_stopped {
@@ -64,7 +64,8 @@ impl Member {
             let waits_for_successor = self.ctx.now < stopping.successor_until
                 && !consensus.applied().conf_state.is_alone()
                 && (consensus.is_leader() || leader != NodeId(0) && consensus.applied().index < stopping.logged);
-            let waits_for_answers = self.clients.calls.len() > 0 && self.ctx.now < stopping.answers_until;
+            let has_work = self.clients.calls.len() > 0 || self.store.token_clock.has_unreported_uses();
+            let waits_for_answers = has_work && self.ctx.now < stopping.answers_until;
             if waits_for_successor || waits_for_answers || self.log.consensus.is_installing() {
                 return;
             }

@@ -49,6 +49,11 @@ impl TokenClock {
         }
     }
 
+    /// Returns whether the report of some use is not applied yet.
+    pub(crate) fn has_unreported_uses(&self) -> bool {
+        !self.used.is_empty()
+    }
+
     /// Forgets the uses that this member's proposal `sequence` reports. Any other entry may be older than the use.
     pub(crate) fn applied(&mut self, command: &Command<'_>, sequence: Option<u64>) {
         if sequence.is_some() && matches!(command.auth_change(), Some(AuthChange::Tokens(_))) {
@@ -58,14 +63,15 @@ impl TokenClock {
 }
 
 impl Store {
-    /// Periodically proposes the list of recently used tokens and, on the leader, the expiry of idle ones.
+    /// Periodically proposes the list of recently used tokens and, on the leader, the expiry of idle ones. A
+    /// stopping member does not wait for its next check.
     pub(crate) fn maintain_tokens(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
         let (clock, view) = (&mut self.token_clock, self.state.as_view());
         if !view.auth().is_enabled() {
             // Disabling auth has deleted these tokens.
             return clock.used.clear();
         }
-        if ctx.now < clock.next_look || ctx.is_stopping {
+        if ctx.now < clock.next_look && !ctx.is_stopping {
             return;
         }
         let between = (ctx.config.token_ttl / LOOKS_PER_TTL).max(ctx.config.heartbeat_interval);

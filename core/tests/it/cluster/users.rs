@@ -235,3 +235,39 @@ fn a_keepalive_whose_token_ends_before_it_is_forwarded_again_fails_for_its_token
     cluster.run_ms(2_000);
     assert_eq!(cluster.answers[&call], Err(Status::InvalidAuthToken));
 }
+
+/// Contract, section 1.6: only a crash loses a use.
+#[test]
+fn a_member_reports_the_uses_of_tokens_before_it_stops() {
+    for offset in [0, 1] {
+        let mut cluster = Cluster::new(3, |config| config.token_ttl = Duration::from_secs(30));
+        let leader = cluster.leader();
+        let (stopping, other) = ((leader + offset) % 3, (leader + 2) % 3);
+        switch_on(&mut cluster, leader);
+        cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+        cluster.caller = Caller::Token("hash".into());
+        cluster.run_ms(20_000);
+        cluster.ask(stopping, get("key")).unwrap();
+        cluster.input(stopping, Input::Stop);
+        cluster.run_ms(500);
+        assert!(cluster.stopped[stopping], "sooner than any election timeout");
+        cluster.kill(stopping);
+        cluster.run_ms(20_000);
+        assert_eq!(cluster.ask(other, get("key")).err(), None, "it was used 21 s ago, on leader + {offset}");
+    }
+}
+
+#[test]
+fn a_member_stops_although_it_cannot_report_the_use_of_a_token() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    switch_on(&mut cluster, leader);
+    cluster.ask(leader, Request::Login(pb::LoginRequest { token_hash: "hash".into() })).unwrap();
+    cluster.caller = Caller::Token("hash".into());
+    cluster.ask(follower, get("key")).unwrap();
+    cluster.filter(|_| 0);
+    cluster.input(follower, Input::Stop);
+    cluster.run_ms(2_200);
+    assert!(cluster.stopped[follower], "after two election timeouts");
+}
