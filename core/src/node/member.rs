@@ -249,7 +249,7 @@ impl Member {
             )
             .or(never(self.clients.forwarded_lease_ops.next_again()), "forwarded lease operation")
             .or(
-                never(self.store.leases.next_wakeup().filter(|_| self.log.consensus.leads_with_commit())),
+                never(self.store.leases.next_wakeup().filter(|_| self.log.is_active_leader(&self.ctx))),
                 "lease deadline",
             )
             .or(never(self.store.next_sweep(&self.ctx, &self.clients, &self.log)), "sweep")

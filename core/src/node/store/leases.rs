@@ -126,9 +126,10 @@ impl Store {
         }
     }
 
-    /// On the leader, proposes to revoke the leases whose deadlines have passed.
+    /// On the leader, proposes to revoke the leases whose deadlines have passed. A stopping leader leaves that to its
+    /// successor, because it rejects keepalives.
     pub(crate) fn expire_leases(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log, out: &mut Outputs) {
-        if !log.consensus.leads_with_commit() {
+        if !log.is_active_leader(ctx) {
             return;
         }
         let mut expired = Vec::new();

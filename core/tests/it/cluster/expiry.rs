@@ -51,3 +51,24 @@ fn an_expiry_never_ends_a_later_lease_with_the_same_id() {
     }
     assert!(has_raced);
 }
+
+#[test]
+fn a_stopping_leader_expires_no_lease_whose_keepalive_it_refuses() {
+    for stopped_after_ms in (0..100).step_by(20) {
+        let mut cluster = Cluster::new(3, |_| {});
+        let leader = cluster.leader();
+        let follower = (leader + 1) % 3;
+        // A pending call and a transfer that fails keep it the leader for two election timeouts.
+        cluster.holds_hashes = true;
+        cluster.ask(leader, put("k", "v")).expect("it is put");
+        cluster.ask(leader, Request::Compact(pb::CompactionRequest { revision: 2, physical: false })).expect("done");
+        cluster.call(leader, Request::HashKv(pb::HashKvRequest { revision: 2 }));
+        cluster.filter(|kind| usize::from(kind != "timeout-now"));
+        cluster.ask(leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: 2 })).expect("it is granted");
+        cluster.run_ms(500 + stopped_after_ms);
+        cluster.input(leader, detcd_core::Input::Stop);
+        let answer = cluster.ask(follower, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 1 }));
+        let is_renewed = matches!(&answer, Ok(Response::LeaseKeepAlive(kept)) if kept.ttl == 2);
+        assert!(is_renewed, "stopped after {stopped_after_ms} ms: {answer:?}");
+    }
+}
