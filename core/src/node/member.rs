@@ -513,6 +513,7 @@ impl Member {
             self.log.advance_ticks();
             self.snapshots.sending_tick(&self.ctx, &mut self.log, out);
             self.clients.forget_unwanted(&self.ctx);
+            self.store.quota.forget_unwanted(&self.clients);
             if !self.transfers.is_empty() {
                 self.advance_transfers(true, out);
             }

@@ -55,6 +55,11 @@ impl Quota {
         self.has_grown |= after.logical_bytes().0 > before.logical_bytes().0;
         self.has_grown |= after.lease_count() > before.lease_count();
     }
+
+    /// Drops the held writes whose calls have ended. Without a quorum, they would stay as long as the ReadIndex round.
+    pub(crate) fn forget_unwanted(&mut self, clients: &Clients) {
+        self.waiting.retain(|(call, _)| clients.calls.is_pending(*call));
+    }
 }
 
 impl Store {

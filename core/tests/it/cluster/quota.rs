@@ -251,3 +251,19 @@ fn a_member_raises_its_alarm_again_for_a_write_just_after_it_was_disarmed() {
     cluster.run_ms(1_000);
     assert_eq!(alarms(&mut cluster, 0), [3]);
 }
+
+#[test]
+fn a_member_without_a_quorum_frees_the_writes_that_timed_out_while_they_waited_for_its_alarm() {
+    let mut cluster = Cluster::new(3, |config| config.quota_bytes = 1_000);
+    let alone = cluster.leader();
+    // The leases take the put over the quota, so the alarm needs a ReadIndex round.
+    for id in 1..=12 {
+        assert!(cluster.ask(alone, Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 3_600 })).is_ok());
+    }
+    (0..3).filter(|at| *at != alone).for_each(|at| cluster.kill(at));
+    let value = bytes::Bytes::from(vec![b'x'; 100]);
+    let put = pb::PutRequest { key: "k".into(), value: value.clone(), ..Default::default() };
+    assert_eq!(cluster.ask(alone, Request::Put(put)), Err(Status::DeadlineExceeded));
+    cluster.run_ms(20_000);
+    assert!(value.is_unique(), "the member still holds the request");
+}
