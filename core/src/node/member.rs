@@ -147,6 +147,7 @@ impl Member {
         self.ctx.now = now;
         self.store.begin_step(matches!(input, Input::Wakeup));
         self.log.in_flight.step_keys = 0;
+        self.clients.counted_keys = 0;
         if self.log_is_stopped() {
             return self.step_stopped(input, out);
         }
@@ -236,7 +237,7 @@ impl Member {
         if self.deferred.has_work() {
             return Wakeup { at: now, why: "clients who came early" };
         }
-        if self.log.in_flight.step_keys >= self.ctx.config.scan_keys_max {
+        if self.log.in_flight.step_keys >= self.ctx.config.scan_keys_max || !self.clients.uncounted.is_empty() {
             return Wakeup { at: now, why: "proposals to admit" };
         }
         let never = |at: Option<Instant>| at.unwrap_or(Instant::NEVER);
@@ -605,8 +606,9 @@ impl Member {
     ///    lost.
     /// 3. `observe_soft_state` follows it, because applying a membership change can make a leader step down. It
     ///    precedes proposals and lease operations, which must not use the state of a former leadership.
-    /// 4. `release_deferred`, `enforce_quota` and `advance_sweep` queue proposals, so they precede `propose_waiting`
-    ///    and `forward_waiting`. `propose_held` goes first, so that held proposals are appended before newer ones.
+    /// 4. `release_deferred`, `queue_uncounted`, `enforce_quota` and `advance_sweep` queue proposals, so they precede
+    ///    `propose_waiting` and `forward_waiting`. `propose_held` goes first, so that held proposals are appended
+    ///    before newer ones.
     /// 5. `append_proposed` follows both `propose_*` calls, so that their proposals form one batch.
     /// 6. `reply_keep_alives` follows `advance_reads`, which produces the leader's keepalive results.
     ///
@@ -634,6 +636,7 @@ impl Member {
             self.advance_transfers(false, out);
         }
         let Member { ctx, clients, log, store, peers, .. } = self;
+        clients.queue_uncounted(ctx, store, out);
         store.enforce_quota(ctx, clients, out);
         store.advance_sweep(ctx, clients, log, out);
         store.advance_hashes(ctx, clients, log, out);

@@ -14,6 +14,8 @@ pub(crate) mod reads;
 pub(crate) mod respond;
 pub(crate) mod timeouts;
 
+use std::collections::VecDeque;
+
 use crate::contract::{Caller, Request};
 use crate::node::clients::calls::Calls;
 use crate::node::clients::forward_proposals::{Forwarded, ForwardsInFlight};
@@ -45,6 +47,10 @@ pub(crate) struct Clients {
     compacting: Vec<Compacting>,
     /// Denied requests whose ReadIndex round has completed, and whose permissions can now be checked again.
     pub(crate) to_reauthorize: Vec<(CallId, Request)>,
+    /// The number of keys that `queue_proposal` has visited in the current step to check the scan limit.
+    pub(crate) counted_keys: u64,
+    /// Transactions that wait for a later step to have their keys counted.
+    pub(crate) uncounted: VecDeque<(CallId, Request)>,
 }
 
 impl Clients {
@@ -65,5 +71,6 @@ impl Clients {
         let calls = &self.calls;
         self.reads.retain(ctx.now, |call| calls.is_pending(call));
         self.proposals.retain(|call| calls.is_pending(call));
+        self.uncounted.retain(|(call, _)| calls.is_pending(*call));
     }
 }

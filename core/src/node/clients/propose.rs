@@ -62,7 +62,13 @@ impl Clients {
             Request::Txn(txn) => Footprint::of_write(None, Some(txn)),
             _ => Footprint::default(),
         };
-        if footprint.check_scans(store.state.as_view(), ctx.config.scan_keys_max, 0).is_none() {
+        // An alarm, a ReadIndex round or the initial corruption check may release many transactions in one step.
+        if footprint.scans.len() > 1 && !self.may_count(ctx) {
+            return self.uncounted.push_back((call, request));
+        }
+        let counted_keys = footprint.check_scans(store.state.as_view(), ctx.config.scan_keys_max, 0);
+        self.counted_keys = self.counted_keys.saturating_add(counted_keys.unwrap_or(ctx.config.scan_keys_max));
+        if counted_keys.is_none() {
             return self.reply(call, Err(Status::TooManyOps), out);
         }
         let cost_bytes = request.cost_bytes().saturating_add(footprint.kept_bytes(store.state.as_view(), 0));
@@ -81,6 +87,21 @@ impl Clients {
         let entry =
             validate::propose(request, &self.identify(store, call), proposal).expect("only writes are proposed");
         self.queue_entry(ctx, Some(call), sequence, entry, out);
+    }
+
+    /// Queues the transactions whose keys an earlier step left uncounted, as far as this step may count.
+    pub(crate) fn queue_uncounted(&mut self, ctx: &NodeContext, store: &mut Store, out: &mut Outputs) {
+        while self.may_count(ctx)
+            && let Some((call, request)) = self.uncounted.pop_front()
+        {
+            if self.calls.is_pending(call) {
+                self.queue_proposal(ctx, store, call, request, out);
+            }
+        }
+    }
+
+    fn may_count(&self, ctx: &NodeContext) -> bool {
+        self.counted_keys < ctx.config.scan_keys_max.max(1)
     }
 
     /// Encodes an entry and queues it under an unused sequence number. Fails the call if the entry is too large.

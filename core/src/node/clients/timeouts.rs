@@ -80,6 +80,7 @@ impl Clients {
         let held = self.reads.reauthorizing().chain(deferred.calls());
         unsent.extend(held.filter(|(_, request)| needs_entry(request)).map(|(call, _)| call));
         unsent.extend(store.held_for_quota());
+        unsent.extend(self.uncounted.iter().map(|(call, _)| *call));
         let leader = log.consensus.soft_state().leader;
         for (call, kind) in overdue {
             let status = match kind {

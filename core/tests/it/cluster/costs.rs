@@ -136,3 +136,25 @@ fn a_backlog_of_transactions_over_the_scan_limit_is_not_counted_in_one_step() {
     let rejected = cluster.answers.values().filter(|answer| matches!(answer, Err(Status::TooManyRequests))).count();
     assert_eq!((cluster.answers.len(), rejected), (200, 199));
 }
+
+/// ARCHITECTURE.md, "A step does bounded work": the member that receives a transaction counts its keys, too.
+#[test]
+fn the_transactions_that_waited_for_an_alarm_are_not_counted_in_one_step() {
+    let mut cluster = Cluster::new(1, |config| (config.scan_keys_max, config.quota_bytes) = (100, 10_000));
+    cluster.leader();
+    for n in 0..50 {
+        cluster.ask(0, put(&format!("k{n}"), "v")).expect("the put commits");
+    }
+    cluster.sync_ms = 10;
+    let all = pb::Compare { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    for _ in 0..200 {
+        cluster.call(0, txn(vec![all.clone(); 2], [put_op(&"x".repeat(10_000), false)]));
+    }
+    for _ in 0..1_000 {
+        let before = cluster.answers.len();
+        cluster.run_ms(1);
+        let answered = cluster.answers.len() - before;
+        assert!(answered <= 20, "the few steps of one millisecond scanned up to the limit {answered} times");
+    }
+    assert_eq!(cluster.answers.values().filter(|answer| **answer == Err(Status::NoSpace)).count(), 200);
+}
