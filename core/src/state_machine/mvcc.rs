@@ -337,6 +337,17 @@ impl Mvcc {
         }
     }
 
+    /// Returns how many keys [`Mvcc::count`] pays for at an older revision, or some number above `keys_max`.
+    pub(crate) fn count_cost(&self, range: &KeyRange, at: ReadAt, keys_max: usize) -> usize {
+        match range {
+            KeyRange::Span(start, end) if start < end => {
+                self.scan(at).count_cost(&self.index, (Some(start), Some(end)), keys_max)
+            }
+            KeyRange::From(start) => self.scan(at).count_cost(&self.index, (Some(start), None), keys_max),
+            KeyRange::Span(..) | KeyRange::One(_) => 0,
+        }
+    }
+
     fn scan<'a>(&'a self, at: ReadAt) -> Scan<impl Fn(&'a Record) -> Option<&'a Record>> {
         let revision = at.revision();
         Scan { revision, as_of: move |newest| self.as_of(newest, revision) }

@@ -103,13 +103,17 @@ pub(crate) fn select_uncounted(
     Ok(Selection { records, fields: Fields::of(request), more, count: 0 })
 }
 
-/// Returns how many keys [`select`] visits at most. The values of a sort by value count as further keys, but are added
-/// only until the result exceeds `keys_max`.
+/// Returns how many keys [`select`] visits at most, or some number above `keys_max`. The values of a sort by value
+/// count as further keys.
 pub(crate) fn cost(mvcc: &Mvcc, request: &pb::RangeRequest, keys_max: usize) -> Result<usize, Status> {
-    if request.count_only || request.range_end.is_empty() {
+    if request.range_end.is_empty() {
         return Ok(1);
     }
     let (keys, at) = (KeyRange::new(&request.key, &request.range_end), read_at(mvcc, request.revision)?);
+    let count_cost = mvcc.count_cost(&keys, at, keys_max);
+    if request.count_only || count_cost > keys_max {
+        return Ok(count_cost + 1);
+    }
     let is_page = stops_at_limit(request) && !has_filters(request);
     let mut cost = if is_page { limit_of(request) } else { usize::MAX };
     if cost >= keys_max {
@@ -118,7 +122,7 @@ pub(crate) fn cost(mvcc: &Mvcc, request: &pb::RangeRequest, keys_max: usize) -> 
     if request.sort_target() == SortTarget::Value {
         cost += value_cost(mvcc, &keys, at, keys_max);
     }
-    Ok(cost + 1)
+    Ok(count_cost + cost + 1)
 }
 
 /// Returns how many keys it counts as to read the values of `keys`, or some number above `keys_max`.

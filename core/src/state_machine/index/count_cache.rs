@@ -23,12 +23,24 @@ impl Clone for CountCache {
     }
 }
 
+/// Returns the revision's part of a slot, or `None` if it does not fit.
+fn tag(revision: Revision) -> Option<u64> {
+    revision.unsigned_abs().checked_mul(1 << COUNT_BITS)
+}
+
 impl CountCache {
+    /// Returns the count at `revision`, if it is cached.
+    pub fn get(&self, revision: Revision) -> Option<usize> {
+        let tag = tag(revision)?;
+        let cached = self.0.iter().map(|slot| slot.load(Relaxed) ^ tag).find(|rest| rest >> COUNT_BITS == 0)?;
+        Some(cached as usize)
+    }
+
     /// Returns the count at `revision`, calling `count` unless it is cached.
     pub fn get_or_insert(&self, revision: Revision, count: impl FnOnce() -> usize) -> usize {
-        let Some(tag) = revision.unsigned_abs().checked_mul(1 << COUNT_BITS) else { return count() };
-        if let Some(cached) = self.0.iter().map(|slot| slot.load(Relaxed) ^ tag).find(|rest| rest >> COUNT_BITS == 0) {
-            return cached as usize;
+        let Some(tag) = tag(revision) else { return count() };
+        if let Some(cached) = self.get(revision) {
+            return cached;
         }
         let count = count();
         if count >> COUNT_BITS == 0 {

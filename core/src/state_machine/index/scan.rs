@@ -31,6 +31,19 @@ impl<'a, F: Fn(&'a Record) -> Option<&'a Record>> Scan<F> {
         }
     }
 
+    /// Returns how many keys [`Scan::count`] visits because of later creations and deletions, or some number above
+    /// `keys_max`.
+    pub fn count_cost(&self, tree: &Index, bounds: Bounds<'_>, keys_max: usize) -> usize {
+        match &tree.node {
+            _ if tree.stable_since <= self.revision => 0,
+            Node::Leaf(records) => within(records, bounds).len(),
+            Node::Branch(branch) if bounds == (None, None) && branch.counts.get(self.revision).is_some() => 0,
+            Node::Branch(branch) => overlapping(branch, bounds).fold(0, |cost, (child, bounds)| {
+                cost + keys_max.checked_sub(cost).map_or(0, |left| self.count_cost(child, bounds, left))
+            }),
+        }
+    }
+
     fn exists(&self, newest: &'a Record) -> bool {
         if stable_since(newest) <= self.revision { !newest.is_tombstone() } else { (self.as_of)(newest).is_some() }
     }

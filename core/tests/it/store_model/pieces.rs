@@ -75,13 +75,37 @@ fn a_page_needs_the_effort_of_its_keys_and_a_scan_that_of_its_range() {
     for (request, effort, is_enough) in [
         (page(), Effort::Latest(10), true),
         (pb::RangeRequest { sort_order: 2, ..page() }, Effort::Latest(10), true),
-        (pb::RangeRequest { revision: 50, ..page() }, Effort::Latest(10), false),
-        (pb::RangeRequest { revision: 50, ..page() }, Effort::Keys(10), true),
+        (pb::RangeRequest { revision: 100, ..page() }, Effort::Latest(30), false),
+        (pb::RangeRequest { revision: 100, ..page() }, Effort::Keys(30), true),
         (pb::RangeRequest { limit: 0, ..page() }, Effort::Keys(99), false),
         (pb::RangeRequest { min_mod_revision: 99, ..page() }, Effort::Keys(99), false),
         (pb::RangeRequest { sort_order: 1, sort_target: 3, ..page() }, Effort::Keys(99), false),
     ] {
         let progress = Planner::new(machine.view(), ReadRequest::Range(request.clone()), HEADER).advance(effort);
         assert_eq!(matches!(progress, Ok(Progress::Done(..))), is_enough, "{request:?} {effort:?}");
+    }
+}
+
+fn apply(machine: &mut StateMachine, step: Step) {
+    machine.apply(machine.applied().next(), &entry(machine, &step).expect("valid")).result.expect("applied");
+}
+
+/// Contract, section 1, "Large reads": a step that visits many keys is a scan.
+#[test]
+fn the_first_count_at_an_older_revision_needs_the_effort_of_the_keys_that_were_created_since() {
+    for count_only in [true, false] {
+        let mut machine = genesis();
+        for key in 0..3_000 {
+            apply(&mut machine, Step::Put(pb::PutRequest { key: format!("k{key}").into(), ..Default::default() }));
+        }
+        let page = pb::RangeRequest { key: "k".into(), range_end: "l".into(), limit: 5, ..Default::default() };
+        let is_enough = |revision, effort| {
+            let request = ReadRequest::Range(pb::RangeRequest { revision, count_only, ..page.clone() });
+            matches!(Planner::new(machine.view(), request, HEADER).advance(effort), Ok(Progress::Done(..)))
+        };
+        assert!(is_enough(2_999, Effort::Keys(100)), "few keys were created since");
+        assert!(!is_enough(10, Effort::Keys(1_000)), "count_only: {count_only}");
+        assert!(is_enough(10, Effort::Step));
+        assert!(is_enough(10, Effort::Keys(1_000)), "the counts of the subtrees are cached");
     }
 }
