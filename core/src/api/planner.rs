@@ -25,6 +25,8 @@ pub struct Planner {
     request_bytes: usize,
     /// A transaction that writes changes a private copy.
     store: Arc<Store>,
+    /// The logical size of the view. The private copy grows by the records that only it holds.
+    shared_bytes: i64,
     header: pb::ResponseHeader,
     steps: VecDeque<Step>,
     /// The responses so far of each unfinished transaction, outermost first.
@@ -101,6 +103,7 @@ impl Planner {
         };
         Planner {
             request_bytes: op.encoded_len(),
+            shared_bytes: view.logical_bytes().0,
             store: view.store,
             header,
             steps: [Step::Op(op)].into(),
@@ -111,7 +114,9 @@ impl Planner {
 
     /// Returns the memory that the request and its plan take so far, without what they share with the store.
     pub fn held_bytes(&self) -> usize {
+        let written_bytes = self.store.mvcc.logical_bytes().0 - self.shared_bytes;
         self.request_bytes
+            + usize::try_from(written_bytes).expect("a transaction sweeps no records")
             + self.steps.capacity() * size_of::<Step>()
             + self.open.iter().map(Encoder::held_bytes).sum::<usize>()
     }

@@ -109,3 +109,23 @@ fn the_first_count_at_an_older_revision_needs_the_effort_of_the_keys_that_were_c
         assert!(is_enough(10, Effort::Keys(1_000)), "the counts of the subtrees are cached");
     }
 }
+
+/// Contract, section 1, "Large reads": the memory of a waiting read is reserved.
+#[test]
+fn a_paused_transaction_holds_the_records_that_it_wrote_to_its_private_copy() {
+    const VALUE_BYTES: usize = 100_000;
+    let (mut machine, put) = (genesis(), pb::PutRequest { key: "k".into(), ..Default::default() });
+    apply(&mut machine, Step::Put(pb::PutRequest { value: vec![b'v'; VALUE_BYTES].into(), ..put.clone() }));
+    let operations = [
+        pb::request_op::Request::RequestPut(pb::PutRequest { ignore_value: true, ..put }),
+        pb::request_op::Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() }),
+    ];
+    let success = operations.map(|op| pb::RequestOp { request: Some(op) }).into();
+    let request = ReadRequest::Txn(pb::TxnRequest { success, ..Default::default() });
+    let mut planner = Planner::new(machine.view(), request, HEADER);
+    for has_written in [false, true] {
+        let Ok(Progress::Paused(paused)) = planner.advance(Effort::Step) else { panic!("the range is left") };
+        assert_eq!(paused.held_bytes() >= VALUE_BYTES, has_written, "it holds {} bytes", paused.held_bytes());
+        planner = paused;
+    }
+}
