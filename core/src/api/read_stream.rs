@@ -6,7 +6,7 @@ use super::encoder::Encoder;
 use crate::contract::Status;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::state_machine::range::{Selection, count, select, select_uncounted};
+use crate::state_machine::range::{Selection, cost, count, select, select_uncounted};
 use crate::state_machine::{Record, StoreView};
 
 /// How many keys the first chunk has.
@@ -84,9 +84,13 @@ impl RangeChunks {
         }))
     }
 
-    /// Returns whether the next chunk has to sort the whole range.
-    pub fn sorts_next(&self) -> bool {
-        is_sorted(&self.request) && self.sorted.is_none() && !self.is_over
+    /// Returns whether the next chunk has to sort the whole range, or may have to visit more than `keys_max` keys to
+    /// count it at an older revision.
+    pub fn scans_next(&self, keys_max: usize) -> bool {
+        let counting = pb::RangeRequest { count_only: true, ..self.request.clone() };
+        let counts = self.request.count_only || self.request.limit > 0;
+        let is_long = || cost(&self.view.store.mvcc, &counting, keys_max).is_ok_and(|keys| keys > keys_max);
+        !self.is_over && self.sorted.is_none() && (is_sorted(&self.request) || counts && is_long())
     }
 
     fn header(&self) -> Option<pb::ResponseHeader> {

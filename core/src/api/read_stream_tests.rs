@@ -112,3 +112,13 @@ fn a_sort_with_a_limit_returns_the_start_of_the_whole_sort() {
         }
     }
 }
+
+#[test]
+fn a_count_of_many_keys_that_were_created_since_its_revision_is_a_scan() {
+    let view = view(500);
+    let scans = |request| RangeChunks::new(view.clone(), request, Default::default(), 1_000).scans_next(100);
+    assert!(scans(pb::RangeRequest { revision: 3, count_only: true, ..all(0) }));
+    assert!(scans(pb::RangeRequest { revision: 3, ..all(1) }));
+    assert!(!scans(pb::RangeRequest { count_only: true, ..all(0) }));
+    assert!(!scans(all(1)));
+}

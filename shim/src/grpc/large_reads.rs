@@ -157,6 +157,11 @@ impl LargeReads {
         self.ticket(reader).reply(encoder).map(|(reply, _)| reply)
     }
 
+    /// Returns how many keys a slice may visit.
+    pub(super) fn slice_keys(&self) -> usize {
+        self.piece_bytes / BYTES_PER_SLICE_KEY
+    }
+
     /// Registers a read, which holds no memory yet.
     pub(super) fn ticket(self: &Arc<Self>, reader: Reader) -> Ticket {
         let mut ledger = lock(&self.ledger);
@@ -214,7 +219,7 @@ impl Ticket {
         loop {
             let (effort, reserved) = match is_scan {
                 true => (Effort::Step, self.reads.memory.budget_bytes() / SCAN_PARTS),
-                false => (Effort::Keys(self.reads.piece_bytes / BYTES_PER_SLICE_KEY), TICKET_BYTES),
+                false => (Effort::Keys(self.reads.slice_keys()), TICKET_BYTES),
             };
             self.hold(planner.held_bytes() + reserved)?;
             (planner, is_scan) = match self.run(is_scan, move || planner.advance(effort)).await? {

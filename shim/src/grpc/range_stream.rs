@@ -61,7 +61,8 @@ impl Services {
         loop {
             let is_compacted = || self.calls.view().compacted() > reader.revision;
             let slot = self.stalled_ranges.reserve(responses, is_compacted).await?;
-            let (chunk, rest) = ticket.run(chunks.sorts_next(), move || (chunks.next_encoder(), chunks)).await;
+            let is_scan = chunks.scans_next(self.large_reads.slice_keys());
+            let (chunk, rest) = ticket.run(is_scan, move || (chunks.next_encoder(), chunks)).await;
             chunks = rest;
             let Some(chunk) = chunk else { return Ok(()) };
             slot.send(chunk.and_then(|chunk| self.large_reads.reply(reader.clone(), chunk)).map_err(status::to_grpc)?);
