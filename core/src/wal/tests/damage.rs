@@ -214,6 +214,25 @@ fn the_bound_is_that_of_the_life_that_wrote() {
     assert_eq!(refusal(&larger, &mut disk).1, marked);
 }
 
+/// A leader with a higher `--max-request-bytes` sends entries that exceed this member's limit on the bytes in flight.
+#[test]
+fn nothing_remains_of_a_torn_record_that_is_longer_than_expected() {
+    let config = never_marking();
+    let mut life = Life::fresh(&config);
+    let start = recover(&config, &mut life.disk).unwrap().start.tail.offset as usize;
+    life.append(&[entry(1, 1, &[7; 8_000])]);
+    // The power failed before the fsync, and only the later sectors had been written.
+    let mut content = life.disk.content(FIRST);
+    content[start..4_096].fill(0);
+    life.disk.put(FIRST, content);
+
+    let (mut life, recovered) = Life::begin(&config, life.disk).unwrap();
+    assert_eq!((recovered.last_index(), recovered.lost_until), (LogIndex(0), None));
+    (1..=40).for_each(|index| life.append(&[entry(1, index, &[1; 100])]));
+    let recovered = recover(&config, &mut life.stop()).unwrap();
+    assert_eq!((recovered.last_index(), recovered.cut), (LogIndex(40), None));
+}
+
 #[test]
 fn a_file_cut_short_is_refused_if_it_was_durable() {
     let config = small_config();

@@ -30,6 +30,9 @@ pub(super) struct Watermarks {
     is_other_fenced: bool,
     /// The master key in the other slot than that of `newest`.
     other_key: Option<KeyId>,
+    /// The most bytes in flight that a single record has needed in this boot. A leader with a higher limit on requests
+    /// sends entries that exceed the configured maximum.
+    needed_in_flight_bytes: u64,
     /// The sequence number and position of the newest watermark issued to the disk.
     written: (u64, Position),
     /// Segments that do not count any more and whose files are still there, oldest first.
@@ -104,7 +107,7 @@ impl Writer {
             boot: self.boot,
             first_segment: self.segments.first().seq,
             durable: self.watermarks.durable,
-            in_flight_bytes_max: self.config.in_flight_bytes_max(),
+            in_flight_bytes_max: self.config.in_flight_bytes_max().max(self.watermarks.needed_in_flight_bytes),
             term_max: if term < newest.term_max { newest.term_max } else { Term(term.0 + self.config.terms_ahead) },
             lost_until: newest.lost_until,
             membership: self.watermarks.membership,
@@ -131,13 +134,22 @@ impl Writer {
         }
     }
 
-    /// Returns whether `payload` must wait, because it is a hard state in a term that no fsynced watermark allows yet.
+    /// Returns whether `payload` must wait, because no fsynced watermark allows it yet: it is a hard state in a later
+    /// term, or so long that recovery would not zero all of it if it were torn.
     pub(super) fn is_barred(&self, payload: &Payload) -> bool {
         matches!(payload, Payload::HardState(state) if state.term > self.watermarks.newest.term_max)
+            || self.in_flight_bytes_for(payload) > self.watermarks.newest.in_flight_bytes_max
+    }
+
+    /// Returns an upper bound on the bytes in flight if `payload` is written alone, once all fsyncs have completed.
+    fn in_flight_bytes_for(&self, payload: &Payload) -> u64 {
+        self.unsynced_bytes + payload.framed_bytes_max() + self.sealing.overhead_bytes(payload)
     }
 
     /// Writes a watermark if one is due and none is in flight.
     pub(super) fn advance_watermarks(&mut self, disk: &mut DiskQueue) {
+        let needed_bytes = self.pending.front().map_or(0, |pending| self.in_flight_bytes_for(&pending.payload));
+        self.watermarks.needed_in_flight_bytes = self.watermarks.needed_in_flight_bytes.max(needed_bytes);
         let is_due = self.watermarks.is_due
             || self.watermarks.is_fence_pending()
             || self.watermarks.keys() != [self.sealing.key_in_use(); 3]
