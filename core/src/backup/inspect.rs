@@ -63,7 +63,11 @@ pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Insp
     let (log, damage) = match Recovery::read(WalConfig::with_keyring(&config, keyring), listing, read) {
         Ok(recovered) => {
             let damage = lost(recovered.cut.as_ref(), recovered.lost_until);
-            (Salvaged::from(recovered), damage)
+            // A rebuild starts an empty WAL. The segments that it keeps beside it may hold the only copy.
+            let is_former =
+                |file: &str| file.starts_with(WAL_DIR) && file.ends_with(".wal") && !recovered.has_segment(file);
+            let is_rebuilding = damage.is_some() && listing.files.iter().any(|(file, _)| is_former(file));
+            (if is_rebuilding { salvage(listing, keyring, read) } else { Salvaged::from(recovered) }, damage)
         }
         Err(reason) => (salvage(listing, keyring, read), Some(reason)),
     };

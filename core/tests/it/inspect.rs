@@ -10,7 +10,7 @@ use detcd_core::digest::Digest;
 use detcd_core::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::types::{LogIndex, Term};
-use detcd_core::{DiskAction, DiskError, DiskReply, HaltReason, Listing, Node, NodeConfig, Note, Trial, seed};
+use detcd_core::{DiskAction, DiskError, DiskReply, HaltReason, Listing, Mark, Node, NodeConfig, Note, Trial, seed};
 
 pub type Disk = BTreeMap<String, Vec<u8>>;
 
@@ -91,6 +91,31 @@ fn a_damaged_checkpoint_costs_nothing_that_the_log_still_has() {
     let found = inspected(&disk);
     assert!(found.checkpoints[0].damage.is_some());
     assert_eq!(found.newest.expect("the log has it all").view.revision(), 51);
+}
+
+/// docs/operating.md: if a majority is rebuilding and no leader can be elected, `detcd verify` saves the intact data.
+#[test]
+fn a_rebuild_that_has_begun_hides_nothing_that_the_damaged_files_have() {
+    for extension in [".ckpt", ".wal"] {
+        let mut cluster = Cluster::new(3, snapshots_soon);
+        let leader = cluster.leader();
+        for _ in 0..30 {
+            let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+            cluster.ask(leader, Request::Put(put)).expect("it writes");
+        }
+        cluster.run_ms(2_000);
+        (0..3).for_each(|at| cluster.kill(at));
+        let (_, bytes) = cluster.disks[0].iter_mut().find(|(file, _)| file.ends_with(extension)).expect("there is one");
+        bytes[200] ^= 1;
+        let revision = |cluster: &Cluster| inspected(&cluster.disks[0]).newest.map(|newest| newest.view.revision());
+        assert_eq!(revision(&cluster), Some(31), "{extension}");
+        cluster.open(0);
+        cluster.run_ms(1_000);
+        assert!(cluster.marked(0, Mark::BegunAnew));
+        cluster.kill(0);
+        assert_eq!(revision(&cluster), Some(31), "{extension}");
+        assert!(inspected(&cluster.disks[0]).damage.is_some());
+    }
 }
 
 #[test]
