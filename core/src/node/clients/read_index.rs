@@ -30,6 +30,10 @@ impl Clients {
         for (index, waiter) in self.reads.release(store.applied()) {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }
+        // A follower waits for its own apply. It abandons the round if the reply takes an election timeout.
+        for (index, waiter) in self.reads.take_confirmed_for_followers() {
+            self.serve_waiter(ctx, log, store, index, waiter, out);
+        }
         if store.is_slice_spent(ctx) || store.compression.is_behind || store.is_apply_behind() {
             self.renew_before_apply(ctx, log, store, out);
         }

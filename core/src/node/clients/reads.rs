@@ -180,6 +180,11 @@ impl Reads {
         ready
     }
 
+    /// Removes and returns the followers' confirmed requests for a read index, whether that is applied or not.
+    pub(crate) fn take_confirmed_for_followers(&mut self) -> Vec<(LogIndex, Waiter)> {
+        self.confirmed.extract_if(.., |(_, waiter)| matches!(waiter, Waiter::Forwarded { lease: None, .. })).collect()
+    }
+
     /// Removes and returns the confirmed keepalives, whatever their read index.
     pub(crate) fn take_confirmed_keep_alives(&mut self) -> Vec<(LogIndex, Waiter)> {
         let is_keep_alive = |(_, waiter): &mut (LogIndex, Waiter)| match waiter {

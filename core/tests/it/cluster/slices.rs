@@ -310,3 +310,27 @@ fn the_sweep_backs_off_while_clients_write() {
     assert!(idle >= 27 && (1..12).contains(&busy), "{idle} slices when idle, {busy} when busy");
     assert!(slices_in_60_ms(1, 81) >= 27, "but not when memory is scarce");
 }
+
+/// A follower abandons a ReadIndex round after an election timeout, so the leader must not wait for its own apply.
+#[test]
+fn a_follower_serves_linearizable_reads_while_apply_stays_more_than_an_election_timeout_behind() {
+    let (mut cluster, leader) = loaded(|config| config.apply_slice_keys = 4);
+    let result = pb::compare::CompareResult::Greater.into();
+    let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+    let write = Op::RequestPut(pb::PutRequest { key: "other".into(), ..Default::default() });
+    let scan = txn(vec![all], [write]);
+    // Three clients repeat a transaction that takes 750 ms to apply.
+    let mut scans = [(); 3].map(|()| cluster.call(leader, scan.clone()));
+    cluster.run_ms(10);
+    let reads = [leader, (leader + 1) % 3].map(|at| cluster.call(at, get("k0000")));
+    while !reads.iter().all(|read| cluster.answers.contains_key(read)) {
+        cluster.run_ms(10);
+        for call in &mut scans {
+            if let Some(answer) = cluster.answers.remove(call) {
+                answer.expect("the transaction commits");
+                *call = cluster.call(leader, scan.clone());
+            }
+        }
+    }
+    assert_eq!(reads.map(|read| cluster.answers[&read].as_ref().err()), [None, None]);
+}
