@@ -288,6 +288,19 @@ fn a_leadership_transfer_to_a_dead_member_blocks_writes_for_one_election_timeout
 }
 
 #[test]
+fn a_forwarded_removal_of_the_leader_stops_blocking_writes_once_it_has_timed_out() {
+    let (mut cluster, leader) = healthy(3);
+    cluster.filter(|kind| usize::from(kind != "timeout-now"));
+    assert_eq!(cluster.ask((leader + 1) % 3, removal(leader)), Err(Status::Timeout));
+    cluster.run_ms(2_000);
+    let began_ms = cluster.now_ms;
+    for _ in 0..10 {
+        put(&mut cluster, leader, "after the timeout");
+    }
+    assert_eq!(cluster.now_ms - began_ms, 1_000, "each put takes one round of 100 ms");
+}
+
+#[test]
 fn a_second_empty_member_does_not_make_the_vote_of_a_wiped_one_count() {
     let (mut cluster, leader) = healthy(3);
     let [behind, other] = [1, 2].map(|further| (leader + further) % 3);

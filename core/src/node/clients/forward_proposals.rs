@@ -34,6 +34,8 @@ pub(crate) struct Forwarded {
     /// The request that carried it, without the proposals.
     asked: pb::ForwardRequest,
     proposal: pb::Proposal,
+    /// When its call has timed out on the follower, at the latest.
+    until: Instant,
 }
 
 /// Flow control for forwarded proposals: the messages in flight to the leader of one term.
@@ -173,7 +175,8 @@ impl Clients {
             match self.dedup.record(Term(asked.term), peer, asked.boot, proposal.sequence) {
                 DedupResult::New => {
                     let asked = pb::ForwardRequest { boot: asked.boot, term: asked.term, ..Default::default() };
-                    let proposal = Forwarded { peer, asked, proposal: proposal.clone() };
+                    let until = ctx.now + ctx.config.request_timeout();
+                    let proposal = Forwarded { peer, asked, proposal: proposal.clone(), until };
                     if leads && log.consensus.is_transferring_leadership() {
                         out.mark(Mark::ForwardedDuringHandover);
                         self.held.push(proposal);
@@ -197,7 +200,7 @@ impl Clients {
         forwarded: Forwarded,
         out: &mut Outputs,
     ) {
-        let Forwarded { peer, asked, proposal } = &forwarded;
+        let Forwarded { peer, asked, proposal, .. } = &forwarded;
         let taken = if !log.leads_in(ctx, Term(asked.term)) {
             Err(ProposeError::NotLeader)
         } else if proposal.changes_members {
@@ -215,6 +218,8 @@ impl Clients {
     /// Retries the held proposals unless a leadership transfer is in progress. If the transfer failed, they are
     /// proposed. If it succeeded, they are rejected, so that the follower can ask the new leader. They are held until
     /// then because a rejection is final. Membership changes are also held, until the previous change is applied.
+    ///
+    /// A proposal whose call has timed out is dropped, like a local one. Nothing else bounds their number.
     pub(crate) fn propose_held(
         &mut self,
         ctx: &NodeContext,
@@ -226,7 +231,7 @@ impl Clients {
         if self.held.is_empty() || (log.consensus.is_leader() && log.consensus.is_transferring_leadership()) {
             return;
         }
-        for proposal in std::mem::take(&mut self.held) {
+        for proposal in std::mem::take(&mut self.held).into_iter().filter(|held| ctx.now < held.until) {
             self.take_forwarded(ctx, log, store, peers, proposal, out);
         }
     }

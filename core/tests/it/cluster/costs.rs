@@ -158,3 +158,19 @@ fn the_transactions_that_waited_for_an_alarm_are_not_counted_in_one_step() {
     }
     assert_eq!(cluster.answers.values().filter(|answer| **answer == Err(Status::NoSpace)).count(), 200);
 }
+
+/// Contract, section 1: the limit on pending requests bounds the leader's backlog only if timed-out ones leave it.
+#[test]
+fn the_leader_drops_forwarded_transactions_that_timed_out_before_it_admitted_them() {
+    let (mut cluster, leader) = with_keys(50, 1, |config| config.scan_keys_max = 100);
+    cluster.ask(leader, put("other", "v")).expect("the put commits");
+    cluster.sync_ms = 100;
+    let result = pb::compare::CompareResult::Greater.into();
+    let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+    // Each one reaches the scan limit, so the leader admits one per fsync.
+    let request = txn(vec![all; 2], [put_op("other", false)]);
+    let calls: Vec<_> = (0..300).map(|_| cluster.call((leader + 1) % 3, request.clone())).collect();
+    cluster.run_ms(9_000);
+    assert!(calls.iter().any(|call| cluster.answers[call] == Err(Status::Timeout)));
+    assert_eq!(cluster.ask(leader, request).map(drop), Ok(()), "no backlog is ahead of it");
+}
