@@ -327,8 +327,11 @@ impl Member {
             Unheard::LostHistory => out.mark(Mark::LostHistory),
             Unheard::OtherDirectory => {
                 out.mark(Mark::OtherDirectory);
-                let directory = speaker.directory;
-                self.ctx.send_peer(speaker.member, Body::Unknown(pb::UnknownDirectory { directory }), out);
+                // The peer may reject this member's directory, too. Replying to its rejection would loop.
+                if !matches!(body, Body::Unknown(_)) {
+                    let directory = speaker.directory;
+                    self.ctx.send_peer(speaker.member, Body::Unknown(pb::UnknownDirectory { directory }), out);
+                }
             }
         }
     }

@@ -116,6 +116,26 @@ fn two_histories_of_one_name_stay_apart_and_both_sides_say_so() {
 }
 
 #[test]
+fn members_that_reject_each_others_directory_do_not_answer_the_rejections() {
+    // The third member never starts, so neither history has an incarnation ID.
+    let mut cluster = Cluster::new(3, |_| {});
+    cluster.kill(2);
+    cluster.run_ms(9_000);
+    let first_history = cluster.disks[0].clone();
+    (0..2).for_each(|at| wipe(&mut cluster, at));
+    (0..2).for_each(|at| cluster.open(at));
+    cluster.run_ms(9_000);
+    cluster.kill(0);
+    cluster.disks[0] = first_history;
+    cluster.open(0);
+    cluster.run_ms(10_000);
+    for at in 0..2 {
+        assert!(matches!(cluster.node(at).status().unheard, Some((_, Unheard::OtherDirectory))));
+        assert!(cluster.marks(at, Mark::OtherDirectory) < 200);
+    }
+}
+
+#[test]
 fn the_number_of_a_directory_stays_although_its_file_is_lost() {
     let mut cluster = Cluster::new(1, |_| {});
     cluster.leader();
