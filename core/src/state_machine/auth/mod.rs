@@ -12,6 +12,7 @@ mod user;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use im::OrdMap;
 
 pub(crate) use self::role::Role;
@@ -20,6 +21,7 @@ use self::tokens::Tokens;
 pub use self::user::User;
 use crate::contract::{Caller, Status};
 use crate::digest::Digest;
+use crate::types::LogIndex;
 
 /// The user who has to be there, and the role that may do everything.
 const ROOT: &str = "root";
@@ -102,6 +104,11 @@ impl Auth {
     /// Returns the roles after `name` in name order, or all roles if it is `None`.
     pub(crate) fn roles_after(&self, name: Option<Arc<str>>) -> impl Iterator<Item = &Arc<Role>> {
         after(&self.roles, name)
+    }
+
+    /// Returns the index of the entry that created a valid simple token, or last reported its use.
+    pub fn token_used_at(&self, hash: &Bytes) -> Option<LogIndex> {
+        self.tokens.get(hash).map(|token| token.used)
     }
 
     /// Resolves a valid simple token to its user at the current auth revision. Any other caller is returned unchanged.

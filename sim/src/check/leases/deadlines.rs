@@ -3,7 +3,8 @@
 //! Rules (contract, section 1.3):
 //! * A deadline is the TTL after the grant or the last renewal. When a leadership begins, it is the checkpointed or the
 //!   full TTL, plus one election timeout.
-//! * A lease is renewed only before its deadline. Its expiry is proposed at the deadline, and again every 3 s.
+//! * A lease is renewed only before its deadline. Its expiry is proposed at the deadline, and again every 3 s, but
+//!   not by a stopping leader, which rejects keepalives.
 //! * A lease that has more than the checkpoint interval left is checkpointed after that interval and not before, with
 //!   its remaining time rounded up. A checkpoint is cleared only if one is applied or in flight.
 //! * The leader asks to be woken for each of these proposals.
@@ -92,6 +93,9 @@ impl Member {
                 }
                 Note::Applied { term, .. } if self.elected_in == Some(term) => self.lead(end.now, end.view),
                 Note::Applied { .. } | Note::Appended { .. } | Note::Durable { .. } => {}
+                Note::LeaseExpired { lease, .. } if end.status.phase == Phase::Stopping => {
+                    return Err(format!("proposed the expiry of lease {lease} during its shutdown"));
+                }
                 _ => self.note(note, end.now, end.view)?,
             }
         }

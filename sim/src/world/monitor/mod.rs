@@ -11,10 +11,12 @@ mod reads;
 mod timers;
 
 use bytes::Bytes;
-use detcd_core::api::Status;
+use detcd_core::api::{Caller, Status};
 use detcd_core::proto::detcdpeer::{self as pb, forward_reply, forward_request, frame::Body};
 use detcd_core::types::{CallId, LogIndex, NodeId, Term};
-use detcd_core::{Effect, Input, Instant, Node, NodeConfig, NodeStatus, Note, Outputs, Phase, Role};
+use detcd_core::{
+    Effect, Input, Instant, Node, NodeConfig, NodeStatus, Note, Outputs, Phase, Readiness, Role, StreamOp,
+};
 use prost::Message as _;
 use raft::eraftpb::MessageType;
 
@@ -135,6 +137,8 @@ pub(super) struct Monitor {
     /// The status after the last step, once recovery has finished.
     status: Option<NodeStatus>,
     cause: Cause,
+    /// The valid token of the call that is the cause, if the member must authorize that call at once.
+    token: Option<Bytes>,
     facts: Facts,
     calls: Calls,
     reads: Reads,
@@ -154,12 +158,24 @@ impl Monitor {
         if let Input::DiskDone { result, .. } = input {
             self.timers.complete_disk_action(result.is_ok());
         }
+        if let Input::CallBy { caller: Caller::Token(_), .. }
+        | Input::Stream { op: StreamOp::RequestBy(Caller::Token(_), _), .. } = input
+        {
+            self.timers.has_seen_token = true;
+        }
         let Some(status) = &self.status else { return };
         match input {
             Input::CallBy { caller, call, deadline, request } => {
                 let verdict = node.view().permits(caller, request);
                 let pending = Call::new(config, status, (now, *deadline), (caller, request), verdict);
                 self.cause = Cause::Call(*call, pending.path);
+                if let Caller::Token(hash) = caller
+                    && pending.path != Path::Unknown
+                    && verdict.is_ok()
+                    && status.readiness == Readiness::Ready
+                {
+                    self.token = Some(hash.clone());
+                }
                 self.calls.begin(*call, pending);
             }
             Input::Wakeup => self.cause = Cause::Wakeup,
@@ -224,7 +240,7 @@ impl World<'_> {
         let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
         let monitor = &mut host.process.monitor;
         monitor.timers.issue_disk_actions(out);
-        let cause = std::mem::take(&mut monitor.cause);
+        let (cause, token) = (std::mem::take(&mut monitor.cause), monitor.token.take());
         if !status.phase.takes_part() {
             return;
         }
@@ -238,6 +254,11 @@ impl World<'_> {
         let (now, wakeup) = (host.clock.local(self.run.now()), node.next_wakeup().at);
         let config = &self.run.plan.nodes[machine];
         let step = Step { now, config, cause, before: &before, status, out, wakeup, facts, is_transition };
+        if let (Some(hash), Cause::Call(id, _)) = (token, cause)
+            && !step.answers().any(|(call, error)| call == id && error.is_some())
+        {
+            timers.record_token_use(hash, before.applied);
+        }
         let served = calls.check(&step).and_then(|()| reads.check(&step).map_err(String::from));
         if let Err(what) = served.and_then(|()| forwards.check(&step).map_err(String::from)) {
             self.run.fail(ViolationKind::Safety, "requests", format!("{machine} {what}"));

@@ -4,7 +4,7 @@
 //! * While a read waits and there is a leader, a ReadIndex round is in flight. It is retried after an election timeout.
 //! * A read is answered once a round that started after its arrival is confirmed, and the read index is applied.
 //!
-//! The same holds for the requests for a read index that a leader receives from its followers.
+//! A leader tells a follower its read index as soon as the round is confirmed, without waiting for its own apply.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -70,6 +70,11 @@ impl Reads {
                 }
                 None => return Err("starts no ReadIndex round for a waiting read"),
             }
+        }
+        let is_follower =
+            |(_, (reader, until)): (_, &(Reader, Instant))| matches!(reader, Reader::Follower(..)) && *until > step.now;
+        if self.confirmed.back().is_some_and(|(_, covers)| self.pending.range(..=covers).any(is_follower)) {
+            return Err("withholds a confirmed read index from a follower");
         }
         while let Some((_, covers)) = self.confirmed.front().copied().filter(|(index, _)| *index <= step.status.applied)
         {

@@ -1,17 +1,19 @@
 //! The `timers` checker.
 //!
 //! * A stopping leader transfers its leadership as soon as a successor can take over (contract, section 4).
-//! * A shutdown waits only for that, for the log to be applied and for pending calls, and at most two election
-//!   timeouts. It ends when the last disk action has completed.
+//! * A shutdown waits only for that, for the log to be applied, for pending calls and for the report of used tokens,
+//!   and at most two election timeouts. It ends when the last disk action has completed.
+//! * It does not end earlier while the use of a token is unreported (contract, section 1.6).
 //! * Election timeouts are randomized again for each campaign (Raft thesis, section 3.4).
 //! * A member that has nothing to do does not ask to be woken at once.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use detcd_core::config::HEARTBEATS_PER_ELECTION_MIN;
 use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Effect, Instant, Node, Note, Outputs};
+use detcd_core::{Effect, Instant, Node, Note, Outputs, StoreView};
 
 use super::{Cause, Step};
 
@@ -35,6 +37,10 @@ pub(super) struct Timers {
     /// The last election timeout in heartbeat intervals, and how often in a row it has occurred.
     timeouts: (u64, u32),
     idle_wakeups: u32,
+    /// Whether any request has carried a simple token.
+    pub has_seen_token: bool,
+    /// The tokens that the member has accepted, each with its applied index at the last use.
+    token_uses: BTreeMap<Bytes, LogIndex>,
 }
 
 impl Timers {
@@ -45,6 +51,15 @@ impl Timers {
     pub fn complete_disk_action(&mut self, is_ok: bool) {
         self.disk_actions -= 1;
         self.has_disk_error |= !is_ok;
+    }
+
+    pub fn record_token_use(&mut self, hash: Bytes, applied: LogIndex) {
+        self.token_uses.insert(hash, applied);
+    }
+
+    /// Returns whether no entry has reported some valid token since its last use on this member.
+    fn has_unreported_use(&self, view: &StoreView) -> bool {
+        self.token_uses.iter().any(|(hash, applied)| view.auth().token_used_at(hash).is_some_and(|at| at <= *applied))
     }
 
     pub fn check(&mut self, step: &Step<'_>, node: &Node, has_no_calls: bool) -> Result<(), &'static str> {
@@ -67,7 +82,7 @@ impl Timers {
         if self.idle_wakeups >= IDLE_WAKEUPS_MAX {
             return Err("is in a busy loop");
         }
-        step.facts.stop.map_or(Ok(()), |stop| self.check_shutdown(step, stop, has_no_calls))
+        step.facts.stop.map_or(Ok(()), |stop| self.check_shutdown(step, &node.view(), stop, has_no_calls))
     }
 
     fn check_campaign(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
@@ -85,6 +100,7 @@ impl Timers {
     fn check_shutdown(
         &self,
         step: &Step<'_>,
+        view: &StoreView,
         (stop_at, last): (Instant, LogIndex),
         has_no_calls: bool,
     ) -> Result<(), &'static str> {
@@ -92,11 +108,16 @@ impl Timers {
         if step.is_log_stopped() {
             return match (has_no_calls, self.disk_actions) {
                 (false, _) => Err("stops without answering its pending calls"),
+                _ if waited < 2 * timeout && self.has_unreported_use(view) => {
+                    Err("stops without reporting the use of a token")
+                }
                 (true, 0) if !self.has_disk_error => Err("does not finish its shutdown"),
                 _ => Ok(()),
             };
         }
-        let is_done = has_no_calls && (waited >= timeout || !step.is_leader() && step.status.applied >= last);
+        let may_report = self.has_seen_token && view.auth().is_enabled();
+        let is_done =
+            has_no_calls && !may_report && (waited >= timeout || !step.is_leader() && step.status.applied >= last);
         if (is_done || waited >= 2 * timeout) && !step.facts.is_installing {
             return Err("delays its shutdown");
         }
