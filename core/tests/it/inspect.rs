@@ -93,6 +93,35 @@ fn a_damaged_checkpoint_costs_nothing_that_the_log_still_has() {
     assert_eq!(found.newest.expect("the log has it all").view.revision(), 51);
 }
 
+/// docs/operating.md: `detcd verify --save` saves the intact data.
+#[test]
+fn damage_to_a_hard_state_or_a_segment_header_costs_no_entry() {
+    const ENTRY_TYPE: u8 = 2;
+    let mut cluster = Cluster::new(1, |config| config.wal_segment_bytes = 4 << 10);
+    cluster.leader();
+    for _ in 0..30 {
+        let put = PutRequest { key: "k".into(), value: vec![b'v'; 300].into(), ..PutRequest::default() };
+        cluster.ask(0, Request::Put(put)).expect("it writes");
+    }
+    cluster.run_ms(2_000);
+    let whole = &cluster.disks[0];
+    let (file, segment) = whole.iter().filter(|(file, _)| file.ends_with(".wal")).nth(1).expect("a second segment");
+    let (mut at, mut damaged) = (0, 0);
+    while let Some(length @ 1..) = segment[at..].first_chunk().map(|bytes| usize::from(u16::from_le_bytes(*bytes))) {
+        // A frame has eight bytes of length, and then a record that starts with the tag of its type.
+        if segment[at + 9] != ENTRY_TYPE {
+            let mut disk = whole.clone();
+            disk.get_mut(file).expect("it is there")[at + 8 + length - 1] ^= 1;
+            let found = inspected(&disk);
+            assert!(found.damage.is_some(), "record at {at}");
+            assert_eq!(found.newest.map(|newest| newest.view.revision()), Some(31), "record at {at}");
+            damaged += 1;
+        }
+        at += 8 + length.next_multiple_of(8);
+    }
+    assert!(damaged > 3, "the header has three records, and hard states follow");
+}
+
 /// docs/operating.md: if a majority is rebuilding and no leader can be elected, `detcd verify` saves the intact data.
 #[test]
 fn a_rebuild_that_has_begun_hides_nothing_that_the_damaged_files_have() {

@@ -23,7 +23,7 @@ use super::{ReadFile, Recovered};
 pub struct Salvaged {
     /// The member and cluster IDs, if they could be read.
     pub owner: Option<(NodeId, ClusterId)>,
-    /// The runs of valid records between the corrupt areas, in order.
+    /// The runs of valid records between the corrupt areas, in order. Runs are joined if no entry is lost between them.
     pub parts: Vec<LogPart>,
     /// A master key that an intact key record needs, and that was not given.
     pub missing_key: Option<KeyError>,
@@ -38,6 +38,23 @@ pub struct LogPart {
     pub entries: Vec<Entry>,
     /// The newest hard state in this part.
     pub hard_state: HardState,
+}
+
+impl LogPart {
+    /// Returns whether `next` starts right after this part, and no lost record can have overwritten an entry here. That
+    /// holds if the last entry is committed, or, by Raft's Log Matching property, if the same leader created the next.
+    fn is_continued_by(&self, next: &LogPart) -> bool {
+        self.entries.last().zip(next.entries.first()).is_some_and(|(last, first)| {
+            first.index == last.index.next() && (first.term == last.term || last.index <= self.hard_state.commit)
+        })
+    }
+
+    fn append(&mut self, next: LogPart) {
+        self.entries.extend(next.entries);
+        if next.hard_state != HardState::default() {
+            self.hard_state = next.hard_state;
+        }
+    }
 }
 
 impl From<Recovered> for Salvaged {
@@ -198,7 +215,11 @@ impl Search {
     fn end_part(&mut self) {
         let LogBuilder { hard_state, first_index, entries, .. } = std::mem::take(&mut self.part);
         if !entries.is_empty() && !self.is_doubtful {
-            self.found.parts.push(LogPart { first_index, entries, hard_state });
+            let part = LogPart { first_index, entries, hard_state };
+            match self.found.parts.last_mut() {
+                Some(before) if before.is_continued_by(&part) => before.append(part),
+                _ => self.found.parts.push(part),
+            }
         }
         (self.crc, self.is_doubtful) = (None, false);
     }

@@ -62,6 +62,22 @@ fn entries_go_on_from_a_state_only_where_nothing_is_missing_between() {
 }
 
 #[test]
+fn adjacent_parts_are_joined_only_if_the_damage_cannot_hide_an_overwrite() {
+    let config = small_config();
+    let found_after = |entries: &[Entry], damaged: &[u8]| {
+        let (mut disk, segments) = stopped(&config, entries);
+        let place = disk.content(&segments[0]).windows(damaged.len()).position(|bytes| bytes == damaged);
+        disk.rot(&segments[0], place.expect("it is in the first segment") as u64, 1);
+        found(&disk).entries_after(LogIndex(0), Term(0)).to_vec()
+    };
+    let (first, second) = (entry(1, 1, b"a"), entry(1, 2, b"b"));
+    let overwritten = [first.clone(), second.clone(), entry(2, 2, b"damaged"), entry(2, 3, b"c")];
+    assert_eq!(found_after(&overwritten, b"damaged"), std::slice::from_ref(&first));
+    let repeated = [first.clone(), second.clone(), entry(1, 2, b"damaged"), entry(1, 3, b"c")];
+    assert_eq!(found_after(&repeated, b"damaged"), [first, second, entry(1, 3, b"c")]);
+}
+
+#[test]
 fn a_segment_of_another_log_is_left_out() {
     let config = small_config();
     let entries = |data: u8| -> Vec<Entry> { (1..=40).map(|index| entry(1, index, &[data; 90])).collect() };
