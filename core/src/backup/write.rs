@@ -51,6 +51,9 @@ pub(super) fn write_state(
         .map_err(|error| HaltReason::of_disk("write the checkpoint".to_string(), &error))?;
     let mut queue = DiskQueue::default();
     let mut writer = Writer::open_encrypted(WalConfig::of(config), log.start, (active, entropy), &mut queue);
+    if view.needs_version_5() {
+        writer.fence_older_releases();
+    }
     let hard_state = HardState { term: meta.term, vote: NodeId(0), commit: meta.index };
     let is_repairable = meta.conf_state.elects_without(config.node_id);
     let membership = Membership { index: meta.index, is_repairable, founding: view.founding() };

@@ -147,6 +147,31 @@ fn a_rebuild_that_has_begun_hides_nothing_that_the_damaged_files_have() {
     }
 }
 
+/// CONTRIBUTING.md, "Formats": release 0.1.0 would take a compressed checkpoint for corruption.
+#[test]
+fn a_restored_member_with_compressed_values_is_fenced_against_older_releases() {
+    let mut cluster = used(1);
+    let put = PutRequest { key: "large".into(), value: vec![b'v'; 4_000].into(), ..PutRequest::default() };
+    (0..10).for_each(|_| drop(cluster.ask(0, Request::Put(put.clone())).expect("it writes")));
+    let mut writer = BackupWriter::new(cluster.node(0).view(), Term(2));
+    let backup: Vec<u8> = std::iter::from_fn(|| writer.next_piece(1 << 20)).flatten().collect();
+    let read = |offset: u64, bytes| Some(backup.get(offset as usize..)?.get(..bytes)?.to_vec());
+    for (compresses_values, slots) in [(false, 0), (true, 2)] {
+        cluster.kill(0);
+        cluster.disks[0].clear();
+        let config = NodeConfig { compresses_values, compress_hot_bytes: 0, ..cluster.config_mut(0).clone() };
+        let view = restore(&read, &config, Revisions::default()).expect("a backup").view();
+        write_member(&config, None, &view, &mut |action| Ok(cluster.disk(0, action))).expect("it is written");
+        let count =
+            |magic: &[u8]| cluster.disks[0].values().flat_map(|it| it.windows(8)).filter(|it| *it == magic).count();
+        assert_eq!(count(b"detcdck6") > 0, compresses_values);
+        assert_eq!(count(b"detcdwl2"), slots);
+        cluster.open(0);
+        cluster.leader();
+        assert_eq!(cluster.node(0).view().revision(), view.revision());
+    }
+}
+
 #[test]
 fn a_disk_without_room_for_the_log_is_told_when_a_member_is_written() {
     let config = Cluster::new(1, |_| {}).config_mut(0).clone();
