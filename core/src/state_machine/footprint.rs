@@ -22,7 +22,7 @@ pub(crate) struct Footprint<'a> {
     pub(crate) puts: u64,
     /// The keys of the puts with `ignore_value`, each of which stores another copy of the key's current value.
     pub(crate) kept: Vec<&'a [u8]>,
-    /// The compares with a `range_end`, each of which may scan its whole range on every member.
+    /// The compares that may scan a whole range, or decompress a whole value, on every member.
     pub(crate) scans: Vec<&'a pb::Compare>,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Footprint<'a> {
     }
 
     fn with_txn(mut self, txn: &'a pb::TxnRequest) -> Footprint<'a> {
-        self.scans.extend(txn.compare.iter().filter(|compare| !compare.range_end.is_empty()));
+        self.scans.extend(txn.compare.iter().filter(|compare| is_scan(compare)));
         txn.success.iter().chain(&txn.failure).fold(self, |footprint, op| match &op.request {
             Some(Op::RequestPut(put)) => footprint.with_put(&put.key, put.ignore_value),
             Some(Op::RequestTxn(nested)) => footprint.with_txn(nested),
@@ -82,12 +82,18 @@ impl<'a> Footprint<'a> {
         if scans <= 1 || scans * (keys + for_bytes) <= keys_max {
             return Some(0);
         }
-        let keys_max = keys_max.checked_sub(scans * new_keys)?;
+        let spans = self.scans.iter().filter(|compare| !compare.range_end.is_empty()).count() as u64;
+        let keys_max = keys_max.checked_sub(spans * new_keys)?;
         let ranges = self.scans.iter().map(|&compare| {
             (KeyRange::new(&compare.key, &compare.range_end), move |record: &Record| scan_cost(compare, record))
         });
         count_keys(view, ranges, keys_max)
     }
+}
+
+/// Returns whether the cost of a compare depends on the state, so that its own size does not bound it.
+fn is_scan(compare: &pb::Compare) -> bool {
+    !compare.range_end.is_empty() || orders_values(compare)
 }
 
 /// Returns how many keys it counts as to delete `key`.
@@ -148,7 +154,7 @@ impl Estimate<'_> {
     }
 
     fn txn(&mut self, txn: &pb::TxnRequest) -> Option<()> {
-        for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty() || orders_values(compare)) {
+        for compare in txn.compare.iter().filter(|compare| is_scan(compare)) {
             self.scan(&compare.key, &compare.range_end, |record| scan_cost(compare, record))?;
         }
         txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {

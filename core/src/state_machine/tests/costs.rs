@@ -39,6 +39,28 @@ fn only_a_compare_that_orders_values_pays_for_their_whole_length() {
     }
 }
 
+/// Contract, section 1.1 Scans: each such compare may decompress the whole value.
+#[test]
+fn compares_that_order_the_value_of_a_single_key_count_against_the_scan_limit() {
+    let view = with_large_values().view();
+    let is_admitted = |result: CompareResult, nested: usize, new_keys: u64| {
+        let compare = pb::Compare {
+            result: result.into(),
+            target: CompareTarget::Value.into(),
+            key: bytes("k0"),
+            range_end: bytes(""),
+            target_union: Some(TargetUnion::Value(bytes("a"))),
+        };
+        let inner = Op::RequestTxn(pb::TxnRequest { compare: vec![compare; 3], ..Default::default() });
+        Footprint::of(&txn(Vec::new(), vec![inner; nested])).check_scans(&view, 1_000, new_keys).is_some()
+    };
+    assert!(is_admitted(CompareResult::Greater, 3, 0));
+    assert!(is_admitted(CompareResult::Greater, 3, 500), "new keys do not lengthen the scan of a single key");
+    assert!(is_admitted(CompareResult::NotEqual, 60, 0));
+    assert!(!is_admitted(CompareResult::Greater, 4, 0));
+    assert!(!is_admitted(CompareResult::Less, 60, 0));
+}
+
 #[test]
 fn puts_that_keep_large_values_are_applied_in_slices() {
     let keep = |n| Op::RequestPut(pb::PutRequest { ignore_value: true, ..put(&format!("k{n}"), "") });
