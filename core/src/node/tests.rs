@@ -42,6 +42,32 @@ fn grant(cluster: &mut Cluster, at: usize) -> i64 {
     granted.id
 }
 
+/// ARCHITECTURE.md, "A step does bounded work".
+#[test]
+fn a_proposal_that_waits_for_admission_is_not_decoded_again_in_every_step() {
+    for distance in [0, 1] {
+        let mut cluster = Cluster::new(3, |config| config.scan_keys_max = 20);
+        let leader = cluster.leader();
+        for key in (0..10).map(|n| format!("k{n}")).chain(["other".into()]) {
+            cluster.ask(leader, put(&key)).expect("the put commits");
+        }
+        cluster.sync_ms = 10;
+        let all = etcd::Compare { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let nested = etcd::RequestOp { request: Some(etcd::request_op::Request::RequestTxn(Default::default())) };
+        // Each one reaches the scan limit, so the leader admits one per fsync.
+        let request = Request::Txn(etcd::TxnRequest { compare: vec![all; 2], success: vec![nested], failure: vec![] });
+        let calls: Vec<_> = (0..100).map(|_| cluster.call((leader + distance) % 3, request.clone())).collect();
+        let delete = Request::DeleteRange(etcd::DeleteRangeRequest { key: "none".into(), ..Default::default() });
+        let plain = cluster.call((leader + distance) % 3, delete);
+        cluster.run_ms(200);
+        assert!(cluster.answers[&plain].is_ok(), "other writes do not wait for them");
+        cluster.run_ms(5_000);
+        assert!(calls.iter().all(|call| cluster.answers[call].is_ok()));
+        let checks = member(&mut cluster, leader).log.in_flight.checks;
+        assert!(checks < 300, "100 transactions were decoded {checks} times");
+    }
+}
+
 #[test]
 fn the_remaining_time_of_a_lease_is_not_told_by_a_member_whose_clock_stopped_meanwhile() {
     let mut cluster = Cluster::new(3, |_| {});

@@ -13,6 +13,7 @@ use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::clients::proposals::{DedupResult, ProposalState, Proposals};
 use crate::node::context::NodeContext;
+use crate::node::log::admission::Delay;
 use crate::node::log::{Log, ProposeError};
 use crate::node::peers::Peers;
 use crate::node::store::Store;
@@ -36,6 +37,8 @@ pub(crate) struct Forwarded {
     proposal: pb::Proposal,
     /// When its call has timed out on the follower, at the latest.
     until: Instant,
+    /// Why its admission was last deferred.
+    delay: Option<Delay>,
 }
 
 /// Flow control for forwarded proposals: the messages in flight to the leader of one term.
@@ -176,7 +179,7 @@ impl Clients {
                 DedupResult::New => {
                     let asked = pb::ForwardRequest { boot: asked.boot, term: asked.term, ..Default::default() };
                     let until = ctx.now + ctx.config.request_timeout();
-                    let proposal = Forwarded { peer, asked, proposal: proposal.clone(), until };
+                    let proposal = Forwarded { peer, asked, proposal: proposal.clone(), until, delay: None };
                     if leads && log.consensus.is_transferring_leadership() {
                         out.mark(Mark::ForwardedDuringHandover);
                         self.held.push(proposal);
@@ -200,17 +203,22 @@ impl Clients {
         forwarded: Forwarded,
         out: &mut Outputs,
     ) {
-        let Forwarded { peer, asked, proposal, .. } = &forwarded;
+        let Forwarded { peer, asked, proposal, delay, .. } = &forwarded;
         let taken = if !log.leads_in(ctx, Term(asked.term)) {
             Err(ProposeError::NotLeader)
         } else if proposal.changes_members {
             self.try_change(ctx, log, store, peers, (&proposal.data, !proposal.is_lenient))
+        } else if delay.is_some() && *delay == log.admission_delay(ctx, store.state.as_view()) {
+            return self.held.push(forwarded);
         } else {
             log.try_propose(ctx, store.state.as_view(), proposal.data.clone())
         };
         match taken {
             Ok(()) => {}
-            Err(ProposeError::Later) => self.held.push(forwarded),
+            Err(ProposeError::Later) => {
+                let delay = log.admission_delay(ctx, store.state.as_view());
+                self.held.push(Forwarded { delay, ..forwarded });
+            }
             Err(error) => ctx.refuse_peer(*peer, asked, proposal.sequence, reason(error), out),
         }
     }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::in_order::InOrder;
+use crate::node::log::admission::Delay;
 use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
 use crate::types::{CallId, NodeId, Term};
@@ -53,6 +54,8 @@ pub(crate) struct Proposal {
     pub(crate) changes_members: bool,
     /// Its current state.
     pub(crate) state: ProposalState,
+    /// Why this member, as the leader, last deferred its admission.
+    pub(crate) delay: Option<Delay>,
 }
 
 /// This member's proposals that are not applied yet, by sequence.
@@ -97,7 +100,7 @@ impl Proposals {
 
     fn insert_one(&mut self, sequence: u64, call: Option<CallId>, data: Bytes, changes_members: bool) {
         let state = ProposalState::Waiting { after: Term(0) };
-        let before = self.open.insert(sequence, Proposal { call, data, changes_members, state });
+        let before = self.open.insert(sequence, Proposal { call, data, changes_members, state, delay: None });
         assert!(before.is_none(), "sequence {sequence} is used twice");
         self.waiting.insert((Term(0), sequence), ());
     }
@@ -115,6 +118,11 @@ impl Proposals {
     /// Changes the state of a proposal.
     pub(crate) fn set_state(&mut self, sequence: u64, state: ProposalState) {
         self.transition(sequence, state);
+    }
+
+    /// Records why a waiting proposal was not admitted.
+    pub(crate) fn set_delay(&mut self, sequence: u64, delay: Option<Delay>) {
+        self.open.get_mut(sequence).expect("only open proposals are deferred").delay = delay;
     }
 
     /// Records that a proposal is forwarded to the leader of `term` and is due to be resent at `again_at`. Returns the

@@ -138,15 +138,21 @@ impl Clients {
         let term = log.consensus.soft_state().term;
         for sequence in self.proposals.all_waiting() {
             let proposal = self.proposals.get(sequence).expect("listed");
-            let data = proposal.data.clone();
-            let taken = if proposal.changes_members {
+            if proposal.delay.is_some() && proposal.delay == log.admission_delay(ctx, store.state.as_view()) {
+                continue;
+            }
+            let (data, changes_members) = (proposal.data.clone(), proposal.changes_members);
+            let taken = if changes_members {
                 self.try_change(ctx, log, store, peers, (&data, ctx.config.strict_reconfiguration))
             } else {
                 log.try_propose(ctx, store.state.as_view(), data)
             };
             match taken {
                 Ok(()) => self.proposals.set_state(sequence, ProposalState::Appended { term }),
-                Err(ProposeError::Later) => {}
+                Err(ProposeError::Later) if changes_members => {}
+                Err(ProposeError::Later) => {
+                    self.proposals.set_delay(sequence, log.admission_delay(ctx, store.state.as_view()));
+                }
                 Err(ProposeError::Rejected(status)) => self.refuse_proposal(sequence, status, out),
                 Err(ProposeError::NotLeader) => break,
                 Err(ProposeError::NoSpace) => self.refuse_proposal(sequence, Status::DiskFull, out),

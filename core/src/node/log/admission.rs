@@ -21,8 +21,22 @@ use crate::types::{LeaseId, LogIndex, Term};
 pub(crate) struct InFlight {
     term: Term,
     entries: VecDeque<(LogIndex, Admitted)>,
+    /// The sum of their `counted_keys`.
+    counted_keys: u64,
     /// The number of keys that were visited in the current step, also for proposals that were then rejected.
     pub(crate) step_keys: u64,
+    /// How often a proposal was decoded to be checked.
+    #[cfg(test)]
+    pub(crate) checks: u64,
+}
+
+/// Why [`InFlight::admit`] defers a proposal. While the reason lasts, there is no need to decode the proposal again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delay {
+    /// Entries of earlier terms are not applied yet.
+    EarlierTerm,
+    /// As many keys as the scan limit were counted in this step, or for the entries in flight.
+    Counting,
 }
 
 /// Upper bounds on what one entry does when it is applied.
@@ -74,10 +88,21 @@ impl InFlight {
     pub(crate) fn prune(&mut self, term: Term, applied: LogIndex) {
         if std::mem::replace(&mut self.term, term) != term {
             self.entries.clear();
+            self.counted_keys = 0;
         }
-        while self.entries.front().is_some_and(|(index, _)| *index <= applied) {
+        while let Some(&(_, entry)) = self.entries.front().filter(|(index, _)| *index <= applied) {
+            self.counted_keys -= entry.counted_keys;
             self.entries.pop_front();
         }
+    }
+
+    /// Returns why a transaction with several scans would have to wait now, if it would.
+    pub(crate) fn delay(&self, config: &NodeConfig, is_view_current: bool) -> Option<Delay> {
+        if !is_view_current {
+            return Some(Delay::EarlierTerm);
+        }
+        // Counting keys is itself a scan, so it is limited like the work of one step.
+        (self.counted_keys.max(self.step_keys) >= config.scan_keys_max).then_some(Delay::Counting)
     }
 
     /// Checks a proposal against the applied state and the entries in flight. `is_view_current` says whether `view`
@@ -92,6 +117,10 @@ impl InFlight {
         (view, is_view_current): (&StoreView, bool),
         data: &Bytes,
     ) -> Result<Admitted, ProposeError> {
+        #[cfg(test)]
+        {
+            self.checks += 1;
+        }
         let Ok(command) = Command::decode(EntryKind::Normal, data) else { return Ok(Admitted::default()) };
         let footprint = Footprint::of(&command);
         let admitted = Admitted {
@@ -106,9 +135,8 @@ impl InFlight {
         if footprint.kept.is_empty() && footprint.scans.len() <= 1 {
             return Ok(admitted);
         }
-        // Counting keys is itself a scan, so it is limited like the work of one step.
-        let counted_keys: u64 = self.all().map(|entry| entry.counted_keys).sum();
-        if !is_view_current || footprint.scans.len() > 1 && counted_keys.max(self.step_keys) >= config.scan_keys_max {
+        let delay = self.delay(config, is_view_current);
+        if delay.is_some_and(|delay| delay == Delay::EarlierTerm || footprint.scans.len() > 1) {
             return Err(ProposeError::Later);
         }
         let new_keys = self.all().map(|entry| entry.puts).sum();
@@ -134,6 +162,7 @@ impl InFlight {
     /// Records that an admitted proposal will be appended at `index`.
     pub(crate) fn push(&mut self, index: LogIndex, admitted: Admitted) {
         assert!(self.entries.back().is_none_or(|(last, _)| *last < index), "a leader only appends");
+        self.counted_keys += admitted.counted_keys;
         self.entries.push_back((index, admitted));
     }
 

@@ -16,7 +16,7 @@ use crate::effect::{Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
-use crate::node::log::admission::InFlight;
+use crate::node::log::admission::{Delay, InFlight};
 use crate::node::log::full_peers::FullPeers;
 use crate::node::log::writes::WritesInFlight;
 use crate::node_status::Role;
@@ -135,6 +135,13 @@ impl Log {
         assert!(index > self.consensus.commit(), "a new proposal is not committed yet");
         self.in_flight.push(index, admitted);
         Ok(())
+    }
+
+    /// Returns the current reason, if any, for which `try_propose` fails with `Later`.
+    pub(crate) fn admission_delay(&mut self, ctx: &NodeContext, view: &StoreView) -> Option<Delay> {
+        let term = self.consensus.soft_state().term;
+        self.in_flight.prune(term, view.applied());
+        self.in_flight.delay(&ctx.config, self.consensus.applied().term == term)
     }
 
     /// Returns the leases whose revocation this leader has proposed after the index `applied`.
