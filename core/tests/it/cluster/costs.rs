@@ -159,6 +159,27 @@ fn the_transactions_that_waited_for_an_alarm_are_not_counted_in_one_step() {
     assert_eq!(cluster.answers.values().filter(|answer| **answer == Err(Status::NoSpace)).count(), 200);
 }
 
+#[test]
+fn a_held_transaction_outlasts_a_failed_transfer_that_a_held_removal_starts() {
+    let (mut cluster, leader) = with_keys(50, 1, |config| config.scan_keys_max = 100);
+    cluster.ask(leader, put("other", "v")).expect("the put commits");
+    let result = pb::compare::CompareResult::Greater.into();
+    let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+    let request = txn(vec![all; 2], [put_op("other", false)]);
+    // The leader holds the follower's two requests behind its own two, which it then applies in one step.
+    cluster.filter(|kind| usize::from(kind != "append"));
+    let learner = pb::MemberAddRequest { peer_ur_ls: vec!["http://new:2380".into()], is_learner: true, id: 4 };
+    cluster.call(leader, Request::MemberAdd(learner));
+    cluster.call(leader, request.clone());
+    let follower = (leader + 1) % 3;
+    cluster.call(follower, Request::MemberRemove(pb::MemberRemoveRequest { id: leader as u64 + 1 }));
+    let call = cluster.call(follower, request);
+    cluster.run_ms(50);
+    cluster.filter(|kind| usize::from(kind != "timeout-now"));
+    cluster.run_ms(8_000);
+    assert_eq!(cluster.answers.remove(&call).map(|answer| answer.map(drop)), Some(Ok(())));
+}
+
 /// Contract, section 1: the limit on pending requests bounds the leader's backlog only if timed-out ones leave it.
 #[test]
 fn the_leader_drops_forwarded_transactions_that_timed_out_before_it_admitted_them() {
