@@ -16,7 +16,7 @@ use crate::effect::{Effect, Outputs};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::time::Instant;
-use crate::types::{CallId, LeaseId};
+use crate::types::{CallId, LeaseId, LogIndex};
 
 impl Member {
     /// Registers a client's call with its deadline, and validates the request. Fails the call if the member is
@@ -46,10 +46,16 @@ impl Member {
         };
         self.clients.calls.begin(call, caller, deadline, kind);
         match request.check(&Limits::of(&self.ctx.config)) {
-            Ok(()) if self.deferred.must_defer(&request) => self.deferred.push(Deferred::Call(call, request)),
+            Ok(()) if self.must_defer(&request) => self.deferred.push(Deferred::Call(call, request)),
             Ok(()) => self.check_learner_restriction(call, request, out),
             Err(status) => self.clients.reply(call, Err(status), out),
         }
+    }
+
+    /// Returns whether a request must wait. A member that is joining or being rebuilt defers writes, too: only its
+    /// first snapshot tells it whether it is a learner.
+    fn must_defer(&self, request: &Request) -> bool {
+        self.deferred.must_defer(request) || self.log.consensus.applied().index == LogIndex(0) && request.is_write()
     }
 
     /// Publishes this member's attributes if necessary, and resumes the deferred requests that it is now ready to

@@ -134,6 +134,26 @@ fn a_learner_serves_what_it_has_and_is_promoted_when_it_has_caught_up() {
     assert_eq!(promote(&mut cluster, follower, 77), Err(Status::MemberNotFound));
 }
 
+/// Contract, section 1.4: a learner rejects writes. A joining member learns its role from its first snapshot.
+#[test]
+fn a_write_at_a_joining_member_waits_until_that_knows_whether_it_is_a_learner() {
+    for (is_learner, expected, stored) in [(true, Err(Status::NotForLearner), ""), (false, Ok(()), "v")] {
+        let (mut cluster, leader) = settled(3, |_| {});
+        add(&mut cluster, leader, is_learner).unwrap();
+        let new = cluster.join(leader, |_| {});
+        cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+        cluster.open(new);
+        cluster.run_ms(500);
+        let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+        let call = cluster.call(new, Request::Put(put));
+        cluster.run_ms(500);
+        cluster.filter(|_| 1);
+        cluster.run_ms(7_000);
+        assert_eq!(cluster.answers.remove(&call).map(|answer| answer.map(drop)), Some(expected));
+        assert_eq!(value(&mut cluster, leader), stored);
+    }
+}
+
 #[test]
 fn a_learner_that_is_told_to_asks_for_its_promotion_itself() {
     let (mut cluster, leader) = settled(1, |_| {});
