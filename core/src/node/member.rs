@@ -711,6 +711,7 @@ impl Member {
         }
         if is_new_leader {
             self.clients.dedup.begin(term);
+            self.clients.timeout_causes.begin_leading(self.ctx.now);
             self.store.leads_in = Some(term);
         }
     }

@@ -278,7 +278,7 @@ impl ChangeCheck<'_> {
 
     /// Returns whether this leader was elected too recently to know which members are reachable.
     fn is_new_leader(&self) -> bool {
-        let began = self.clients.timeout_causes.elected_at();
+        let began = self.clients.timeout_causes.leads_since();
         began.is_some_and(|began| self.ctx.now - began < self.ctx.config.election_timeout)
     }
 

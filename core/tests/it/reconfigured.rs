@@ -273,6 +273,24 @@ fn a_dead_learner_is_promoted_only_if_the_others_remain_a_quorum() {
     }
 }
 
+/// Contract, section 1.4: the strict check counts a voter once it has acknowledged an entry of the leader's term.
+#[test]
+fn a_reelected_leader_waits_for_its_followers_before_it_rejects_a_change() {
+    let (mut cluster, leader) = healthy(3);
+    let followers = [1, 2].map(|further| (leader + further) % 3);
+    followers.iter().for_each(|at| cluster.kill(*at));
+    cluster.run_ms(3_000);
+    assert_ne!(cluster.node(leader).status().role, Role::Leader);
+    let [first, late] = followers;
+    cluster.config_mut(first).election_timeout *= 3;
+    cluster.open(first);
+    let call = cluster.call(leader, removal(first));
+    assert_eq!(cluster.leader(), leader);
+    cluster.open(late);
+    cluster.run_ms(1_000);
+    assert_eq!(cluster.answers.remove(&call).map(|answer| answer.map(drop)), Some(Ok(())));
+}
+
 #[test]
 fn a_leadership_transfer_to_a_dead_member_blocks_writes_for_one_election_timeout() {
     let (mut cluster, leader) = healthy(3);

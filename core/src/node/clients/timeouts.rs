@@ -21,6 +21,8 @@ use crate::types::NodeId;
 pub(crate) struct TimeoutCauses {
     /// When this member last saw the leader change.
     elected_at: Option<Instant>,
+    /// When this member last became leader. Unlike `elected_at`, a re-election changes it.
+    leads_since: Option<Instant>,
     /// The last known leader.
     leader: NodeId,
     /// For each peer whose link has changed state: whether it is up, and since when. Other links are assumed to be up.
@@ -40,9 +42,14 @@ impl TimeoutCauses {
         self.links.insert(peer, (up, now));
     }
 
-    /// Returns when this member last saw the leader change.
-    pub(crate) fn elected_at(&self) -> Option<Instant> {
-        self.elected_at
+    /// Records that this member has become the leader of a new term.
+    pub(crate) fn begin_leading(&mut self, now: Instant) {
+        self.leads_since = Some(now);
+    }
+
+    /// Returns when this member last became leader.
+    pub(crate) fn leads_since(&self) -> Option<Instant> {
+        self.leads_since
     }
 
     /// Returns whether the link to `peer` is not known to be down.

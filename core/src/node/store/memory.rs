@@ -115,7 +115,7 @@ impl Store {
             return;
         }
         let lately = ctx.config.election_timeout * SILENT_ELECTION_TIMEOUTS;
-        let has_waited = clients.timeout_causes.elected_at().is_some_and(|elected| ctx.now - elected >= lately);
+        let has_waited = clients.timeout_causes.leads_since().is_some_and(|elected| ctx.now - elected >= lately);
         let is_silent = |member| member != ctx.config.node_id && peers.version_of(member, ctx.now, lately).is_none();
         let owners = store.alarms.list(AlarmType::Nomemory.into()).into_iter().map(|alarm| NodeId(alarm.member_id));
         let gone = owners.filter(|owner| !store.members.has(*owner) || has_waited && is_silent(*owner)).min();

@@ -29,7 +29,7 @@ impl Store {
         let lately = ctx.config.election_timeout;
         let others = || view.members().filter(|member| member.id != ctx.config.node_id.0);
         let silent = || others().filter(|member| peers.version_of(NodeId(member.id), ctx.now, lately).is_none());
-        let has_waited = clients.timeout_causes.elected_at().is_some_and(|elected| ctx.now - elected >= lately);
+        let has_waited = clients.timeout_causes.leads_since().is_some_and(|elected| ctx.now - elected >= lately);
         let hears_all = silent().next().is_none();
         let agrees =
             hears_all || before == 1 && has_waited && silent().all(|member| self.founds_without(ctx, peers, member));
