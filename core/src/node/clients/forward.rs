@@ -28,12 +28,12 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let SoftState { term, leader, .. } = log.consensus.soft_state();
-        self.take_back_lease_ops(ctx, term);
+        let retried = self.take_back_lease_ops(ctx, term);
         if !log.follows(ctx) {
             return;
         }
         self.forward_proposals(ctx, peers, (leader, term), out);
-        self.forward_lease_ops(ctx, store, leader, term, out);
+        self.forward_lease_ops(ctx, store, (leader, term), &retried, out);
         if self.reads.wants_round() {
             let sequence = self.proposals.next_sequence();
             // Late answers to a round that was given up are lost: a slow link must not make every round late.

@@ -37,12 +37,11 @@ impl ForwardedLeaseOps {
         self.open.values().map(|forwarded| forwarded.again_at).min()
     }
 
-    /// Removes and returns the operations that have timed out or were sent in another term.
-    fn take_stale(&mut self, now: Instant, term: Term) -> Vec<(CallId, LeaseOp)> {
+    /// Removes and returns the operations that have timed out or were sent in another term, by sequence number.
+    fn take_stale(&mut self, now: Instant, term: Term) -> Vec<(u64, ForwardedLeaseOp)> {
         let stale = |forwarded: &ForwardedLeaseOp| forwarded.again_at <= now || forwarded.term != term;
         let keys: Vec<u64> = self.open.iter().filter(|(_, f)| stale(f)).map(|(sequence, _)| *sequence).collect();
-        let ops = keys.iter().map(|sequence| self.open.remove(sequence).expect("listed"));
-        ops.map(|forwarded| (forwarded.call, forwarded.op)).collect()
+        keys.into_iter().map(|sequence| (sequence, self.open.remove(&sequence).expect("listed"))).collect()
     }
 }
 
@@ -126,22 +125,30 @@ impl Clients {
         ctx.reply_to_peer(&requester, pb::forward_reply::What::Lease(state), out);
     }
 
-    /// Requeues the forwarded lease operations that have timed out or were sent in a term other than `term`.
-    pub(crate) fn take_back_lease_ops(&mut self, ctx: &NodeContext, term: Term) {
-        for (call, op) in self.forwarded_lease_ops.take_stale(ctx.now, term) {
+    /// Requeues the forwarded lease operations that have timed out or were sent in a term other than `term`. Returns
+    /// the sequence numbers of those that were sent in `term`.
+    pub(crate) fn take_back_lease_ops(&mut self, ctx: &NodeContext, term: Term) -> BTreeMap<CallId, u64> {
+        let mut retried = BTreeMap::new();
+        for (sequence, forwarded) in self.forwarded_lease_ops.take_stale(ctx.now, term) {
+            let ForwardedLeaseOp { call, op, term: sent_in, .. } = forwarded;
             if self.calls.is_pending(call) {
                 self.reads.enqueue(Waiter::Lease { call, op });
+                retried.extend((sent_in == term).then_some((call, sequence)));
             }
         }
+        retried
     }
 
     /// Forwards the waiting lease operations of local clients to the leader.
+    ///
+    /// Those in `retried` keep their sequence numbers, so that the reply to any copy counts. The leader may wait for
+    /// its apply for longer than an election timeout, and it executes every copy after the call has arrived.
     pub(crate) fn forward_lease_ops(
         &mut self,
         ctx: &NodeContext,
         store: &Store,
-        leader: NodeId,
-        term: Term,
+        (leader, term): (NodeId, Term),
+        retried: &BTreeMap<CallId, u64>,
         out: &mut Outputs,
     ) {
         for (call, op) in self.reads.take_lease_ops() {
@@ -150,7 +157,7 @@ impl Clients {
                 self.reads.enqueue(Waiter::Reauthorize { call, request });
                 continue;
             }
-            let sequence = self.proposals.next_sequence();
+            let sequence = retried.get(&call).copied().unwrap_or_else(|| self.proposals.next_sequence());
             let (caller, id) = (self.identify(store, call), op.lease().0);
             let what = match op {
                 LeaseOp::KeepAlive { .. } => pb::forward_request::What::LeaseKeepAlive(pb::LeaseKeepAlive { id }),

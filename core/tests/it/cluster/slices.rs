@@ -100,6 +100,36 @@ fn a_renewal_waits_for_an_unapplied_grant_or_revocation_of_its_lease() {
     }
 }
 
+/// A follower repeats a lease operation after an election timeout, so the reply to the first copy must still count.
+#[test]
+fn a_follower_serves_lease_operations_while_apply_stays_more_than_an_election_timeout_behind() {
+    let (mut cluster, leader) = loaded(|config| config.apply_slice_keys = 4);
+    switch_on(&mut cluster, leader);
+    let result = pb::compare::CompareResult::Greater.into();
+    let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+    // Attaching a key may change who can renew the lease, so the renewal waits for apply.
+    let attach = Op::RequestPut(pb::PutRequest { key: "other".into(), lease: LARGE, ..Default::default() });
+    let scan = txn(vec![all], [attach]);
+    // Three clients repeat a transaction that takes 750 ms to apply.
+    let mut scans = [(); 3].map(|()| cluster.call(leader, scan.clone()));
+    cluster.run_ms(10);
+    let calls = [
+        Request::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id: LARGE, keys: false }),
+        Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: LARGE }),
+    ]
+    .map(|request| cluster.call((leader + 1) % 3, request));
+    while !calls.iter().all(|call| cluster.answers.contains_key(call)) {
+        cluster.run_ms(10);
+        for call in &mut scans {
+            if let Some(answer) = cluster.answers.remove(call) {
+                answer.expect("the transaction commits");
+                *call = cluster.call(leader, scan.clone());
+            }
+        }
+    }
+    assert_eq!(calls.map(|call| cluster.answers[&call].as_ref().err()), [None, None]);
+}
+
 #[test]
 fn a_renewal_waits_for_an_unapplied_entry_that_takes_its_permission_away() {
     let attach = Request::Put(pb::PutRequest { key: "secret".into(), lease: OTHER, ..Default::default() });
