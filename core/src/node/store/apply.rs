@@ -198,6 +198,7 @@ impl Store {
         if auth_before != self.state.as_view().auth().standing() {
             self.reauthorize_watchers(out);
         }
+        self.end_watchers_of_lost_tokens(command, out);
         if let Some(revision) = checked_at {
             let refusal = applied.result.as_ref().err().copied();
             out.notes.push(Note::Judged { index: entry.index, revision, entry: entry.data.clone(), refusal });

@@ -3,7 +3,8 @@
 //!
 //! A watcher is authorized immediately, without a quorum, and is long-lived. A lagging member must not grant it
 //! permanently to a user whose permission was already revoked. So the member starts a ReadIndex round. Until that
-//! completes, it checks the watcher again after every change of users or roles, before any later event is sent.
+//! completes, it checks the watcher again after every change of users or roles and whenever tokens expire or are
+//! evicted, before any later event is sent.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use crate::contract::{Caller, Status};
 use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::clients::reads::{Reads, Waiter};
-use crate::proto::etcdserverpb::WatchCreateRequest;
+use crate::proto::etcdserverpb::{AuthChange, WatchCreateRequest};
+use crate::state_machine::Command;
 use crate::types::StreamId;
 
 /// The number of unverified watchers that are tracked for a stream, since a client can create and cancel without limit.
@@ -73,6 +75,30 @@ impl Store {
                 .is_ok()
             };
             if self.watches.is_open(*stream) && !watchers.iter().all(is_allowed) {
+                out.mark(Mark::WatcherWithdrawn);
+                self.watches.end(*stream, Status::Timeout, out);
+            }
+        }
+    }
+
+    /// Ends the streams of unverified watchers whose token `command`, which was just applied, has expired or evicted.
+    ///
+    /// Permissions have not changed, and checking them would end streams with many new watchers at every expiry.
+    pub(crate) fn end_watchers_of_lost_tokens(&mut self, command: &Command<'_>, out: &mut Outputs) {
+        let auth = self.state.as_view().auth();
+        let may_remove = match command.auth_change() {
+            Some(AuthChange::Tokens(upkeep)) => upkeep.idle_since > 0,
+            Some(AuthChange::Login(_)) => !auth.tokens.has_room_for(1),
+            _ => false,
+        };
+        if !may_remove || !auth.is_enabled() {
+            return;
+        }
+        let is_lost = |caller: &Caller| matches!(caller, Caller::Token(hash) if auth.tokens.get(hash).is_none());
+        for (stream, watchers) in
+            self.unverified_watchers.in_round.iter().flatten().chain(&self.unverified_watchers.next)
+        {
+            if self.watches.is_open(*stream) && watchers.iter().any(|(caller, _)| is_lost(caller)) {
                 out.mark(Mark::WatcherWithdrawn);
                 self.watches.end(*stream, Status::Timeout, out);
             }

@@ -125,6 +125,38 @@ fn a_watcher_outlasts_its_permission_only_if_it_had_it() {
     assert_eq!(cluster.marks(behind, Mark::WatcherWithdrawn), 1);
 }
 
+/// Contract, section 1.6: a watcher is long-lived, so an expired token must not get one from a lagging member.
+#[test]
+fn a_lagging_member_keeps_no_watcher_whose_token_had_expired() {
+    let mut cluster = Cluster::new(3, |config| config.token_ttl = Duration::from_secs(10));
+    let leader = cluster.leader();
+    let behind = (leader + 1) % 3;
+    let login = |hash: &'static str| Request::Login(pb::LoginRequest { token_hash: hash.into() });
+    switch_on(&mut cluster, leader);
+    cluster.ask(leader, login("idle")).unwrap();
+    cluster.run_ms(8_000);
+    cluster.ask(leader, login("fresh")).unwrap();
+    cluster.run_ms(500);
+    cluster.held[behind] = true;
+    cluster.ask(leader, put("key", "value")).unwrap();
+    cluster.run_ms(6_000);
+    cluster.caller = Caller::Token("idle".into());
+    assert_eq!(cluster.ask(leader, get("key")), Err(Status::InvalidAuthToken));
+    for (stream, token) in [(1, "idle"), (2, "fresh")] {
+        let create = pb::watch_request::RequestUnion::CreateRequest(Default::default());
+        let request = pb::WatchRequest { request_union: Some(create) };
+        for op in [StreamOp::Open, StreamOp::RequestBy(Caller::Token(token.into()), request)] {
+            cluster.input(behind, Input::Stream { stream: StreamId(stream), op });
+        }
+    }
+    cluster.run_ms(200);
+    assert_eq!(cluster.node(behind).watcher_count(), 2, "it has not applied the expiry");
+    cluster.held[behind] = false;
+    cluster.release(behind, cluster.withheld[behind].len());
+    cluster.run_ms(2_000);
+    assert_eq!(cluster.node(behind).watcher_count(), 1);
+}
+
 #[test]
 fn there_are_no_users_before_all_members_know_them() {
     let mut cluster =
