@@ -63,19 +63,11 @@ impl RangeChunks {
         RangeChunks { view, request, header, chunk_keys, chunk_bytes, given: 0, sorted: None, is_over: false }
     }
 
-    /// Returns the next chunk, or `None` after the last chunk or an error.
+    /// Returns the next chunk as the encoder of a `RangeStreamResponse`, or `None` after the last chunk or an error. It
+    /// reads no values.
     ///
     /// # Errors
     /// Fails if the revision is compacted or does not exist yet.
-    pub fn next_chunk(&mut self) -> Option<Result<pb::RangeResponse, Status>> {
-        Some(self.select()?.map(|chunk| {
-            let response = chunk.response(self.header());
-            self.fit(prost::Message::encoded_len(&response));
-            response
-        }))
-    }
-
-    /// Like [`RangeChunks::next_chunk`], but reads no values, and returns the encoder of a `RangeStreamResponse`.
     pub fn next_encoder(&mut self) -> Option<Result<Encoder, Status>> {
         Some(self.select()?.map(|chunk| {
             let encoder = Encoder::range(self.header(), chunk);

@@ -28,14 +28,13 @@ fn all(limit: i64) -> pb::RangeRequest {
 fn chunks(view: &StoreView, request: &pb::RangeRequest, chunk_bytes: usize) -> Vec<pb::RangeResponse> {
     let header = pb::ResponseHeader { member_id: 7, ..Default::default() };
     let mut chunks = RangeChunks::new(view.clone(), request.clone(), header, chunk_bytes);
-    let chunks: Vec<_> = std::iter::from_fn(|| chunks.next_chunk()).map(|chunk| chunk.expect("readable")).collect();
-    let mut encoders = RangeChunks::new(view.clone(), request.clone(), header, chunk_bytes);
-    for chunk in &chunks {
-        let encoded = encoders.next_encoder().expect("as many").expect("readable").next_piece(usize::MAX);
-        assert_eq!(encoded, pb::RangeStreamResponse { range_response: Some(chunk.clone()) }.encode_to_vec());
-    }
-    assert!(encoders.next_encoder().is_none());
-    chunks
+    let decode = |encoder: Result<Encoder, Status>| {
+        let encoded = encoder.expect("readable").next_piece(usize::MAX);
+        let response = pb::RangeStreamResponse::decode(&encoded[..]).expect("a message");
+        assert_eq!(encoded, response.encode_to_vec());
+        response.range_response.expect("a chunk")
+    };
+    std::iter::from_fn(|| chunks.next_encoder()).map(decode).collect()
 }
 
 /// Merges the chunks into one response.
@@ -95,8 +94,8 @@ fn a_revision_that_cannot_be_read_is_told_once() {
     let view = view(3);
     let request = pb::RangeRequest { revision: 50, ..all(0) };
     let mut chunks = RangeChunks::new(view, request, pb::ResponseHeader::default(), 100);
-    assert_eq!(chunks.next_chunk(), Some(Err(Status::FutureRevision)));
-    assert_eq!(chunks.next_chunk(), None);
+    assert_eq!(chunks.next_encoder().and_then(Result::err), Some(Status::FutureRevision));
+    assert!(chunks.next_encoder().is_none());
 }
 
 #[test]

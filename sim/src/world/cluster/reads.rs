@@ -2,12 +2,16 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use bytes::Bytes;
+use detcd_core::api::encoder::Encoder;
+use detcd_core::api::planner::{Effort, Planner, Progress};
 use detcd_core::api::read_stream::{self, RangeChunks};
 use detcd_core::api::{ReadRequest, Response, Status, read};
 use detcd_core::effect::HashWork;
 use detcd_core::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use detcd_core::types::CallId;
+use prost::Message;
 
 use crate::check::ViolationKind;
 use crate::describe;
@@ -17,8 +21,10 @@ use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::event::{Answer, PendingRead};
 
-/// Chunks become so large at most, in bytes: the ranges of a simulation are small.
+/// The largest chunk or piece of a response. The ranges of a simulation are small.
 const CHUNK_BYTES_MAX: u64 = 500;
+/// The most keys that a slice of a planned read visits.
+const SLICE_KEYS_MAX: u64 = 60;
 
 /// Whether the chunks of a range are together what the range is. With a target and no order a range is sorted, and its
 /// chunks come in the order of keys.
@@ -28,8 +34,7 @@ fn streams_alike(range: &RangeRequest) -> bool {
 }
 
 impl World<'_> {
-    /// A read is executed now. Half of the ranges that can be are told in chunks (contract, section 1.1 RangeStream);
-    /// together these have to be what the range would be.
+    /// Executes a read that is due, by a random [`Method`].
     pub(in crate::world) fn read_due(&mut self, machine: MachineId, boot: u32, call: CallId, read: &PendingRead) {
         if !self.cluster[machine].process.is_running_as(boot) {
             return;
@@ -37,13 +42,7 @@ impl World<'_> {
         self.run.begin(4, Some(machine));
         self.run.record.number(call.0);
         let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), call.0, 1]);
-        let chunk_bytes = match &read.request {
-            ReadRequest::Range(range) if permille(draw, 500) && streams_alike(range) => {
-                Some(usize::try_from(below(nth(draw, 0), CHUNK_BYTES_MAX)).expect("small"))
-            }
-            _ => None,
-        };
-        let (result, chunks) = match catch_unwind(AssertUnwindSafe(|| execute(read, chunk_bytes))) {
+        let (result, chunks) = match catch_unwind(AssertUnwindSafe(|| execute(read, draw))) {
             Ok(done) => done,
             Err(payload) => {
                 self.run.record.say(|| format!("call {call} reads {}", describe::terse(&read.request)));
@@ -78,24 +77,95 @@ impl World<'_> {
     }
 }
 
-/// Executes a read, a range in chunks of about so many bytes; and how many chunks it took.
-fn execute(read: &PendingRead, chunk_bytes: Option<usize>) -> (Result<Response, Status>, usize) {
-    match (&read.request, chunk_bytes) {
-        (ReadRequest::Range(range), Some(chunk_bytes)) => in_chunks(read, range, chunk_bytes),
+/// How a read is executed. The server uses all of these, and they must give the same response.
+#[derive(Clone, Copy)]
+enum Method {
+    AtOnce,
+    /// As a `RangeStream`, in chunks of about this many bytes.
+    InChunks(usize),
+    /// Planned in slices of this effort.
+    Planned(Effort),
+}
+
+impl Method {
+    fn draw(request: &ReadRequest, draw: u64) -> Method {
+        let small = |bound| usize::try_from(below(nth(draw, 0), bound)).expect("small");
+        match request {
+            ReadRequest::Range(range) if permille(draw, 500) && streams_alike(range) => {
+                Method::InChunks(small(CHUNK_BYTES_MAX))
+            }
+            _ if Planner::takes(request) && permille(nth(draw, 1), 500) => {
+                let effort = if permille(nth(draw, 2), 500) { Effort::Latest } else { Effort::Keys };
+                Method::Planned(effort(small(SLICE_KEYS_MAX)))
+            }
+            _ => Method::AtOnce,
+        }
+    }
+}
+
+/// Executes a read. Returns its result and the number of its chunks.
+fn execute(read: &PendingRead, draw: u64) -> (Result<Response, Status>, usize) {
+    let piece_bytes = usize::try_from(below(nth(draw, 3), CHUNK_BYTES_MAX)).expect("small");
+    match (&read.request, Method::draw(&read.request, draw)) {
+        (ReadRequest::Range(range), Method::InChunks(chunk_bytes)) => in_chunks(read, range, chunk_bytes, piece_bytes),
+        (request, Method::Planned(effort)) => {
+            let response = plan(read, effort).map(|encoder| match request {
+                ReadRequest::Range(_) => Response::Range(receive(encoder, piece_bytes)),
+                ReadRequest::Txn(_) => Response::Txn(receive(encoder, piece_bytes)),
+                _ => Response::DeleteRange(receive(encoder, piece_bytes)),
+            });
+            (response, 1)
+        }
         (request, _) => (read::execute(&read.view, request, read.header), 1),
     }
 }
 
-/// A range as its client puts it together from chunks. Only the last has a header, a count, and says whether there is
-/// more.
-fn in_chunks(read: &PendingRead, range: &RangeRequest, chunk_bytes: usize) -> (Result<Response, Status>, usize) {
+/// Plans a read as the server does: in slices, and a step that exceeds a slice on its own.
+fn plan(read: &PendingRead, slice: Effort) -> Result<Encoder, Status> {
+    let (mut planner, mut effort) = (Planner::new(read.view.clone(), read.request.clone(), read.header), slice);
+    loop {
+        (planner, effort) = match planner.advance(effort)? {
+            Progress::Done(encoder, _) => return Ok(encoder),
+            Progress::Paused(planner) => (planner, slice),
+            Progress::Blocked(planner) => {
+                assert_ne!(effort, Effort::Step, "a read makes no progress");
+                (planner, Effort::Step)
+            }
+        };
+    }
+}
+
+/// Encodes a message, in pieces if it is longer than `piece_bytes`, and decodes it as a client would.
+fn receive<M: Message + Default>(mut encoder: Encoder, piece_bytes: usize) -> M {
+    let (length, piece_bytes_max) = (encoder.remaining_bytes(), piece_bytes.max(encoder.indivisible_bytes()));
+    let mut message = Vec::with_capacity(length);
+    if length <= piece_bytes {
+        encoder.write(&mut message);
+    }
+    while message.len() < length {
+        let piece = encoder.next_piece(piece_bytes);
+        assert!((1..=piece_bytes_max).contains(&piece.len()), "a piece of a response is empty or too long");
+        message.extend(piece);
+    }
+    assert_eq!(message.len(), length, "a response is longer than announced");
+    M::decode(Bytes::from(message)).expect("a response is malformed")
+}
+
+/// Joins the chunks of a range as its client does. Only the last has a header, a count and `more`.
+fn in_chunks(
+    read: &PendingRead,
+    range: &RangeRequest,
+    chunk_bytes: usize,
+    piece_bytes: usize,
+) -> (Result<Response, Status>, usize) {
     let mut chunks = RangeChunks::new(read.view.clone(), range.clone(), read.header, chunk_bytes);
     let mut whole = RangeResponse::default();
     let mut count = 0;
-    while let Some(chunk) = chunks.next_chunk() {
+    while let Some(chunk) = chunks.next_encoder() {
         match chunk {
             Err(status) => return (Err(status), count),
-            Ok(chunk) => {
+            Ok(encoder) => {
+                let chunk = receive::<RangeStreamResponse>(encoder, piece_bytes).range_response.unwrap_or_default();
                 whole.kvs.extend(chunk.kvs);
                 whole = RangeResponse { kvs: whole.kvs, ..chunk };
             }
