@@ -56,8 +56,12 @@ impl Call {
     ) -> Call {
         let has_quota = (0..quota::DEFAULT_BYTES).contains(&config.quota_bytes);
         let read = |is_local| (if is_local { Path::Local } else { Path::ReadIndex }, Readiness::CaughtUp);
-        // Writes wait only for the initial corruption check, which ends with the catch-up.
-        let writable = if config.compares_itself { Readiness::CaughtUp } else { Readiness::CatchingUp };
+        // Writes wait only for the initial corruption check or a first snapshot. Both end with the catch-up.
+        let writable = if config.compares_itself || status.applied == LogIndex(0) {
+            Readiness::CaughtUp
+        } else {
+            Readiness::CatchingUp
+        };
         let (path, needs) = match request {
             Request::Status(_) | Request::Defragment(_) => (Path::Local, Readiness::CatchingUp),
             Request::MemberList(list) => (read(!list.linearizable).0, Readiness::Ready),
