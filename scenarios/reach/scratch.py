@@ -13,8 +13,9 @@ HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parent.parent
 SIMULATOR = ["--no-default-features", "--package", "detcd-scenarios", "--bin", "detcd-sim"]
 SERVER_SIMULATOR = ["--package", "detcd-server-sim", "--bin", "detcd-server-sim"]
-# As fast as a release build, but incremental.
+# Incremental, and with LTO within each crate as fast as a release build.
 PROFILE = "zoo"
+THIN_LTO = {"CARGO_PROFILE_ZOO_LTO": "false"}
 
 Files = dict[str, bytes]
 
@@ -83,6 +84,6 @@ class Scratch:
     def cargo(self, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Runs Cargo in the copy, with additional environment variables. Captures stdout only."""
         # A fixed commit keeps the build script from running again after each commit in the checkout.
-        environment = os.environ | {"CARGO_TARGET_DIR": str(self.target), "DETCD_COMMIT": ""} | variables
+        environment = os.environ | {"CARGO_TARGET_DIR": str(self.target), "DETCD_COMMIT": ""} | THIN_LTO | variables
         command = ["cargo", *arguments, "--locked", "--profile", PROFILE]
         return subprocess.run(command, cwd=self.tree, env=environment, stdout=subprocess.PIPE, text=True, check=False)
