@@ -358,10 +358,11 @@ impl Reconfiguration {
             IoEvent::Called { call, caller, request } => {
                 let Some(change) = Change::of(request) else { return Ok(()) };
                 let waits = !matches!(change.action, Action::Remove | Action::Update);
-                // A request first waits for the initial corruption check, and with a token for a ReadIndex round.
+                // A request first waits for a first snapshot, the initial corruption check, or a token's confirmation.
                 let compares = self.machines[machine].config.as_ref().is_some_and(|config| config.compares_itself);
-                let is_held =
-                    matches!(caller, Caller::Token(_)) || compares && member.status.readiness == Readiness::CatchingUp;
+                let is_held = matches!(caller, Caller::Token(_))
+                    || member.status.applied == LogIndex(0)
+                    || compares && member.status.readiness == Readiness::CatchingUp;
                 let is_deferred = waits && !is_held && member.status.phase == Phase::Serving;
                 self.requested.push(change.clone());
                 let pending =
