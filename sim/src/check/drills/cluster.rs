@@ -41,7 +41,7 @@ pub(super) struct Cluster {
     pub scanned_keys_max: u64,
     /// The largest in-memory log after any step, in bytes.
     pub log_bytes_max: u64,
-    disks: Vec<Disk>,
+    pub disks: Vec<Disk>,
     now: Instant,
     inputs: VecDeque<(usize, Input)>,
     calls: u64,
@@ -212,7 +212,8 @@ impl Cluster {
     }
 
     fn send(&mut self, from: NodeId, to: NodeId, mut frame: Bytes) {
-        let place = usize::try_from(to.0 - 1).expect("few members");
+        // A member that a drill adds is never started.
+        let Some(place) = (0..self.nodes.len()).find(|place| id(*place) == to) else { return };
         match peer::decode(CLUSTER, from, to, frame.clone()) {
             Ok((_, Body::HashRequest(_))) => self.hash_requests += 1,
             Ok((_, Body::Hello(hello))) if hello.applied > 0 && self.loses_digests => return,

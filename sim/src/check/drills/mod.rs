@@ -7,10 +7,12 @@
 mod cluster;
 mod compaction;
 mod corruption;
+mod damage;
 #[cfg(test)]
 mod digests;
 mod limits;
 mod memory;
+mod validation;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -41,7 +43,7 @@ struct Drill {
     run: fn(draw: u64) -> Result<(), String>,
 }
 
-const DRILLS: [Drill; 7] = [
+const DRILLS: [Drill; 9] = [
     Drill {
         name: "corruption check",
         applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
@@ -79,6 +81,8 @@ const DRILLS: [Drill; 7] = [
         runs_permille: 50,
         run: memory::restart,
     },
+    Drill { name: "damage", applies: |_, _| true, runs_permille: 500, run: damage::drill },
+    Drill { name: "validation", applies: |_, _| true, runs_permille: 50, run: validation::drill },
 ];
 
 /// Runs the drills at the end of a simulated run. It does nothing without [`IoEvent`]s.

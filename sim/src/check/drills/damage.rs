@@ -1,0 +1,187 @@
+//! Damage to the files of a stopped member is never ignored (contract, section 7).
+//!
+//! A run only corrupts bytes, on members that a quorum can spare. Here, files are also truncated, deleted or replaced
+//! by another member's, and the member may be alone. It must refuse to start, or end up with every acknowledged write.
+//! `detcd verify` must report any loss, and save a past state that lacks little of what precedes the damage.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use detcd_core::api::{ReadRequest, Request, Response, read};
+use detcd_core::backup::inspect;
+use detcd_core::encryption::Keyring;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::wal::{MARKS_FILE, salvage};
+use detcd_core::{DiskAction, Input, Node, Phase, StoreView, Trial};
+
+use super::cluster::{Cluster, ELECTION_TICKS, TICK, between, put};
+use crate::disk::Disk;
+use crate::faults::swarm::one_of;
+use crate::weather::{below, nth, permille};
+
+/// How many kinds of damage one drill tries. The member starts on the last one that it does not refuse.
+const ATTEMPTS: u64 = 6;
+/// A flipped bit costs its record, and the next one, by which salvage finds its place again. A last one may follow.
+const RECORDS_LOST_MAX: usize = 3;
+/// The distance between the two slots of the durability watermark.
+const SLOT_STRIDE_BYTES: usize = 4096;
+
+type Files = BTreeMap<String, Vec<u8>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Damage {
+    Flipped,
+    Truncated,
+    Deleted,
+    /// The file is replaced by that of another member.
+    Foreign,
+    /// Both slots of the watermark are corrupt.
+    Unmarked,
+}
+
+/// Writes some keys, stops a member, and damages copies of its data directory.
+pub(super) fn drill(draw: u64) -> Result<(), String> {
+    let size = one_of(nth(draw, 0), &[1, 3]);
+    let mut cluster = Cluster::start(size, nth(draw, 1), |config| {
+        config.wal_segment_bytes = one_of(nth(draw, 2), &[2 << 10, 4 << 10, 32 << 10]);
+        (config.checkpoint_entries, config.checkpoint_growth_percent) = (between(nth(draw, 3), 15, 60), 0);
+    })?;
+    let (place, puts) = (between(nth(draw, 4), 0, size as u64 - 1), between(nth(draw, 5), 20, 40));
+    for number in 0..puts {
+        cluster
+            .succeed(place, Request::Put(put(&key(number), &"v".repeat(between(nth(draw, 100 + number), 1, 300)))))?;
+    }
+    cluster.input(place, Input::Stop)?;
+    cluster.wait(2 * ELECTION_TICKS)?;
+    cluster.nodes[place] = None;
+    let (intact, other) = (files_of(&cluster.disks[place]), files_of(&cluster.disks[(place + 1) % size]));
+    let mut accepted = None;
+    for attempt in 0..ATTEMPTS {
+        let Some((damage, file, files)) = damaged(&intact, &other, nth(draw, 10 + attempt)) else { continue };
+        let (disk, what) = (disk_of(&files), format!("with {file} damaged ({damage:?})"));
+        check_salvage((&intact, &files), (damage, &file), puts).map_err(|why| format!("{what}, verify {why}"))?;
+        let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
+        match Node::try_open(cluster.configs[place].clone(), &Keyring::default(), disk.listing(), &read) {
+            Trial::Halts(why) if size > 1 && damage == Damage::Flipped && file != MARKS_FILE => {
+                return Err(format!("{what}, a member that its peers can repair halts: {why}"));
+            }
+            Trial::Halts(why) if !why.to_string().contains("nothing was written") => {
+                return Err(format!("{what}, a member halts for another reason: {why}"));
+            }
+            Trial::Halts(_) => {}
+            Trial::BeginsAnew(_) if size == 1 => return Err(format!("{what}, a member discards the only copy")),
+            Trial::BeginsAnew(_) | Trial::GoesOn => accepted = Some((disk, what)),
+        }
+    }
+    let Some((disk, what)) = accepted else { return Ok(()) };
+    cluster.disks[place] = disk;
+    let is_whole = |cluster: &Cluster| {
+        cluster.nodes[place].as_ref().is_some_and(|node| node.status().phase == Phase::Serving)
+            && kept_puts(&cluster.view(place)) == Ok(puts)
+    };
+    let started = cluster.restart(place).and_then(|()| cluster.run_until(TICK * 20 * ELECTION_TICKS, is_whole));
+    started.map_err(|why| format!("{what}, {why}"))?;
+    if is_whole(&cluster) { Ok(()) } else { Err(format!("{what}, a member starts and does not get all writes back")) }
+}
+
+fn key(number: u64) -> String {
+    format!("key-{number:03}")
+}
+
+fn files_of(disk: &Disk) -> Files {
+    let files = disk.listing().files.into_iter().filter(|(file, _)| !file.ends_with(".tmp"));
+    files.map(|(file, size_bytes)| (file.clone(), disk.peek(&file, 0, size_bytes).into())).collect()
+}
+
+fn disk_of(files: &Files) -> Disk {
+    let mut disk = Disk::default();
+    for (file, bytes) in files {
+        let allocate = DiskAction::Allocate { file: file.as_str().into(), size_bytes: bytes.len() as u64 };
+        let write = DiskAction::Append { file: file.as_str().into(), offset: 0, bytes: bytes.clone().into() };
+        for action in std::iter::once(allocate).chain((!bytes.is_empty()).then_some(write)) {
+            disk.perform(action).expect("the disk has space");
+        }
+    }
+    disk
+}
+
+/// Draws some damage, and returns it with the file that it hits and the resulting files.
+fn damaged(intact: &Files, other: &Files, draw: u64) -> Option<(Damage, String, Files)> {
+    use Damage::{Deleted, Flipped, Foreign, Truncated, Unmarked};
+    let damage = one_of(nth(draw, 0), &[Flipped, Flipped, Flipped, Truncated, Deleted, Foreign, Unmarked]);
+    let first_segment = intact.keys().find(|file| file.ends_with(".wal"));
+    let is_target = |file: &&String| match damage {
+        Unmarked => *file == MARKS_FILE,
+        // The first segment determines the member's identity, which only its peers can refute.
+        Foreign => {
+            file.ends_with(".wal")
+                && Some(*file) > first_segment
+                && other.get(*file).is_some_and(|bytes| *bytes != intact[*file])
+        }
+        // The simulated disk has no holes, so the second slot could not be written to a shorter file.
+        _ => file.ends_with(".wal") || file.ends_with(".ckpt") || *file == MARKS_FILE && damage != Truncated,
+    };
+    let targets: Vec<&String> = intact.keys().filter(is_target).collect();
+    let file = (!targets.is_empty()).then(|| one_of(nth(draw, 1), &targets))?;
+    let mut files = intact.clone();
+    let bytes = files.get_mut(file).expect("it is listed");
+    let written = bytes.iter().rposition(|byte| *byte != 0)? as u64;
+    // Headers are short, and would be hit too rarely.
+    let offset: usize = between(nth(draw, 2), 0, if permille(nth(draw, 3), 200) { written.min(100) } else { written });
+    match damage {
+        Flipped => bytes[offset] ^= 1 << below(nth(draw, 4), 8),
+        Truncated => bytes.truncate(offset),
+        Deleted => drop(files.remove(file)),
+        Foreign => bytes.clone_from(&other[file]),
+        Unmarked => bytes.iter_mut().skip(8).step_by(SLOT_STRIDE_BYTES).for_each(|byte| *byte ^= 1),
+    }
+    Some((damage, file.clone(), files))
+}
+
+/// Returns how many of the drill's puts a store has. They must be the first ones, at their own revisions.
+fn kept_puts(view: &StoreView) -> Result<u64, String> {
+    let all = pb::RangeRequest { key: "key".into(), range_end: Bytes::from_static(b"\0"), ..Default::default() };
+    let Ok(Response::Range(range)) = read::execute(view, &ReadRequest::Range(all), Default::default()) else {
+        return Err("saves a store that cannot be read".into());
+    };
+    let is_put = |(number, kv): (u64, &_)| {
+        let detcd_core::proto::mvccpb::KeyValue { key: name, mod_revision, value, .. } = kv;
+        *name == key(number) && mod_revision.unsigned_abs() == number + 2 && value.iter().all(|byte| *byte == b'v')
+    };
+    let is_past = (0..).zip(&range.kvs).all(is_put);
+    if is_past { Ok(range.kvs.len() as u64) } else { Err("saves a state that never existed".into()) }
+}
+
+/// Checks what `detcd verify` reports and saves.
+fn check_salvage((intact, files): (&Files, &Files), (damage, file): (Damage, &str), puts: u64) -> Result<(), String> {
+    let (disk, keyring) = (disk_of(files), Keyring::default());
+    let found = inspect(&disk.listing(), &keyring, &|file, offset, len| Ok(disk.peek(file, offset, len)));
+    let kept = found.newest.as_ref().map_or(Ok(0), |newest| kept_puts(&newest.view))?;
+    if damage != Damage::Flipped && damage != Damage::Unmarked {
+        return Ok(());
+    }
+    let is_reported = found.damage.is_some() || found.checkpoints.iter().any(|it| it.damage.is_some());
+    if kept < puts && (!is_reported || file == MARKS_FILE) {
+        return Err(format!("saves {kept} of {puts} writes without a cause"));
+    }
+    if !file.ends_with(".wal") {
+        return Ok(());
+    }
+    let flipped_at = intact[file].iter().zip(&files[file]).position(|(old, new)| old != new).expect("a bit differs");
+    let precedes =
+        |number: &u64| intact[file][..flipped_at].windows(key(0).len()).any(|it| it == key(*number).as_bytes());
+    // The commit index of the last of them may follow the damage.
+    let due = (0..puts).rfind(precedes).unwrap_or(0).saturating_sub(1);
+    if kept < due {
+        return Err(format!("saves {kept} writes, although {due} precede the damage"));
+    }
+    let [before, after] = [disk_of(intact), disk].map(|disk| {
+        let salvaged = salvage(&disk.listing(), &keyring, &|file, offset, len| Ok(disk.peek(file, offset, len)));
+        salvaged.parts.iter().map(|part| part.entries.len()).sum::<usize>()
+    });
+    if (before.saturating_sub(RECORDS_LOST_MAX)..=before).contains(&after) {
+        Ok(())
+    } else {
+        Err(format!("finds {after} of {before} entries"))
+    }
+}
