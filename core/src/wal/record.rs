@@ -273,6 +273,20 @@ pub(super) fn two_records_at(bytes: &[u8]) -> bool {
     }
 }
 
+/// Returns the running checksums that may follow the corrupt record at the start of `bytes`: the one that it states,
+/// and, in case that is the corrupt field, those that its data gives after `before`.
+pub(super) fn checksums_after(bytes: &[u8], before: Option<u32>) -> Vec<u32> {
+    let crc_offset = FRAME_BYTES as usize + 3;
+    let stated = take_varint(bytes, &mut { crc_offset }).ok().and_then(|crc| u32::try_from(crc).ok());
+    let computed = |crc_bytes: usize| {
+        let mut at = crc_offset + crc_bytes;
+        take_key(bytes, &mut at, 0x1a).ok()?;
+        let data_bytes = usize::try_from(take_varint(bytes, &mut at).ok()?).ok()?;
+        Some(crc32c::crc32c_append(before?, bytes[at..].get(..data_bytes)?))
+    };
+    (1..=encoded_len_varint(u32::MAX.into())).filter_map(computed).chain(stated).collect()
+}
+
 /// Returns a record's data as a slice of its frame, without copying.
 pub(super) fn data_of(frame: &Bytes, data: std::ops::Range<usize>) -> Bytes {
     frame.slice(data)

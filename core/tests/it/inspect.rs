@@ -110,11 +110,14 @@ fn damage_to_a_hard_state_or_a_segment_header_costs_no_entry() {
     while let Some(length @ 1..) = segment[at..].first_chunk().map(|bytes| usize::from(u16::from_le_bytes(*bytes))) {
         // A frame has eight bytes of length, and then a record that starts with the tag of its type.
         if segment[at + 9] != ENTRY_TYPE {
-            let mut disk = whole.clone();
-            disk.get_mut(file).expect("it is there")[at + 8 + length - 1] ^= 1;
-            let found = inspected(&disk);
-            assert!(found.damage.is_some(), "record at {at}");
-            assert_eq!(found.newest.map(|newest| newest.view.revision()), Some(31), "record at {at}");
+            for (offset, bit) in (0..8 + length.next_multiple_of(8)).flat_map(|offset| [(offset, 1), (offset, 0x80)]) {
+                let mut disk = whole.clone();
+                disk.get_mut(file).expect("it is there")[at + offset] ^= bit;
+                let found = inspected(&disk);
+                assert!(found.damage.is_some(), "byte {offset} of the record at {at}");
+                let revision = found.newest.map(|newest| newest.view.revision());
+                assert_eq!(revision, Some(31), "byte {offset} of the record at {at}");
+            }
             damaged += 1;
         }
         at += 8 + length.next_multiple_of(8);

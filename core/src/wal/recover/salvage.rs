@@ -12,7 +12,7 @@ use crate::log::{Entry, HardState};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
 use super::super::payload::{decode_entry, decode_metadata};
-use super::super::record::{Frame, RecordKind, parse_frame, two_records_at};
+use super::super::record::{Frame, RecordKind, checksums_after, parse_frame, two_records_at};
 use super::super::sealed;
 use super::super::segment::{SegmentName, segments_of};
 use super::log::{LogBuilder, RecordLocation};
@@ -110,6 +110,21 @@ fn owner_of(segment: &Bytes) -> Option<(NodeId, ClusterId)> {
     }
 }
 
+/// Returns the offset of the first record after the one at `corrupt` that can be validated, and the running checksum
+/// there. `before` is the running checksum at `corrupt`, if it is known.
+fn resynchronize(bytes: &[u8], corrupt: usize, before: Option<u32>) -> Option<(usize, u32)> {
+    let candidates = checksums_after(&bytes[corrupt..], before);
+    (corrupt..bytes.len()).step_by(8).find_map(|at| {
+        let rest = &bytes[at..];
+        let Frame::Record { crc, data, frame_bytes, .. } = parse_frame(rest) else { return None };
+        let is_continued = |before: &&u32| at > corrupt && crc32c::crc32c_append(**before, &rest[data.clone()]) == crc;
+        match candidates.iter().find(is_continued) {
+            Some(before) => Some((at, *before)),
+            None => two_records_at(rest).then_some((at + frame_bytes, crc)),
+        }
+    })
+}
+
 #[derive(Default)]
 struct Search {
     keyring: Keyring,
@@ -176,13 +191,9 @@ impl Search {
                     continue;
                 }
             }
-            let Some(next) = (at..bytes.len()).step_by(8).find(|at| two_records_at(&bytes[*at..])) else { break };
+            let Some((next, crc)) = resynchronize(bytes, at, self.crc) else { break };
             self.end_part();
-            let Frame::Record { crc, frame_bytes, .. } = parse_frame(&bytes[next..]) else {
-                unreachable!("two records")
-            };
-            (self.crc, self.is_doubtful) = (Some(crc), true);
-            at = next + frame_bytes;
+            (at, self.crc, self.is_doubtful) = (next, Some(crc), true);
         }
         self.is_doubtful = false;
     }
