@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::mvcc::ReadAt;
 use super::store::Store;
-use super::txn::{SCAN_BYTES_PER_KEY, orders_values, scan_cost};
+use super::txn::{SCAN_BYTES_PER_KEY, orders_values, scan_cost, value_operand};
 use super::{Command, Put, Record, StoreView};
 use crate::contract::{ReadRequest, Response};
 use crate::key_range::KeyRange;
@@ -24,6 +24,29 @@ pub(crate) struct Footprint<'a> {
     pub(crate) kept: Vec<&'a [u8]>,
     /// The compares that may scan a whole range, or decompress a whole value, on every member.
     pub(crate) scans: Vec<&'a pb::Compare>,
+}
+
+/// Upper bounds on what earlier entries may add to the store before a write is applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Growth {
+    /// The sum of their [`Footprint::puts`].
+    pub(crate) keys: u64,
+    /// The total size of their new values.
+    pub(crate) value_bytes: u64,
+    /// The size of the largest of those values.
+    pub(crate) value_bytes_max: u64,
+}
+
+impl Growth {
+    /// Returns how many keys it may add to the cost of a compare that [`is_scan`].
+    fn scan_cost(self, compare: &pb::Compare) -> u64 {
+        if compare.range_end.is_empty() {
+            return self.value_bytes_max / SCAN_BYTES_PER_KEY;
+        }
+        let each_bytes =
+            if orders_values(compare) { self.value_bytes_max } else { value_operand(compare).len() as u64 };
+        self.keys + self.value_bytes.min(self.keys.saturating_mul(each_bytes)) / SCAN_BYTES_PER_KEY
+    }
 }
 
 impl<'a> Footprint<'a> {
@@ -70,20 +93,20 @@ impl<'a> Footprint<'a> {
         i64::try_from(bytes).unwrap_or(i64::MAX)
     }
 
-    /// Checks that the compares scan at most `keys_max` keys in total, even if `new_keys` are created in each of their
+    /// Checks that the compares scan at most `keys_max` keys in total, even if all `growth` goes into each of their
     /// ranges first. One scan of the whole store is always allowed.
     ///
     /// Returns `None` if they may scan more, and otherwise the number of keys that this check had to visit.
-    pub(crate) fn check_scans(&self, view: &StoreView, keys_max: u64, new_keys: u64) -> Option<u64> {
+    pub(crate) fn check_scans(&self, view: &StoreView, keys_max: u64, growth: Growth) -> Option<u64> {
         let scans = self.scans.len() as u64;
-        let keys = view.store.mvcc.live_keys() + new_keys;
+        let keys = view.store.mvcc.live_keys() + growth.keys;
         let keys_max = keys_max.max(keys);
-        let for_bytes = view.logical_bytes().1.unsigned_abs() / SCAN_BYTES_PER_KEY;
+        let for_bytes = (view.logical_bytes().1.unsigned_abs() + growth.value_bytes) / SCAN_BYTES_PER_KEY;
         if scans <= 1 || scans * (keys + for_bytes) <= keys_max {
             return Some(0);
         }
-        let spans = self.scans.iter().filter(|compare| !compare.range_end.is_empty()).count() as u64;
-        let keys_max = keys_max.checked_sub(spans * new_keys)?;
+        let added_keys = self.scans.iter().map(|compare| growth.scan_cost(compare)).sum();
+        let keys_max = keys_max.checked_sub(added_keys)?;
         let ranges = self.scans.iter().map(|&compare| {
             (KeyRange::new(&compare.key, &compare.range_end), move |record: &Record| scan_cost(compare, record))
         });

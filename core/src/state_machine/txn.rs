@@ -32,7 +32,8 @@ pub(super) fn scan_cost(compare: &pb::Compare, record: &Record) -> u64 {
     1 + (record.key().len() + value_bytes) as u64 / SCAN_BYTES_PER_KEY
 }
 
-fn value_operand(compare: &pb::Compare) -> &[u8] {
+/// Returns the value that a compare tests against; empty if it has none.
+pub(super) fn value_operand(compare: &pb::Compare) -> &[u8] {
     if let Some(TargetUnion::Value(value)) = &compare.target_union { value } else { &[] }
 }
 

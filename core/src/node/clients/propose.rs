@@ -16,7 +16,7 @@ use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::MemberChange;
-use crate::state_machine::footprint::Footprint;
+use crate::state_machine::footprint::{Footprint, Growth};
 use crate::time::Instant;
 use crate::types::CallId;
 
@@ -66,7 +66,7 @@ impl Clients {
         if footprint.scans.len() > 1 && !self.may_count(ctx) {
             return self.uncounted.push_back((call, request));
         }
-        let counted_keys = footprint.check_scans(store.state.as_view(), ctx.config.scan_keys_max, 0);
+        let counted_keys = footprint.check_scans(store.state.as_view(), ctx.config.scan_keys_max, Growth::default());
         self.counted_keys = self.counted_keys.saturating_add(counted_keys.unwrap_or(ctx.config.scan_keys_max));
         if counted_keys.is_none() {
             return self.reply(call, Err(Status::TooManyOps), out);

@@ -12,7 +12,7 @@ use crate::config::NodeConfig;
 use crate::log::EntryKind;
 use crate::node::log::ProposeError;
 use crate::proto::etcdserverpb::AuthChange;
-use crate::state_machine::footprint::{Footprint, for_each_attached_lease};
+use crate::state_machine::footprint::{Footprint, Growth, for_each_attached_lease};
 use crate::state_machine::{Command, StoreView};
 use crate::types::{LeaseId, LogIndex, Term};
 
@@ -139,8 +139,7 @@ impl InFlight {
         if delay.is_some_and(|delay| delay == Delay::EarlierTerm || footprint.scans.len() > 1) {
             return Err(ProposeError::Later);
         }
-        let new_keys = self.all().map(|entry| entry.puts).sum();
-        let counted_keys = footprint.check_scans(view, config.scan_keys_max, new_keys);
+        let counted_keys = footprint.check_scans(view, config.scan_keys_max, self.growth());
         self.step_keys = self.step_keys.saturating_add(counted_keys.unwrap_or(config.scan_keys_max));
         let counted_keys = counted_keys.ok_or(ProposeError::Busy)?;
         let largest_bytes = self.all().map(|entry| entry.data_bytes).max().unwrap_or(0);
@@ -149,6 +148,15 @@ impl InFlight {
             return Err(ProposeError::Busy);
         }
         Ok(Admitted { kept_bytes, counted_keys, ..admitted })
+    }
+
+    /// Returns what the puts in flight may add to a scan. A value that is kept is no longer than it was.
+    fn growth(&self) -> Growth {
+        self.all().filter(|entry| entry.puts > 0).fold(Growth::default(), |growth, entry| Growth {
+            keys: growth.keys + entry.puts,
+            value_bytes: growth.value_bytes + entry.data_bytes,
+            value_bytes_max: growth.value_bytes_max.max(entry.data_bytes),
+        })
     }
 
     /// Returns whether `kept_bytes` more of existing values may be in flight. The first such entry is admitted whatever

@@ -3,7 +3,7 @@
 use super::*;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::state_machine::footprint::{Footprint, long_read};
+use crate::state_machine::footprint::{Footprint, Growth, long_read};
 
 /// Returns a store with ten values of 100 KiB.
 fn with_large_values() -> StateMachine {
@@ -32,7 +32,10 @@ fn only_a_compare_that_orders_values_pays_for_their_whole_length() {
             target_union: Some(TargetUnion::Value(bytes("a"))),
         };
         let (mut machine, command) = (with_large_values(), txn(vec![compare; 2], Vec::new()));
-        assert_eq!(Footprint::of(&command).check_scans(&machine.view(), 1_000, 0).is_some(), is_admitted);
+        assert_eq!(
+            Footprint::of(&command).check_scans(&machine.view(), 1_000, Growth::default()).is_some(),
+            is_admitted
+        );
         assert_eq!((1..100).find(|_| machine.prepare(&command, 200).is_last), Some(slices));
         let applied = machine.apply(machine.applied().next(), &command);
         assert!(matches!(applied.result, Ok(Response::Txn(response)) if response.succeeded));
@@ -52,7 +55,8 @@ fn compares_that_order_the_value_of_a_single_key_count_against_the_scan_limit() 
             target_union: Some(TargetUnion::Value(bytes("a"))),
         };
         let inner = Op::RequestTxn(pb::TxnRequest { compare: vec![compare; 3], ..Default::default() });
-        Footprint::of(&txn(Vec::new(), vec![inner; nested])).check_scans(&view, 1_000, new_keys).is_some()
+        let growth = Growth { keys: new_keys, ..Growth::default() };
+        Footprint::of(&txn(Vec::new(), vec![inner; nested])).check_scans(&view, 1_000, growth).is_some()
     };
     assert!(is_admitted(CompareResult::Greater, 3, 0));
     assert!(is_admitted(CompareResult::Greater, 3, 500), "new keys do not lengthen the scan of a single key");

@@ -72,6 +72,34 @@ fn compares_may_scan_up_to_the_limit_or_the_whole_store_once() {
     }
 }
 
+/// Contract, section 1.1 Scans.
+#[test]
+fn values_in_flight_count_against_the_scan_limit() {
+    use pb::compare::{CompareResult, CompareTarget, TargetUnion};
+
+    let rejected = Err(Status::TooManyRequests);
+    for (result, range_end, operand_bytes, compares, expected) in [
+        (CompareResult::Greater, "", 1, 20, rejected),
+        (CompareResult::Less, "l", 1, 20, rejected),
+        (CompareResult::Equal, "l", 60_000, 20, rejected),
+        (CompareResult::Greater, "", 1, 5, Ok(())),
+        (CompareResult::NotEqual, "l", 1, 20, Ok(())),
+    ] {
+        let (mut cluster, leader) = with_keys(1, 1, |config| config.scan_keys_max = 1_000);
+        cluster.sync_ms = 10;
+        let compare = pb::Compare {
+            result: result.into(),
+            target: CompareTarget::Value.into(),
+            key: "k0".into(),
+            range_end: range_end.into(),
+            target_union: Some(TargetUnion::Value("a".repeat(operand_bytes).into())),
+        };
+        cluster.call(leader, put("k0", &"v".repeat(100_000)));
+        let answer = cluster.ask(leader, txn(vec![compare; compares], [put_op("other", false)]));
+        assert_eq!(answer.map(drop), expected, "{compares} times {result:?} up to {range_end:?}");
+    }
+}
+
 #[test]
 fn a_value_that_several_branches_keep_counts_once() {
     let (mut cluster, leader) = with_keys(1, 10_000, |config| config.quota_bytes = 25_000);
