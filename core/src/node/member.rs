@@ -610,9 +610,8 @@ impl Member {
     /// 3. `observe_soft_state` follows it, because applying a membership change can make a leader step down. It
     ///    precedes proposals and lease operations, which must not use the state of a former leadership.
     /// 4. `release_deferred`, `queue_uncounted`, `enforce_quota` and `advance_sweep` queue proposals, so they precede
-    ///    `propose_waiting` and `forward_waiting`. `propose_held` goes first, so that held proposals are appended
-    ///    before newer ones.
-    /// 5. `append_proposed` follows both `propose_*` calls, so that their proposals form one batch.
+    ///    `propose_all` and `forward_waiting`.
+    /// 5. `append_proposed` follows `propose_all`, so that its proposals form one batch.
     /// 6. `reply_keep_alives` follows `advance_reads`, which produces the leader's keepalive results.
     ///
     /// This function is not inlined. Inside the loop of `settle`, the compiler would hoist the address computations of
@@ -644,8 +643,7 @@ impl Member {
         store.advance_sweep(ctx, clients, log, out);
         store.advance_hashes(ctx, clients, log, out);
         clients.answer_swept(store, out);
-        clients.propose_held(ctx, log, store, peers, out);
-        clients.propose_waiting(ctx, log, store, peers, out);
+        clients.propose_all(ctx, log, store, peers, out);
         log.append_proposed(ctx);
         clients.forward_waiting(ctx, log, store, peers, out);
         clients.advance_reads(ctx, log, store, out);

@@ -204,6 +204,7 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let Forwarded { peer, asked, proposal, delay, .. } = &forwarded;
+        let step_keys = log.in_flight.step_keys;
         let taken = if !log.leads_in(ctx, Term(asked.term)) {
             Err(ProposeError::NotLeader)
         } else if log.consensus.is_transferring_leadership() {
@@ -216,6 +217,7 @@ impl Clients {
         } else {
             log.try_propose(ctx, store.state.as_view(), proposal.data.clone())
         };
+        self.has_own_turn |= log.in_flight.step_keys > step_keys;
         match taken {
             Ok(()) => {}
             Err(ProposeError::Later) => {
@@ -231,7 +233,7 @@ impl Clients {
     /// then because a rejection is final. Membership changes are also held, until the previous change is applied.
     ///
     /// A proposal whose call has timed out is dropped, like a local one. Nothing else bounds their number.
-    pub(crate) fn propose_held(
+    pub(super) fn propose_held(
         &mut self,
         ctx: &NodeContext,
         log: &mut Log,

@@ -36,7 +36,7 @@ impl InternalProposal {
 
 impl Clients {
     /// Checks a write against the quota and the scan limit, encodes it as an entry, and queues it. Later in the step,
-    /// `Member::settle_round` passes it to `propose_waiting` on a leader or `forward_waiting` on a follower.
+    /// `Member::settle_round` passes it to `propose_all` on a leader or `forward_waiting` on a follower.
     ///
     /// Values that do not follow from the replicated state, such as a new lease's ID, are chosen here and stored in the
     /// entry.
@@ -123,8 +123,9 @@ impl Clients {
         self.proposals.insert(sequence, call, data);
     }
 
-    /// Proposes all queued proposals to Raft, if this member is the leader and is not transferring leadership.
-    pub(crate) fn propose_waiting(
+    /// Proposes the held proposals and then this member's own, which are usually newer. At the scan limit the two take
+    /// turns, because whichever goes first may use up the limit every time.
+    pub(crate) fn propose_all(
         &mut self,
         ctx: &NodeContext,
         log: &mut Log,
@@ -132,10 +133,21 @@ impl Clients {
         peers: &Peers,
         out: &mut Outputs,
     ) {
+        if self.has_own_turn {
+            self.propose_waiting(ctx, log, store, peers, out);
+            self.propose_held(ctx, log, store, peers, out);
+        } else {
+            self.propose_held(ctx, log, store, peers, out);
+            self.propose_waiting(ctx, log, store, peers, out);
+        }
+    }
+
+    /// Proposes all queued proposals to Raft, if this member is the leader and is not transferring leadership.
+    fn propose_waiting(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, peers: &Peers, out: &mut Outputs) {
         if self.proposals.none_waiting() || !log.consensus.is_leader() || log.consensus.is_transferring_leadership() {
             return;
         }
-        let term = log.consensus.soft_state().term;
+        let (term, step_keys) = (log.consensus.soft_state().term, log.in_flight.step_keys);
         for sequence in self.proposals.all_waiting() {
             let proposal = self.proposals.get(sequence).expect("listed");
             if proposal.delay.is_some() && proposal.delay == log.admission_delay(ctx, store.state.as_view()) {
@@ -159,6 +171,7 @@ impl Clients {
                 Err(ProposeError::Busy) => self.refuse_proposal(sequence, Status::TooManyRequests, out),
             }
         }
+        self.has_own_turn &= log.in_flight.step_keys == step_keys;
     }
 
     /// Drops a proposal that was definitely not appended, and fails its call with `status`.

@@ -188,6 +188,30 @@ fn the_transactions_that_waited_for_an_alarm_are_not_counted_in_one_step() {
 }
 
 #[test]
+fn the_transactions_of_the_leader_and_of_a_follower_take_turns_at_the_scan_limit() {
+    for (busy, other) in [(0, 1), (1, 0)] {
+        let (mut cluster, leader) = with_keys(50, 1, |config| config.scan_keys_max = 100);
+        cluster.ask(leader, put("other", "v")).expect("the put commits");
+        cluster.sync_ms = 10;
+        let result = pb::compare::CompareResult::Greater.into();
+        let all = pb::Compare { key: "k".into(), range_end: "l".into(), result, ..Default::default() };
+        // Each one reaches the scan limit, so the leader admits one per fsync.
+        let request = txn(vec![all; 2], [put_op("other", false)]);
+        let (mut pending, mut call) = (Vec::new(), None);
+        for ms in 0..1_000 {
+            pending.retain(|call| !cluster.answers.contains_key(call));
+            pending.resize_with(4, || cluster.call((leader + busy) % 3, request.clone()));
+            if ms == 100 {
+                call = Some(cluster.call((leader + other) % 3, request.clone()));
+            }
+            cluster.run_ms(1);
+        }
+        let answer = call.and_then(|call| cluster.answers.remove(&call));
+        assert_eq!(answer.map(|answer| answer.map(drop)), Some(Ok(())), "four clients at distance {busy} starve it");
+    }
+}
+
+#[test]
 fn a_held_transaction_outlasts_a_failed_transfer_that_a_held_removal_starts() {
     let (mut cluster, leader) = with_keys(50, 1, |config| config.scan_keys_max = 100);
     cluster.ask(leader, put("other", "v")).expect("the put commits");
