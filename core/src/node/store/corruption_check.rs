@@ -115,7 +115,7 @@ impl HashRound {
     }
 
     /// Requests the hashes of the `members` that have not replied, again after each `retry`. Returns whether to keep
-    /// waiting for them.
+    /// waiting for them. This member's own hash has no timeout, because nothing can be compared without it.
     fn poll_members(
         &mut self,
         ctx: &NodeContext,
@@ -124,7 +124,7 @@ impl HashRound {
         out: &mut Outputs,
     ) -> bool {
         let silent: Vec<NodeId> = members.filter(|member| !self.replies.contains_key(member)).collect();
-        if silent.is_empty() || ctx.now >= self.until {
+        if silent.is_empty() || ctx.now >= self.until && !silent.contains(&ctx.config.node_id) {
             return false;
         }
         if ctx.now >= self.ask_at {

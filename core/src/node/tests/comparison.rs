@@ -203,6 +203,33 @@ fn the_initial_check_repeats_a_request_that_was_lost() {
     assert!(matches!(cluster.halted[starts], Some(HaltReason::Inconsistent { .. })), "{:?}", cluster.halted[starts]);
 }
 
+/// Contract, section 1.5 CORRUPT: the timeout is for unresponsive peers.
+#[test]
+fn the_initial_check_waits_for_the_members_own_hash() {
+    for differs in [false, true] {
+        let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
+        let leader = cluster.leader();
+        let [starts, other] = [1, 2].map(|next| (leader + next) % 3);
+        cluster.ask(leader, put("k")).expect("put");
+        cluster.kill(starts);
+        if differs {
+            [other, leader].into_iter().for_each(|at| spoil(&mut cluster, at, "k"));
+        }
+        cluster.holds_hashes = true;
+        cluster.open(starts);
+        for _ in 0..100 {
+            cluster.run_ms(100);
+            let of_peers: Vec<_> = cluster.hashing.extract_if(.., |(at, _)| *at != starts).collect();
+            of_peers.into_iter().for_each(|(at, work)| cluster.input(at, work.execute()));
+        }
+        let call = cluster.call(starts, read("k"));
+        cluster.release_hashes();
+        cluster.run_ms(1_000);
+        assert_eq!(matches!(cluster.halted[starts], Some(HaltReason::Inconsistent { .. })), differs);
+        assert_eq!(matches!(cluster.answers.get(&call), Some(Ok(_))), !differs);
+    }
+}
+
 /// Contract, section 1.5 CORRUPT. The response to a write comes from the member's own data, too.
 #[test]
 fn a_write_waits_for_the_initial_check() {
