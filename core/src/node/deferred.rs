@@ -71,6 +71,11 @@ impl DeferredQueue {
         self.is_past_barrier && !self.is_compared
     }
 
+    /// Returns whether the initial corruption check has passed or is disabled.
+    pub(crate) fn is_compared(&self) -> bool {
+        self.is_compared
+    }
+
     /// Records that the initial corruption check has passed.
     pub(crate) fn set_compared(&mut self) {
         self.is_compared = true;

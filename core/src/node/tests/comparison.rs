@@ -282,6 +282,33 @@ fn a_member_that_starts_while_another_one_is_silent_waits_for_it_only_so_long() 
     assert!(cluster.ask(starts, read("k")).is_ok());
 }
 
+/// Contract, section 1.5 CORRUPT: the initial check waits 5 s plus two election timeouts for unresponsive peers.
+#[test]
+fn a_periodic_check_does_not_prolong_the_initial_check_of_a_leader() {
+    let mut cluster = Cluster::new(3, |config| {
+        compares_history(config);
+        (config.compares_itself, config.apply_slice_keys) = (true, 1);
+    });
+    let leader = cluster.leader();
+    for n in 0..600 {
+        cluster.call(leader, put(&format!("k{n}")));
+    }
+    cluster.run_ms(2_000);
+    // Only the leader has this deletion, so it is elected again, and then takes 600 ms to apply it.
+    (0..3).filter(|at| *at != leader).for_each(|at| cluster.kill(at));
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    cluster.call(leader, Request::DeleteRange(all));
+    cluster.run_ms(50);
+    cluster.kill(leader);
+    cluster.holds_hashes = true;
+    [leader, (leader + 1) % 3].into_iter().for_each(|at| cluster.open(at));
+    assert_eq!(cluster.leader(), leader);
+    cluster.run_ms(1_000);
+    cluster.release_hashes();
+    cluster.run_ms(7_000);
+    assert_eq!(cluster.ask(leader, read("k")).err(), None);
+}
+
 #[test]
 fn who_has_the_same_keys_and_another_state_is_told_of() {
     let mut cluster = Cluster::new(3, |_| {});
