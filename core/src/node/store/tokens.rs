@@ -1,4 +1,5 @@
-//! Expiry of simple tokens: a token expires after no member has seen it for `token_ttl`, or up to a third longer.
+//! Expiry of simple tokens: a token expires after no member has seen it for `token_ttl`. That may take longer by up
+//! to a third plus five heartbeat intervals, because the checks run on ticks.
 //!
 //! Each member periodically proposes the list of tokens that clients have used on it. Each also samples its applied
 //! index over time, so that a leader change does not extend any token. The leader proposes the expiry of idle tokens.
