@@ -74,7 +74,9 @@ impl Salvaged {
         let follow = |(at, part): (usize, &'_ LogPart)| {
             let skipped = usize::try_from((index.0 + 1).checked_sub(part.first_index.0)?).ok()?;
             let last = skipped.checked_sub(1).and_then(|at| part.entries.get(at));
-            let is_same = last.is_none_or(|entry| entry.term == term);
+            // Terms never decrease along a log, so an entry of an earlier term is one that a snapshot has replaced.
+            let is_stale = part.entries.get(skipped).is_some_and(|next| next.term < term);
+            let is_same = last.is_none_or(|entry| entry.term == term) && !is_stale;
             let is_end = at + 1 == self.parts.len();
             let known = part.hard_state.commit.0.saturating_sub(index.0);
             let count = part.entries.len().checked_sub(skipped)?;
@@ -114,7 +116,12 @@ fn owner_of(segment: &Bytes) -> Option<(NodeId, ClusterId)> {
 /// there. `before` is the running checksum at `corrupt`, if it is known.
 fn resynchronize(bytes: &[u8], corrupt: usize, before: Option<u32>) -> Option<(usize, u32)> {
     let candidates = checksums_after(&bytes[corrupt..], before);
-    (corrupt..bytes.len()).step_by(8).find_map(|at| {
+    // A well-formed frame states its length twice, so what it encloses is data, even if it looks like records.
+    let end = match parse_frame(&bytes[corrupt..]) {
+        Frame::Record { frame_bytes, .. } => corrupt + frame_bytes,
+        _ => corrupt + 8,
+    };
+    std::iter::once(corrupt).chain((end..bytes.len()).step_by(8)).find_map(|at| {
         let rest = &bytes[at..];
         let Frame::Record { crc, data, frame_bytes, .. } = parse_frame(rest) else { return None };
         let is_continued = |before: &&u32| at > corrupt && crc32c::crc32c_append(**before, &rest[data.clone()]) == crc;

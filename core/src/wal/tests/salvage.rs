@@ -78,6 +78,36 @@ fn adjacent_parts_are_joined_only_if_the_damage_cannot_hide_an_overwrite() {
 }
 
 #[test]
+fn entries_that_a_snapshot_has_replaced_do_not_continue_from_it() {
+    let mut life = Life::fresh(&small_config());
+    life.append(&[entry(1, 1, b"a"), entry(2, 2, b"damaged"), entry(2, 3, b"replaced")]);
+    life.writer.append([], Some(HardState { term: Term(3), vote: NodeId(0), commit: LogIndex(2) }), Some(mark(3, 2)));
+    life.settle();
+    let segment = life.segments().remove(0);
+    let mut disk = life.stop();
+    let place = disk.content(&segment).windows(7).position(|bytes| bytes == b"damaged");
+    disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
+    assert_eq!(found(&disk).entries_after(LogIndex(2), Term(3)), []);
+}
+
+#[test]
+fn the_copy_of_a_log_in_the_last_value_is_not_taken_for_the_log() {
+    let config = WalConfig { segment_bytes: 64 << 10, record_bytes_max: 8 << 10, ..small_config() };
+    let copied: Vec<Entry> = (1..=6).map(|index| entry(1, index, b"never written here")).collect();
+    let (other, segments) = stopped(&config, &copied);
+    for shift in 0..8 {
+        let value = [&vec![7; shift][..], &other.content(&segments[0])[..1024], b"damaged"].concat();
+        let entries = [entry(1, 1, b"a"), entry(1, 2, b"b"), entry(1, 3, &value)];
+        let mut life = Life::fresh(&config);
+        life.append(&entries);
+        let mut disk = life.stop();
+        let place = disk.content(&segments[0]).windows(7).position(|bytes| bytes == b"damaged");
+        disk.rot(&segments[0], place.expect("it is in the first segment") as u64, 1);
+        assert_eq!(found(&disk).entries_after(LogIndex(0), Term(0)), &entries[..2]);
+    }
+}
+
+#[test]
 fn a_segment_of_another_log_is_left_out() {
     let config = small_config();
     let entries = |data: u8| -> Vec<Entry> { (1..=40).map(|index| entry(1, index, &[data; 90])).collect() };
