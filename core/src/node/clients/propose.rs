@@ -161,7 +161,8 @@ impl Clients {
             };
             match taken {
                 Ok(()) => self.proposals.set_state(sequence, ProposalState::Appended { term }),
-                Err(ProposeError::Later) if changes_members => {}
+                // A stopping leader leaves membership changes to its successor, but still proposes its other writes.
+                Err(ProposeError::Later | ProposeError::NotLeader) if changes_members => {}
                 Err(ProposeError::Later) => {
                     self.proposals.set_delay(sequence, log.admission_delay(ctx, store.state.as_view()));
                 }

@@ -387,6 +387,30 @@ fn a_leader_that_stops_hands_leadership_on_first() {
     assert_eq!(cluster.node(leader).status().role, Role::Follower);
 }
 
+/// Contract, section 4: a member that is told to stop finishes its open calls.
+#[test]
+fn a_membership_change_holds_up_no_write_on_a_stopping_leader() {
+    for has_change in [false, true] {
+        let mut cluster = Cluster::new(3, |_| {});
+        let leader = cluster.leader();
+        cluster.ask(leader, put("k", "old")).expect("the put commits");
+        cluster.filter(|kind| usize::from(kind != "timeout-now"));
+        cluster.input(leader, Input::HandOn);
+        if has_change {
+            let learner = pb::MemberAddRequest { peer_ur_ls: vec!["http://new:2380".into()], is_learner: true, id: 4 };
+            cluster.call(leader, Request::MemberAdd(learner));
+        }
+        let call = cluster.call(leader, put("k", "new"));
+        cluster.run_ms(50);
+        assert!(!cluster.answers.contains_key(&call), "the put waits for the transfer");
+        cluster.input(leader, Input::Stop);
+        cluster.run_ms(3_000);
+        assert!(cluster.stopped[leader]);
+        let answer = cluster.answers.remove(&call).map(|answer| answer.map(drop));
+        assert_eq!(answer, Some(Ok(())), "behind a membership change: {has_change}");
+    }
+}
+
 /// The first entry of the successor reaches it before it stops.
 #[test]
 fn a_leader_that_handed_on_and_stopped_can_be_read_alone() {
