@@ -36,6 +36,7 @@ const UNMET: &[(&str, &str)] = &[
     ("Simple tokens", "tests/it/security is about them"),
     ("JWTs after a password change", "as before"),
     ("Lock waiter with an invalid token", "as before"),
+    ("Forwarded keepalives", "it takes a follower that lags behind a change of users or roles"),
     ("Empty transactions", "tests/etcdctl compares servers with users"),
     ("Certificates without a common name", "as before"),
     ("Order of checks", "as before"),
