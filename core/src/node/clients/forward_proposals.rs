@@ -209,7 +209,7 @@ impl Clients {
             Err(ProposeError::NotLeader)
         } else if log.consensus.is_transferring_leadership() {
             // A held removal of this member has just started the transfer, which may fail.
-            Err(ProposeError::Later)
+            return self.held.push(forwarded);
         } else if proposal.changes_members {
             self.try_change(ctx, log, store, peers, (&proposal.data, !proposal.is_lenient))
         } else if delay.is_some() && *delay == log.admission_delay(ctx, store.state.as_view()) {
