@@ -3,6 +3,7 @@
 //! * `HashKV` is the CRC-32C of the records up to its revision, in etcd's storage format (contract, section 1.5).
 //! * The size of the store, which is `dbSize` and counts against the quota, is that of the records that compaction
 //!   keeps. It may be larger only while compacted records are being removed.
+//! * The versions of a key, which the console lists, are those that a read or a watch can still see.
 //! * The state digest, which a member updates with each entry, equals one that is computed from scratch.
 //!
 //! Each check reads the whole history, so they are sampled: their total cost is proportional to what was written. The
@@ -139,6 +140,29 @@ impl Contents {
         Err(format!("HashKV of revision {revision}, compacted at {compacted}, is {hash:08x} instead of {expected:08x}"))
     }
 
+    /// Checks the versions of the key that was written at the compacted revision, or else last.
+    fn check_versions(&self, view: &StoreView) -> Result<(), String> {
+        let (revision, compacted) = (view.revision(), view.compacted());
+        let Some(Record { kv: KeyValue { key, .. }, .. }) =
+            self.records_until(if compacted > 1 { compacted } else { revision }).next()
+        else {
+            return Ok(());
+        };
+        let mut expected = Vec::new();
+        for Record { kv, is_tombstone, .. } in self.records_until(revision).filter(|record| record.kv.key == key) {
+            expected.extend((!is_tombstone || kv.mod_revision >= compacted).then_some(kv.mod_revision));
+            if kv.mod_revision <= compacted {
+                break;
+            }
+        }
+        let listed: Vec<Revision> = view.versions(key).map(|record| record.at().revision).collect();
+        let [listed, expected] = [listed, expected].map(BTreeSet::from_iter);
+        match listed.symmetric_difference(&expected).next() {
+            Some(wrong) => Err(format!("lists the versions of a key wrongly at revision {wrong}")),
+            None => Ok(()),
+        }
+    }
+
     fn check_store(&mut self, view: &StoreView) -> Result<(), String> {
         let (revision, compacted) = (view.revision(), view.compacted());
         if !self.knows(revision) || !spend(&mut self.store_reads, self.records, STORE_READS) {
@@ -155,6 +179,7 @@ impl Contents {
         if all_bytes < kept || all_bytes > kept && !view.is_sweeping() {
             return Err(format!("has {all_bytes} bytes in revisions {compacted} to {revision} instead of {kept}"));
         }
+        self.check_versions(view)?;
         match catch_unwind(AssertUnwindSafe(|| view.recompute_digest())) {
             Ok(digest) if digest == view.digest() => Ok(()),
             Ok(_) => Err(format!("has a digest at index {} that is not that of its state", view.applied())),

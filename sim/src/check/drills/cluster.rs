@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::api::{Request, Response, Status, read};
+use detcd_core::api::{Caller, Request, Response, Status, read};
+use detcd_core::effect::HashWork;
 use detcd_core::peer::{self, Body};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{CallId, ClusterId, NodeId};
@@ -30,7 +31,15 @@ pub(super) struct Cluster {
     pub nodes: Vec<Option<Node>>,
     /// The member that was elected first.
     pub leader: usize,
+    /// Who makes the requests.
+    pub caller: Caller,
     pub damage: Vec<u8>,
+    /// The member to which the network loses all entries.
+    pub lagging: Option<usize>,
+    /// Whether hashes are computed only when their member calls them urgent, as a busy server nearly does.
+    pub defers_hashes: bool,
+    /// The hashes that are deferred, each with its member.
+    pub hashes: Vec<(usize, HashWork)>,
     /// Whether the network loses the state digests that the leader sends.
     pub loses_digests: bool,
     /// The member that may exit because it fails the initial corruption check.
@@ -116,13 +125,24 @@ impl Cluster {
         alarms.iter().filter(|alarm| alarm.alarm == i32::from(kind)).map(|alarm| alarm.member_id).collect()
     }
 
+    /// Queues a request for a member. Only the response to the last request is kept.
+    pub fn call(&mut self, place: usize, request: Request) {
+        (self.calls, self.answer) = (self.calls + 1, None);
+        let (call, deadline) = (CallId(self.calls), self.now + self.configs[place].request_timeout());
+        self.inputs.push_back((place, Input::CallBy { caller: self.caller.clone(), call, deadline, request }));
+    }
+
     /// Sends a request to a member, and runs the cluster until the response arrives.
     pub fn ask(&mut self, place: usize, request: Request) -> Result<Result<Response, Status>, String> {
-        self.calls += 1;
-        let (call, name, timeout) = (CallId(self.calls), request.name(), self.configs[place].request_timeout());
-        self.inputs.push_back((place, Input::Call { call, deadline: self.now + timeout, request }));
-        self.run_until(timeout, |cluster| cluster.answer.is_some())?;
-        self.answer.take().ok_or_else(|| format!("a {name} request gets no response"))
+        let name = request.name();
+        self.call(place, request);
+        self.answer().map_err(|why| format!("after a {name} request, {why}"))
+    }
+
+    /// Runs the cluster until the response to the last request arrives.
+    pub fn answer(&mut self) -> Result<Result<Response, Status>, String> {
+        self.run_until(self.configs[0].request_timeout(), |cluster| cluster.answer.is_some())?;
+        self.answer.take().ok_or_else(|| "no response arrives".into())
     }
 
     /// Passes an input to a member, and runs the cluster for two heartbeat intervals.
@@ -150,6 +170,20 @@ impl Cluster {
     /// Runs the cluster for so many heartbeat intervals.
     pub fn wait(&mut self, ticks: u32) -> Result<(), String> {
         self.run_until(TICK * ticks, |_| false)
+    }
+
+    /// Runs `idle`, and checks that the members propose at most `entries_max` entries of their own meanwhile.
+    pub fn expect_quiet(
+        &mut self,
+        entries_max: u64,
+        idle: impl FnOnce(&mut Cluster) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let before = self.view(self.leader).applied();
+        idle(self)?;
+        match self.view(self.leader).applied().0 - before.0 {
+            entries if entries > entries_max => Err(format!("the members propose {entries} entries without a need")),
+            _ => Ok(()),
+        }
     }
 
     /// Runs the cluster until `is_done` holds with no input pending, or for `timeout`.
@@ -186,6 +220,7 @@ impl Cluster {
         self.scanned_keys_max = self.scanned_keys_max.max(scanned.sum());
         for effect in out.effects.drain(..) {
             match effect {
+                Effect::Send { to, kind: "append", .. } if self.lagging.is_some_and(|place| id(place) == to) => {}
                 Effect::Send { to, frame, .. } => self.send(id(place), to, frame),
                 Effect::Disk { op, action } => {
                     let result = self.disks[place].perform(action);
@@ -196,11 +231,11 @@ impl Cluster {
                 {
                     return Err("a member rejects a write for lack of space before it has applied NOSPACE".into());
                 }
-                Effect::Reply { result, .. } => self.answer = Some(result),
-                Effect::Read { request, view, header, .. } => {
+                Effect::Reply { call, result } if call.0 == self.calls => self.answer = Some(result),
+                Effect::Read { call, request, view, header } if call.0 == self.calls => {
                     self.answer = Some(read::execute(&view, &request, header))
                 }
-                Effect::Hash(work) => self.inputs.push_back((place, work.execute())),
+                Effect::Hash(work) => self.hashes.push((place, work)),
                 Effect::Halt(HaltReason::Inconsistent { .. }) if self.may_exit == Some(place) => {
                     self.nodes[place] = None
                 }
@@ -208,6 +243,9 @@ impl Cluster {
                 _ => {}
             }
         }
+        let is_due = !self.defers_hashes || self.nodes[place].as_ref().is_some_and(Node::is_hash_urgent);
+        let due = self.hashes.extract_if(.., |(owner, _)| is_due && *owner == place);
+        self.inputs.extend(due.map(|(_, work)| (place, work.execute())));
         Ok(())
     }
 

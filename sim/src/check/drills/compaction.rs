@@ -52,6 +52,7 @@ pub(super) fn physical(draw: u64) -> Result<(), String> {
     let mut cluster = Cluster::start(2, nth(draw, 1), |config| config.sweep_records = sweep_records)?;
     let place = between(nth(draw, 2), 0, 1);
     let mut hashes = Vec::new();
+    cluster.defers_hashes = true;
     for round in 0..HASHES_KEPT + 2 {
         // More records than the next few entries remove in passing.
         let keys = if round < 2 { 100 } else { 1 };
@@ -71,7 +72,11 @@ pub(super) fn physical(draw: u64) -> Result<(), String> {
             return Err(format!("HashKV of revision {revision} changes when that revision is compacted"));
         }
     }
-    Ok(())
+    cluster.succeed(place, Request::Put(put("k", "")))?;
+    let revision = cluster.view(place).revision();
+    cluster.succeed(place, Request::Compact(pb::CompactionRequest { revision, physical: false }))?;
+    let is_deferred = cluster.hashes.iter().any(|(owner, _)| *owner == place);
+    if is_deferred { Ok(()) } else { Err("the hash of a compaction is urgent although nothing waits for it".into()) }
 }
 
 fn hash_kv(cluster: &mut Cluster, place: usize, revision: Revision) -> Result<pb::HashKvResponse, String> {

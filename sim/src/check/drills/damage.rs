@@ -12,9 +12,9 @@ use detcd_core::backup::inspect;
 use detcd_core::encryption::Keyring;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::wal::{MARKS_FILE, salvage};
-use detcd_core::{DiskAction, Input, Node, Phase, StoreView, Trial};
+use detcd_core::{DiskAction, HaltReason, Input, Node, Phase, StoreView, Trial};
 
-use super::cluster::{Cluster, ELECTION_TICKS, TICK, between, put};
+use super::cluster::{Cluster, ELECTION_TICKS, TICK, between, id, put};
 use crate::disk::Disk;
 use crate::faults::swarm::one_of;
 use crate::weather::{below, nth, permille};
@@ -55,6 +55,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     cluster.wait(2 * ELECTION_TICKS)?;
     cluster.nodes[place] = None;
     let (intact, other) = (files_of(&cluster.disks[place]), files_of(&cluster.disks[(place + 1) % size]));
+    check_foreign(&cluster, place)?;
     let mut accepted = None;
     for attempt in 0..ATTEMPTS {
         let Some((damage, file, files)) = damaged(&intact, &other, nth(draw, 10 + attempt)) else { continue };
@@ -82,6 +83,19 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     let started = cluster.restart(place).and_then(|()| cluster.run_until(TICK * 20 * ELECTION_TICKS, is_whole));
     started.map_err(|why| format!("{what}, {why}"))?;
     if is_whole(&cluster) { Ok(()) } else { Err(format!("{what}, a member starts and does not get all writes back")) }
+}
+
+/// Checks that a member refuses the intact data directory of another member.
+fn check_foreign(cluster: &Cluster, place: usize) -> Result<(), String> {
+    let disk = &cluster.disks[place];
+    for (other, config) in cluster.configs.iter().enumerate().filter(|(other, _)| *other != place) {
+        let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
+        let trial = Node::try_open(config.clone(), &Keyring::default(), disk.listing(), &read);
+        if !matches!(trial, Trial::Halts(HaltReason::Foreign { .. })) {
+            return Err(format!("member {} accepts the data directory of member {}", id(other).0, id(place).0));
+        }
+    }
+    Ok(())
 }
 
 fn key(number: u64) -> String {

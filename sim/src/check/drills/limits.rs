@@ -45,7 +45,11 @@ pub(super) fn quota(draw: u64) -> Result<(), String> {
             Request::Txn(txn([keep, put_of_size(bytes - 2 * PUT_BYTES - 1 - kept_bytes)].map(Op::RequestPut)))
         }
     };
-    cluster.fail(limited, costing(room(&cluster)), Status::NoSpace)?;
+    let request = costing(room(&cluster));
+    cluster.expect_quiet(1, |cluster| {
+        cluster.call(limited, request.clone());
+        cluster.fail(limited, request, Status::NoSpace)
+    })?;
     expect_alarms(&mut cluster, &[id(limited).0])?;
     cluster.fail(other, Request::Put(put("b", "")), Status::NoSpace)?;
     let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), pb::AlarmType::Nospace.into());
@@ -110,7 +114,7 @@ pub(super) fn scans(draw: u64) -> Result<(), String> {
     let scanned = cluster.scanned_keys_max;
     if cluster.view(follower).revision() < revision {
         return Err("a restarted member does not catch up".into());
-    } else if scanned >= 2 * keys_max {
+    } else if !(keys_max / 2..2 * keys_max).contains(&scanned) {
         return Err(format!("a member scans {scanned} keys in one step, at a limit of {keys_max}"));
     }
     Ok(())

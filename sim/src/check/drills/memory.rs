@@ -52,6 +52,7 @@ pub(super) fn alarm(draw: u64) -> Result<(), String> {
     let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), AlarmType::Nomemory.into());
     cluster.succeed(low, Request::Alarm(pb::AlarmRequest { action, alarm, member_id: id(low).0 }))?;
     expect(cluster, low, &[(92, true)])?;
+    cluster.expect_quiet(0, |cluster| measure(cluster, low, 92))?;
     // The store shrinks, but the allocator keeps the memory.
     for key in ["large", "k"] {
         cluster.succeed(low, Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), ..Default::default() }))?;

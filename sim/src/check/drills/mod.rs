@@ -12,6 +12,8 @@ mod damage;
 mod digests;
 mod limits;
 mod memory;
+mod slices;
+mod tokens;
 mod validation;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,7 +45,7 @@ struct Drill {
     run: fn(draw: u64) -> Result<(), String>,
 }
 
-const DRILLS: [Drill; 9] = [
+const DRILLS: [Drill; 11] = [
     Drill {
         name: "corruption check",
         applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
@@ -83,6 +85,13 @@ const DRILLS: [Drill; 9] = [
     },
     Drill { name: "damage", applies: |_, _| true, runs_permille: 500, run: damage::drill },
     Drill { name: "validation", applies: |_, _| true, runs_permille: 50, run: validation::drill },
+    Drill {
+        name: "slices",
+        applies: |config, defaults| config.apply_slice_keys != defaults.apply_slice_keys,
+        runs_permille: 250,
+        run: slices::drill,
+    },
+    Drill { name: "tokens", applies: |_, _| true, runs_permille: 100, run: tokens::drill },
 ];
 
 /// Runs the drills at the end of a simulated run. It does nothing without [`IoEvent`]s.
