@@ -8,10 +8,10 @@ use bytes::Bytes;
 
 use crate::encryption::{KeyError, Keyring, Position, ReadKey};
 use crate::input::Listing;
-use crate::log::{Entry, HardState};
+use crate::log::{Entry, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
-use super::super::payload::{decode_entry, decode_metadata};
+use super::super::payload::{decode_entry, decode_metadata, decode_snapshot};
 use super::super::record::{Frame, RecordKind, checksums_after, parse_frame, two_records_at};
 use super::super::sealed;
 use super::super::segment::{SegmentName, segments_of};
@@ -76,7 +76,8 @@ impl Salvaged {
             let last = skipped.checked_sub(1).and_then(|at| part.entries.get(at));
             // Terms never decrease along a log, so an entry of an earlier term is one that a snapshot has replaced.
             let is_stale = part.entries.get(skipped).is_some_and(|next| next.term < term);
-            let is_same = last.is_none_or(|entry| entry.term == term) && !is_stale;
+            let is_unproven = skipped == 0 && may_be_replaced(&part.entries, part.hard_state, index, term);
+            let is_same = last.is_none_or(|entry| entry.term == term) && !is_stale && !is_unproven;
             let is_end = at + 1 == self.parts.len();
             let known = part.hard_state.commit.0.saturating_sub(index.0);
             let count = part.entries.len().checked_sub(skipped)?;
@@ -86,6 +87,12 @@ impl Salvaged {
         let longest = self.parts.iter().enumerate().filter_map(follow).max_by_key(|(_, start, end)| end - start);
         longest.map_or(&[], |(at, start, end)| &self.parts[at].entries[start..end])
     }
+}
+
+/// Returns whether `entries`, which start right after a snapshot at `index`, may belong to a log that it replaces. They
+/// do not if the leader of `term` created the first of them, or if their log was committed up to `index`.
+fn may_be_replaced(entries: &[Entry], hard_state: HardState, index: LogIndex, term: Term) -> bool {
+    hard_state.commit < index && entries.first().is_some_and(|first| first.term != term)
 }
 
 /// Reads every record that can be validated, from all segments in the listing.
@@ -162,7 +169,7 @@ impl Search {
     }
 
     /// Returns a record's payload, decrypted with whichever key authenticates it.
-    fn open(&mut self, at: Position, data: Bytes) -> Option<Bytes> {
+    fn open(&mut self, kind: RecordKind, at: Position, data: Bytes) -> Option<Bytes> {
         for (position, key) in self.keys.iter().enumerate() {
             let mut copy = data.to_vec();
             if let Ok(length) = sealed::open(key, at, &mut copy) {
@@ -170,7 +177,8 @@ impl Search {
                 return Some(Bytes::from(copy).slice(..length));
             }
         }
-        self.encrypted_from.is_none_or(|from| at.offset < from).then_some(data)
+        let may_be_plain = !self.keyring.rejects_plaintext || matches!(kind, RecordKind::Crc | RecordKind::Metadata);
+        (may_be_plain && self.encrypted_from.is_none_or(|from| at.offset < from)).then_some(data)
     }
 
     fn segment(&mut self, name: SegmentName, bytes: &Bytes) {
@@ -191,16 +199,22 @@ impl Search {
         }
         let mut at = 0;
         loop {
+            let mut boundary = None;
             if let Frame::Record { kind, crc, data, frame_bytes } = parse_frame(&bytes[at..]) {
                 let data = bytes.slice(at + data.start..at + data.end);
                 if self.takes(kind, crc, data, RecordLocation { file: &file, offset: at as u64 }) {
                     at += frame_bytes;
                     continue;
                 }
+                // Only the contents of this record are corrupt, so what starts at its end is outside any value.
+                boundary = (!self.is_doubtful).then_some(at + frame_bytes);
             }
             let Some((next, crc)) = resynchronize(bytes, at, self.crc) else { break };
             self.end_part();
-            (at, self.crc, self.is_doubtful) = (next, Some(crc), true);
+            (at, self.crc, self.is_doubtful) = (next, Some(crc), boundary != Some(next));
+        }
+        if self.is_doubtful && bytes[at..].iter().any(|byte| *byte != 0) {
+            self.end_part();
         }
         self.is_doubtful = false;
     }
@@ -216,11 +230,19 @@ impl Search {
         {
             self.found.missing_key = Some(missing);
         }
-        let Some(data) = self.open(Position { offset: location.offset, crc: before }, data) else { return false };
+        let Some(data) = self.open(kind, Position { offset: location.offset, crc: before }, data) else { return false };
         if kind == RecordKind::Entry && self.part.entries.is_empty() {
             // Where the part begins is seen here at the earliest.
             let Some(entry) = decode_entry(data.clone()) else { return false };
             self.part.first_index = entry.index.max(LogIndex(1));
+        }
+        if kind == RecordKind::Snapshot
+            && let Some(SnapshotMeta { index, term, .. }) = decode_snapshot(data.clone())
+            && index.next() == self.part.first_index
+            && may_be_replaced(&self.part.entries, self.part.hard_state, index, term)
+        {
+            // The entry at `index`, whose term would tell, is lost.
+            self.part.entries.clear();
         }
         let is_taken = self.part.take(kind, data, location).is_ok();
         if is_taken {

@@ -1,6 +1,7 @@
 //! Tests that salvaging a corrupt WAL finds every undamaged record, and nothing that was never written.
 
 use super::*;
+use crate::encryption::Keyring;
 use crate::log::HardState;
 use crate::wal::{Salvaged, salvage};
 
@@ -91,6 +92,44 @@ fn entries_that_a_snapshot_has_replaced_do_not_continue_from_it() {
 }
 
 #[test]
+fn an_entry_of_a_later_term_continues_a_checkpoint_only_if_it_was_in_the_log_with_it() {
+    let next = entry(3, 3, b"next");
+    let committed = |index| Some(HardState { term: Term(4), vote: NodeId(0), commit: LogIndex(index) });
+    // A leader's snapshot with and without its record, and a checkpoint of the member's own.
+    let cases = [(3, 1, true, vec![]), (3, 1, false, vec![]), (2, 2, true, vec![next.clone()])];
+    for (term, commit, is_recorded, expected) in cases {
+        let mut life = Life::fresh(&small_config());
+        life.writer.append([entry(1, 1, b"a"), entry(term, 2, b"damaged"), next.clone()], committed(commit), None);
+        if is_recorded {
+            life.writer.append([], committed(2), Some(mark(2, 2)));
+        }
+        life.settle();
+        let segment = life.segments().remove(0);
+        let mut disk = life.stop();
+        let place = disk.content(&segment).windows(7).position(|bytes| bytes == b"damaged");
+        disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
+        assert_eq!(found(&disk).entries_after(LogIndex(2), Term(2)), expected, "{term} {is_recorded}");
+    }
+}
+
+#[test]
+fn plaintext_is_not_salvaged_if_the_keyring_rejects_it() {
+    let (disk, _) = stopped(&small_config(), &[entry(1, 1, b"a")]);
+    let keyring = Keyring { rejects_plaintext: true, ..Keyring::default() };
+    assert_eq!(salvage(&disk.listing(), &keyring, &|file, _, _| Ok(Bytes::from(disk.content(file)))).parts, []);
+}
+
+#[test]
+fn a_torn_tail_does_not_cost_the_entries_after_a_corrupt_value() {
+    let entries = [entry(1, 1, b"damaged"), entry(1, 2, b"b"), entry(1, 3, b"c")];
+    let (mut disk, segments) = stopped(&small_config(), &entries);
+    let place = disk.content(&segments[0]).windows(7).position(|bytes| bytes == b"damaged");
+    disk.rot(&segments[0], place.expect("it is in the first segment") as u64, 1);
+    disk.rot(&segments[0], 1024, 1);
+    assert_eq!(found(&disk).entries_after(LogIndex(1), Term(1)), &entries[1..]);
+}
+
+#[test]
 fn the_copy_of_a_log_in_the_last_value_is_not_taken_for_the_log() {
     let config = WalConfig { segment_bytes: 64 << 10, record_bytes_max: 8 << 10, ..small_config() };
     let copied: Vec<Entry> = (1..=6).map(|index| entry(1, index, b"never written here")).collect();
@@ -100,10 +139,15 @@ fn the_copy_of_a_log_in_the_last_value_is_not_taken_for_the_log() {
         let entries = [entry(1, 1, b"a"), entry(1, 2, b"b"), entry(1, 3, &value)];
         let mut life = Life::fresh(&config);
         life.append(&entries);
-        let mut disk = life.stop();
-        let place = disk.content(&segments[0]).windows(7).position(|bytes| bytes == b"damaged");
-        disk.rot(&segments[0], place.expect("it is in the first segment") as u64, 1);
-        assert_eq!(found(&disk).entries_after(LogIndex(0), Term(0)), &entries[..2]);
+        let disk = life.stop();
+        let place = disk.content(&segments[0]).windows(value.len()).position(|bytes| bytes == value);
+        let start = place.expect("it is in the first segment");
+        // The end of the value, and each byte of its record's header, which has at most 28.
+        for offset in ((start - 28).next_multiple_of(8)..start).chain([start + value.len() - 1]) {
+            let mut disk = disk.clone();
+            disk.rot(&segments[0], offset as u64, 1);
+            assert_eq!(found(&disk).entries_after(LogIndex(0), Term(0)), &entries[..2], "{shift} {offset}");
+        }
     }
 }
 
