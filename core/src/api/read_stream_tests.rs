@@ -120,4 +120,5 @@ fn a_count_of_many_keys_that_were_created_since_its_revision_is_a_scan() {
     assert!(scans(pb::RangeRequest { revision: 3, ..all(1) }));
     assert!(!scans(pb::RangeRequest { count_only: true, ..all(0) }));
     assert!(!scans(all(1)));
+    assert!(!scans(pb::RangeRequest { revision: 3, ..all(100) }), "the first chunk is not the last");
 }
