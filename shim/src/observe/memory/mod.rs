@@ -42,13 +42,17 @@ const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 512 << 20;
 pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
     let read = |path: &Path| Some(String::from_utf8_lossy(&fs().read(path).ok()?).into_owned());
     let Some(MemoryUse { limit_bytes: limit_bytes @ 1.., .. }) = Probe::new(&read).measure(&read, flag) else { return };
-    node.log_bytes_max = node.log_bytes_max.min((limit_bytes / LOG_PARTS).max(LOG_BYTES_MIN));
+    node.log_bytes_max = log_bytes_max(node.log_bytes_max, limit_bytes);
     if limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
         && host.simulated().is_none()
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
         tracing::warn!(%error, "failed to disable transparent huge pages");
     }
+}
+
+fn log_bytes_max(default_bytes: u64, limit_bytes: u64) -> u64 {
+    default_bytes.min((limit_bytes / LOG_PARTS).max(LOG_BYTES_MIN))
 }
 
 /// Measures the memory for as long as the node runs. `flag` is `--memory-limit-bytes`. This needs a dedicated thread,
@@ -109,4 +113,14 @@ fn warn(metrics: &MemoryMetrics) {
         "next-step" = FREE_MEMORY,
         "memory is running low; writes are rejected at 90% of the limit"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_limit_shortens_the_log() {
+        assert_eq!([8, 160, 512, 1 << 20].map(|mib| log_bytes_max(32 << 20, mib << 20) >> 20), [1, 10, 32, 32]);
+    }
 }
