@@ -95,9 +95,8 @@ impl DeferredQueue {
         self.readiness() == Readiness::Ready && self.waiting.is_empty()
     }
 
-    /// Returns whether `request` must be deferred. Status and Defragment never are. Writes wait only for the
-    /// initial corruption check, because their response is sent when they are applied, which is after all earlier
-    /// entries.
+    /// Returns whether `request` must be deferred. Status and Defragment never are. Writes do not wait for the
+    /// read barrier, because their response is sent when they are applied, which is after all earlier entries.
     pub(crate) fn must_defer(&self, request: &Request) -> bool {
         match request {
             Request::Status(_) | Request::Defragment(_) => false,
