@@ -68,6 +68,22 @@ fn a_proposal_that_waits_for_admission_is_not_decoded_again_in_every_step() {
     }
 }
 
+/// A new leader admits all that have waited for it in one step, and each member may have 20,000.
+#[test]
+fn admitting_puts_that_keep_their_values_takes_linear_time() {
+    const PUTS: usize = 2_000;
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    cluster.ask(leader, put("k")).expect("the put commits");
+    cluster.sync_ms = 10;
+    let request = Request::Put(etcd::PutRequest { key: "k".into(), ignore_value: true, ..Default::default() });
+    let calls: Vec<_> = (0..PUTS).map(|_| cluster.call(leader, request.clone())).collect();
+    cluster.run_ms(500);
+    assert!(calls.iter().all(|call| cluster.answers[call].is_ok()));
+    let visits = member(&mut cluster, leader).log.in_flight.visits.get();
+    assert!(visits <= PUTS, "{PUTS} puts visited {visits} entries in flight");
+}
+
 #[test]
 fn the_remaining_time_of_a_lease_is_not_told_by_a_member_whose_clock_stopped_meanwhile() {
     let mut cluster = Cluster::new(3, |_| {});

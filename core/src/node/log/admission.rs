@@ -21,13 +21,81 @@ use crate::types::{LeaseId, LogIndex, Term};
 pub(crate) struct InFlight {
     term: Term,
     entries: VecDeque<(LogIndex, Admitted)>,
-    /// The sum of their `counted_keys`.
-    counted_keys: u64,
+    totals: Totals,
     /// The number of keys that were visited in the current step, also for proposals that were then rejected.
     pub(crate) step_keys: u64,
     /// How often a proposal was decoded to be checked.
     #[cfg(test)]
     pub(crate) checks: u64,
+    /// How many entries were visited by walks over all of them.
+    #[cfg(test)]
+    pub(crate) visits: std::cell::Cell<usize>,
+}
+
+/// Running totals of the entries in flight. One step may admit tens of thousands, so it cannot walk them for each.
+#[derive(Debug, Default)]
+struct Totals {
+    counted_keys: u64,
+    kept_bytes: i64,
+    puts: u64,
+    /// The size of the entries that have a put.
+    put_bytes: u64,
+    largest_put: Largest,
+    largest: Largest,
+}
+
+impl Totals {
+    fn push(&mut self, entry: &Admitted) {
+        self.counted_keys += entry.counted_keys;
+        self.kept_bytes += entry.kept_bytes;
+        self.largest.push(entry.data_bytes);
+        if entry.puts > 0 {
+            self.puts += entry.puts;
+            self.put_bytes += entry.data_bytes;
+            self.largest_put.push(entry.data_bytes);
+        }
+    }
+
+    /// Removes `entry`, which must be the oldest.
+    fn pop(&mut self, entry: &Admitted) {
+        self.counted_keys -= entry.counted_keys;
+        self.kept_bytes -= entry.kept_bytes;
+        self.largest.pop(entry.data_bytes);
+        if entry.puts > 0 {
+            self.puts -= entry.puts;
+            self.put_bytes -= entry.data_bytes;
+            self.largest_put.pop(entry.data_bytes);
+        }
+    }
+
+    /// Returns what the puts in flight may add to a scan. A value that is kept is no longer than it was.
+    fn growth(&self) -> Growth {
+        Growth { keys: self.puts, value_bytes: self.put_bytes, value_bytes_max: self.largest_put.bytes() }
+    }
+}
+
+/// The maximum of a queue of sizes, in amortized O(1). It holds the sizes that no later one exceeds.
+#[derive(Debug, Default)]
+struct Largest(VecDeque<u64>);
+
+impl Largest {
+    fn push(&mut self, bytes: u64) {
+        while self.0.back().is_some_and(|last| *last < bytes) {
+            self.0.pop_back();
+        }
+        self.0.push_back(bytes);
+    }
+
+    /// Removes the oldest size of the queue, which must be `bytes`.
+    fn pop(&mut self, bytes: u64) {
+        if self.0.front() == Some(&bytes) {
+            self.0.pop_front();
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.0.front().copied().unwrap_or(0)
+    }
 }
 
 /// Why [`InFlight::admit`] defers a proposal. While the reason lasts, there is no need to decode the proposal again.
@@ -88,10 +156,10 @@ impl InFlight {
     pub(crate) fn prune(&mut self, term: Term, applied: LogIndex) {
         if std::mem::replace(&mut self.term, term) != term {
             self.entries.clear();
-            self.counted_keys = 0;
+            self.totals = Totals::default();
         }
         while let Some(&(_, entry)) = self.entries.front().filter(|(index, _)| *index <= applied) {
-            self.counted_keys -= entry.counted_keys;
+            self.totals.pop(&entry);
             self.entries.pop_front();
         }
     }
@@ -102,7 +170,7 @@ impl InFlight {
             return Some(Delay::EarlierTerm);
         }
         // Counting keys is itself a scan, so it is limited like the work of one step.
-        (self.counted_keys.max(self.step_keys) >= config.scan_keys_max).then_some(Delay::Counting)
+        (self.totals.counted_keys.max(self.step_keys) >= config.scan_keys_max).then_some(Delay::Counting)
     }
 
     /// Checks a proposal against the applied state and the entries in flight. `is_view_current` says whether `view`
@@ -139,30 +207,20 @@ impl InFlight {
         if delay.is_some_and(|delay| delay == Delay::EarlierTerm || footprint.scans.len() > 1) {
             return Err(ProposeError::Later);
         }
-        let counted_keys = footprint.check_scans(view, config.scan_keys_max, self.growth());
+        let counted_keys = footprint.check_scans(view, config.scan_keys_max, self.totals.growth());
         self.step_keys = self.step_keys.saturating_add(counted_keys.unwrap_or(config.scan_keys_max));
         let counted_keys = counted_keys.ok_or(ProposeError::Busy)?;
-        let largest_bytes = self.all().map(|entry| entry.data_bytes).max().unwrap_or(0);
-        let kept_bytes = footprint.kept_bytes(view, largest_bytes);
+        let kept_bytes = footprint.kept_bytes(view, self.totals.largest.bytes());
         if kept_bytes > 0 && !self.may_keep(config.quota_bytes, view, kept_bytes) {
             return Err(ProposeError::Busy);
         }
         Ok(Admitted { kept_bytes, counted_keys, ..admitted })
     }
 
-    /// Returns what the puts in flight may add to a scan. A value that is kept is no longer than it was.
-    fn growth(&self) -> Growth {
-        self.all().filter(|entry| entry.puts > 0).fold(Growth::default(), |growth, entry| Growth {
-            keys: growth.keys + entry.puts,
-            value_bytes: growth.value_bytes + entry.data_bytes,
-            value_bytes_max: growth.value_bytes_max.max(entry.data_bytes),
-        })
-    }
-
     /// Returns whether `kept_bytes` more of existing values may be in flight. The first such entry is admitted whatever
     /// its estimate, which may be much too high. It can at most store each live value once more.
     fn may_keep(&self, quota_bytes: i64, view: &StoreView, kept_bytes: i64) -> bool {
-        let in_flight_bytes = self.all().fold(0, |sum: i64, entry| sum.saturating_add(entry.kept_bytes));
+        let in_flight_bytes = self.totals.kept_bytes;
         let added_bytes = if in_flight_bytes == 0 { 0 } else { in_flight_bytes.saturating_add(kept_bytes) };
         quota_bytes < 0 || view.logical_bytes().0.saturating_add(added_bytes) < quota_bytes
     }
@@ -170,7 +228,7 @@ impl InFlight {
     /// Records that an admitted proposal will be appended at `index`.
     pub(crate) fn push(&mut self, index: LogIndex, admitted: Admitted) {
         assert!(self.entries.back().is_none_or(|(last, _)| *last < index), "a leader only appends");
-        self.counted_keys += admitted.counted_keys;
+        self.totals.push(&admitted);
         self.entries.push_back((index, admitted));
     }
 
@@ -213,6 +271,38 @@ impl InFlight {
     }
 
     fn all(&self) -> impl Iterator<Item = &Admitted> {
+        #[cfg(test)]
+        self.visits.set(self.visits.get() + self.entries.len());
         self.entries.iter().map(|(_, entry)| entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_totals_are_those_of_the_entries_in_flight(
+            steps in prop::collection::vec((0..6u64, 0..3u64, 0..4i64, 0..8u64, 0..30u8), 0..100),
+        ) {
+            let (mut in_flight, mut term) = (InFlight::default(), Term(0));
+            for (index, (data_bytes, puts, kept_bytes, lag, election)) in (10..).zip(steps) {
+                let entry = Admitted { data_bytes, puts, kept_bytes, counted_keys: lag, ..Admitted::default() };
+                in_flight.push(LogIndex(index), entry);
+                term.0 += u64::from(election == 0);
+                in_flight.prune(term, LogIndex(index - lag));
+                let (totals, growth) = (&in_flight.totals, in_flight.totals.growth());
+                let put_sizes = || in_flight.all().filter(|it| it.puts > 0).map(|it| it.data_bytes);
+                prop_assert_eq!(totals.counted_keys, in_flight.all().map(|it| it.counted_keys).sum::<u64>());
+                prop_assert_eq!(totals.kept_bytes, in_flight.all().map(|it| it.kept_bytes).sum::<i64>());
+                prop_assert_eq!(totals.largest.bytes(), in_flight.all().map(|it| it.data_bytes).max().unwrap_or(0));
+                prop_assert_eq!(growth.keys, in_flight.all().map(|it| it.puts).sum::<u64>());
+                prop_assert_eq!(growth.value_bytes, put_sizes().sum::<u64>());
+                prop_assert_eq!(growth.value_bytes_max, put_sizes().max().unwrap_or(0));
+            }
+        }
     }
 }
