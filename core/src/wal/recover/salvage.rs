@@ -49,6 +49,14 @@ impl LogPart {
         })
     }
 
+    /// Returns whether a snapshot record that was written after this part may have replaced its entries.
+    fn may_yield_to(&self, &SnapshotMeta { index, term, .. }: &SnapshotMeta) -> bool {
+        match index.0.checked_sub(self.first_index.0) {
+            Some(at) => self.entries.get(at as usize).is_some_and(|entry| entry.term != term),
+            None => index.next() == self.first_index && may_be_replaced(&self.entries, self.hard_state, index, term),
+        }
+    }
+
     fn append(&mut self, next: LogPart) {
         self.entries.extend(next.entries);
         if next.hard_state != HardState::default() {
@@ -253,11 +261,13 @@ impl Search {
 
     /// Ends the current run of records, and keeps it unless it may be a copy inside a value.
     fn end_part(&mut self) {
-        let LogBuilder { hard_state, first_index, entries, .. } = std::mem::take(&mut self.part);
+        let LogBuilder { hard_state, first_index, entries, snapshots, .. } = std::mem::take(&mut self.part);
         if !entries.is_empty() && !self.is_doubtful {
             let part = LogPart { first_index, entries, hard_state };
+            // A commit index that follows a leader's snapshot says nothing about the entries that it has replaced.
+            let is_replaced = |before: &LogPart| snapshots.iter().any(|snapshot| before.may_yield_to(snapshot));
             match self.found.parts.last_mut() {
-                Some(before) if before.is_continued_by(&part) => before.append(part),
+                Some(before) if before.is_continued_by(&part) && !is_replaced(before) => before.append(part),
                 _ => self.found.parts.push(part),
             }
         }

@@ -113,6 +113,27 @@ fn an_entry_of_a_later_term_continues_a_checkpoint_only_if_it_was_in_the_log_wit
 }
 
 #[test]
+fn joining_parts_does_not_commit_entries_that_a_snapshot_has_replaced() {
+    let committed = |index| Some(HardState { term: Term(4), vote: NodeId(0), commit: LogIndex(index) });
+    let later = [entry(3, 3, b"c"), entry(3, 4, b"d")];
+    // A leader's snapshot, and a checkpoint of the member's own.
+    for (term, commit, expected) in [(3, 1, &[][..]), (2, 2, &later[..])] {
+        let mut life = Life::fresh(&small_config());
+        life.writer.append([entry(1, 1, b"a"), entry(term, 2, b"damaged"), later[0].clone()], committed(commit), None);
+        life.append(&[entry(3, 4, b"corrupt"), later[1].clone()]);
+        life.writer.append([], committed(2), Some(mark(2, 2)));
+        life.settle();
+        let segment = life.segments().remove(0);
+        let mut disk = life.stop();
+        for value in [b"damaged", b"corrupt"] {
+            let place = disk.content(&segment).windows(7).position(|bytes| bytes == value);
+            disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
+        }
+        assert_eq!(found(&disk).entries_after(LogIndex(2), Term(2)), expected, "{term}");
+    }
+}
+
+#[test]
 fn plaintext_is_not_salvaged_if_the_keyring_rejects_it() {
     let (disk, _) = stopped(&small_config(), &[entry(1, 1, b"a")]);
     let keyring = Keyring { rejects_plaintext: true, ..Keyring::default() };
