@@ -4,7 +4,7 @@
 //! * A deadline is the TTL after the grant or the last renewal. When a leadership begins, it is the checkpointed or the
 //!   full TTL, plus one election timeout.
 //! * A lease is renewed only before its deadline. Its expiry is proposed at the deadline, and again every 3 s, but
-//!   not by a stopping leader, which rejects keepalives.
+//!   not by a stopping leader, which rejects keepalives. One that has learned of its removal need not propose it.
 //! * A lease that has more than the checkpoint interval left is checkpointed after that interval and not before, with
 //!   its remaining time rounded up. A checkpoint is cleared only if one is applied or in flight.
 //! * The leader asks to be woken for each of these proposals.
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use detcd_core::types::{LeaseId, Term};
-use detcd_core::{Instant, NodeConfig, Note, Phase, Role, StoreView};
+use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role, StoreView};
 
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, StepEnd};
@@ -96,6 +96,7 @@ impl Member {
                 Note::LeaseExpired { lease, .. } if end.status.phase == Phase::Stopping => {
                     return Err(format!("proposed the expiry of lease {lease} during its shutdown"));
                 }
+                Note::Mark(mark) if mark == Mark::RemovedMemberStays.text() => self.leadership = None,
                 _ => self.note(note, end.now, end.view)?,
             }
         }
