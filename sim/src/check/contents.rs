@@ -4,18 +4,20 @@
 //! * The size of the store, which is `dbSize` and counts against the quota, is that of the records that compaction
 //!   keeps. It may be larger only while compacted records are being removed.
 //! * The versions of a key, which the console lists, are those that a read or a watch can still see.
-//! * The state digest, which a member updates with each entry, equals one that is computed from scratch.
+//! * The state digest, which a member updates with each entry, equals one that is computed from scratch. Different
+//!   alarms have different digests.
 //!
 //! Each check reads the whole history, so they are sampled: their total cost is proportional to what was written. The
 //! checker does nothing without [`IoEvent`]s, because a recorded history may be incomplete.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use detcd_core::StoreView;
 use detcd_core::api::Response;
-use detcd_core::proto::etcdserverpb::HashKvResponse;
+use detcd_core::digest::Digest;
+use detcd_core::proto::etcdserverpb::{AlarmMember, HashKvResponse};
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 use prost::Message as _;
@@ -49,6 +51,8 @@ pub struct Contents {
     /// The number of records that each kind of check has read.
     hash_reads: u64,
     store_reads: u64,
+    /// The alarms that each digest of alarms has stood for.
+    alarms: BTreeMap<Digest, Vec<AlarmMember>>,
 }
 
 /// A write in the history.
@@ -165,6 +169,10 @@ impl Contents {
 
     fn check_store(&mut self, view: &StoreView) -> Result<(), String> {
         let (revision, compacted) = (view.revision(), view.compacted());
+        let (_, digest) = view.digests().into_iter().find(|(part, _)| *part == "alarms").expect("alarms have a digest");
+        if *self.alarms.entry(digest).or_insert_with(|| view.alarms()) != view.alarms() {
+            return Err(format!("has the digest of other alarms at index {}", view.applied()));
+        }
         if !self.knows(revision) || !spend(&mut self.store_reads, self.records, STORE_READS) {
             return Ok(());
         }

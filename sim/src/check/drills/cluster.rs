@@ -42,8 +42,9 @@ pub(super) struct Cluster {
     pub hashes: Vec<(usize, HashWork)>,
     /// Whether the network loses the state digests that the leader sends.
     pub loses_digests: bool,
-    /// The member that may exit because it fails the initial corruption check.
+    /// The member that may exit, because it fails the initial corruption check or is too old, and why it has.
     pub may_exit: Option<usize>,
+    pub exit: Option<HaltReason>,
     /// The number of hash requests that members have sent.
     pub hash_requests: usize,
     /// The most keys that one step has scanned.
@@ -85,6 +86,16 @@ pub(super) fn txn(operations: impl IntoIterator<Item = pb::request_op::Request>)
 impl Cluster {
     /// Starts a new cluster, and waits until it has a leader and all members have published their attributes.
     pub fn start(size: usize, draw: u64, adjust: impl Fn(&mut NodeConfig)) -> Result<Cluster, String> {
+        Cluster::start_some(size, size, draw, adjust)
+    }
+
+    /// Like [`Cluster::start`], but starts only the first `started` members.
+    pub fn start_some(
+        started: usize,
+        size: usize,
+        draw: u64,
+        adjust: impl Fn(&mut NodeConfig),
+    ) -> Result<Cluster, String> {
         let mut cluster = Cluster::default();
         for place in 0..size {
             let mut config = NodeConfig::with_etcd_defaults(CLUSTER, id(place), members(size), nth(draw, id(place).0));
@@ -95,8 +106,8 @@ impl Cluster {
             cluster.nodes.push(None);
             cluster.disks.push(Disk::default());
             cluster.damage.push(0);
-            cluster.restart(place)?;
         }
+        (0..started).try_for_each(|place| cluster.restart(place))?;
         let version = cluster.configs[0].version;
         let is_up = |cluster: &Cluster| cluster.nodes.iter().flatten().all(|node| node.status().version == version);
         cluster.run_until(TICK * 600, is_up)?;
@@ -236,8 +247,10 @@ impl Cluster {
                     self.answer = Some(read::execute(&view, &request, header))
                 }
                 Effect::Hash(work) => self.hashes.push((place, work)),
-                Effect::Halt(HaltReason::Inconsistent { .. }) if self.may_exit == Some(place) => {
-                    self.nodes[place] = None
+                Effect::Halt(why @ (HaltReason::Inconsistent { .. } | HaltReason::TooOld { .. }))
+                    if self.may_exit == Some(place) =>
+                {
+                    (self.nodes[place], self.exit) = (None, Some(why))
                 }
                 Effect::Halt(why) => return Err(format!("a member halts: {why}")),
                 _ => {}

@@ -14,7 +14,7 @@ const HASHES_KEPT: usize = 10;
 
 /// Writes one revision per tick, so that the size of the history is also its age.
 pub(super) fn automatic(draw: u64) -> Result<(), String> {
-    let (period_ticks, kept): (u32, Revision) = (between(nth(draw, 0), 5, 12), between(nth(draw, 1), 1, 10));
+    let (period_ticks, kept): (u32, Revision) = (between(nth(draw, 0), 5, 30), between(nth(draw, 1), 1, 10));
     let period = Revision::from(period_ticks);
     // The history is longest just before a compaction. Periodic mode samples the revision ten times per period.
     let (mode, retained) = if permille(nth(draw, 2), 500) {

@@ -15,6 +15,7 @@ mod memory;
 mod slices;
 mod tokens;
 mod validation;
+mod versions;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -45,7 +46,7 @@ struct Drill {
     run: fn(draw: u64) -> Result<(), String>,
 }
 
-const DRILLS: [Drill; 11] = [
+const DRILLS: [Drill; 12] = [
     Drill {
         name: "corruption check",
         applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
@@ -88,10 +89,11 @@ const DRILLS: [Drill; 11] = [
     Drill {
         name: "slices",
         applies: |config, defaults| config.apply_slice_keys != defaults.apply_slice_keys,
-        runs_permille: 250,
+        runs_permille: 1_000,
         run: slices::drill,
     },
     Drill { name: "tokens", applies: |_, _| true, runs_permille: 100, run: tokens::drill },
+    Drill { name: "versions", applies: |_, _| true, runs_permille: 50, run: versions::drill },
 ];
 
 /// Runs the drills at the end of a simulated run. It does nothing without [`IoEvent`]s.

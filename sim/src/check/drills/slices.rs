@@ -1,47 +1,61 @@
-//! A deletion that is applied in slices delays no renewal that it cannot affect (contract, section 1.3 KeepAlive).
+//! A costly entry is applied in slices. It delays no renewal that it cannot affect, and only a limited number of
+//! entries may queue behind it (contract, sections 1 and 1.3 KeepAlive).
 
-use detcd_core::api::{Request, Response};
+use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
 use super::cluster::{Cluster, TICK, between, put, txn};
-use crate::weather::{nth, permille};
+use crate::weather::{below, nth, permille};
 
 const LEASE: i64 = 7;
 const TTL_S: i64 = 60;
+const KEYS: u64 = 100;
 
-/// Renews a lease while the leader deletes many keys, or revokes that very lease.
+/// Makes the leader delete many keys, revoke their lease or copy their values, and sends other requests meanwhile.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
+    let lag_max = between(nth(draw, 5), 2, 4);
     let mut cluster = Cluster::start(between(nth(draw, 0), 1, 3), nth(draw, 1), |config| {
-        config.apply_slice_keys = between(nth(draw, 2), 1, 4);
+        (config.apply_slice_keys, config.apply_lag_max) = (between(nth(draw, 2), 1, 2), lag_max);
     })?;
-    let (leader, revokes) = (cluster.leader, permille(nth(draw, 3), 300));
+    let (leader, kind) = (cluster.leader, below(nth(draw, 3), 3));
     cluster.succeed(leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: LEASE, ttl: TTL_S }))?;
-    let lease = if revokes { LEASE } else { 0 };
-    let puts = (0..100).map(|n| Op::RequestPut(pb::PutRequest { lease, ..put(&format!("k{n}"), "") }));
-    cluster.succeed(leader, Request::Txn(txn(puts)))?;
-    let revision = cluster.view(leader).revision();
-    let deletion = match revokes {
-        true => Request::LeaseRevoke(pb::LeaseRevokeRequest { id: LEASE }),
-        false => {
-            Request::DeleteRange(pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false })
-        }
+    let puts = |value: &str, lease| {
+        let put = |n| pb::PutRequest { lease, ignore_value: value.is_empty(), ..put(&format!("k{n}"), value) };
+        Request::Txn(txn((0..KEYS).map(put).map(Op::RequestPut)))
     };
-    cluster.call(leader, deletion);
-    // Members are woken only when no input is pending, so this stops before the second slice.
-    cluster.run_until(TICK, |_| true)?;
-    if cluster.view(leader).revision() > revision {
-        return Err("a large deletion is applied in one step".into());
+    // To copy a KiB costs as much as to delete a key.
+    cluster.succeed(leader, puts(&"v".repeat(if kind == 2 { 1 << 10 } else { 1 }), LEASE))?;
+    let revision = cluster.view(leader).revision();
+    let is_applied = |cluster: &Cluster| cluster.view(leader).revision() > revision;
+    let costly = match kind {
+        0 => Request::LeaseRevoke(pb::LeaseRevokeRequest { id: LEASE }),
+        1 => Request::DeleteRange(pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false }),
+        _ => puts("", 0),
+    };
+    commit(&mut cluster, costly)?;
+    if is_applied(&cluster) {
+        return Err("a costly entry is applied in one step".into());
+    }
+    if permille(nth(draw, 6), 300) {
+        (1..lag_max).try_for_each(|_| commit(&mut cluster, Request::Put(put("a", ""))))?;
+        return match permille(nth(draw, 7), 500) {
+            true => cluster.succeed(leader, Request::Put(put("a", ""))).map(drop),
+            false => commit(&mut cluster, Request::Put(put("a", "")))
+                .and_then(|()| cluster.fail(leader, Request::Put(put("a", "")), Status::TooManyRequests)),
+        };
     }
     let place = between(nth(draw, 4), 0, cluster.nodes.len() as u64 - 1);
-    let renewal = cluster.ask(place, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: LEASE }))?;
-    let Ok(Response::LeaseKeepAlive(pb::LeaseKeepAliveResponse { ttl, .. })) = renewal else {
-        return Err("a keepalive fails during a large deletion".into());
-    };
-    match (revokes, cluster.view(leader).revision() > revision) {
-        (true, _) if ttl != 0 => Err("a lease is renewed after its revocation was committed".into()),
-        (false, _) if ttl != TTL_S => Err(format!("a keepalive gets a TTL of {ttl} s during a large deletion")),
-        (false, true) => Err("a keepalive waits for a large deletion".into()),
-        _ => Ok(()),
+    let renewal = cluster.succeed(place, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: LEASE }))?;
+    let expected_s = if kind == 0 { 0 } else { TTL_S };
+    if !matches!(renewal, Response::LeaseKeepAlive(renewed) if renewed.ttl == expected_s) {
+        return Err(format!("a keepalive behind a costly entry does not get a TTL of {expected_s} s"));
     }
+    if kind != 0 && is_applied(&cluster) { Err("a keepalive waits for a costly entry".into()) } else { Ok(()) }
+}
+
+/// Commits a write. Members are woken only when no input is pending, so this applies no further slice.
+fn commit(cluster: &mut Cluster, request: Request) -> Result<(), String> {
+    cluster.call(cluster.leader, request);
+    cluster.run_until(TICK, |_| true)
 }
