@@ -13,9 +13,8 @@ HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parent.parent
 SIMULATOR = ["--no-default-features", "--package", "detcd-scenarios", "--bin", "detcd-sim"]
 SERVER_SIMULATOR = ["--package", "detcd-server-sim", "--bin", "detcd-server-sim"]
-# Incremental, and with LTO within each crate as fast as a release build.
+# Optimised, but incremental.
 PROFILE = "zoo"
-THIN_LTO = {"CARGO_PROFILE_ZOO_LTO": "false"}
 
 Files = dict[str, bytes]
 
@@ -84,6 +83,6 @@ class Scratch:
     def cargo(self, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Runs Cargo in the copy, with additional environment variables. Captures stdout only."""
         # A fixed commit keeps the build script from running again after each commit in the checkout.
-        environment = os.environ | {"CARGO_TARGET_DIR": str(self.target), "DETCD_COMMIT": ""} | THIN_LTO | variables
+        environment = os.environ | {"CARGO_TARGET_DIR": str(self.target), "DETCD_COMMIT": ""} | variables
         command = ["cargo", *arguments, "--locked", "--profile", PROFILE]
         return subprocess.run(command, cwd=self.tree, env=environment, stdout=subprocess.PIPE, text=True, check=False)
