@@ -140,7 +140,11 @@ impl Cluster {
     pub fn call(&mut self, place: usize, request: Request) {
         (self.calls, self.answer) = (self.calls + 1, None);
         let (call, deadline) = (CallId(self.calls), self.now + self.configs[place].request_timeout());
-        self.inputs.push_back((place, Input::CallBy { caller: self.caller.clone(), call, deadline, request }));
+        let input = match self.caller.clone() {
+            Caller::Nobody => Input::Call { call, deadline, request },
+            caller => Input::CallBy { caller, call, deadline, request },
+        };
+        self.inputs.push_back((place, input));
     }
 
     /// Sends a request to a member, and runs the cluster until the response arrives.
