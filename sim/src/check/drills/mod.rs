@@ -1,4 +1,4 @@
-//! The `drills` checker: limits and schedules of the store hold exactly.
+//! The `drills` checker: limits and schedules hold exactly, and damaged files are never ignored.
 //!
 //! Faults blur when a check is due and which write reaches a limit, and members never diverge in a run. So at the end
 //! of a run, the checker exercises the features that the run has enabled on small clusters of its own, which have no
