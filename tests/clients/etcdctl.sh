@@ -29,11 +29,12 @@ seen=$(timeout 10 head -n 8 <&"$events")
 kill "$watch"
 expect watch "$seen" "$(printf '%s\n' PUT "$key" one PUT "$key" two DELETE "$key")"
 
-# A key outlives its lease's time to live while that is kept alive, and goes with the lease.
-lease=$(etcdctl lease grant 2 | cut -d ' ' -f 2)
+# A key outlives its lease's TTL while that is kept alive, and goes with the lease. The TTL has to cover the start of
+# two more processes on a busy machine, and the delay of grpc-proxy.
+lease=$(etcdctl lease grant 6 | cut -d ' ' -f 2)
 expect "put --lease" "$(etcdctl put --lease "$lease" "$key" leased)" OK
 etcdctl lease keep-alive "$lease" >"$place/renewals" &
-sleep 4
+sleep 9
 kill $!
 expect "get, with a lease that is kept alive" "$(etcdctl get "$key" --print-value-only)" leased
 expect "lease revoke" "$(etcdctl lease revoke "$lease")" "lease $lease revoked"
