@@ -22,6 +22,8 @@ use crate::runtime::host::{Host, Task};
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A range can be evicted sooner, because ordinary clients wait for its slot.
 pub const RANGE_EVICTABLE_AFTER: Duration = Duration::from_secs(5);
+/// How often a stream that has stalled for [`STALL_TIMEOUT`] checks whether its revision is compacted.
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new call waits for evicted streams to release their slots.
 const EVICTION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -107,7 +109,7 @@ impl Stalled {
                 if is_compacted() {
                     return to_grpc(api::Status::Compacted);
                 }
-                wait = STALL_TIMEOUT;
+                wait = COMPACTION_POLL_INTERVAL;
             }
             Status::new(
                 Code::ResourceExhausted,

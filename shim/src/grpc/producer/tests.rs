@@ -107,8 +107,9 @@ async fn a_stalled_stream_does_not_pin_compacted_history() {
     });
     tokio::time::sleep(HOUR).await;
     assert_eq!(Arc::strong_count(&is_compacted), 2, "the task still runs");
+    tokio::time::sleep(STALL_TIMEOUT / 4).await;
     is_compacted.store(true, Ordering::Relaxed);
-    tokio::time::sleep(2 * STALL_TIMEOUT).await;
+    tokio::time::sleep(2 * COMPACTION_POLL_INTERVAL).await;
     assert_eq!(Arc::strong_count(&is_compacted), 1, "the task has ended without waiting for the client");
     assert_eq!(read(stream).await, (1, Code::OutOfRange));
 }
