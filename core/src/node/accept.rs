@@ -62,8 +62,10 @@ impl Member {
     /// serve.
     pub(super) fn release_deferred(&mut self, out: &mut Outputs) {
         self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+        // An added member may have served any revision from an earlier directory, until it has published this one.
+        let may_have_served_more = self.ctx.config.joins && !self.store.has_published_directory(&self.ctx);
         // A snapshot is shown when it is installed.
-        if !self.log.consensus.is_installing() {
+        if !self.log.consensus.is_installing() && !may_have_served_more {
             self.deferred.update_progress(self.log.consensus.applied(), self.store.listed_in() > 0);
         }
         for deferred in self.deferred.take_ready() {

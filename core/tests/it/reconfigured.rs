@@ -201,6 +201,22 @@ fn a_wiped_member_that_had_joined_does_not_vote_while_its_rejection_is_delayed()
     assert!(matches!(cluster.halted[new], Some(HaltReason::Bootstrapped { .. })), "{:?}", cluster.halted[new]);
 }
 
+#[test]
+fn an_added_member_serves_no_read_before_it_has_published_its_directory() {
+    let (mut cluster, leader) = healthy(3);
+    announce(&mut cluster, leader, false);
+    put(&mut cluster, leader, "k");
+    cluster.filter(|kind| usize::from(kind != "forward-propose"));
+    let new = cluster.join(leader, |_| {});
+    cluster.open(new);
+    cluster.run_ms(3_000);
+    assert_eq!(cluster.node(new).view().revision(), 2);
+    assert_eq!(cluster.node(new).status().readiness, detcd_core::Readiness::CatchingUp);
+    cluster.filter(|_| 1);
+    cluster.run_ms(10_000);
+    assert_eq!(has(&mut cluster, new, "k"), Ok(true));
+}
+
 /// A member that is wiped before its directory ID is published joins again, and then applies its predecessor's entries.
 #[test]
 fn two_joins_of_one_member_use_different_request_ids() {

@@ -24,6 +24,12 @@ impl Store {
         self.attributes.done_in
     }
 
+    /// Returns whether the applied state has this member's directory ID, or there is none to publish.
+    pub(crate) fn has_published_directory(&self, ctx: &NodeContext) -> bool {
+        let (view, directory) = (self.state.as_view(), ctx.speaker.directory);
+        view.version() <= 1 || directory == 0 || view.directory_of(ctx.config.node_id) == directory
+    }
+
     /// Proposes this member's name, client URLs and directory ID if the applied state lacks them. Retries after a
     /// timeout.
     pub(crate) fn publish_attributes(
@@ -42,10 +48,9 @@ impl Store {
         let name = ctx.config.name.as_deref().unwrap_or_default();
         let known = self.state.as_view().members().find(|member| member.id == ctx.config.node_id.0);
         let Some(known) = known else { return };
-        let has_directory = directory == 0 || self.state.as_view().directory_of(ctx.config.node_id) == directory;
         // The name and URLs are compared every time, because an entry from before a restart may still replace them.
         let is_current = known.name == name && known.client_ur_ls == ctx.config.client_urls;
-        if is_current && (has_directory || self.attributes.done_in == version) {
+        if is_current && (self.has_published_directory(ctx) || self.attributes.done_in == version) {
             self.attributes.done_in = version;
             return;
         }

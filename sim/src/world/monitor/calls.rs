@@ -257,7 +257,8 @@ impl Calls {
                 }
                 let (term, last) = self.recovered;
                 let has_all = step.facts.applied_term > term || last.is_some_and(|last| applied >= last);
-                has_all && !step.config.compares_itself
+                // An added member first has to publish its data directory.
+                has_all && !step.config.compares_itself && (!step.config.joins || version > 0)
             }
             Readiness::CaughtUp => version > 0,
             Readiness::Ready => false,
