@@ -121,6 +121,9 @@ fn restart(cluster: &mut Cluster, corrupt: &[u64], draw: u64) -> Result<(), Stri
     match serves(cluster) {
         Some(false) => Err("the initial check never ends".into()),
         Some(true) if must_exit => Err("a member passes the initial check although no quorum has its data".into()),
+        None if !matches!(cluster.exit, Some(detcd_core::HaltReason::Inconsistent { .. })) => {
+            Err("a corrupt member halts for another reason".into())
+        }
         _ => Ok(()),
     }
 }
