@@ -112,6 +112,16 @@ impl MemoryUse {
         self.limit_bytes / 100 * percent
     }
 
+    /// Adds the memory that is reserved for deleting all keys ([`crate::StoreView::deletion_bytes`]), as far as it
+    /// exceeds half of the room above the alarm's threshold. The thresholds apply to the result. Without a limit,
+    /// nothing is reserved.
+    #[must_use]
+    pub fn with_reserve(self, deletion_bytes: u64) -> MemoryUse {
+        let room_bytes = self.share_bytes((100 - MemoryUse::ALARM_PERCENT) / 2);
+        let reserve_bytes = deletion_bytes.saturating_sub(room_bytes).min(self.limit_bytes);
+        MemoryUse { used_bytes: self.used_bytes.saturating_add(reserve_bytes), ..self }
+    }
+
     /// Returns whether there is a limit, and at least `percent` of it is used.
     pub fn reaches(self, percent: u64) -> bool {
         self.limit_bytes > 0 && self.used_bytes >= self.share_bytes(percent)

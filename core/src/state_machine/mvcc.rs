@@ -55,6 +55,8 @@ pub(crate) struct Mvcc {
     sweep_next: Position,
     /// What the live records take by the replicated measure.
     live_bytes: i64,
+    /// The total length of the keys that currently exist.
+    live_key_bytes: u64,
     /// The number of records removed since the store was loaded. Only metrics use it; it is not replicated state.
     pub(super) swept_records: u64,
     /// The stored bytes that their removal freed. It depends on compression, and only paces this member's steps.
@@ -71,6 +73,7 @@ impl Default for Mvcc {
             compacted: NEVER_COMPACTED,
             sweep_next: Position::default(),
             live_bytes: 0,
+            live_key_bytes: 0,
             swept_records: 0,
             swept_bytes: 0,
         }
@@ -98,6 +101,7 @@ impl Mvcc {
             };
             let record = self.history.append(&contents, None, newest);
             self.live_bytes += record.logical_bytes() - before.and(newest).map_or(0, Record::logical_bytes);
+            self.live_key_bytes += before.map_or(key.len() as u64, |_| 0);
             Some(record)
         });
         replaced.zip(lease_before)
@@ -133,6 +137,7 @@ impl Mvcc {
         self.index.update(contents.key, |newest| {
             let record = self.history.append(contents, frame, newest);
             self.live_bytes += live_bytes(&record) - newest.map_or(0, live_bytes);
+            self.live_key_bytes = self.live_key_bytes + live_key_bytes(&record) - newest.map_or(0, live_key_bytes);
             Some(record)
         })
     }
@@ -371,14 +376,15 @@ impl Mvcc {
 
     /// Recomputes the digest from the contents, and asserts that the indexes and sizes are consistent.
     pub(crate) fn recompute_digest(&self) -> Digest {
-        let (mut last_key, mut bytes) = (None, 0);
+        let (mut last_key, mut bytes, mut key_bytes) = (None, 0, 0);
         self.index.verify(&mut |record| {
             assert!(last_key.replace(record.key()) < Some(record.key()), "the index is sorted");
             let stored = self.history.get(record.at());
             assert!(stored.is_some_and(|stored| stored.is_same(record)), "the index shares the history's records");
             bytes += live_bytes(record);
+            key_bytes += live_key_bytes(record);
         });
-        assert_eq!(self.live_bytes, bytes, "the live size is that of the live records");
+        assert_eq!((self.live_bytes, self.live_key_bytes), (bytes, key_bytes), "the live sizes match the live records");
         self.history.recompute_digest().with(self.scalars_digest())
     }
 
@@ -405,6 +411,11 @@ impl Mvcc {
         self.index.live() as u64
     }
 
+    /// Returns the total length of the keys that currently exist.
+    pub(crate) fn live_key_bytes(&self) -> u64 {
+        self.live_key_bytes
+    }
+
     /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.history.len()
@@ -424,4 +435,8 @@ impl Mvcc {
 /// Returns what the newest record of a key adds to the live size.
 fn live_bytes(record: &Record) -> i64 {
     if record.is_tombstone() { 0 } else { record.logical_bytes() }
+}
+
+fn live_key_bytes(record: &Record) -> u64 {
+    if record.is_tombstone() { 0 } else { record.key().len() as u64 }
 }

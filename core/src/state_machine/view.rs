@@ -244,6 +244,14 @@ impl StoreView {
         self.stored_bytes() + self.key_count() * KEY_BYTES
     }
 
+    /// Returns the approximate memory that deleting all keys would add until the next compaction, in bytes. O(1).
+    pub fn deletion_bytes(&self) -> u64 {
+        /// A tombstone without its key, its slot in the history, and its share of a copy of the index.
+        const TOMBSTONE_BYTES: u64 = 112;
+        // The allocator rounds a size up by at most a quarter.
+        self.store.mvcc.live_key_bytes() * 5 / 4 + self.key_count() * TOMBSTONE_BYTES
+    }
+
     /// Returns the logical size with the history, less what compression saves on this member. It is an upper bound on
     /// what the records take in a snapshot.
     pub fn stored_bytes(&self) -> u64 {

@@ -3,6 +3,8 @@
 //! Every member stores every write, so rejecting only its own clients' writes would not save a member. It raises an
 //! alarm through the log, and clears it again when it has room. Before cluster version 5 it raises NOSPACE instead,
 //! which only an operator clears.
+//!
+//! Deletion is the way out, but its tombstones take memory until they are compacted. The alarm leaves room for them.
 
 use crate::config::MEMORY_ALARM_SINCE;
 use crate::effect::Outputs;
@@ -17,6 +19,7 @@ use crate::node::store::Store;
 use crate::node_status::Readiness;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{self as etcd, AlarmType};
+use crate::state_machine::StoreView;
 use crate::types::NodeId;
 
 /// The share of the limit by which the store must shrink to end the alarm although the process has not shrunk.
@@ -39,8 +42,10 @@ enum Pressure {
 }
 
 impl Pressure {
-    fn after(self, memory: MemoryUse, store_bytes: u64) -> Pressure {
-        let is_critical = memory.reaches(CRITICAL_PERCENT);
+    fn after(self, measured: MemoryUse, view: &StoreView) -> Pressure {
+        let (memory, is_critical) = (measured.with_reserve(view.deletion_bytes()), measured.reaches(CRITICAL_PERCENT));
+        // Live keys count twice, so that reused memory also has room for their tombstones.
+        let store_bytes = view.memory_bytes() + view.store.mvcc.live_key_bytes();
         match self {
             _ if !memory.reaches(MemoryUse::WARNING_PERCENT) => Pressure::Normal,
             Pressure::Low { store_bytes_max } => {
@@ -85,8 +90,8 @@ impl Store {
         out: &mut Outputs,
     ) {
         let (view, own) = (self.state.as_view(), ctx.config.node_id);
-        self.memory.pressure = self.memory.pressure.after(memory, view.memory_bytes());
-        self.memory.is_scarce = memory.reaches(MemoryUse::WARNING_PERCENT);
+        self.memory.pressure = self.memory.pressure.after(memory, view);
+        self.memory.is_scarce = memory.with_reserve(view.deletion_bytes()).reaches(MemoryUse::WARNING_PERCENT);
         if self.memory.is_low() {
             let has_version = view.version() >= MEMORY_ALARM_SINCE;
             let alarm = if has_version { AlarmType::Nomemory } else { AlarmType::Nospace };

@@ -75,22 +75,24 @@ pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: Memor
         host.blocked().await;
         calls.enqueue(Input::Memory(memory));
         let watchers = calls.published().watchers() as u64 * WATCHER_BYTES + calls.streams_open() as u64 * STREAM_BYTES;
+        let with_reserve = memory.with_reserve(calls.view().deletion_bytes());
         for (gauge, bytes) in [
             (&metrics.limit, memory.limit_bytes),
             (&metrics.used, memory.used_bytes),
+            (&metrics.reserved, with_reserve.used_bytes - memory.used_bytes),
             (&metrics.store, calls.view().memory_bytes()),
             (&metrics.watchers, watchers),
             (&metrics.connections, connections.held_bytes() as u64),
         ] {
             gauge.set(bytes.try_into().unwrap_or(i64::MAX));
         }
-        if memory.reaches(MemoryUse::WARNING_PERCENT) && host.now() >= next_warning {
+        if with_reserve.reaches(MemoryUse::WARNING_PERCENT) && host.now() >= next_warning {
             next_warning = host.now() + WARNING_INTERVAL;
             warn(&metrics);
         }
         // mimalloc returns unused memory to the kernel only when it frees a page, which an idle member never does.
         drop(std::hint::black_box(Vec::<u8>::with_capacity(PURGE_BYTES)));
-        host.pause(interval(memory)).await;
+        host.pause(interval(with_reserve)).await;
     }
 }
 
@@ -105,6 +107,7 @@ fn interval(memory: MemoryUse) -> Duration {
 fn warn(metrics: &MemoryMetrics) {
     tracing::warn!(
         "used-bytes" = metrics.used.get(),
+        "reserved-bytes" = metrics.reserved.get(),
         "limit-bytes" = metrics.limit.get(),
         "store-bytes" = metrics.store.get(),
         "log-bytes" = metrics.log.get(),

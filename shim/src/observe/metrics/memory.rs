@@ -11,6 +11,8 @@ pub struct MemoryMetrics {
     pub limit: IntGauge,
     /// What counts against the limit.
     pub used: IntGauge,
+    /// What the alarm adds to `used`, to leave room for deleting all keys.
+    pub reserved: IntGauge,
     /// The store with its history.
     pub store: IntGauge,
     /// The data of the in-memory Raft log.
@@ -27,6 +29,7 @@ impl MemoryMetrics {
         MemoryMetrics {
             limit: gauge(registry, "detcd_memory_limit_bytes", "The memory limit, or 0 if there is none."),
             used: gauge(registry, "detcd_memory_used_bytes", "Memory that counts against the limit."),
+            reserved: gauge(registry, "detcd_memory_reserved_bytes", "Memory that is reserved for deleting all keys."),
             store: parts.with_label_values(&["store"]),
             log: parts.with_label_values(&["log"]),
             watchers: parts.with_label_values(&["watchers"]),

@@ -38,6 +38,24 @@ fn expect(cluster: &mut Cluster, place: usize, steps: &[(u64, bool)]) -> Result<
     Ok(())
 }
 
+/// Checks that the alarm leaves room for a tombstone, and ends although compaction keeps that of the newest revision.
+fn deletion_fits(cluster: &mut Cluster, place: usize) -> Result<(), String> {
+    // A fifth of the limit.
+    let key = "t".repeat(4_000);
+    cluster.succeed(place, Request::Put(put(&key, "")))?;
+    expect(cluster, place, &[(65, false), (75, true), (65, true)])?;
+    cluster.succeed(place, Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), ..Default::default() }))?;
+    expect(cluster, place, &[(95, true)])?;
+    compact(cluster, place)?;
+    expect(cluster, place, &[(95, false), (50, false)])?;
+    compact(cluster, place)
+}
+
+fn compact(cluster: &mut Cluster, place: usize) -> Result<(), String> {
+    let revision = cluster.view(place).revision();
+    cluster.succeed(place, Request::Compact(pb::CompactionRequest { revision, physical: true })).map(drop)
+}
+
 /// Takes one member through each way into and out of the alarm.
 pub(super) fn alarm(draw: u64) -> Result<(), String> {
     if permille(nth(draw, 0), 200) {
@@ -47,6 +65,7 @@ pub(super) fn alarm(draw: u64) -> Result<(), String> {
     }
     let cluster = &mut Cluster::start(3, draw, |config| config.strict_reconfiguration = false)?;
     let (low, leader) = (between(nth(draw, 1), 0, 2), cluster.leader);
+    deletion_fits(cluster, low)?;
     cluster.succeed(low, random_put(draw, 40 * PERCENT_BYTES))?;
     expect(cluster, low, &[(89, false), (90, true), (80, true), (79, false), (89, false), (92, true)])?;
     let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), AlarmType::Nomemory.into());
@@ -57,8 +76,7 @@ pub(super) fn alarm(draw: u64) -> Result<(), String> {
     for key in ["large", "k"] {
         cluster.succeed(low, Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), ..Default::default() }))?;
     }
-    let revision = cluster.view(low).revision();
-    cluster.succeed(low, Request::Compact(pb::CompactionRequest { revision, physical: true }))?;
+    compact(cluster, low)?;
     expect(cluster, low, &[(97, true), (92, false), (96, false), (97, true), (92, false)])?;
     cluster.succeed(low, random_put(nth(draw, 3), 100 * PERCENT_BYTES))?;
     expect(cluster, low, &[(92, true), (50, false)])?;

@@ -27,11 +27,24 @@ fn a_member_that_is_low_on_memory_says_so_and_rejects_puts_until_it_has_more() {
 
 #[test]
 fn deletion_and_compaction_end_the_alarm_under_a_small_limit() {
+    fill_and_delete(0, 100_000);
+}
+
+/// The tombstones take as much memory as the keys, and compaction keeps them.
+#[test]
+fn the_alarm_leaves_room_for_the_tombstones_of_long_keys() {
+    fill_and_delete(50_000, 0);
+}
+
+fn fill_and_delete(key_bytes: usize, value_bytes: usize) {
     let cluster = start(1, "--memory-limit-bytes=50000000 --compress-values=false");
-    let put = |key: String| block_on(async { client(&cluster, 0).await.put(key, vec![7; 100_000], None).await });
-    let (written, refusal) = (0..1_000).find_map(|n| Some((n, put(format!("k{n}")).err()?))).expect("the alarm");
+    let put = |key: String| block_on(async { client(&cluster, 0).await.put(key, vec![7; value_bytes], None).await });
+    let key = |n| format!("k{n}{}", "x".repeat(key_bytes));
+    let (written, refusal) = (0..2_000).find_map(|n| Some((n, put(key(n)).err()?))).expect("the alarm");
     assert!(refusal.to_string().contains("low on memory"), "{refusal}");
-    assert!(written >= 100, "only {written} values fit");
+    assert!(written >= 100, "only {written} keys fit");
+    let is_reserved = || metric(&cluster, 0, "detcd_memory_reserved_bytes", &[]) > 0.0;
+    wait_for("the reserve", || is_reserved() == (key_bytes > 0));
     block_on(async {
         let mut client = client(&cluster, 0).await;
         let all = etcd_client::DeleteOptions::new().with_prefix();
