@@ -7,7 +7,8 @@
 //! 5.4). A member whose log is empty or was damaged cannot know what it had served, and waits for an entry of a later
 //! term.
 //!
-//! Requests also wait for the initial corruption check, if it is enabled.
+//! Requests also wait for the initial corruption check, if it is enabled. Keepalives do not, because the leader expires
+//! leases meanwhile. It answers them from its lease clock, which the check does not cover.
 //!
 //! MemberList also waits until this member's client URLs are published, because etcd's clients look for them in the
 //! response.
@@ -101,6 +102,7 @@ impl DeferredQueue {
         match request {
             Request::Status(_) | Request::Defragment(_) => false,
             Request::MemberList(_) => self.readiness() < Readiness::Ready,
+            Request::LeaseKeepAlive(_) => !self.is_past_barrier,
             _ if !self.is_compared => true,
             Request::Txn(txn) => !self.is_caught_up() && validate::is_read_only(txn),
             _ => !self.is_caught_up() && !request.is_write(),
@@ -144,9 +146,9 @@ impl DeferredQueue {
 
     /// Removes and returns a bounded number of requests that can now be served, in order of arrival.
     pub(crate) fn take_ready(&mut self) -> Vec<Deferred> {
-        let (is_caught_up, is_listed, mut released) = (self.is_caught_up(), self.is_listed, 0);
+        let (is_ready, mut released) = (self.is_ready(), 0);
         let has_turn = |deferred: &mut Deferred| {
-            let has_turn = released < RELEASED_PER_STEP && is_caught_up && (is_listed || !asks_for_members(deferred));
+            let has_turn = released < RELEASED_PER_STEP && is_ready(deferred);
             released += usize::from(has_turn);
             has_turn
         };
@@ -155,12 +157,18 @@ impl DeferredQueue {
 
     /// Returns whether any deferred request can now be served.
     pub(crate) fn has_work(&self) -> bool {
-        self.is_caught_up() && self.waiting.iter().any(|deferred| self.is_listed || !asks_for_members(deferred))
+        self.is_past_barrier && self.waiting.iter().any(self.is_ready())
     }
-}
 
-fn asks_for_members(deferred: &Deferred) -> bool {
-    matches!(deferred, Deferred::Call(_, Request::MemberList(_)))
+    /// Returns a test of whether a deferred request can now be served.
+    fn is_ready(&self) -> impl Fn(&Deferred) -> bool + use<> {
+        let (is_past_barrier, readiness) = (self.is_past_barrier, self.readiness());
+        move |deferred| match deferred {
+            Deferred::Call(_, Request::LeaseKeepAlive(_)) => is_past_barrier,
+            Deferred::Call(_, Request::MemberList(_)) => readiness == Readiness::Ready,
+            Deferred::Call(..) | Deferred::Stream(..) => readiness >= Readiness::CaughtUp,
+        }
+    }
 }
 
 #[cfg(test)]

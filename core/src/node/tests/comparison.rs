@@ -282,6 +282,27 @@ fn a_member_that_starts_while_another_one_is_silent_waits_for_it_only_so_long() 
     assert!(cluster.ask(starts, read("k")).is_ok());
 }
 
+/// Contract, section 1.5 CORRUPT. The leader's lease clock runs during the check, which an absent member prolongs.
+#[test]
+fn a_lease_does_not_expire_while_its_keepalive_waits_for_the_initial_check() {
+    for at in [0, 1] {
+        let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
+        let leader = cluster.leader();
+        cluster.ask(leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: 4 })).expect("granted");
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..2).for_each(|at| cluster.open(at));
+        cluster.run_ms(10);
+        // The first one arrives before the member has caught up.
+        for round in 0..10 {
+            let answer = cluster.ask(at, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 1 }));
+            let is_renewed = matches!(&answer, Ok(crate::contract::Response::LeaseKeepAlive(kept)) if kept.ttl == 4);
+            let leases = cluster.node(at).view().leases().count();
+            assert!(is_renewed, "keepalive {round} at member {at}: {answer:?}, with {leases} leases left");
+            cluster.run_ms(1_000);
+        }
+    }
+}
+
 /// Contract, section 1.5 CORRUPT: the initial check waits 5 s plus two election timeouts for unresponsive peers.
 #[test]
 fn a_periodic_check_does_not_prolong_the_initial_check_of_a_leader() {
