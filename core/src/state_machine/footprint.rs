@@ -188,14 +188,17 @@ impl Estimate<'_> {
         })
     }
 
-    /// Adds a read. A range also sees the `own_keys` that its transaction puts.
-    fn read(&mut self, read: &Read<'_>, own_keys: u64) -> Option<()> {
+    /// Adds a read. A range operation also sees what its `own` transaction puts.
+    fn read(&mut self, read: &Read<'_>, own: Growth) -> Option<()> {
         // The current state says nothing about the cost at an older revision.
         if read.is_of_past {
             return None;
         }
         let is_range = u64::from(!read.range_end.is_empty());
-        self.add(is_range * own_keys)?;
+        // A single key counts here, whether it exists or not.
+        let (own_keys, own_bytes) = if is_range > 0 { (own.keys, own.value_bytes) } else { (1, own.value_bytes_max) };
+        let returns_own_values = read.needs_values && !read.is_of_previous;
+        self.add(own_keys + u64::from(returns_own_values) * own_bytes / SCAN_BYTES_PER_KEY)?;
         self.scan(read.key, read.range_end, |record| {
             let value_bytes = if read.needs_values { record.value_len() } else { 0 };
             is_range + (record.key().len() + value_bytes) as u64 / SCAN_BYTES_PER_KEY
@@ -209,11 +212,12 @@ struct Read<'a> {
     range_end: &'a Bytes,
     needs_values: bool,
     is_of_past: bool,
+    is_of_previous: bool,
 }
 
 impl<'a> Read<'a> {
     fn of_previous(key: &'a Bytes, range_end: &'a Bytes) -> Read<'a> {
-        Read { key, range_end, needs_values: true, is_of_past: false }
+        Read { key, range_end, needs_values: true, is_of_past: false, is_of_previous: true }
     }
 }
 
@@ -238,11 +242,25 @@ fn for_each_read(request: &pb::InternalRaftRequest, mut each: impl FnMut(&Read<'
             range_end: &range.range_end,
             needs_values: !(range.keys_only || range.count_only) || range.sort_target() == SortTarget::Value,
             is_of_past: range.revision > 0,
+            is_of_previous: false,
         }),
         Op::RequestPut(put) if put.prev_kv => each(&Read::of_previous(&put.key, &Bytes::new())),
         Op::RequestDeleteRange(delete) if delete.prev_kv => each(&Read::of_previous(&delete.key, &delete.range_end)),
         _ => {}
     });
+}
+
+/// Returns what the puts in all branches of a transaction may add to its own range operations.
+fn own_growth(command: &Command<'_>) -> Growth {
+    let mut own = Growth { keys: Footprint::of(command).puts, ..Growth::default() };
+    if let Some(txn) = command.txn() {
+        for_each_op(txn, &mut |op| {
+            let Op::RequestPut(put) = op else { return };
+            own.value_bytes += put.value.len() as u64;
+            own.value_bytes_max = own.value_bytes_max.max(put.value.len() as u64);
+        });
+    }
+    own
 }
 
 /// Returns the request by which the driver computes an entry's response from `view`, if its range operations and
@@ -259,8 +277,8 @@ pub(crate) fn long_read(
     let mut is_long = is_sliced && reads > 0;
     // A single value is no larger than a request, so the common compare-and-swap needs no lookup here.
     if reads > 1 || has_range {
-        let (own_keys, mut estimate) = (Footprint::of(command).puts, Estimate { view, keys_left: keys_max });
-        for_each_read(request, |read| is_long = is_long || estimate.read(read, own_keys).is_none());
+        let (own, mut estimate) = (own_growth(command), Estimate { view, keys_left: keys_max });
+        for_each_read(request, |read| is_long = is_long || estimate.read(read, own).is_none());
     }
     if !is_long {
         return None;

@@ -88,6 +88,33 @@ fn a_response_with_many_bytes_of_values_is_left_to_the_driver() {
     assert_eq!([true, false].map(list).map(is_long), [false, true]);
 }
 
+/// Contract, section 1, "Large reads": only a response that the driver computes is encoded in pieces.
+#[test]
+fn a_response_with_many_copies_of_a_value_that_its_transaction_puts_is_left_to_the_driver() {
+    let view = StateMachine::default().view();
+    let is_long = |read: pb::RangeRequest, count: usize| {
+        let mut operations = vec![Op::RequestPut(put("k", &"v".repeat(100 << 10)))];
+        operations.extend(vec![Op::RequestRange(read); count]);
+        long_read(&txn(Vec::new(), operations), &view, 500, false).is_some()
+    };
+    for read in [range("k", ""), range("k", "l")] {
+        assert_eq!([2, 100].map(|count| is_long(read.clone(), count)), [false, true]);
+        assert!(!is_long(pb::RangeRequest { keys_only: true, ..read }, 100));
+    }
+}
+
+/// Contract, section 1, "Large reads": with nesting, a transaction can have far more than `--max-txn-ops` operations.
+#[test]
+fn a_response_with_many_short_values_is_left_to_the_driver() {
+    let mut machine = Machine::new();
+    machine.put("k", &"v".repeat(1_000));
+    let get = pb::RequestOp { request: Some(Op::RequestRange(range("k", ""))) };
+    let nested = Op::RequestTxn(pb::TxnRequest { success: vec![get; 64], ..Default::default() });
+    let view = machine.machine.view();
+    let is_long = |count| long_read(&txn(Vec::new(), vec![nested.clone(); count]), &view, 500, false).is_some();
+    assert_eq!([2, 64].map(is_long), [false, true]);
+}
+
 #[test]
 fn the_writes_of_an_entry_do_not_hide_the_bytes_that_it_sweeps() {
     let mut machine = Machine::new();
