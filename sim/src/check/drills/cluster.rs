@@ -49,6 +49,8 @@ pub(super) struct Cluster {
     pub hash_requests: usize,
     /// The most keys that one step has scanned.
     pub scanned_keys_max: u64,
+    /// The largest response to a transaction that a node has built itself, in bytes.
+    pub reply_bytes_max: usize,
     /// The largest in-memory log after any step, in bytes.
     pub log_bytes_max: u64,
     pub disks: Vec<Disk>,
@@ -234,6 +236,9 @@ impl Cluster {
         let scanned = out.notes.iter().map(|note| if let Note::Scanned { keys } = note { *keys } else { 0 });
         self.scanned_keys_max = self.scanned_keys_max.max(scanned.sum());
         for effect in out.effects.drain(..) {
+            if let Effect::Reply { result: Ok(Response::Txn(response)), .. } = &effect {
+                self.reply_bytes_max = self.reply_bytes_max.max(prost::Message::encoded_len(response));
+            }
             match effect {
                 Effect::Send { to, kind: "append", .. } if self.lagging.is_some_and(|place| id(place) == to) => {}
                 Effect::Send { to, frame, .. } => self.send(id(place), to, frame),

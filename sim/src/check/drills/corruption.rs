@@ -1,9 +1,9 @@
 //! The corruption checks run when they are due and not more often, and name exactly the members whose data differs
 //! from a quorum's (contract, section 1.5 CORRUPT).
 
-use detcd_core::Readiness;
-use detcd_core::api::{Request, Status};
+use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::{HaltReason, Readiness};
 
 use super::cluster::{Cluster, ELECTION_TICKS, FRAGILE, TICK, between, id, put};
 use crate::weather::{nth, permille};
@@ -66,6 +66,21 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     if alarms.is_empty() { Ok(()) } else { cluster.fail(leader, Request::Put(put("k", "")), Status::Corrupt) }
 }
 
+/// Renews a short lease at a member whose initial check waits for an absent peer.
+pub(super) fn renewal(draw: u64) -> Result<(), String> {
+    const TTL_S: i64 = 3;
+    let mut cluster = Cluster::start(3, nth(draw, 0), |config| config.compares_itself = true)?;
+    cluster.succeed(cluster.leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: TTL_S }))?;
+    let (absent, place) = ((cluster.leader + 1) % 3, (cluster.leader + 2) % 3);
+    cluster.nodes[absent] = None;
+    cluster.restart(place)?;
+    cluster.wait(between(nth(draw, 1), 1, 10))?;
+    match cluster.succeed(place, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 1 }))? {
+        Response::LeaseKeepAlive(renewed) if renewed.ttl == TTL_S => Ok(()),
+        _ => Err("a lease expires while its keepalive waits for the initial check".into()),
+    }
+}
+
 fn write(cluster: &mut Cluster, value: &str, check: Check) -> Result<(), String> {
     cluster.succeed(cluster.leader, Request::Put(put("k", value)))?;
     if check == Check::CompactHash {
@@ -121,7 +136,7 @@ fn restart(cluster: &mut Cluster, corrupt: &[u64], draw: u64) -> Result<(), Stri
     match serves(cluster) {
         Some(false) => Err("the initial check never ends".into()),
         Some(true) if must_exit => Err("a member passes the initial check although no quorum has its data".into()),
-        None if !matches!(cluster.exit, Some(detcd_core::HaltReason::Inconsistent { .. })) => {
+        None if !matches!(cluster.exit, Some(HaltReason::Inconsistent { .. })) => {
             Err("a corrupt member halts for another reason".into())
         }
         _ => Ok(()),

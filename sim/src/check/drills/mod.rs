@@ -46,7 +46,7 @@ struct Drill {
     run: fn(draw: u64) -> Result<(), String>,
 }
 
-const DRILLS: [Drill; 12] = [
+const DRILLS: [Drill; 14] = [
     Drill {
         name: "corruption check",
         applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
@@ -94,6 +94,13 @@ const DRILLS: [Drill; 12] = [
     },
     Drill { name: "tokens", applies: |_, _| true, runs_permille: 100, run: tokens::drill },
     Drill { name: "versions", applies: |_, _| true, runs_permille: 50, run: versions::drill },
+    Drill { name: "response", applies: |_, _| true, runs_permille: 250, run: slices::response },
+    Drill {
+        name: "renewal",
+        applies: |config, _| config.compares_itself,
+        runs_permille: 250,
+        run: corruption::renewal,
+    },
 ];
 
 /// Runs the drills at the end of a simulated run. It does nothing without [`IoEvent`]s.

@@ -1,5 +1,5 @@
 //! A costly entry is applied in slices. It delays no renewal that it cannot affect, and only a limited number of
-//! entries may queue behind it (contract, sections 1 and 1.3 KeepAlive).
+//! entries may queue behind it (contract, sections 1 and 1.3 KeepAlive). A large response is left to the driver.
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
@@ -52,6 +52,23 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
         return Err(format!("a keepalive behind a costly entry does not get a TTL of {expected_s} s"));
     }
     if kind != 0 && is_applied(&cluster) { Err("a keepalive waits for a costly entry".into()) } else { Ok(()) }
+}
+
+/// Sends a transaction that reads one key many times, which it may also put.
+pub(super) fn response(draw: u64) -> Result<(), String> {
+    // A thousandth of it is 10 keys, each of which may have up to 2 KiB.
+    let mut cluster = Cluster::start(1, nth(draw, 0), |config| config.scan_keys_max = 10_000)?;
+    let value = |n| "v".repeat(1 << between::<u32>(nth(draw, n), 6, 14));
+    cluster.succeed(0, Request::Put(put("k", &value(1))))?;
+    let range_end = if permille(nth(draw, 2), 500) { "l" } else { "" };
+    let get = Op::RequestRange(pb::RangeRequest { key: "k".into(), range_end: range_end.into(), ..Default::default() });
+    let write = Op::RequestPut(put(if permille(nth(draw, 3), 700) { "k" } else { "other" }, &value(4)));
+    let gets = std::iter::repeat_n(get, 1 << between::<u32>(nth(draw, 5), 1, 6));
+    cluster.succeed(0, Request::Txn(txn(std::iter::once(write).chain(gets))))?;
+    match cluster.reply_bytes_max {
+        bytes if bytes > 24 << 10 => Err(format!("a node builds a response of {bytes} bytes in one step")),
+        _ => Ok(()),
+    }
 }
 
 /// Commits a write. Members are woken only when no input is pending, so this applies no further slice.
