@@ -1,7 +1,7 @@
 //! Serves HTTP/1 connections with hyper, and the protocols to which they upgrade.
 
 use std::convert::Infallible;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -20,7 +20,8 @@ use crate::limits::STALL_TIMEOUT;
 use crate::memory::Usage;
 use crate::service::{Body, Peer, Service, Transport};
 
-/// What a connection is charged while its client does not read: about the size of hyper's write buffer.
+/// What a connection is charged while its client does not read: about as much as hyper queues before it waits. It may
+/// queue one chunk more, so a service with long chunks charges them itself, until they are dropped.
 const STALLED_BYTES: usize = 400 << 10;
 
 /// The byte stream of an upgraded connection.
@@ -62,6 +63,13 @@ impl<S, IO: AsyncRead + Unpin> AsyncRead for Begun<'_, S, IO> {
 }
 
 impl<S: Service, IO> Begun<'_, S, IO> {
+    /// Passes on the outcome of a write. Any progress ends a stall.
+    fn after_write(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        self.stalled.take_if(|_| written.is_ready());
+        self.is_flushing = false;
+        self.unless_stalled(cx, written)
+    }
+
     /// Passes on the outcome of a write or flush. While that is pending, charges the connection and may time it out.
     fn unless_stalled<T>(&mut self, cx: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if outcome.is_ready() {
@@ -84,9 +92,16 @@ impl<S: Service, IO> Begun<'_, S, IO> {
 impl<S: Service, IO: AsyncWrite + Unpin> AsyncWrite for Begun<'_, S, IO> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(cx, buf);
-        self.stalled.take_if(|_| written.is_ready());
-        self.is_flushing = false;
-        self.unless_stalled(cx, written)
+        self.after_write(cx, written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.after_write(cx, written)
     }
 
     /// TLS buffers what it is given, so small writes stall here.
@@ -132,6 +147,9 @@ where
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(STALL_TIMEOUT);
+    // Otherwise hyper copies each chunk of a body into a buffer that never shrinks, and drops the chunk, with which the
+    // service has released its charge, before the client has read it.
+    builder.writev(true);
     // As servers in Go write them, for clients that look for them letter by letter.
     builder.title_case_headers(true);
     // Who has taken this version for want of the other is to choose again.

@@ -46,7 +46,7 @@ impl Bodies {
                 &self.0
             }
         }
-        let reserved = self.reserve(text.len())?;
+        let reserved = self.reserve(text.capacity())?;
         Ok(Bytes::from_owner(Held(text, reserved)))
     }
 
@@ -208,12 +208,71 @@ impl Reading {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
+    use axum::response::IntoResponse;
+    use detcd_wire::limits::STALL_TIMEOUT;
+    use detcd_wire::{Answers, Call, Manners, Memory, Messages, Method, Peer, Server, Service};
     use futures_util::{StreamExt, stream};
     use http_body::Frame;
     use http_body_util::StreamBody;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
     use crate::runtime::fake_node::FakeNode;
+
+    const ANSWER_BYTES: usize = 1 << 20;
+
+    /// Answers every request with a text that fills half of its buffer.
+    struct LongAnswers(Bodies);
+
+    impl Service for LongAnswers {
+        fn find(&self, path: &[u8]) -> Result<Method, Status> {
+            Err(Status::unknown_method(path, false))
+        }
+
+        fn one(&self, _: Call, _: Bytes) -> Answers {
+            unreachable!("there is no method")
+        }
+
+        fn many(&self, _: Call, _: Messages) -> Answers {
+            unreachable!("there is no method")
+        }
+
+        fn plain(&self, _: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
+            let mut text = vec![b'a'; ANSWER_BYTES];
+            text.truncate(ANSWER_BYTES / 2);
+            std::future::ready(crate::observe::http::boxed(self.0.hold(text).expect("there is room").into_response()))
+        }
+
+        fn waits_for_slow_readers(&self) -> bool {
+            self.0.has_spare_memory()
+        }
+    }
+
+    /// Contract, section 3, "JSON gateway".
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_response_is_charged_until_its_client_is_disconnected() {
+        let http1 = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n".to_vec();
+        let (settings, get) = (b"\0\0\0\x04\0\0\0\0\0", b"\0\0\x03\x01\x05\0\0\0\x01\x82\x86\x84");
+        let http2 = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], settings, get].concat();
+        for (version, request) in [("HTTP/2", http2), ("HTTP/1.1", http1)] {
+            let bodies = Bodies::new(Arc::clone(&FakeNode::new(1).calls), 1_000);
+            let _others = bodies.reserve(TEXT_BYTES_MAX / 2).expect("there is room");
+            let held = || TEXT_BYTES_MAX / 2 - bodies.free.available_permits();
+            let server = Server::new(LongAnswers(bodies.clone()), 1_000, Manners::default(), Memory::new(usize::MAX));
+            let (mut client, socket) = tokio::io::duplex(4 << 10);
+            let serving = tokio::time::timeout(2 * STALL_TIMEOUT, server.serve(socket, Peer::default(), pending()));
+            let stalling = async {
+                client.write_all(&request).await.expect("written");
+                client.read_exact(&mut [0; 1_000]).await.expect("the response has begun");
+                assert_eq!(held(), ANSWER_BYTES, "{version}");
+            };
+            let (served, ()) = tokio::join!(serving, stalling);
+            assert!(matches!(served, Ok(Err(_))), "{version}: {served:?}");
+            assert_eq!(held(), 0, "{version}");
+        }
+    }
 
     #[test]
     fn objects_end_where_their_last_bracket_is_and_not_in_texts() {
