@@ -337,7 +337,7 @@ impl Reading {
     /// else the bootstrap state.
     fn after_log(&mut self, recovered: Recovered, out: &mut Outputs) -> Result<Stage, HaltReason> {
         if recovered.is_anew() {
-            return Ok(self.open_for_rebuild(recovered));
+            return self.open_for_rebuild(recovered);
         }
         (self.config.node_id, self.config.cluster_id) = (recovered.node_id, recovered.cluster_id);
         if has_founders(&recovered) {
@@ -402,9 +402,10 @@ impl Reading {
         if !self.is_repairable(anew.membership(), anew.conf.as_ref()) {
             return Err(reason);
         }
+        let stage = self.open_for_rebuild(anew.into_recovered())?;
         out.mark(Mark::BegunAnew);
         out.notes.push(Note::Damaged(reason));
-        Ok(self.open_for_rebuild(anew.into_recovered()))
+        Ok(stage)
     }
 
     /// Returns whether the peers can elect a leader without this member, according to the membership that its watermark
@@ -416,11 +417,11 @@ impl Reading {
     }
 
     /// Opens the new WAL of a member that is being rebuilt. The old files are kept until the rebuild is complete.
-    fn open_for_rebuild(&mut self, recovered: Recovered) -> Stage {
-        let checkpoints = self.checkpoint_files.extract_if(.., |(file, _)| parse_checkpoint_name(file).is_some());
-        self.damaged_files.extend(checkpoints.map(|(file, _)| file));
+    fn open_for_rebuild(&mut self, recovered: Recovered) -> Result<Stage, HaltReason> {
+        self.keep_former_checkpoints(&[]);
         // Ids follow from flags, which may say something else by now: the log knows better.
         let configured_id = std::mem::replace(&mut self.config.node_id, recovered.node_id);
+        directory_owner::check_name(&self.config, std::iter::empty(), &self.own_name)?;
         self.config
             .members
             .iter_mut()
@@ -430,7 +431,15 @@ impl Reading {
         // Without its incarnation ID, the member could be rebuilt by the cluster from which it was forced apart.
         let founding = recovered.membership().map_or(0, |membership| membership.founding);
         let state = StateMachine::introduced(self.config.cluster_id, &self.config.members, founding);
-        self.open_writer(recovered, Loaded::new(None, state))
+        Ok(self.open_writer(recovered, Loaded::new(None, state)))
+    }
+
+    /// Keeps the checkpoints that have none of the new WAL's snapshot `records` until the rebuild is complete.
+    fn keep_former_checkpoints(&mut self, records: &[SnapshotMeta]) {
+        let is_former = |name| records.iter().all(|record| (record.term, record.index) != name);
+        let former =
+            self.checkpoint_files.extract_if(.., |(file, _)| parse_checkpoint_name(file).is_some_and(is_former));
+        self.damaged_files.extend(former.map(|(file, _)| file));
     }
 
     /// Checks that a member may bootstrap or join a cluster in this directory, whose WAL holds no member yet.
@@ -500,6 +509,9 @@ impl Reading {
         if recovered.lost_until.is_some() {
             // The WAL does not remove former segments during a repair, which may have begun in an earlier boot.
             self.damaged_files.extend(self.segment_files.drain(..).filter(|file| !recovered.has_segment(file)));
+            if !self.damaged_files.is_empty() {
+                self.keep_former_checkpoints(&recovered.marks);
+            }
         }
         let superseded = self.remove_leftovers(&recovered.marks, checkpoint.as_ref());
         let begins_with_nothing = checkpoint.is_none() && self.begins_with_nothing(&recovered);

@@ -30,7 +30,8 @@ use super::{WAL_DIR, WalConfig};
 pub(crate) use anew::Anew;
 use decryption::Decryption;
 use evicted::Evicted;
-use log::LogBuilder;
+use log::{LogBuilder, RecordLocation};
+use salvage::owner_of;
 pub use salvage::{LogPart, Salvaged, salvage};
 use segment_reader::{SegmentOutcome, SegmentReader};
 
@@ -209,6 +210,9 @@ impl Recovery {
         let asked = self.asked.take().expect("bytes come for a read that was asked for");
         let is_end = (bytes.len() as u64) < asked.end - asked.start;
         self.read_bytes += bytes.len() as u64;
+        if asked.start == 0 {
+            self.check_owner(&bytes)?;
+        }
         match &mut self.stage {
             RecoveryStage::Watermarks => self.take_watermarks(&bytes),
             RecoveryStage::Segment(at, reader) => {
@@ -226,6 +230,15 @@ impl Recovery {
             }
             RecoveryStage::Done(..) => unreachable!("nothing was asked for"),
         }
+    }
+
+    /// Fails if `header` is that of a segment with other IDs than the earlier ones, unless those are the configured
+    /// IDs. The broken checksum chain would otherwise start a rebuild under the IDs of a foreign first segment.
+    fn check_owner(&mut self, header: &Bytes) -> Result<(), HaltReason> {
+        let RecoveryStage::Segment(at, _) = self.stage else { return Ok(()) };
+        let is_doubtful = self.log.owner.is_some_and(|owner| owner != (self.config.node_id, self.config.cluster_id));
+        let Some(owner) = owner_of(header).filter(|_| is_doubtful) else { return Ok(()) };
+        self.log.take_owner(owner, RecordLocation { file: &self.segments[at].0.file(), offset: 0 })
     }
 
     /// Returns whether everything has been read, so that [`Recovery::finish`] may be called.

@@ -6,7 +6,10 @@ use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::seed::draw_below;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::types::{CallId, ClusterId, NodeId};
+use detcd_core::wal::{Recovery, WalConfig};
 use detcd_core::{HaltReason, Mark, Note, Phase, Role};
+
+use crate::inspect::{Disk, listing, read};
 
 fn put(key: &str) -> Request {
     Request::Put(PutRequest { key: key.to_owned().into(), value: "value".into(), ..PutRequest::default() })
@@ -433,6 +436,91 @@ fn the_corrupt_first_segment_is_removed_although_the_member_restarts_during_its_
     cluster.run_ms(20_000);
     assert_eq!(phase(&cluster, at), Phase::Serving);
     assert!(!files(&cluster, at).contains(&first));
+}
+
+/// ARCHITECTURE.md, "Storage": the member keeps its files until it has all data back.
+#[test]
+fn a_restart_halfway_through_a_rebuild_keeps_the_former_checkpoint() {
+    let mut cluster = Cluster::new(3, |config| (config.append_bytes_max, config.checkpoint_entries) = (100, 20));
+    let leader = cluster.leader();
+    let at = (leader + 1) % 3;
+    for n in 0..30 {
+        cluster.ask(leader, put(&format!("k{n}"))).expect("a write");
+    }
+    cluster.run_ms(2_000);
+    cluster.kill(at);
+    let former = files(&cluster, at);
+    assert!(former[0].ends_with(".ckpt"));
+    cluster.disks[at].get_mut(&former[1]).expect("a segment")[200] ^= 1;
+    cluster.sync_ms = 5;
+    cluster.open(at);
+    let config = WalConfig::of(cluster.config_mut(at));
+    let is_halfway = |disk: &Disk| {
+        let log = Recovery::read(config.clone(), &listing(disk), &|file, at, len| Ok(read(disk, file, at, len)));
+        log.is_ok_and(|log| log.lost_until.is_some() && log.hard_state.commit.0 > 0)
+    };
+    while !is_halfway(&cluster.disks[at]) {
+        assert_ne!(phase(&cluster, at), Phase::Serving);
+        cluster.run_ms(1);
+    }
+    cluster.kill(at);
+    cluster.filter(|_| 0);
+    cluster.open(at);
+    cluster.run_ms(200);
+    assert_eq!(phase(&cluster, at), Phase::Repairing);
+    assert!(former.iter().all(|file| files(&cluster, at).contains(file)), "{:?}", files(&cluster, at));
+    cluster.filter(|_| 1);
+    cluster.run_ms(20_000);
+    assert_eq!(count(&mut cluster, at, "k29"), 1);
+    assert!(!files(&cluster, at).contains(&former[1]));
+    assert_eq!(files(&cluster, at).iter().filter(|file| file.ends_with(".ckpt")).count(), 1);
+}
+
+/// Returns a stopped cluster of three members.
+fn stopped(cluster_id: u64, wal_segment_bytes: u64) -> Cluster {
+    let mut cluster = Cluster::new(3, |config| {
+        (config.cluster_id, config.wal_segment_bytes) = (ClusterId(cluster_id), wal_segment_bytes);
+    });
+    let leader = cluster.leader();
+    for n in 0..30 {
+        cluster.ask(leader, put(&format!("k{n}"))).expect("a write");
+    }
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster
+}
+
+fn expect_mismatch(mut cluster: Cluster) {
+    let before = cluster.disks[0].clone();
+    cluster.open(0);
+    cluster.run_ms(100);
+    assert!(matches!(cluster.halted[0], Some(HaltReason::Foreign { .. })), "{:?}", cluster.node(0).status());
+    assert!(cluster.disks[0] == before, "something was written");
+}
+
+#[test]
+fn a_rebuild_does_not_take_its_ids_from_a_foreign_first_segment() {
+    for (cluster_id, at) in [(7, 1), (8, 0)] {
+        let (mut cluster, mut other) = (stopped(7, 2 << 10), stopped(cluster_id, 2 << 10));
+        let first = files(&cluster, 0).into_iter().find(|file| file.ends_with(".wal")).expect("a segment");
+        cluster.disks[0].insert(first.clone(), other.disks[at].remove(&first).expect("it has the same name"));
+        expect_mismatch(cluster);
+    }
+}
+
+#[test]
+fn a_corrupt_copy_of_the_directory_of_another_member_is_not_rebuilt() {
+    for has_begun in [false, true] {
+        let mut cluster = stopped(7, 64 << 10);
+        let segment = files(&cluster, 1).pop().expect("a segment");
+        cluster.disks[1].get_mut(&segment).expect("it is there")[200] ^= 1;
+        if has_begun {
+            cluster.open(1);
+            cluster.run_ms(100);
+            cluster.kill(1);
+        }
+        cluster.disks[0] = cluster.disks[1].clone();
+        expect_mismatch(cluster);
+    }
 }
 
 #[test]

@@ -113,7 +113,11 @@ impl LogBuilder {
         }
     }
 
-    fn take_owner(&mut self, owner: (NodeId, ClusterId), location: RecordLocation<'_>) -> Result<(), HaltReason> {
+    pub(super) fn take_owner(
+        &mut self,
+        owner: (NodeId, ClusterId),
+        location: RecordLocation<'_>,
+    ) -> Result<(), HaltReason> {
         let (before, cluster_before) = *self.owner.get_or_insert(owner);
         if owner == (before, cluster_before) {
             return Ok(());
