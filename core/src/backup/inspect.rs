@@ -60,33 +60,43 @@ pub struct Newest {
 pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Inspected {
     // Only an empty directory would be given these ids.
     let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
-    let (log, damage) = match Recovery::read(WalConfig::with_keyring(&config, keyring), listing, read) {
+    let (recovered, damage) = match Recovery::read(WalConfig::with_keyring(&config, keyring), listing, read) {
         Ok(recovered) => {
             let damage = lost(recovered.cut.as_ref(), recovered.lost_until);
-            // A rebuild starts an empty WAL. The segments that it keeps beside it may hold the only copy.
-            let is_former =
-                |file: &str| file.starts_with(WAL_DIR) && file.ends_with(".wal") && !recovered.has_segment(file);
-            let is_rebuilding = damage.is_some() && listing.files.iter().any(|(file, _)| is_former(file));
-            (if is_rebuilding { salvage(listing, keyring, read) } else { Salvaged::from(recovered) }, damage)
+            (Some(Salvaged::from(recovered)), damage)
         }
-        Err(reason) => (salvage(listing, keyring, read), Some(reason)),
+        Err(reason) => (None, Some(reason)),
+    };
+    // Recovery stops at a corrupt tail, and ignores the segments that a rebuild keeps. Both may hold the only copy.
+    let (mut log, recovered) = match recovered {
+        Some(intact) if damage.is_none() => (intact, None),
+        recovered => (salvage(listing, keyring, read), recovered),
     };
     let mut checkpoints = Vec::new();
     let mut base = None;
+    let rank = |(meta, state): &(SnapshotMeta, StateMachine)| (is_of_the_log(state, &log), meta.index);
     for (file, size_bytes) in &listing.files {
         let Some((term, index)) = parse_checkpoint_name(file) else { continue };
-        let loaded = load(file, *size_bytes, keyring, read).and_then(|(meta, state)| {
-            let is_as_named = (meta.term, meta.index) == (term, index);
-            if is_as_named { Ok((meta, state)) } else { Err(SnapshotError::NotASnapshot.in_file(file)) }
-        });
+        // Of a damaged WAL, the IDs may be the foreign ones.
+        let cluster_id = log.owner.filter(|_| damage.is_none()).map(|(_, cluster_id)| cluster_id);
+        let loaded = load((file, *size_bytes), cluster_id, keyring, read);
         let damage = loaded.as_ref().err().cloned();
         checkpoints.push(CheckpointFile { file: file.clone(), size_bytes: *size_bytes, index, term, damage });
-        let is_newer = base.as_ref().is_none_or(|(newest, _): &(SnapshotMeta, _)| newest.index < index);
-        base = loaded.ok().filter(|_| is_newer).or(base);
+        base = loaded.ok().into_iter().chain(base).max_by_key(rank);
     }
     checkpoints.sort_by_key(|checkpoint| std::cmp::Reverse((checkpoint.index, checkpoint.term)));
+    // If entries follow a gap in the corrupt tail, salvage drops the uncommitted ones before it, and recovery does not.
+    let (index, term) = base.as_ref().map(|(meta, _)| (meta.index, meta.term)).unwrap_or_default();
+    let reach = |log: &Salvaged| log.entries_after(index, term).len();
+    if let Some(recovered) = recovered.filter(|recovered| reach(recovered) > reach(&log)) {
+        log = recovered;
+    }
     let newest = rebuild(base, &log);
     Inspected { log, checkpoints, newest, damage }
+}
+
+fn is_of_the_log(state: &StateMachine, log: &Salvaged) -> bool {
+    log.owner.is_none_or(|(_, cluster_id)| cluster_id == state.view().cluster_id())
 }
 
 /// Describes the entries that a recovered WAL has lost, if any. A running member would fetch them from its peers.
@@ -104,10 +114,10 @@ pub(super) fn lost(cut: Option<&CutTail>, lost_until: Option<Term>) -> Option<Ha
     Some(HaltReason::Damaged { file, offset, what })
 }
 
-/// Loads a checkpoint.
+/// Loads a checkpoint, and checks it against its file name and the WAL's `cluster_id`, as a restart does.
 pub(super) fn load(
-    file: &str,
-    size_bytes: u64,
+    (file, size_bytes): (&str, u64),
+    cluster_id: Option<ClusterId>,
     keyring: &Keyring,
     read: ReadFile<'_>,
 ) -> Result<(SnapshotMeta, StateMachine), HaltReason> {
@@ -121,7 +131,16 @@ pub(super) fn load(
         offset += bytes.len() as u64;
         loader.feed(&bytes).map_err(|error| error.in_file(file))?;
     }
-    loader.finish().map_err(|error| error.in_file(file))
+    let (meta, state) = loader.finish().map_err(|error| error.in_file(file))?;
+    if parse_checkpoint_name(file) != Some((meta.term, meta.index)) {
+        return Err(SnapshotError::NotASnapshot.in_file(file));
+    }
+    let found = state.view().cluster_id();
+    if cluster_id.is_some_and(|expected| expected != found) {
+        let what = format!("checkpoint {file} belongs to cluster {found}, but the WAL belongs to another");
+        return Err(HaltReason::Foreign { what });
+    }
+    Ok((meta, state))
 }
 
 /// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint.
@@ -131,8 +150,7 @@ fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged) -> Option
         let (_, cluster_id) = log.owner.unwrap_or_default();
         (SnapshotMeta::default(), StateMachine::genesis(cluster_id, &[]))
     });
-    let is_of_the_log = log.owner.is_none_or(|(_, cluster_id)| cluster_id == state.view().cluster_id());
-    let entries = if is_of_the_log { log.entries_after(index, term) } else { &[] };
+    let entries = if is_of_the_log(&state, log) { log.entries_after(index, term) } else { &[] };
     if is_founding && entries.is_empty() {
         return None;
     }

@@ -131,7 +131,7 @@ fn newest_state(
         listing.files.iter().find(|(file, _)| *file == name)
     };
     let mut state = match log.newest_checkpoint(|mark| file_of(mark).is_some()).and_then(file_of) {
-        Some((file, size_bytes)) => load(file, *size_bytes, keyring, read)?.1,
+        Some((file, size_bytes)) => load((file, *size_bytes), Some(log.cluster_id), keyring, read)?.1,
         None if log.first_index > LogIndex(1) => {
             let newest = log.marks.last().cloned().unwrap_or_default();
             let what = "the WAL continues from this checkpoint, but the file is missing".to_string();

@@ -296,6 +296,24 @@ fn who_has_no_data_or_lacks_some_or_was_removed_does_not_go_on_alone() {
 }
 
 #[test]
+fn a_checkpoint_that_a_restart_would_reject_does_not_start_a_new_cluster() {
+    let checkpoint = |cluster: &Cluster| {
+        let (file, bytes) = cluster.disks[0].iter().find(|(file, _)| file.ends_with(".ckpt")).expect("a checkpoint");
+        (file.clone(), bytes.clone())
+    };
+    let mut cluster = used(|_| {});
+    lose_all(&mut cluster);
+    let (file, _) = checkpoint(&cluster);
+    let foreign = checkpoint(&used(|config| config.cluster_id.0 = 8));
+    assert_eq!(foreign.0, file);
+    cluster.disks[0].insert(file.clone(), foreign.1);
+    let of_another_cluster = survivor(&mut cluster, 0).err();
+    cluster.disks[0].insert(file, checkpoint(&used(snapshots_soon)).1);
+    let errors = (of_another_cluster, survivor(&mut cluster, 0).err());
+    assert!(matches!(errors, (Some(HaltReason::Foreign { .. }), Some(HaltReason::Damaged { .. }))), "{errors:?}");
+}
+
+#[test]
 fn forcing_cannot_keep_a_hold_of_version_1() {
     let mut cluster = Cluster::new(3, |config| config.version = 1);
     let leader = cluster.leader();

@@ -125,6 +125,61 @@ fn damage_to_a_hard_state_or_a_segment_header_costs_no_entry() {
     assert!(damaged > 3, "the header has three records, and hard states follow");
 }
 
+/// Returns the directory of a single member that has written `puts` keys.
+fn written(cluster_id: u64, puts: usize, adjust: fn(&mut NodeConfig)) -> Disk {
+    let mut cluster = Cluster::new(1, |config| {
+        (config.cluster_id.0, config.wal_segment_bytes) = (cluster_id, 4 << 10);
+        adjust(config);
+    });
+    cluster.leader();
+    for _ in 0..puts {
+        let put = PutRequest { key: "k".into(), value: vec![b'v'; 300].into(), ..PutRequest::default() };
+        cluster.ask(0, Request::Put(put)).expect("it writes");
+    }
+    cluster.disks.remove(0)
+}
+
+#[test]
+fn the_newer_checkpoint_of_another_cluster_is_reported_and_not_saved() {
+    let mut disk = written(7, 5, |_| {});
+    disk.extend(written(8, 30, snapshots_soon).into_iter().filter(|(file, _)| file.ends_with(".ckpt")));
+    let found = inspected(&disk);
+    assert_eq!(found.newest.map(|newest| (newest.view.cluster_id().0, newest.view.revision())), Some((7, 6)));
+    assert!(matches!(found.checkpoints[0].damage, Some(HaltReason::Foreign { .. })));
+}
+
+#[test]
+fn a_foreign_first_segment_does_not_hide_the_others() {
+    let mut disk = written(7, 40, |_| {});
+    disk.extend(written(8, 40, |_| {}).into_iter().find(|(file, _)| file.ends_with(".wal")));
+    let log = inspected(&disk).log;
+    assert_eq!(log.owner.map(|(_, cluster_id)| cluster_id.0), Some(7));
+    assert!(log.parts[0].entries.len() > 20);
+}
+
+#[test]
+fn a_corrupt_hard_state_after_the_watermark_costs_no_entry() {
+    const HARD_STATE_TYPE: u8 = 3;
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.leader();
+    cluster.run_ms(2_010);
+    for _ in 0..5 {
+        let call = cluster.call(0, Request::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
+        cluster.run_ms(2);
+        assert!(cluster.answers[&call].is_ok());
+    }
+    let (_, segment) = cluster.disks[0].iter_mut().find(|(file, _)| file.ends_with(".wal")).expect("a segment");
+    let (mut at, mut hard_states) = (0, Vec::new());
+    while let Some(length @ 1..) = segment[at..].first_chunk().map(|bytes| usize::from(u16::from_le_bytes(*bytes))) {
+        hard_states.extend((segment[at + 9] == HARD_STATE_TYPE).then_some(at + 7 + length));
+        at += 8 + length.next_multiple_of(8);
+    }
+    segment[hard_states[hard_states.len() - 3]] ^= 1;
+    let found = inspected(&cluster.disks[0]);
+    assert!(found.damage.is_some_and(|damage| damage.to_string().contains("fully written")));
+    assert_eq!(found.newest.map(|newest| newest.view.revision()), Some(6));
+}
+
 /// docs/operating.md: if a majority is rebuilding and no leader can be elected, `detcd verify` saves the intact data.
 #[test]
 fn a_rebuild_that_has_begun_hides_nothing_that_the_damaged_files_have() {

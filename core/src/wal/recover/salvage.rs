@@ -11,7 +11,7 @@ use crate::input::Listing;
 use crate::log::{Entry, HardState, SnapshotMeta};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
-use super::super::payload::{decode_entry, decode_metadata, decode_snapshot};
+use super::super::payload::{decode_entry, decode_metadata, decode_snapshot, header_bytes_max};
 use super::super::record::{Frame, RecordKind, checksums_after, parse_frame, two_records_at};
 use super::super::sealed;
 use super::super::segment::{SegmentName, segments_of};
@@ -41,11 +41,24 @@ pub struct LogPart {
 }
 
 impl LogPart {
-    /// Returns whether `next` starts right after this part, and no lost record can have overwritten an entry here. That
-    /// holds if the last entry is committed, or, by Raft's Log Matching property, if the same leader created the next.
+    fn entry(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(usize::try_from(index.checked_sub(self.first_index.0)?).ok()?)
+    }
+
+    /// Returns whether this part has the entry before the first one of `next`, and no lost record can have overwritten
+    /// it. That holds if it is committed, or, by Raft's Log Matching property, if the same leader created both.
     fn is_continued_by(&self, next: &LogPart) -> bool {
-        self.entries.last().zip(next.entries.first()).is_some_and(|(last, first)| {
-            first.index == last.index.next() && (first.term == last.term || last.index <= self.hard_state.commit)
+        let is_linked = self
+            .entry(next.first_index.0 - 1)
+            .zip(next.entries.first())
+            .is_some_and(|(before, first)| first.term == before.term || before.index <= self.hard_state.commit);
+        is_linked && !self.is_repeated_by(next)
+    }
+
+    /// Returns whether `later` neither extends nor overwrites this part, like the new WAL of an unfinished rebuild.
+    fn is_repeated_by(&self, later: &LogPart) -> bool {
+        later.entries.last().is_none_or(|last| {
+            last.index <= self.hard_state.commit || self.entry(last.index.0).is_some_and(|own| own.term == last.term)
         })
     }
 
@@ -58,6 +71,7 @@ impl LogPart {
     }
 
     fn append(&mut self, next: LogPart) {
+        self.entries.truncate((next.first_index.0 - self.first_index.0) as usize);
         self.entries.extend(next.entries);
         if next.hard_state != HardState::default() {
             self.hard_state = next.hard_state;
@@ -76,8 +90,8 @@ impl From<Recovered> for Salvaged {
 
 impl Salvaged {
     /// Returns the longest run of entries that continues from the given index and term. Entries not known to be
-    /// committed are taken only from the last part, because elsewhere the corruption may hide records that overwrote
-    /// them.
+    /// committed are taken only from the part at which the log ends, because elsewhere the corruption may hide records
+    /// that overwrote them.
     pub fn entries_after(&self, index: LogIndex, term: Term) -> &[Entry] {
         let follow = |(at, part): (usize, &'_ LogPart)| {
             let skipped = usize::try_from((index.0 + 1).checked_sub(part.first_index.0)?).ok()?;
@@ -86,7 +100,7 @@ impl Salvaged {
             let is_stale = part.entries.get(skipped).is_some_and(|next| next.term < term);
             let is_unproven = skipped == 0 && may_be_replaced(&part.entries, part.hard_state, index, term);
             let is_same = last.is_none_or(|entry| entry.term == term) && !is_stale && !is_unproven;
-            let is_end = at + 1 == self.parts.len();
+            let is_end = self.parts[at + 1..].iter().all(|later| part.is_repeated_by(later));
             let known = part.hard_state.commit.0.saturating_sub(index.0);
             let count = part.entries.len().checked_sub(skipped)?;
             let count = if is_end { count } else { count.min(usize::try_from(known).unwrap_or(usize::MAX)) };
@@ -106,6 +120,7 @@ fn may_be_replaced(entries: &[Entry], hard_state: HardState, index: LogIndex, te
 /// Reads every record that can be validated, from all segments in the listing.
 pub fn salvage(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Salvaged {
     let mut search = Search { keyring: keyring.clone(), ..Search::default() };
+    search.found.owner = commonest_owner(listing, read);
     for (name, size_bytes) in segments_of(listing) {
         // One that cannot be read is damaged as a whole.
         let bytes = read(&name.file(), 0, size_bytes).unwrap_or_default();
@@ -116,8 +131,15 @@ pub fn salvage(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Salv
     search.found
 }
 
+/// Returns the IDs that most segments have. In a tie, the older segment decides.
+fn commonest_owner(listing: &Listing, read: ReadFile<'_>) -> Option<(NodeId, ClusterId)> {
+    let header = |(name, _): (SegmentName, u64)| read(&name.file(), 0, header_bytes_max()).ok();
+    let owners: Vec<_> = segments_of(listing).into_iter().filter_map(|segment| owner_of(&header(segment)?)).collect();
+    owners.iter().rev().max_by_key(|owner| owners.iter().filter(|other| other == owner).count()).copied()
+}
+
 /// Returns the member and cluster IDs from a segment's metadata record.
-fn owner_of(segment: &Bytes) -> Option<(NodeId, ClusterId)> {
+pub(super) fn owner_of(segment: &Bytes) -> Option<(NodeId, ClusterId)> {
     let Frame::Record { frame_bytes, .. } = parse_frame(segment) else { return None };
     match parse_frame(&segment[frame_bytes..]) {
         Frame::Record { kind: RecordKind::Metadata, data, .. } if two_records_at(segment) => {
@@ -265,10 +287,16 @@ impl Search {
         if !entries.is_empty() && !self.is_doubtful {
             let part = LogPart { first_index, entries, hard_state };
             // A commit index that follows a leader's snapshot says nothing about the entries that it has replaced.
-            let is_replaced = |before: &LogPart| snapshots.iter().any(|snapshot| before.may_yield_to(snapshot));
-            match self.found.parts.last_mut() {
-                Some(before) if before.is_continued_by(&part) && !is_replaced(before) => before.append(part),
-                _ => self.found.parts.push(part),
+            let earlier = || snapshots.iter().filter(|snapshot| snapshot.index < first_index);
+            let is_replaced = |before: &LogPart| earlier().any(|snapshot| before.may_yield_to(snapshot));
+            let parts = &mut self.found.parts;
+            match parts.iter().rposition(|before| before.is_continued_by(&part) && !is_replaced(before)) {
+                Some(at) => {
+                    let mut joined = parts.remove(at);
+                    joined.append(part);
+                    parts.push(joined);
+                }
+                None => parts.push(part),
             }
         }
         (self.crc, self.is_doubtful) = (None, false);

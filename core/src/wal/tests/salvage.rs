@@ -79,6 +79,38 @@ fn adjacent_parts_are_joined_only_if_the_damage_cannot_hide_an_overwrite() {
 }
 
 #[test]
+fn the_entries_of_a_new_leader_continue_the_log_across_damage_to_those_that_they_overwrite() {
+    let committed = |term, index| Some(HardState { term: Term(term), vote: NodeId(0), commit: LogIndex(index) });
+    let old = [entry(1, 1, b"a"), entry(1, 2, b"b"), entry(1, 3, b"c"), entry(1, 4, b"damaged")];
+    let log = [old[0].clone(), old[1].clone(), entry(2, 3, b"x"), entry(2, 4, b"y")];
+    for (commit, expected) in [(2, 4), (1, 1)] {
+        let mut life = Life::fresh(&small_config());
+        life.writer.append(old[..2].to_vec(), committed(1, commit), None);
+        life.append(&old[2..]);
+        life.writer.append(log[2..].to_vec(), committed(2, 4), None);
+        life.writer.append([], None, Some(mark(2, 3)));
+        life.settle();
+        let segment = life.segments().remove(0);
+        let mut disk = life.stop();
+        let place = disk.content(&segment).windows(7).position(|bytes| bytes == b"damaged");
+        disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
+        assert_eq!(found(&disk).entries_after(LogIndex(0), Term(0)), &log[..expected], "{commit}");
+    }
+}
+
+#[test]
+fn a_rebuild_that_has_fetched_some_entries_does_not_cost_the_end_of_the_former_log() {
+    let config = small_config();
+    let entries: Vec<Entry> = (1..=8).map(|index| entry(1, index, b"a")).collect();
+    for fetched in 1..=entries.len() {
+        let (mut disk, _) = stopped(&config, &entries);
+        let (new, segments) = stopped(&config, &entries[..fetched]);
+        disk.put("member/wal/0000000000000001-0000000000000000.wal", new.content(&segments[0]));
+        assert_eq!(found(&disk).entries_after(LogIndex(0), Term(0)), entries, "{fetched}");
+    }
+}
+
+#[test]
 fn entries_that_a_snapshot_has_replaced_do_not_continue_from_it() {
     let mut life = Life::fresh(&small_config());
     life.append(&[entry(1, 1, b"a"), entry(2, 2, b"damaged"), entry(2, 3, b"replaced")]);
