@@ -29,36 +29,61 @@ const CRITICAL_PERCENT: u64 = 97;
 /// The leader clears the alarm of a member that has been silent for this many election timeouts.
 const SILENT_ELECTION_TIMEOUTS: u32 = 5;
 
+/// The size of the store in memory, by two measures.
+#[derive(Clone, Copy, Debug)]
+struct StoreSize {
+    /// Live keys count twice, so that a deletion changes it little until it is compacted.
+    bytes: u64,
+    /// The size with the reserve for deleting all keys, and at least `bytes`.
+    reserved_bytes: u64,
+}
+
+impl StoreSize {
+    fn of(view: &StoreView, reserve_bytes: u64) -> StoreSize {
+        let bytes = view.memory_bytes() + view.store.mvcc.live_key_bytes();
+        StoreSize { bytes, reserved_bytes: bytes.max(view.memory_bytes() + reserve_bytes) }
+    }
+
+    fn max(self, other: StoreSize) -> StoreSize {
+        StoreSize { bytes: self.bytes.max(other.bytes), reserved_bytes: self.reserved_bytes.max(other.reserved_bytes) }
+    }
+
+    /// Returns how far the store is below `peak` by both measures.
+    fn bytes_below(self, peak: StoreSize) -> u64 {
+        peak.bytes.saturating_sub(self.bytes).min(peak.reserved_bytes.saturating_sub(self.reserved_bytes))
+    }
+}
+
 /// What a member concludes from its measurements.
 #[derive(Clone, Copy, Debug, Default)]
 enum Pressure {
     #[default]
     Normal,
     /// Memory is low. Since then, the store has had at most this size.
-    Low { store_bytes_max: u64 },
+    Low { peak: StoreSize },
     /// The store has shrunk, but the process has not: an allocator cannot return pages that are partly in use. It
     /// reuses them, so writes are safe until the store is back at this size.
-    Reusing { store_bytes_max: u64 },
+    Reusing { peak: StoreSize },
 }
 
 impl Pressure {
     fn after(self, measured: MemoryUse, view: &StoreView) -> Pressure {
         let (memory, is_critical) = (measured.with_reserve(view.deletion_bytes()), measured.reaches(CRITICAL_PERCENT));
-        // Live keys count twice, so that reused memory also has room for their tombstones.
-        let store_bytes = view.memory_bytes() + view.store.mvcc.live_key_bytes();
+        let size = StoreSize::of(view, memory.used_bytes - measured.used_bytes);
         match self {
             _ if !memory.reaches(MemoryUse::WARNING_PERCENT) => Pressure::Normal,
-            Pressure::Low { store_bytes_max } => {
-                if !is_critical && store_bytes_max.saturating_sub(store_bytes) >= memory.share_bytes(FREED_PERCENT) {
-                    Pressure::Reusing { store_bytes_max }
+            Pressure::Low { peak } => {
+                if !is_critical && size.bytes_below(peak) >= memory.share_bytes(FREED_PERCENT) {
+                    Pressure::Reusing { peak }
                 } else {
-                    Pressure::Low { store_bytes_max: store_bytes_max.max(store_bytes) }
+                    Pressure::Low { peak: peak.max(size) }
                 }
             }
-            Pressure::Reusing { store_bytes_max } if is_critical => Pressure::Low { store_bytes_max },
-            Pressure::Reusing { store_bytes_max } if store_bytes < store_bytes_max => self,
-            _ if memory.reaches(MemoryUse::ALARM_PERCENT) => Pressure::Low { store_bytes_max: store_bytes },
-            _ => Pressure::Normal,
+            Pressure::Reusing { peak } if is_critical => Pressure::Low { peak },
+            Pressure::Reusing { peak } if size.bytes_below(peak) > 0 => self,
+            _ if !memory.reaches(MemoryUse::ALARM_PERCENT) => Pressure::Normal,
+            Pressure::Reusing { peak } => Pressure::Low { peak: peak.max(size) },
+            Pressure::Normal => Pressure::Low { peak: size },
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Tests members with different quotas: when one is exceeded, all reject writes until an operator intervenes.
 
-use detcd_core::Note;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::{Input, MemoryUse, Note};
 use pb::alarm_request::AlarmAction;
 
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
@@ -158,6 +158,32 @@ fn a_member_with_a_full_disk_rejects_a_write_without_confirming_its_alarm() {
     assert!(is_full);
     (1..3).for_each(|at| cluster.kill(at));
     assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::DiskFull));
+}
+
+/// Contract, section 1.5 NOMEMORY: the alarm counts a reserve for deleting all keys.
+#[test]
+fn small_keys_in_reused_memory_leave_room_for_their_tombstones() {
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.leader();
+    cluster.run_ms(2_000);
+    // The allocator never returns what the store frees.
+    let memory = MemoryUse { used_bytes: 18_000, limit_bytes: 20_000 };
+    let put_after_measuring = |cluster: &mut Cluster, key: &str| {
+        cluster.input(0, Input::Memory(memory));
+        cluster.run_ms(200);
+        cluster.ask(0, put(key, 1)).map(drop)
+    };
+    assert!(cluster.ask(0, put("large", 17_000)).is_ok());
+    assert_eq!(put_after_measuring(&mut cluster, "k"), Err(Status::NoMemory));
+    empty(&mut cluster, 0);
+    let keys = (0..1_000).take_while(|n| put_after_measuring(&mut cluster, &format!("key-{n:04}")).is_ok()).count();
+    assert_eq!(put_after_measuring(&mut cluster, "k"), Err(Status::NoMemory));
+    let view = cluster.node(0).view();
+    let needed_bytes = view.memory_bytes() + view.deletion_bytes();
+    assert!((17_000..19_000).contains(&needed_bytes), "{keys} keys and their tombstones take {needed_bytes} bytes");
+    empty(&mut cluster, 0);
+    cluster.run_ms(1_000);
+    assert_eq!(put_after_measuring(&mut cluster, "k"), Ok(()));
 }
 
 #[test]
