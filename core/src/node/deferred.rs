@@ -8,7 +8,8 @@
 //! term.
 //!
 //! Requests also wait for the initial corruption check, if it is enabled. Keepalives do not, because the leader expires
-//! leases meanwhile. It answers them from its lease clock, which the check does not cover.
+//! leases meanwhile. Nor do AuthStatus and Login, which a client may need before it can send one. The check covers
+//! neither the lease clock nor the users.
 //!
 //! MemberList also waits until this member's client URLs are published, because etcd's clients look for them in the
 //! response.
@@ -102,7 +103,7 @@ impl DeferredQueue {
         match request {
             Request::Status(_) | Request::Defragment(_) => false,
             Request::MemberList(_) => self.readiness() < Readiness::Ready,
-            Request::LeaseKeepAlive(_) => !self.is_past_barrier,
+            _ if self.is_past_barrier && is_needed_for_renewal(request) => false,
             _ if !self.is_compared => true,
             Request::Txn(txn) => !self.is_caught_up() && validate::is_read_only(txn),
             _ => !self.is_caught_up() && !request.is_write(),
@@ -164,11 +165,16 @@ impl DeferredQueue {
     fn is_ready(&self) -> impl Fn(&Deferred) -> bool + use<> {
         let (is_past_barrier, readiness) = (self.is_past_barrier, self.readiness());
         move |deferred| match deferred {
-            Deferred::Call(_, Request::LeaseKeepAlive(_)) => is_past_barrier,
+            Deferred::Call(_, request) if is_needed_for_renewal(request) => is_past_barrier,
             Deferred::Call(_, Request::MemberList(_)) => readiness == Readiness::Ready,
             Deferred::Call(..) | Deferred::Stream(..) => readiness >= Readiness::CaughtUp,
         }
     }
+}
+
+/// Returns whether `request` is a keepalive or a part of `Authenticate`, which etcd's Go client calls for each stream.
+fn is_needed_for_renewal(request: &Request) -> bool {
+    matches!(request, Request::LeaseKeepAlive(_) | Request::AuthStatus(_) | Request::Login(_))
 }
 
 #[cfg(test)]

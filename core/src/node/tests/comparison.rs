@@ -303,6 +303,38 @@ fn a_lease_does_not_expire_while_its_keepalive_waits_for_the_initial_check() {
     }
 }
 
+/// Contract, section 1.5 CORRUPT. etcd's Go client logs in whenever it opens a keepalive stream.
+#[test]
+fn a_lease_does_not_expire_while_a_login_waits_for_the_initial_check() {
+    use crate::contract::{Caller, Response};
+
+    for at in [0, 1] {
+        let mut cluster = Cluster::new(3, |config| config.compares_itself = true);
+        let leader = cluster.leader();
+        for request in [
+            Request::UserAdd(pb::AuthUserAddRequest { name: "root".into(), ..Default::default() }),
+            Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }),
+            Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: 4 }),
+            Request::AuthEnable(pb::AuthEnableRequest {}),
+        ] {
+            cluster.ask(leader, request).expect("applied");
+        }
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..2).for_each(|at| cluster.open(at));
+        cluster.run_ms(10);
+        // The server makes these two requests for `Authenticate`. A client retries after a timeout.
+        cluster.caller = Caller::certified("root");
+        let login = Request::Login(pb::LoginRequest { token_hash: "hash".into() });
+        for request in [Request::AuthStatus(pb::AuthStatusRequest {}), login] {
+            assert!((0..3).any(|_| cluster.ask(at, request.clone()).is_ok()), "{request:?}");
+        }
+        cluster.caller = Caller::Token("hash".into());
+        let answer = cluster.ask(at, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 1 }));
+        assert!(matches!(&answer, Ok(Response::LeaseKeepAlive(kept)) if kept.ttl == 4), "member {at}: {answer:?}");
+        assert_eq!(cluster.node(at).status().readiness, crate::Readiness::CatchingUp, "other requests still wait");
+    }
+}
+
 /// Contract, section 1.5 CORRUPT: the initial check waits 5 s plus two election timeouts for unresponsive peers.
 #[test]
 fn a_periodic_check_does_not_prolong_the_initial_check_of_a_leader() {

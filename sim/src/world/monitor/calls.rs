@@ -70,7 +70,9 @@ impl Call {
             Request::LeaseLeases(_) | Request::Hash(_) => read(true),
             Request::DeleteRange(_) | Request::LeaseRevoke(_) => (Path::Proposal, writable),
             Request::Put(_) | Request::Txn(_) | Request::LeaseGrant(_) if !has_quota => (Path::Proposal, writable),
-            Request::LeaseKeepAlive(_) if config.compares_itself => (Path::Unknown, Readiness::CatchingUp),
+            Request::LeaseKeepAlive(_) | Request::AuthStatus(_) | Request::Login(_) if config.compares_itself => {
+                (Path::Unknown, Readiness::CatchingUp)
+            }
             _ if request.is_write() => (Path::Unknown, writable),
             _ => (Path::Unknown, Readiness::CaughtUp),
         };
