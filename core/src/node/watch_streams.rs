@@ -48,6 +48,12 @@ impl Member {
             StreamOp::Credit(bytes) => {
                 self.store.watches.credit(stream, bytes, self.store.state.as_view(), &header, self.ctx.now, out);
             }
+            // The stream was opened before the first snapshot told this member its role.
+            StreamOp::Request(_) | StreamOp::RequestBy(..)
+                if self.log.consensus.is_learner() && self.store.watches.is_open(stream) =>
+            {
+                self.store.watches.end(stream, Status::NotForLearner, out);
+            }
             StreamOp::Request(request) => self.watch(stream, &Caller::Nobody, request, out),
             StreamOp::RequestBy(caller, request) => self.watch(stream, &caller, request, out),
         }

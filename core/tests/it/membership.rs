@@ -154,6 +154,33 @@ fn a_write_at_a_joining_member_waits_until_that_knows_whether_it_is_a_learner() 
     }
 }
 
+/// Contract, section 1.4: a learner serves no watches.
+#[test]
+fn a_watch_stream_that_was_opened_before_the_first_snapshot_fails_on_a_learner() {
+    use detcd_core::{Effect, Input, Instant, Outputs, StreamOp, types::StreamId};
+
+    for is_learner in [true, false] {
+        let (mut cluster, leader) = settled(3, |_| {});
+        add(&mut cluster, leader, is_learner).unwrap();
+        let (new, stream) = (cluster.join(leader, |_| {}), StreamId(1));
+        cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+        cluster.open(new);
+        cluster.run_ms(500);
+        cluster.input(new, Input::Stream { stream, op: StreamOp::Open });
+        cluster.input(new, Input::Stream { stream, op: StreamOp::Credit(1 << 20) });
+        cluster.run_ms(500);
+        cluster.filter(|_| 1);
+        cluster.run_ms(7_000);
+        let create = pb::watch_request::RequestUnion::CreateRequest(Default::default());
+        let op = StreamOp::Request(pb::WatchRequest { request_union: Some(create) });
+        let (now, mut out) = (Instant::from_millis(cluster.now_ms), Outputs::default());
+        cluster.nodes[new].as_mut().unwrap().step(now, Input::Stream { stream, op }, &mut out);
+        let is_served = out.effects.iter().any(|it| matches!(it, Effect::Push { .. }));
+        let fails = out.effects.iter().any(|it| matches!(it, Effect::EndStream { status: Status::NotForLearner, .. }));
+        assert_eq!((is_served, fails), (!is_learner, is_learner));
+    }
+}
+
 #[test]
 fn a_learner_that_is_told_to_asks_for_its_promotion_itself() {
     let (mut cluster, leader) = settled(1, |_| {});
