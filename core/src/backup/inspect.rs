@@ -91,6 +91,10 @@ pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Insp
     if let Some(recovered) = recovered.filter(|recovered| reach(recovered) > reach(&log)) {
         log = recovered;
     }
+    // If a leader's snapshot is lost, the WAL may still have the entries before it, which recovery discards.
+    if damage.is_none() && log.parts.iter().any(|part| part.first_index > index.next()) {
+        log = Some(salvage(listing, keyring, read)).filter(|salvaged| reach(salvaged) > 0).unwrap_or(log);
+    }
     let newest = rebuild(base, &log);
     Inspected { log, checkpoints, newest, damage }
 }

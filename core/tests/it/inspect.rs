@@ -93,6 +93,30 @@ fn a_damaged_checkpoint_costs_nothing_that_the_log_still_has() {
     assert_eq!(found.newest.expect("the log has it all").view.revision(), 51);
 }
 
+/// docs/flags.md: `detcd verify --save` writes the newest recoverable state.
+#[test]
+fn a_corrupt_snapshot_from_the_leader_does_not_cost_the_committed_entries_before_it() {
+    let mut cluster = Cluster::new(3, snapshots_soon);
+    let leader = cluster.leader();
+    let at = (leader + 1) % 3;
+    let write = |cluster: &mut Cluster, puts| {
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+        (0..puts).for_each(|_| drop(cluster.ask(leader, Request::Put(put.clone())).expect("it writes")));
+        cluster.run_ms(2_000);
+    };
+    write(&mut cluster, 5);
+    cluster.kill(at);
+    write(&mut cluster, 60);
+    cluster.open(at);
+    write(&mut cluster, 1);
+    assert!(cluster.marked(at, Mark::SnapshotInstalled));
+    let mut disk = cluster.disks[at].clone();
+    let revision = |disk: &Disk| inspected(disk).newest.map(|newest| newest.view.revision());
+    assert_eq!(revision(&disk), Some(67));
+    disk.iter_mut().filter(|(file, _)| file.ends_with(".ckpt")).for_each(|(_, bytes)| bytes[200] ^= 1);
+    assert_eq!(revision(&disk), Some(6));
+}
+
 /// docs/operating.md: `detcd verify --save` saves the intact data.
 #[test]
 fn damage_to_a_hard_state_or_a_segment_header_costs_no_entry() {

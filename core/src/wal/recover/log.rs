@@ -162,12 +162,15 @@ impl LogBuilder {
         Ok(())
     }
 
-    /// Adds a snapshot record. One beyond the end of the log, or with a different term than the entry at its index,
-    /// came from a leader and discards the log before it.
-    fn take_snapshot(&mut self, snapshot: SnapshotMeta) {
+    /// Returns whether a snapshot record came from a leader and discards the log before it: it is beyond the end of the
+    /// log, or has a different term than the entry at its index.
+    pub(super) fn is_replaced_by(&self, snapshot: &SnapshotMeta) -> bool {
         let entry = snapshot.index.0.checked_sub(self.first_index.0).and_then(|at| self.entries.get(at as usize));
-        let is_replaced = snapshot.index > self.last_index() || entry.is_some_and(|entry| entry.term != snapshot.term);
-        if is_replaced {
+        snapshot.index > self.last_index() || entry.is_some_and(|entry| entry.term != snapshot.term)
+    }
+
+    fn take_snapshot(&mut self, snapshot: SnapshotMeta) {
+        if self.is_replaced_by(&snapshot) {
             self.entries.clear();
             self.first_index = snapshot.index.next();
             self.evicted = Evicted::default();

@@ -174,6 +174,8 @@ struct Search {
     keyring: Keyring,
     found: Salvaged,
     part: LogBuilder,
+    /// The committed entries that snapshots have discarded from `part`. They count if such a snapshot's file is lost.
+    discarded: Vec<LogPart>,
     /// The running checksum, while it is known.
     crc: Option<u32>,
     /// Whether the part was found by searching, and nothing has proved yet that it is no value's.
@@ -267,12 +269,9 @@ impl Search {
             self.part.first_index = entry.index.max(LogIndex(1));
         }
         if kind == RecordKind::Snapshot
-            && let Some(SnapshotMeta { index, term, .. }) = decode_snapshot(data.clone())
-            && index.next() == self.part.first_index
-            && may_be_replaced(&self.part.entries, self.part.hard_state, index, term)
+            && let Some(snapshot) = decode_snapshot(data.clone())
         {
-            // The entry at `index`, whose term would tell, is lost.
-            self.part.entries.clear();
+            self.discard_for(&snapshot);
         }
         let is_taken = self.part.take(kind, data, location).is_ok();
         if is_taken {
@@ -281,13 +280,25 @@ impl Search {
         is_taken
     }
 
+    /// Drops the entries that `snapshot` may replace, and sets the committed ones aside.
+    fn discard_for(&mut self, snapshot @ &SnapshotMeta { index, term, .. }: &SnapshotMeta) {
+        let LogBuilder { first_index, hard_state, .. } = self.part;
+        if self.part.is_replaced_by(snapshot) {
+            let entries = self.part.entries.drain(..).take_while(|entry| entry.index <= hard_state.commit).collect();
+            self.discarded.push(LogPart { first_index, entries, hard_state });
+        } else if index.next() == first_index && may_be_replaced(&self.part.entries, hard_state, index, term) {
+            // The entry at `index`, whose term would tell, is lost.
+            self.part.entries.clear();
+        }
+    }
+
     /// Ends the current run of records, and keeps it unless it may be a copy inside a value.
     fn end_part(&mut self) {
         let LogBuilder { hard_state, first_index, entries, snapshots, .. } = std::mem::take(&mut self.part);
-        if !entries.is_empty() && !self.is_doubtful {
-            let part = LogPart { first_index, entries, hard_state };
+        let ended = self.discarded.drain(..).chain([LogPart { first_index, entries, hard_state }]);
+        for part in ended.filter(|part| !part.entries.is_empty() && !self.is_doubtful) {
             // A commit index that follows a leader's snapshot says nothing about the entries that it has replaced.
-            let earlier = || snapshots.iter().filter(|snapshot| snapshot.index < first_index);
+            let earlier = || snapshots.iter().filter(|snapshot| snapshot.index < part.first_index);
             let is_replaced = |before: &LogPart| earlier().any(|snapshot| before.may_yield_to(snapshot));
             let parts = &mut self.found.parts;
             match parts.iter().rposition(|before| before.is_continued_by(&part) && !is_replaced(before)) {
