@@ -274,7 +274,7 @@ impl Cluster {
     fn send(&mut self, from: NodeId, to: NodeId, mut frame: Bytes) {
         // A member that a drill adds is never started.
         let Some(place) = (0..self.nodes.len()).find(|place| id(*place) == to) else { return };
-        match peer::decode(CLUSTER, from, to, frame.clone()) {
+        match peer::decode(self.configs[0].cluster_id, from, to, frame.clone()) {
             Ok((_, Body::HashRequest(_))) => self.hash_requests += 1,
             Ok((_, Body::Hello(hello))) if hello.applied > 0 && self.loses_digests => return,
             _ => {}

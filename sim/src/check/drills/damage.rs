@@ -1,7 +1,8 @@
 //! Damage to the files of a stopped member is never ignored (contract, section 7).
 //!
 //! A run only corrupts bytes, on members that a quorum can spare. Here, files are also truncated, deleted or replaced
-//! by another member's, and the member may be alone. It must refuse to start, or end up with every acknowledged write.
+//! by those of another member or cluster, and the member may be alone. It must refuse to start, or end up with its own
+//! ID and every acknowledged write.
 //! `detcd verify` must report any loss, and save a past state that lacks little of what precedes the damage.
 
 use std::collections::BTreeMap;
@@ -11,10 +12,11 @@ use detcd_core::api::{ReadRequest, Request, Response, read};
 use detcd_core::backup::inspect;
 use detcd_core::encryption::Keyring;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::ClusterId;
 use detcd_core::wal::{MARKS_FILE, salvage};
 use detcd_core::{DiskAction, HaltReason, Input, Node, Phase, StoreView, Trial};
 
-use super::cluster::{Cluster, ELECTION_TICKS, TICK, between, id, put};
+use super::cluster::{CLUSTER, Cluster, ELECTION_TICKS, TICK, between, id, put};
 use crate::disk::Disk;
 use crate::faults::swarm::one_of;
 use crate::weather::{below, nth, permille};
@@ -25,6 +27,8 @@ const ATTEMPTS: u64 = 6;
 const RECORDS_LOST_MAX: usize = 3;
 /// The distance between the two slots of the durability watermark.
 const SLOT_STRIDE_BYTES: usize = 4096;
+/// How many drills of a thousand run a second cluster for its files, which doubles their cost.
+const OTHER_CLUSTER_PERMILLE: u64 = 200;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -34,31 +38,47 @@ enum Damage {
     Truncated,
     Deleted,
     /// The file is replaced by that of another member.
-    Foreign,
+    OtherMember,
+    /// The file is replaced by that of a member with the same ID and name in another cluster.
+    OtherCluster,
     /// Both slots of the watermark are corrupt.
     Unmarked,
 }
 
-/// Writes some keys, stops a member, and damages copies of its data directory.
-pub(super) fn drill(draw: u64) -> Result<(), String> {
+/// Writes keys whose values repeat `letter`, and stops a member. Returns the cluster, that member's place, and the
+/// number of keys.
+fn written(draw: u64, cluster_id: ClusterId, letter: &str) -> Result<(Cluster, usize, u64), String> {
     let size = one_of(nth(draw, 0), &[1, 3]);
     let mut cluster = Cluster::start(size, nth(draw, 1), |config| {
+        config.cluster_id = cluster_id;
         config.wal_segment_bytes = one_of(nth(draw, 2), &[2 << 10, 4 << 10, 32 << 10]);
         (config.checkpoint_entries, config.checkpoint_growth_percent) = (between(nth(draw, 3), 15, 60), 0);
     })?;
     let (place, puts) = (between(nth(draw, 4), 0, size as u64 - 1), between(nth(draw, 5), 20, 40));
     for number in 0..puts {
-        cluster
-            .succeed(place, Request::Put(put(&key(number), &"v".repeat(between(nth(draw, 100 + number), 1, 300)))))?;
+        let value = letter.repeat(between(nth(draw, 100 + number), 1, 300));
+        cluster.succeed(place, Request::Put(put(&key(number), &value)))?;
     }
     cluster.input(place, Input::Stop)?;
     cluster.wait(2 * ELECTION_TICKS)?;
     cluster.nodes[place] = None;
-    let (intact, other) = (files_of(&cluster.disks[place]), files_of(&cluster.disks[(place + 1) % size]));
+    Ok((cluster, place, puts))
+}
+
+/// Damages copies of the data directory of a stopped member.
+pub(super) fn drill(draw: u64) -> Result<(), String> {
+    let (mut cluster, place, puts) = written(draw, CLUSTER, "v")?;
+    let (size, intact) = (cluster.nodes.len(), files_of(&cluster.disks[place]));
+    let foreign = if permille(nth(draw, 6), OTHER_CLUSTER_PERMILLE) {
+        // The same draws give its files the same names.
+        (Damage::OtherCluster, files_of(&written(draw, ClusterId(CLUSTER.0 + 1), "w")?.0.disks[place]))
+    } else {
+        (Damage::OtherMember, files_of(&cluster.disks[(place + 1) % size]))
+    };
     check_foreign(&cluster, place)?;
     let mut accepted = None;
     for attempt in 0..ATTEMPTS {
-        let Some((damage, file, files)) = damaged(&intact, &other, nth(draw, 10 + attempt)) else { continue };
+        let Some((damage, file, files)) = damaged(&intact, &foreign, nth(draw, 10 + attempt)) else { continue };
         let (disk, what) = (disk_of(&files), format!("with {file} damaged ({damage:?})"));
         check_salvage((&intact, &files), (damage, &file), puts).map_err(|why| format!("{what}, verify {why}"))?;
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
@@ -77,7 +97,8 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     let Some((disk, what)) = accepted else { return Ok(()) };
     cluster.disks[place] = disk;
     let is_whole = |cluster: &Cluster| {
-        cluster.nodes[place].as_ref().is_some_and(|node| node.status().phase == Phase::Serving)
+        let status = cluster.nodes[place].as_ref().map(Node::status);
+        status.is_some_and(|status| status.phase == Phase::Serving && status.member == id(place))
             && kept_puts(&cluster.view(place)) == Ok(puts)
     };
     let started = cluster.restart(place).and_then(|()| cluster.run_until(TICK * 20 * ELECTION_TICKS, is_whole));
@@ -120,16 +141,16 @@ fn disk_of(files: &Files) -> Disk {
 }
 
 /// Draws some damage, and returns it with the file that it hits and the resulting files.
-fn damaged(intact: &Files, other: &Files, draw: u64) -> Option<(Damage, String, Files)> {
-    use Damage::{Deleted, Flipped, Foreign, Truncated, Unmarked};
-    let damage = one_of(nth(draw, 0), &[Flipped, Flipped, Flipped, Truncated, Deleted, Foreign, Unmarked]);
-    let first_segment = intact.keys().find(|file| file.ends_with(".wal"));
+fn damaged(intact: &Files, (foreign, other): &(Damage, Files), draw: u64) -> Option<(Damage, String, Files)> {
+    use Damage::{Deleted, Flipped, OtherCluster, OtherMember, Truncated, Unmarked};
+    let damage = one_of(nth(draw, 0), &[Flipped, Flipped, Flipped, Truncated, Deleted, *foreign, *foreign, Unmarked]);
+    let segments: Vec<&String> = intact.keys().filter(|file| file.ends_with(".wal")).collect();
     let is_target = |file: &&String| match damage {
         Unmarked => *file == MARKS_FILE,
-        // The first segment determines the member's identity, which only its peers can refute.
-        Foreign => {
-            file.ends_with(".wal")
-                && Some(*file) > first_segment
+        // The name refutes another member's first segment. Only a majority of the segments refutes another cluster's.
+        OtherCluster if *file == segments[0] && segments.len() < 3 => false,
+        OtherMember | OtherCluster => {
+            (file.ends_with(".wal") || file.ends_with(".ckpt"))
                 && other.get(*file).is_some_and(|bytes| *bytes != intact[*file])
         }
         // The simulated disk has no holes, so the second slot could not be written to a shorter file.
@@ -146,7 +167,7 @@ fn damaged(intact: &Files, other: &Files, draw: u64) -> Option<(Damage, String, 
         Flipped => bytes[offset] ^= 1 << below(nth(draw, 4), 8),
         Truncated => bytes.truncate(offset),
         Deleted => drop(files.remove(file)),
-        Foreign => bytes.clone_from(&other[file]),
+        OtherMember | OtherCluster => bytes.clone_from(&other[file]),
         Unmarked => bytes.iter_mut().skip(8).step_by(SLOT_STRIDE_BYTES).for_each(|byte| *byte ^= 1),
     }
     Some((damage, file.clone(), files))
@@ -171,10 +192,13 @@ fn check_salvage((intact, files): (&Files, &Files), (damage, file): (Damage, &st
     let (disk, keyring) = (disk_of(files), Keyring::default());
     let found = inspect(&disk.listing(), &keyring, &|file, offset, len| Ok(disk.peek(file, offset, len)));
     let kept = found.newest.as_ref().map_or(Ok(0), |newest| kept_puts(&newest.view))?;
+    let is_reported = found.damage.is_some() || found.checkpoints.iter().any(|it| it.damage.is_some());
+    if damage == Damage::OtherCluster && !is_reported {
+        return Err("reports nothing".into());
+    }
     if damage != Damage::Flipped && damage != Damage::Unmarked {
         return Ok(());
     }
-    let is_reported = found.damage.is_some() || found.checkpoints.iter().any(|it| it.damage.is_some());
     if kept < puts && (!is_reported || file == MARKS_FILE) {
         return Err(format!("saves {kept} of {puts} writes without a cause"));
     }
