@@ -59,7 +59,10 @@ impl StoreSize {
 enum Pressure {
     #[default]
     Normal,
-    /// Memory is low. Since then, the store has had at most this size.
+    /// The use is at the warning level. Since then, the store has had at most this size. What it frees now counts
+    /// towards ending a later alarm, which the reserve can raise for a store too small to free enough by itself.
+    High { peak: StoreSize },
+    /// Memory is low. Since the warning level, the store has had at most this size.
     Low { peak: StoreSize },
     /// The store has shrunk, but the process has not: an allocator cannot return pages that are partly in use. It
     /// reuses them, so writes are safe until the store is back at this size.
@@ -70,6 +73,8 @@ impl Pressure {
     fn after(self, measured: MemoryUse, view: &StoreView) -> Pressure {
         let (memory, is_critical) = (measured.with_reserve(view.deletion_bytes()), measured.reaches(CRITICAL_PERCENT));
         let size = StoreSize::of(view, memory.used_bytes - measured.used_bytes);
+        let is_low = memory.reaches(MemoryUse::ALARM_PERCENT);
+        let by_use = |peak| if is_low { Pressure::Low { peak } } else { Pressure::High { peak } };
         match self {
             _ if !memory.reaches(MemoryUse::WARNING_PERCENT) => Pressure::Normal,
             Pressure::Low { peak } => {
@@ -81,9 +86,8 @@ impl Pressure {
             }
             Pressure::Reusing { peak } if is_critical => Pressure::Low { peak },
             Pressure::Reusing { peak } if size.bytes_below(peak) > 0 => self,
-            _ if !memory.reaches(MemoryUse::ALARM_PERCENT) => Pressure::Normal,
-            Pressure::Reusing { peak } => Pressure::Low { peak: peak.max(size) },
-            Pressure::Normal => Pressure::Low { peak: size },
+            Pressure::High { peak } | Pressure::Reusing { peak } => by_use(peak.max(size)),
+            Pressure::Normal => by_use(size),
         }
     }
 }

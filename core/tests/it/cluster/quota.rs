@@ -186,6 +186,28 @@ fn small_keys_in_reused_memory_leave_room_for_their_tombstones() {
     assert_eq!(put_after_measuring(&mut cluster, "k"), Ok(()));
 }
 
+/// Contract, section 1.5 NOMEMORY: a member clears the alarm when it has room again.
+#[test]
+fn memory_that_the_store_freed_before_the_alarm_does_not_keep_it_active() {
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.leader();
+    cluster.run_ms(2_000);
+    // The allocator never returns what the store frees, so only the reserve can reach the alarm's threshold.
+    let put_after_measuring = |cluster: &mut Cluster, key: &str| {
+        cluster.input(0, Input::Memory(MemoryUse { used_bytes: 17_600, limit_bytes: 20_000 }));
+        cluster.run_ms(200);
+        cluster.ask(0, put(key, 1)).map(drop)
+    };
+    assert!(cluster.ask(0, put("large", 17_000)).is_ok());
+    assert_eq!(put_after_measuring(&mut cluster, "k"), Ok(()));
+    empty(&mut cluster, 0);
+    let keys = (0..1_000).take_while(|n| put_after_measuring(&mut cluster, &format!("key-{n:04}")).is_ok()).count();
+    assert!(keys < 1_000, "the reserve raises the alarm");
+    empty(&mut cluster, 0);
+    cluster.run_ms(1_000);
+    assert_eq!(put_after_measuring(&mut cluster, "k"), Ok(()), "the store is empty, after {keys} keys");
+}
+
 #[test]
 fn leases_add_up_against_the_quota() {
     let mut cluster = Cluster::new(1, |config| config.quota_bytes = 1_000);
