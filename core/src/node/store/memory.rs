@@ -80,6 +80,9 @@ impl Pressure {
             Pressure::Low { peak } => {
                 if !is_critical && size.bytes_below(peak) >= memory.share_bytes(FREED_PERCENT) {
                     Pressure::Reusing { peak }
+                } else if !is_low && size.bytes < peak.bytes - peak.bytes / 4 {
+                    // Most of the memory is not the store's, so it may never get the use below the warning level.
+                    Pressure::High { peak }
                 } else {
                     Pressure::Low { peak: peak.max(size) }
                 }

@@ -208,6 +208,22 @@ fn memory_that_the_store_freed_before_the_alarm_does_not_keep_it_active() {
     assert_eq!(put_after_measuring(&mut cluster, "k"), Ok(()), "the store is empty, after {keys} keys");
 }
 
+/// Contract, section 1.5 NOMEMORY: a member clears the alarm when it has room again.
+#[test]
+fn deleting_a_small_store_ends_the_alarm_that_its_reserve_raised() {
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.leader();
+    cluster.run_ms(2_000);
+    let put_after_measuring = |cluster: &mut Cluster, key: &str| {
+        cluster.input(0, Input::Memory(MemoryUse { used_bytes: 17_600, limit_bytes: 20_000 }));
+        cluster.run_ms(200);
+        cluster.ask(0, put(key, 1)).map(drop)
+    };
+    assert!((0..100).any(|n| put_after_measuring(&mut cluster, &format!("key-{n:04}")) == Err(Status::NoMemory)));
+    empty(&mut cluster, 0);
+    assert_eq!(put_after_measuring(&mut cluster, "k"), Ok(()));
+}
+
 #[test]
 fn leases_add_up_against_the_quota() {
     let mut cluster = Cluster::new(1, |config| config.quota_bytes = 1_000);
