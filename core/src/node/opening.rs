@@ -553,6 +553,8 @@ impl Reading {
         let NodeConfig { seed, node_id: own, version, .. } = self.config;
         let known = published_directory(&start.entries, own)
             .or(Some(state.as_view().directory_of(own)))
+            // A wiped member can receive the ID of its former directory from the leader.
+            .filter(|known| self.directories.is_empty() || self.directories.contains(known))
             .filter(|known| *known != 0);
         let drawn = if version > 1 { seed::draw(seed, &[own.0, start.boot, DIRECTORY]) >> 8 | 1 } else { 0 };
         let number = known.or(self.directories.first().copied()).unwrap_or(drawn);

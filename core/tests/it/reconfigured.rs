@@ -202,6 +202,30 @@ fn a_wiped_member_that_had_joined_does_not_vote_while_its_rejection_is_delayed()
 }
 
 #[test]
+fn a_wiped_member_does_not_adopt_the_directory_id_that_it_receives_in_the_log() {
+    let (mut cluster, leader) = healthy(3);
+    announce(&mut cluster, leader, false);
+    cluster.filter(|kind| usize::from(kind != "forward-propose"));
+    let new = start(&mut cluster, leader, |_| {});
+    // Only the leader gets the publication, and commits it after the wipe.
+    cluster.filter(|kind| usize::from(kind != "append"));
+    cluster.run_ms(1_000);
+    (0..4).for_each(|at| cluster.kill(at));
+    cluster.disks[new].clear();
+    cluster.config_mut(new).seed ^= 1;
+    cluster.filter(|kind| usize::from(kind != "forward-propose"));
+    [leader, (leader + 1) % 3].into_iter().for_each(|at| cluster.open(at));
+    for start in 0..2 {
+        cluster.open(new);
+        cluster.run_ms(10_000);
+        assert!(cluster.marks(new, Mark::SnapshotInstalled) >= 2, "both directories have received data");
+        let halted = &cluster.halted[new];
+        assert!(matches!(halted, Some(HaltReason::Bootstrapped { .. })), "start {start}: {halted:?}");
+        cluster.kill(new);
+    }
+}
+
+#[test]
 fn an_added_member_serves_no_read_before_it_has_published_its_directory() {
     let (mut cluster, leader) = healthy(3);
     announce(&mut cluster, leader, false);
