@@ -136,6 +136,12 @@ impl HashRound {
         true
     }
 
+    /// Drops the replies of members that were removed during the check, and compares the others.
+    fn finish(&mut self, own_id: NodeId, view: &StoreView) -> CheckResult {
+        self.replies.retain(|replied, _| members(view).any(|member| member == *replied));
+        self.evaluate(own_id, members(view).count())
+    }
+
     /// Compares the hashes received so far, in a cluster of `members` members.
     fn evaluate(&self, own_id: NodeId, members: usize) -> CheckResult {
         let reference = self.replies.get(&own_id).filter(|reference| reference.compacted <= self.revision);
@@ -192,13 +198,13 @@ impl Store {
         let retry = ctx.config.request_timeout();
         let mut waits = |round: &mut HashRound| round.poll_members(ctx, members(view).filter(is_there), retry, out);
         if let Some(round) = self.comparison.round.take_if(|round| !waits(round)) {
-            self.conclude(ctx, clients, &round, out);
+            self.conclude(ctx, clients, round, out);
         }
     }
 
     /// Evaluates a finished check, and proposes a CORRUPT alarm for each member that differs.
-    fn conclude(&mut self, ctx: &NodeContext, clients: &mut Clients, round: &HashRound, out: &mut Outputs) {
-        let verdict = round.evaluate(ctx.config.node_id, members(self.state.as_view()).count());
+    fn conclude(&mut self, ctx: &NodeContext, clients: &mut Clients, mut round: HashRound, out: &mut Outputs) {
+        let verdict = round.finish(ctx.config.node_id, self.state.as_view());
         if let Some(member) = round.wanted_by.filter(|_| !matches!(verdict, CheckResult::Corrupt(_))) {
             // It may have a revision less or more, or other leases.
             out.notes.push(Note::StateDiffers { member });
@@ -248,7 +254,7 @@ impl Store {
             return None;
         }
         let revision = round.revision;
-        let verdict = round.evaluate(ctx.config.node_id, members(view).count());
+        let verdict = round.finish(ctx.config.node_id, view);
         self.comparison.round = None;
         let CheckResult::Corrupt(corrupt) = verdict else { return Some(Ok(())) };
         let is_outvoted = corrupt.contains(&ctx.config.node_id);

@@ -88,6 +88,27 @@ fn where_no_quorum_has_the_same_the_whole_cluster_is_corrupt() {
 }
 
 #[test]
+fn a_member_that_is_removed_during_a_check_is_not_compared() {
+    let mut cluster = Cluster::new(3, |_| {});
+    cluster.run_ms(9_000);
+    let leader = cluster.leader();
+    let gone = (leader + 1) % 3;
+    cluster.ask(leader, put("k")).expect("put");
+    cluster.holds_hashes = true;
+    spoil(&mut cluster, gone, "k");
+    cluster.run_ms(3_000);
+    let of_peers: Vec<_> = cluster.hashing.extract_if(.., |(at, _)| *at != leader).collect();
+    assert_eq!(of_peers.len(), 2, "a check is running");
+    of_peers.into_iter().for_each(|(at, work)| cluster.input(at, work.execute()));
+    cluster.run_ms(100);
+    cluster.ask(leader, Request::MemberRemove(pb::MemberRemoveRequest { id: gone as u64 + 1 })).expect("removed");
+    cluster.release_hashes();
+    cluster.run_ms(1_000);
+    assert_eq!(cluster.ask(leader, put("l")).err(), None);
+    assert!(cluster.marked(leader, Mark::MembersAgree));
+}
+
+#[test]
 fn a_compaction_is_compared_once_it_is_there_and_until_all_had_the_same() {
     let mut cluster = Cluster::new(3, compares_compactions);
     let leader = cluster.leader();
