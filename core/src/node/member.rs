@@ -77,8 +77,6 @@ pub(super) struct Member {
     pub(super) deferred_auth_changes: Vec<DeferredAuthChange>,
     /// The pending requests to finalize an upgrade, with their timeouts.
     pub(super) finalizing: Vec<(CallId, Instant)>,
-    /// Damaged files, which are kept until the member has been rebuilt from its peers.
-    pub(super) damaged_files: Vec<FileName>,
     pub(super) rekeying: Rekeying,
     /// The proposal by which this member, as a learner, requests its own promotion.
     pub(super) promotion: InternalProposal,
@@ -104,7 +102,7 @@ impl Member {
             clients: Clients::default(),
             log: Log::new(Consensus::open(&config, consensus), writer, disk),
             store: Store::new(&config, state, now),
-            snapshots: Snapshots::new(checkpoints),
+            snapshots: Snapshots::new(checkpoints, start.damaged_files),
             soft_state: SoftState { role: Role::Follower, term: Term(0), leader: NodeId(0) },
             next_tick: now + config.heartbeat_interval,
             stopping: None,
@@ -117,7 +115,6 @@ impl Member {
             deferred_member_changes: Vec::new(),
             deferred_auth_changes: Vec::new(),
             finalizing: Vec::new(),
-            damaged_files: start.damaged_files,
             rekeying: start.rekeying,
             promotion: InternalProposal::default(),
         };
@@ -481,10 +478,12 @@ impl Member {
     /// Removes the damaged files after a repair. One that has the name of a checkpoint in progress stays listed until
     /// that has replaced it, or has been abandoned.
     fn remove_damaged_files(&mut self) {
-        self.damaged_files.retain(|file| !self.snapshots.checkpoints.is_newest(file));
-        for file in self.damaged_files.extract_if(.., |file| !self.snapshots.uses(file)) {
+        let mut files = std::mem::take(&mut self.snapshots.damaged_files);
+        files.retain(|file| !self.snapshots.checkpoints.is_newest(file));
+        for file in files.extract_if(.., |file| !self.snapshots.uses(file)) {
             self.log.disk.issue(DiskAction::Remove { file });
         }
+        self.snapshots.damaged_files = files;
     }
 
     /// Ends the member with a fatal error when the current step returns. Only the first reason is kept.
@@ -590,7 +589,7 @@ impl Member {
         }
         self.record_membership();
         self.log.writer.flush(&mut self.log.disk);
-        if !self.damaged_files.is_empty() && !self.log.consensus.is_repairing() {
+        if !self.snapshots.damaged_files.is_empty() && !self.log.consensus.is_repairing() {
             self.remove_damaged_files();
         }
         self.finish_rewrite(out);

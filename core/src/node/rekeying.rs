@@ -89,7 +89,7 @@ impl Member {
         } else if self.rekeying.syncs.is_none()
             && self.log.writer.matches_active_key()
             && self.snapshots.all_match(self.log.writer.active_key())
-            && self.damaged_files.is_empty()
+            && self.snapshots.damaged_files.is_empty()
             && !self.ctx.is_stopping
         {
             let sync = |dir: &str| self.log.disk.issue(DiskAction::SyncDir { dir: dir.into() });

@@ -476,6 +476,66 @@ fn a_restart_halfway_through_a_rebuild_keeps_the_former_checkpoint() {
     assert_eq!(files(&cluster, at).iter().filter(|file| file.ends_with(".ckpt")).count(), 1);
 }
 
+/// ARCHITECTURE.md, "Storage": the member keeps its files until it has all data back.
+#[test]
+fn an_abandoned_snapshot_with_the_name_of_the_former_checkpoint_does_not_remove_it() {
+    let mut cluster = Cluster::new(3, |config| {
+        snapshots_soon(config);
+        config.checkpoint_growth_percent = 0;
+    });
+    let first = cluster.leader();
+    let at = (first + 1) % 3;
+    while cluster.marks(at, Mark::CheckpointDurable) < 3 {
+        cluster.ask(first, put("k")).expect("a write");
+    }
+    cluster.run_ms(2_000);
+    cluster.kill(at);
+    let former = files(&cluster, at);
+    cluster.disks[at].get_mut(&former[1]).expect("a segment")[200] ^= 1;
+    let term = cluster.node(first).status().term;
+    cluster.sync_ms = 5;
+    cluster.open(at);
+    // The next leader cannot commit yet, so its snapshot is of the last entry of the old term.
+    let is_next = |cluster: &Cluster, at| {
+        let status = cluster.node(at).status();
+        status.role == Role::Leader && status.term > term
+    };
+    let leader = loop {
+        cluster.run_ms(1);
+        if let Some(leader) = (0..3).find(|at| is_next(&cluster, *at)) {
+            break leader;
+        }
+    };
+    let other = 3 - at - leader;
+    cluster.kill(other);
+    cluster.held[at] = true;
+    let (temporary, until_ms) = (format!("{}.tmp", former[0]), cluster.now_ms + 900);
+    for exists in [false, true] {
+        while cluster.disks[at].contains_key(&temporary) == exists {
+            assert!(cluster.now_ms < until_ms, "{:?}", cluster.disks[at].keys());
+            cluster.release(at, cluster.withheld[at].len().min(1));
+            cluster.run_ms(1);
+        }
+    }
+    // Before the rename completes, another leader announces a newer snapshot, which does not arrive.
+    let renamed = cluster.withheld[at].pop_back().expect("the rename");
+    cluster.held[at] = false;
+    cluster.release(at, cluster.withheld[at].len());
+    cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+    cluster.open(other);
+    cluster.run_ms(5_000);
+    cluster.kill(leader);
+    cluster.open(leader);
+    cluster.run_ms(10_000);
+    assert_eq!(phase(&cluster, at), Phase::Repairing);
+    assert!(files(&cluster, at).contains(&former[0]), "{:?}", files(&cluster, at));
+    cluster.input(at, renamed);
+    cluster.filter(|_| 1);
+    cluster.run_ms(20_000);
+    assert_eq!(count(&mut cluster, at, "k"), 1);
+    assert!(former.iter().all(|file| !files(&cluster, at).contains(file)), "{:?}", files(&cluster, at));
+}
+
 /// Returns a stopped cluster of three members.
 fn stopped(cluster_id: u64, wal_segment_bytes: u64) -> Cluster {
     let mut cluster = Cluster::new(3, |config| {

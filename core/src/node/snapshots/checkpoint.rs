@@ -269,7 +269,7 @@ impl Snapshots {
     /// Abandons the checkpoint that is being written, if any, and removes its file.
     pub(crate) fn checkpoint_abandon(&mut self, log: &mut Log, out: &mut Outputs) {
         if let Some(writing) = self.checkpoints.writing.take() {
-            writing.file.abandon(&mut log.disk);
+            writing.file.abandon(&self.damaged_files, &mut log.disk);
             out.effects.push(Effect::Discard(Garbage(writing.chunks.into_view())));
             let (state_bytes, applied_bytes) = writing.before;
             self.checkpoints.state_bytes = state_bytes;

@@ -98,9 +98,10 @@ impl CheckpointFile {
         self.stage = Stage::Syncing(disk.issue(DiskAction::Sync { file: self.tmp.clone() }));
     }
 
-    /// Removes an incomplete file, which may have its final name already.
-    pub(crate) fn abandon(self, disk: &mut DiskQueue) {
-        if matches!(self.stage, Stage::Renaming(_) | Stage::SyncingDir(_)) {
+    /// Removes an incomplete file, which may have its final name already. A name among those that a rebuild has `kept`
+    /// stays, because the file may be the only copy of that state.
+    pub(crate) fn abandon(self, kept: &[FileName], disk: &mut DiskQueue) {
+        if matches!(self.stage, Stage::Renaming(_) | Stage::SyncingDir(_)) && !kept.contains(&self.name) {
             disk.issue(DiskAction::Remove { file: self.name });
         }
         disk.issue(DiskAction::Remove { file: self.tmp });
@@ -179,7 +180,7 @@ mod tests {
         let remove = DiskAction::Remove { file: file.name.clone() };
         file.finish(&mut disk);
         assert_eq!(file.disk_done(DiskOp(1), &Ok(DiskReply::Done), &mut disk), Ok(FileProgress::Busy));
-        file.abandon(&mut disk);
+        file.abandon(&[], &mut disk);
         disk.drain(&mut out);
         assert!(out.effects.iter().any(|effect| matches!(effect, Effect::Disk { action, .. } if *action == remove)));
     }

@@ -7,6 +7,7 @@ pub(crate) mod reserve;
 pub(crate) mod send;
 pub(crate) mod window;
 
+use crate::effect::FileName;
 use crate::encryption::KeyId;
 use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node::snapshots::receive::Receiving;
@@ -20,13 +21,15 @@ pub(crate) struct Snapshots {
     pub(crate) sending: Sending,
     pub(crate) receiving: Receiving,
     pub(crate) reserve: Reserve,
+    /// Damaged files, which are kept until the member has been rebuilt from its peers.
+    pub(crate) damaged_files: Vec<FileName>,
 }
 
 impl Snapshots {
     /// Creates the state for a member with these recovered checkpoints and no transfer in progress.
-    pub(crate) fn new(checkpoints: Checkpoints) -> Snapshots {
+    pub(crate) fn new(checkpoints: Checkpoints, damaged_files: Vec<FileName>) -> Snapshots {
         let (sending, receiving) = (Sending::default(), Receiving::default());
-        Snapshots { checkpoints, sending, receiving, reserve: Reserve::default() }
+        Snapshots { checkpoints, sending, receiving, reserve: Reserve::default(), damaged_files }
     }
 
     /// Returns whether all current and incoming checkpoints have this master key.

@@ -449,12 +449,12 @@ impl Snapshots {
     /// Abandons the snapshot that is being fetched, if any, and removes its file.
     pub(crate) fn receiving_abandon(&mut self, log: &mut Log, out: &mut Outputs) {
         let Some(fetch) = self.receiving.fetch.take() else { return };
-        if matches!(fetch.stage, Stage::Finishing(_) | Stage::Loaded(_)) {
+        let name = checkpoint_name(fetch.announced.meta.term, fetch.announced.meta.index).into();
+        if matches!(fetch.stage, Stage::Finishing(_) | Stage::Loaded(_)) && !self.damaged_files.contains(&name) {
             // It may have its name by now.
-            let name = checkpoint_name(fetch.announced.meta.term, fetch.announced.meta.index);
-            log.disk.issue(DiskAction::Remove { file: name.into() });
+            log.disk.issue(DiskAction::Remove { file: name });
         }
-        fetch.file.abandon(&mut log.disk);
+        fetch.file.abandon(&self.damaged_files, &mut log.disk);
         fetch.stage.discard(out);
         out.activity.events.push(Event::SnapshotFetchAbandoned);
     }
