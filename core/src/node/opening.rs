@@ -45,6 +45,8 @@ struct Reading {
     rekeying: Rekeying,
     /// This member's configured name.
     own_name: String,
+    /// The name check for a rebuild, once the WAL's initial members have replaced the configured ones.
+    rebuild_name_check: Option<Result<(), HaltReason>>,
     /// The IDs of the directory's ID files.
     directories: Vec<u64>,
     listing: Listing,
@@ -149,6 +151,7 @@ impl Opening {
             entropy,
             rekeying,
             own_name,
+            rebuild_name_check: None,
             directories: directory_id::numbers_of(listing),
         };
         let opening = Box::new(Opening { reading, stage: Stage::Log(Box::new(recovery)) });
@@ -341,7 +344,12 @@ impl Reading {
         }
         (self.config.node_id, self.config.cluster_id) = (recovered.node_id, recovered.cluster_id);
         if has_founders(&recovered) {
+            let by_flags = self.check_configured_name();
             self.config.members = founders(&recovered.bootstrap());
+            // The initial members tell the current names only together with all later entries.
+            let is_whole = recovered.first_index == LogIndex(1);
+            let by_log = if is_whole { self.check_name(&recovered, LogIndex(0)) } else { Ok(()) };
+            self.rebuild_name_check = Some(by_log.and(by_flags));
         } else {
             self.may_begin()?;
         }
@@ -421,7 +429,7 @@ impl Reading {
         self.keep_former_checkpoints(&[]);
         // Ids follow from flags, which may say something else by now: the log knows better.
         let configured_id = std::mem::replace(&mut self.config.node_id, recovered.node_id);
-        directory_owner::check_name(&self.config, std::iter::empty(), &self.own_name)?;
+        self.rebuild_name_check.take().unwrap_or_else(|| self.check_configured_name())?;
         self.config
             .members
             .iter_mut()
@@ -474,6 +482,11 @@ impl Reading {
         let committed = |entry: &&Entry| entry.index > index && entry.index <= recovered.hard_state.commit;
         let later = recovered.entries.iter().filter(committed);
         directory_owner::check_name(&self.config, later, &self.own_name)
+    }
+
+    /// Like [`Reading::check_name`], but by the configured members alone.
+    fn check_configured_name(&self) -> Result<(), HaltReason> {
+        directory_owner::check_name(&self.config, std::iter::empty(), &self.own_name)
     }
 
     /// Checks that the member may start after the WAL's tail was truncated. A torn tail is assumed to be

@@ -163,6 +163,29 @@ fn a_member_restarts_under_a_reused_name_but_not_under_that_of_a_current_member(
 }
 
 #[test]
+fn a_member_under_a_reused_name_is_rebuilt() {
+    for extension in [".wal", ".ckpt"] {
+        let (mut cluster, leader) = healthy(4);
+        let [old, other] = [1, 2].map(|further| (leader + further) % 4);
+        put(&mut cluster, leader, "k");
+        cluster.ask(leader, removal(old)).expect("the member is removed");
+        cluster.run_ms(1_000);
+        cluster.kill(other);
+        rename(cluster.config_mut(other), &format!("m{old}"));
+        cluster.open(other);
+        cluster.run_ms(7_000);
+        cluster.kill(other);
+        let file = cluster.disks[other].iter_mut().find(|(file, _)| file.ends_with(extension));
+        file.expect("the member has such a file").1[100] ^= 1;
+        cluster.open(other);
+        cluster.run_ms(20_000);
+        assert_eq!(cluster.halted[other], None, "{extension}");
+        assert!(cluster.marked(other, Mark::BegunAnew));
+        assert_eq!(has(&mut cluster, other, "k"), Ok(true));
+    }
+}
+
+#[test]
 fn a_wiped_member_that_had_joined_does_not_elect_a_leader_that_lacks_a_write() {
     let (mut cluster, leader) = healthy(2);
     let behind = 1 - leader;

@@ -583,6 +583,29 @@ fn a_corrupt_copy_of_the_directory_of_another_member_is_not_rebuilt() {
     }
 }
 
+/// The flags name the directory's owner in the first case, and the bootstrap entries in the second.
+#[test]
+fn a_copy_of_the_directory_of_another_member_is_not_rebuilt_if_its_checkpoint_is_corrupt() {
+    for has_bootstrap in [false, true] {
+        let mut cluster = Cluster::new(3, |config| {
+            snapshots_soon(config);
+            config.checkpoint_growth_percent = 0;
+            config.wal_segment_bytes = if has_bootstrap { 64 << 10 } else { 2 << 10 };
+        });
+        let leader = cluster.leader();
+        for n in 0..100 {
+            cluster.ask(leader, put(&format!("k{n}"))).expect("a write");
+        }
+        (0..3).for_each(|at| cluster.kill(at));
+        let files = files(&cluster, 1);
+        assert_eq!(files[1].starts_with("member/wal/0000000000000000-"), has_bootstrap);
+        cluster.disks[0] = cluster.disks[1].clone();
+        cluster.disks[0].get_mut(&files[0]).expect("a checkpoint")[100] ^= 1;
+        cluster.config_mut(0).members.truncate(if has_bootstrap { 1 } else { 3 });
+        expect_mismatch(cluster);
+    }
+}
+
 #[test]
 fn a_member_whose_log_or_checkpoint_is_damaged_anywhere_gets_everything_back() {
     for (part, percent) in [(0, 0), (0, 50), (1, 30), (2, 50)] {
