@@ -272,7 +272,7 @@ impl Member {
         if is_wiped {
             return self.halt(HaltReason::Bootstrapped { by: from });
         }
-        self.postpone_exit();
+        self.postpone_exit(from, &body);
         // The incarnation ID is chosen after all members have been heard, so this member has run before.
         let may_be_emptied = !self.ctx.config.joins && self.is_empty();
         if speaker.founding != 0 && self.ctx.speaker.founding == 0 && may_be_emptied {

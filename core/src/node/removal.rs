@@ -8,7 +8,7 @@
 //! contacted it for several election timeouts. A learner's confirmation does not count: it cannot become leader, so it
 //! cannot tell the voters.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::effect::{HaltReason, Outputs};
 use crate::log::ConfState;
@@ -28,6 +28,8 @@ pub(super) struct Leaving {
     confirmed_by: BTreeSet<NodeId>,
     /// When the member exits, unless a peer contacts it first.
     until: Instant,
+    /// When each peer last sent an empty hello, as a removed member does on every tick.
+    polled_at: BTreeMap<NodeId, Instant>,
 }
 
 impl Member {
@@ -37,10 +39,14 @@ impl Member {
     }
 
     /// Extends the exit deadline of a removed member. Called for each frame, since its sender may need this member's
-    /// vote.
-    pub(super) fn postpone_exit(&mut self) {
-        let until = self.leaves_at();
-        if let Some(leaving) = &mut self.leaving {
+    /// vote. A sender that has been removed too does not, or the two would keep each other running.
+    pub(super) fn postpone_exit(&mut self, from: NodeId, body: &Body) {
+        let (now, until) = (self.ctx.now, self.leaves_at());
+        let Some(leaving) = &mut self.leaving else { return };
+        if matches!(body, Body::Hello(hello) if *hello == pb::Hello::default()) {
+            leaving.polled_at.insert(from, now);
+        }
+        if leaving.polled_at.get(&from).is_none_or(|at| now - *at > self.ctx.config.election_timeout) {
             leaving.until = until;
         }
     }
@@ -56,7 +62,7 @@ impl Member {
             self.store.watches.stop(out);
         }
         let until = self.leaves_at();
-        self.leaving.get_or_insert_with(|| Leaving { confirmed_by: BTreeSet::new(), until })
+        self.leaving.get_or_insert_with(|| Leaving { confirmed_by: BTreeSet::new(), until, polled_at: BTreeMap::new() })
     }
 
     /// If this member has been removed, stops serving clients, and halts once its vote is no longer needed.
@@ -64,7 +70,7 @@ impl Member {
         if self.leaving.is_none() && self.store.state.as_view().has_removed(self.ctx.config.node_id) {
             self.begin_leaving(out);
         }
-        let Some(Leaving { confirmed_by, until }) = &self.leaving else { return };
+        let Some(Leaving { confirmed_by, until, .. }) = &self.leaving else { return };
         let ConfState { voters, learners, .. } = &self.log.consensus.applied().conf_state;
         let others = voters.iter().filter(|id| **id != self.ctx.config.node_id).count();
         let confirmations = confirmed_by.iter().filter(|id| !learners.contains(id)).count();

@@ -112,6 +112,21 @@ fn a_member_that_was_removed_while_it_was_down_learns_of_it_and_stays_removed() 
     assert_eq!(cluster.node(leader).status().role, Role::Leader, "it disturbed nobody");
 }
 
+/// docs/differences.md, "Removed members". Too few of the voters that they know are left to confirm by a majority.
+#[test]
+fn two_removed_members_do_not_keep_each_other_running() {
+    let (mut cluster, leader) = settled(5, |_| {});
+    let gone = [1, 2, 3].map(|next| (leader + next) % 5);
+    gone[..2].iter().for_each(|at| cluster.kill(*at));
+    cluster.run_ms(5_000);
+    gone.iter().for_each(|at| remove(&mut cluster, leader, *at).unwrap());
+    cluster.run_ms(3_000);
+    cluster.kill(gone[2]);
+    gone[..2].iter().for_each(|at| cluster.open(*at));
+    cluster.run_ms(30_000);
+    assert_eq!(gone.map(|at| cluster.halted[at].clone()), [const { Some(HaltReason::Removed) }; 3]);
+}
+
 #[test]
 fn a_learner_serves_what_it_has_and_is_promoted_when_it_has_caught_up() {
     let (mut cluster, leader) = settled(3, |_| {});
