@@ -55,7 +55,7 @@ impl Member {
     /// Returns whether a request must wait. A member that is joining or being rebuilt defers writes, too: only its
     /// first snapshot tells it whether it is a learner.
     fn must_defer(&self, request: &Request) -> bool {
-        self.deferred.must_defer(request) || self.log.consensus.applied().index == LogIndex(0) && request.is_write()
+        self.deferred.must_defer(request) || self.store.applied() == LogIndex(0) && request.is_write()
     }
 
     /// Publishes this member's attributes if necessary, and resumes the deferred requests that it is now ready to
