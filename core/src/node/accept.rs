@@ -62,11 +62,13 @@ impl Member {
     /// serve.
     pub(super) fn release_deferred(&mut self, out: &mut Outputs) {
         self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+        let is_listed = self.store.listed_in() > 0;
         // An added member may have served any revision from an earlier directory, until it has published this one.
-        let may_have_served_more = self.ctx.config.joins && !self.store.has_published_directory(&self.ctx);
+        let may_have_served_more =
+            self.ctx.config.joins && !is_listed && !self.store.has_published_directory(&self.ctx);
         // A snapshot is shown when it is installed.
         if !self.log.consensus.is_installing() && !may_have_served_more {
-            self.deferred.update_progress(self.log.consensus.applied(), self.store.listed_in() > 0);
+            self.deferred.update_progress(self.log.consensus.applied(), is_listed);
         }
         for deferred in self.deferred.take_ready() {
             match deferred {
