@@ -4,9 +4,9 @@
 //! committed. If the leader then disappears, they need a majority of the old configuration to elect a new one, and that
 //! may include the removed member. (For example, if the leader of two members is removed, the other would wait
 //! forever.) So a removed member still responds to vote requests, but it does not campaign or serve clients. It exits
-//! when a majority of the remaining voters have confirmed the removal, or when at least one has and no peer has
-//! contacted it for several election timeouts. A learner's confirmation does not count: it cannot become leader, so it
-//! cannot tell the voters.
+//! when a majority of the remaining voters have confirmed the removal, or when at least one has and no remaining
+//! peer has contacted it for several election timeouts. A learner's confirmation does not count: it cannot become
+//! leader, so it cannot tell the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
