@@ -34,6 +34,13 @@ const LOG_FACTOR_MAX: u64 = 32;
 /// up after one.
 const LOG_FACTOR_SENDING: u64 = 8;
 
+/// It may also grow to one of this many parts of the store. The transfer of a large store takes long, and if the log
+/// were dropped meanwhile, the follower would need one snapshot after another.
+const LOG_PARTS_SENDING: u64 = 4;
+
+/// What an entry takes in memory beside its data.
+const ENTRY_BYTES: u64 = 64;
+
 /// The number of chunks in one write while compression has work. Each disk completion then waits behind slices of it,
 /// and with single chunks the WAL would grow to many times the size of the checkpoint.
 const CHUNKS_PER_WRITE_BUSY: usize = 8;
@@ -208,7 +215,8 @@ impl Snapshots {
             return;
         }
         let may_grow = bytes < bytes_max.saturating_mul(LOG_FACTOR_SENDING)
-            && entries < entries_max.saturating_mul(LOG_FACTOR_SENDING);
+            && entries < entries_max.saturating_mul(LOG_FACTOR_SENDING)
+            || bytes + entries * ENTRY_BYTES < store.state.as_view().stored_bytes() / LOG_PARTS_SENDING;
         let needed = self.sending.oldest_needed(base).filter(|_| may_grow);
         let at_most = needed.map_or(applied, |needed| needed.min(applied));
         if bytes >= bytes_max {

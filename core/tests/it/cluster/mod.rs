@@ -126,6 +126,28 @@ fn a_member_that_lags_behind_the_log_gets_a_snapshot_although_messages_are_lost(
 }
 
 #[test]
+fn the_log_is_kept_for_the_recipient_of_a_snapshot_while_it_is_much_smaller_than_the_store() {
+    let mut cluster = Cluster::new(3, |config| config.log_bytes_max = 1_000);
+    let leader = cluster.leader();
+    let behind = (leader + 1) % 3;
+    cluster.kill(behind);
+    for n in 0..20 {
+        cluster.ask(leader, put(&format!("{n}{}", "k".repeat(10_000)), "")).unwrap();
+    }
+    cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+    cluster.open(behind);
+    cluster.run_ms(500);
+    for _ in 0..20 {
+        cluster.ask(leader, put("k", &"v".repeat(1_000))).unwrap();
+    }
+    cluster.filter(|_| 1);
+    cluster.run_ms(10_000);
+    let installed = cluster.notes[behind].iter().filter(|note| matches!(note, detcd_core::Note::Installed { .. }));
+    assert_eq!(installed.count(), 1);
+    assert_eq!(cluster.node(behind).status().state, cluster.node(leader).status().state);
+}
+
+#[test]
 fn a_snapshot_over_a_longer_log_and_one_over_a_shorter_are_told_apart() {
     let over_longer = Mark::SnapshotOverLongerLog;
     for tail in [60, 3] {

@@ -1,7 +1,8 @@
 //! The rules for the in-memory log, which decides whether a follower needs a snapshot.
 //!
 //! * Applied entries are dropped once the log has reached `log_bytes_max`, or `catchup_entries` and
-//!   `checkpoint_entries` together. A member that sends snapshots may go up to eight times these limits.
+//!   `checkpoint_entries` together. A member that sends snapshots may go up to eight times these limits, or to a
+//!   quarter of its store.
 //! * Half of `log_bytes_max` stays in the first case, and `catchup_entries` in the second.
 //! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up.
 //! * A leader does not give up a transfer before its timeout.
@@ -48,6 +49,11 @@ pub(super) struct Memory {
 fn is_full(config: &NodeConfig, factor: u64, entries: u64, bytes: u64) -> bool {
     let entries_max = config.catchup_entries.saturating_add(config.checkpoint_entries.max(1));
     entries >= entries_max.saturating_mul(factor) || bytes >= config.log_bytes_max.saturating_mul(factor)
+}
+
+/// Returns the memory that a log takes.
+fn size_bytes(entries: u64, bytes: u64) -> u64 {
+    bytes + 64 * entries
 }
 
 impl Memory {
@@ -126,7 +132,10 @@ impl Memory {
             return Err(format!("counts {bytes} bytes in its log, whose applied entries have {}", self.applied_bytes));
         }
         let factor = if self.has_sent_snapshot { SENDING_FACTOR } else { 1 };
-        if entries > 0 && status.phase != Phase::Stopping && is_full(config, factor, entries, bytes) {
+        // The sum is at least what the store took before this step compressed it.
+        let store_bytes = || step.view.logical_bytes().0.unsigned_abs() + step.view.stored_bytes();
+        let is_small = || self.has_sent_snapshot && size_bytes(entries, bytes) < store_bytes() / 4;
+        if entries > 0 && status.phase != Phase::Stopping && is_full(config, factor, entries, bytes) && !is_small() {
             return Err(format!("keeps {entries} applied entries in a log of {bytes} bytes, which exceeds its limits"));
         }
         Ok(())
@@ -152,7 +161,8 @@ impl Memory {
                 "trims a log of {entries_before} entries and {bytes_before} bytes to {entries} entries"
             ));
         }
-        if is_full(config, SENDING_FACTOR, entries_before, bytes_before) {
+        let is_small = size_bytes(entries_before, bytes_before) < step.view.stored_bytes() / 4;
+        if is_full(config, SENDING_FACTOR, entries_before, bytes_before) && !is_small {
             self.transfers.clear();
         }
         match self.transfers.values().find(|transfer| transfer.needs_after < self.base) {
