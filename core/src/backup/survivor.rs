@@ -15,12 +15,12 @@ use crate::config::NodeConfig;
 use crate::effect::HaltReason;
 use crate::encryption::{Encryption, Keyring, READABLE_SINCE};
 use crate::input::Listing;
-use crate::log::{ConfState, EntryKind, SnapshotMeta};
+use crate::log::{ConfState, Entry, EntryKind, SnapshotMeta};
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::snapshot::checkpoint_name;
 use crate::state_machine::store::{Settled, Store};
-use crate::state_machine::{Command, StateMachine, StoreView};
+use crate::state_machine::{Command, MemberAction, MemberChange, StateMachine, StoreView};
 use crate::types::{ClusterId, LogIndex, NodeId};
 use crate::wal::{ReadFile, Recovered, Recovery, WalConfig};
 
@@ -33,6 +33,8 @@ pub struct Survivor {
     log: Recovered,
     state: StateMachine,
     this_member: pb::Member,
+    /// The members that entries beyond the commit index add. A sole voter would commit those at its next start.
+    pending: Vec<pb::Member>,
 }
 
 impl Survivor {
@@ -62,7 +64,9 @@ impl Survivor {
         }
         let this_member = state.as_view().members().find(|member| member.id == log.node_id.0).cloned();
         let this_member = this_member.ok_or(HaltReason::Removed)?;
-        Ok(Survivor { log, state, this_member })
+        let uncommitted = log.entries.iter().filter(|entry| entry.index > log.hard_state.commit);
+        let pending = uncommitted.filter_map(added_member).collect();
+        Ok(Survivor { log, state, this_member, pending })
     }
 
     /// Returns the cluster ID. The new cluster keeps it, because clients may know it.
@@ -75,9 +79,10 @@ impl Survivor {
         config.holds_version && self.state.as_view().version() < 2
     }
 
-    /// Returns the other members of the old cluster. If there are none, forcing a new cluster is unnecessary.
+    /// Returns the other members of the old cluster, including those that were being added. If there are none, forcing
+    /// a new cluster is unnecessary.
     pub fn others(&self) -> impl Iterator<Item = &pb::Member> {
-        self.state.as_view().members().filter(|member| member.id != self.this_member.id)
+        self.state.as_view().members().chain(&self.pending).filter(|member| member.id != self.this_member.id)
     }
 
     /// Rewrites the data directory so that the member next starts as a single-member cluster, and returns the state
@@ -93,7 +98,7 @@ impl Survivor {
         encryption: Option<Encryption>,
         perform: Perform<'_>,
     ) -> Result<StoreView, HaltReason> {
-        let Survivor { log, state, this_member } = self;
+        let Survivor { log, state, this_member, .. } = self;
         let id = NodeId(this_member.id);
         let mut store = Store::clone(&state.as_view().store);
         let before = std::mem::take(&mut store.members);
@@ -117,6 +122,13 @@ impl Survivor {
         write_state(&config, encryption, &view, meta, log, perform)?;
         Ok(view)
     }
+}
+
+/// Returns the member that an entry adds, if any.
+fn added_member(entry: &Entry) -> Option<pb::Member> {
+    let change = MemberChange::decode(&entry.data).ok().filter(|_| entry.kind == EntryKind::ConfChange)?;
+    let (MemberAction::AddVoter(added) | MemberAction::AddLearner(added)) = change.action else { return None };
+    Some(pb::Member { id: change.node_id.0, peer_ur_ls: added.peer_urls, ..Default::default() })
 }
 
 /// Loads the member's newest checkpoint and applies all later entries of its WAL.

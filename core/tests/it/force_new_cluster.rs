@@ -221,6 +221,22 @@ fn a_change_of_members_that_was_not_decided_counts_for_nothing() {
     assert!(!after.has_removed(NodeId(other as u64 + 1)) && after.members().count() == 1);
 }
 
+/// With no others, the flag does nothing, and a sole voter would then commit the addition and lose its quorum.
+#[test]
+fn a_member_whose_addition_is_not_committed_counts_among_the_others() {
+    let mut cluster = Cluster::new(2, |config| config.strict_reconfiguration = false);
+    cluster.leader();
+    cluster.run_ms(3_000);
+    let leader = cluster.leader();
+    cluster.kill(1 - leader);
+    let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://new:2380".into()], is_learner: false, id: 9 };
+    cluster.call(leader, Request::MemberAdd(add));
+    cluster.run_ms(100);
+    cluster.kill(leader);
+    assert_eq!(survivor(&mut cluster, leader).expect("it has data").1, [2 - leader as u64, 9]);
+    assert_eq!(force(&mut cluster, leader, usize::MAX).expect("it goes on").members().count(), 1);
+}
+
 #[test]
 fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or_in_the_new_one() {
     let mut cluster = used(snapshots_soon);
