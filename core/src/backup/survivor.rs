@@ -126,7 +126,7 @@ impl Survivor {
 
 /// Returns the member that an entry adds, if any.
 fn added_member(entry: &Entry) -> Option<pb::Member> {
-    let change = MemberChange::decode(&entry.data).ok().filter(|_| entry.kind == EntryKind::ConfChange)?;
+    let change = (entry.kind == EntryKind::ConfChange).then(|| MemberChange::decode(&entry.data))?.ok()?;
     let (MemberAction::AddVoter(added) | MemberAction::AddLearner(added)) = change.action else { return None };
     Some(pb::Member { id: change.node_id.0, peer_ur_ls: added.peer_urls, ..Default::default() })
 }

@@ -103,7 +103,7 @@ fn the_last_member_goes_on_with_everything_and_the_cluster_grows_again() {
     let (before, hash) = (cluster.node(1).view(), hash(&mut cluster, 1));
     lose_all(&mut cluster);
     assert_eq!(survivor(&mut cluster, 1).expect("it is whole").1, [1, 3]);
-    let after = force(&mut cluster, 1, usize::MAX).expect("it goes on");
+    let after = force(&mut cluster, 1, usize::MAX).expect("forcing succeeds");
     assert_eq!((after.revision(), after.compacted()), (before.revision(), before.compacted()));
     assert_eq!(after.alarms(), before.alarms());
     assert!(survivor(&mut cluster, 1).expect("it is whole").1.is_empty(), "there is nobody left to go on without");
@@ -124,7 +124,7 @@ fn the_last_member_goes_on_with_everything_and_the_cluster_grows_again() {
 /// Two members come back that were given up; they have a quorum of the former cluster.
 fn expect_two_histories(mut cluster: Cluster) {
     lose_all(&mut cluster);
-    force(&mut cluster, 0, usize::MAX).expect("it goes on");
+    force(&mut cluster, 0, usize::MAX).expect("forcing succeeds");
     (0..3).for_each(|at| cluster.open(at));
     cluster.run_ms(5_000);
     put(&mut cluster, 0, "new");
@@ -145,7 +145,7 @@ fn former_members_that_come_back_keep_their_history_and_both_sides_say_so() {
 
     let mut cluster = used(|_| {});
     lose_all(&mut cluster);
-    force(&mut cluster, 0, usize::MAX).expect("it goes on");
+    force(&mut cluster, 0, usize::MAX).expect("forcing succeeds");
     (0..2).for_each(|at| cluster.open(at));
     cluster.run_ms(5_000);
     assert_eq!(cluster.node(1).status().unheard, Some((NodeId(1), Unheard::OtherFounding)));
@@ -198,7 +198,7 @@ fn a_write_is_kept_that_only_the_lost_leader_knew_to_be_acknowledged() {
     };
     let log = Recovery::read(WalConfig::of(&config), &files, &read).expect("it is whole");
     assert!(log.hard_state.commit < log.last_index(), "the survivor does not know that it was committed");
-    force(&mut cluster, survivor, usize::MAX).expect("it goes on");
+    force(&mut cluster, survivor, usize::MAX).expect("forcing succeeds");
     cluster.filter(|_| 1);
     cluster.open(survivor);
     cluster.leader();
@@ -217,7 +217,7 @@ fn a_change_of_members_that_was_not_decided_counts_for_nothing() {
     cluster.run_ms(100);
     assert!(cluster.node(leader).status().last > cluster.node(leader).status().commit);
     cluster.kill(leader);
-    let after = force(&mut cluster, leader, usize::MAX).expect("it goes on");
+    let after = force(&mut cluster, leader, usize::MAX).expect("forcing succeeds");
     assert!(!after.has_removed(NodeId(other as u64 + 1)) && after.members().count() == 1);
 }
 
@@ -234,7 +234,7 @@ fn a_member_whose_addition_is_not_committed_counts_among_the_others() {
     cluster.run_ms(100);
     cluster.kill(leader);
     assert_eq!(survivor(&mut cluster, leader).expect("it has data").1, [2 - leader as u64, 9]);
-    assert_eq!(force(&mut cluster, leader, usize::MAX).expect("it goes on").members().count(), 1);
+    assert_eq!(force(&mut cluster, leader, usize::MAX).expect("forcing succeeds").members().count(), 1);
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or
         if survivor(&mut cluster, 0).expect("it is whole").1.is_empty() {
             assert_eq!(sizes.last(), Some(&1), "who finds nothing to do has been there");
         } else {
-            force(&mut cluster, 0, usize::MAX).expect("it goes on");
+            force(&mut cluster, 0, usize::MAX).expect("forcing succeeds");
         }
         cluster.open(0);
         assert_eq!(cluster.leader(), 0);
