@@ -269,6 +269,11 @@ impl Consensus {
         self.repair.is_needed()
     }
 
+    /// Returns whether this member abstains because it may have been wiped, and has not caught up yet.
+    pub(crate) fn is_newcomer(&self) -> bool {
+        self.newcomer.is_some()
+    }
+
     /// Returns whether a snapshot is being installed. Consensus accepts no input during that time.
     pub(crate) fn is_installing(&self) -> bool {
         self.installing.is_some()

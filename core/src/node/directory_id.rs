@@ -45,6 +45,11 @@ impl DirectoryId {
         self.number
     }
 
+    /// Returns whether the ID was found in the replicated state or the log.
+    pub(super) fn is_known(&self) -> bool {
+        self.is_known
+    }
+
     /// Returns whether no disk operation is outstanding: the ID file is durable, or none will be written.
     pub(super) fn is_done(&self) -> bool {
         matches!(self.stage, Stage::Done)

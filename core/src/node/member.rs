@@ -8,6 +8,7 @@ use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply, Input};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
+use crate::node::abstention::AbstentionMarker;
 use crate::node::authorization::DeferredAuthChange;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::InternalProposal;
@@ -43,6 +44,9 @@ pub(super) struct MemberStart {
     pub(super) checkpoints: Checkpoints,
     /// The ID of the data directory.
     pub(super) directory: u64,
+    pub(super) abstention_marker: AbstentionMarker,
+    /// Whether the directory ID was found in the member's own log or state.
+    pub(super) is_directory_published: bool,
     /// How far the member must apply the log before it serves reads.
     pub(super) read_barrier: ReadBarrier,
     /// Whether this is an initial member that has never served.
@@ -80,6 +84,7 @@ pub(super) struct Member {
     pub(super) rekeying: Rekeying,
     /// The proposal by which this member, as a learner, requests its own promotion.
     pub(super) promotion: InternalProposal,
+    abstention_marker: AbstentionMarker,
     /// The soft state that `observe_soft_state` last saw.
     soft_state: SoftState,
     next_tick: Instant,
@@ -117,7 +122,9 @@ impl Member {
             finalizing: Vec::new(),
             rekeying: start.rekeying,
             promotion: InternalProposal::default(),
+            abstention_marker: start.abstention_marker,
         };
+        member.resume_abstention(start.is_directory_published);
         member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
         member.log.consensus.set_identity(speaker);
         member.advance_upgrade(out);
@@ -280,6 +287,7 @@ impl Member {
             // It gives no vote, by which the other one would learn of its directory.
             self.ctx.send_peer(from, Body::Hello(pb::Hello::default()), out);
         }
+        self.update_abstention_marker();
         match body {
             Body::Raft(bytes) => self.on_raft_message(from, bytes, out),
             Body::Forward(request) => self.clients.on_forward_request(
@@ -364,6 +372,20 @@ impl Member {
         self.log.consensus.last().0 <= self.ctx.config.members.len() as u64
     }
 
+    /// Continues an abstention from before the restart. An empty log is recognized again anyway. The marker is stale if
+    /// the log has reached this directory's own publication, which follows everything from before a wipe, or if the
+    /// member was forced into a new cluster.
+    fn resume_abstention(&mut self, is_directory_published: bool) {
+        let is_stale = is_directory_published || self.log.consensus.applied().conf_state.is_alone();
+        if self.abstention_marker.is_set() && !is_stale && !self.is_empty() {
+            self.log.consensus.abstain_as_newcomer();
+        }
+    }
+
+    fn update_abstention_marker(&mut self) {
+        self.abstention_marker.update(self.log.consensus.is_newcomer(), &mut self.log.disk);
+    }
+
     /// Copies the cluster incarnation ID from the applied state into the identity that outgoing frames carry.
     fn refresh_incarnation_id(&mut self) {
         let founding = self.store.state.as_view().founding();
@@ -386,6 +408,10 @@ impl Member {
     fn on_raft_message(&mut self, from: NodeId, bytes: bytes::Bytes, out: &mut Outputs) {
         if self.snapshots.receiving.is_loaded() {
             // A loaded snapshot waits for the log to be quiet.
+            return;
+        }
+        if self.log.consensus.is_newcomer() && !self.abstention_marker.is_set() {
+            // No entry may reach the disk before the marker. The leader retries.
             return;
         }
         let campaigns = matches!(self.log.consensus.soft_state().role, Role::PreCandidate | Role::Candidate);
@@ -448,7 +474,10 @@ impl Member {
                 if result.is_ok() {
                     self.rekeying.succeeded(op);
                 }
-                if let Err(reason) = self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out) {
+                let done = self.abstention_marker.disk_done(op, result, &mut self.log.disk).and_then(|is_marker| {
+                    if is_marker { Ok(()) } else { self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out) }
+                });
+                if let Err(reason) = done {
                     self.halt(reason);
                 }
             }
@@ -465,6 +494,7 @@ impl Member {
         }
         let (index, durable_term, durable_vote) = self.log.consensus.durable();
         out.notes.push(Note::Durable { index, term: durable_term, vote: durable_vote });
+        self.update_abstention_marker();
         if was_repairing && !self.log.consensus.is_repairing() {
             out.mark(Mark::RepairOver);
             self.remove_damaged_files();

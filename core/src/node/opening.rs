@@ -21,6 +21,7 @@ use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
 use crate::wal::{Anew, CutTail, Membership, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
 
+use super::abstention::AbstentionMarker;
 use super::deferred::ReadBarrier;
 use super::directory_id::{self, DirectoryId};
 use super::directory_owner;
@@ -256,6 +257,8 @@ impl Opening {
             checkpoints: opening.checkpoints,
             state: opening.state,
             directory: opening.directory_id.number(),
+            abstention_marker: AbstentionMarker::find(&self.reading.listing),
+            is_directory_published: opening.directory_id.is_known(),
             read_barrier: opening.read_barrier,
             is_founding: opening.is_founding,
             writer: opening.writer,

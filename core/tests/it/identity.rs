@@ -6,6 +6,8 @@ use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::testing::cluster::Cluster;
 use detcd_core::{HaltReason, Mark, NodeConfig, Phase, Unheard};
 
+const ABSTENTION_MARKER: &str = "member/wal/abstains";
+
 fn put(value: &str) -> Request {
     Request::Put(PutRequest { key: "k".into(), value: value.to_owned().into(), ..PutRequest::default() })
 }
@@ -159,6 +161,68 @@ fn a_member_that_was_emptied_has_no_vote_where_nobody_knows_its_directory() {
         cluster.run_ms(1);
     }
     expect_newer_to_stay(&mut cluster);
+}
+
+#[test]
+fn a_member_that_was_emptied_has_no_vote_after_a_restart_with_a_part_of_the_log() {
+    for restarts in [false, true] {
+        let mut cluster = Cluster::new(3, |config| (config.append_bytes_max, config.appends_in_flight_max) = (200, 1));
+        // The followers never publish their directory IDs.
+        cluster.filter(|kind| usize::from(kind != "forward-propose"));
+        let leader = cluster.leader();
+        let [behind, wiped] = [1, 2].map(|next| (leader + next) % 3);
+        cluster.run_ms(3_000);
+        (0..30).for_each(|_| drop(cluster.ask(leader, put("older")).unwrap()));
+        cluster.kill(behind);
+        cluster.ask(leader, put("newer")).unwrap();
+        // In a new term, the leader does not remember what the wiped member had acknowledged.
+        cluster.kill(wiped);
+        cluster.run_ms(3_000);
+        cluster.filter(|kind| usize::from(kind != "forward-propose" && kind != "append"));
+        cluster.config_mut(wiped).election_timeout *= 4;
+        cluster.open(wiped);
+        assert_eq!(cluster.leader(), leader);
+        wipe(&mut cluster, wiped);
+        let mut appends = 0;
+        cluster.filter(move |kind| {
+            appends += usize::from(kind == "append-reply");
+            usize::from(kind != "forward-propose" && (kind != "append" || appends < 3))
+        });
+        cluster.open(wiped);
+        cluster.run_ms(500);
+        let status = cluster.node(wiped).status();
+        assert!(status.commit.0 > 3 && status.last.0 < 30, "it has a part: {status:?}");
+        cluster.kill(leader);
+        if restarts {
+            cluster.kill(wiped);
+            cluster.open(wiped);
+        }
+        cluster.filter(|_| 1);
+        cluster.open(behind);
+        cluster.run_ms(20_000);
+        cluster.open(leader);
+        cluster.run_ms(10_000);
+        assert_eq!(value(&mut cluster, behind), Some("newer".into()), "restarts: {restarts}");
+        assert!(!cluster.disks[wiped].contains_key(ABSTENTION_MARKER), "it has caught up");
+    }
+}
+
+#[test]
+fn a_stale_abstention_marker_is_ignored_and_removed() {
+    for size in 1..=3 {
+        let mut cluster = Cluster::new(size, |_| {});
+        cluster.leader();
+        cluster.run_ms(3_000);
+        for at in 0..size {
+            cluster.kill(at);
+            cluster.disks[at].insert(ABSTENTION_MARKER.into(), Vec::new());
+        }
+        (0..size).for_each(|at| cluster.open(at));
+        let leader = cluster.leader();
+        cluster.ask(leader, put("after the restart")).unwrap();
+        cluster.run_ms(1_000);
+        assert!(cluster.disks.iter().all(|disk| !disk.contains_key(ABSTENTION_MARKER)), "{size} members");
+    }
 }
 
 #[test]
