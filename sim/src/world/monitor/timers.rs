@@ -4,6 +4,7 @@
 //! * A shutdown waits only for that, for the log to be applied, for pending calls and for the report of used tokens,
 //!   and at most two election timeouts. It ends when the last disk action has completed.
 //! * It does not end earlier while the use of a token is unreported (contract, section 1.6).
+//! * A follower does not campaign before the election timeout has passed.
 //! * Election timeouts are randomized again for each campaign (Raft thesis, section 3.4).
 //! * A member that has nothing to do does not ask to be woken at once.
 
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use detcd_core::config::HEARTBEATS_PER_ELECTION_MIN;
 use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Effect, Instant, Node, Note, Outputs, StoreView};
+use detcd_core::{Effect, Instant, Node, Note, Outputs, Role, StoreView};
 
 use super::{Cause, Step};
 
@@ -32,6 +33,8 @@ pub(super) struct Timers {
     has_transferred: bool,
     disk_actions: u64,
     has_disk_error: bool,
+    /// When the member began to follow its current leader.
+    follows_since: Option<Instant>,
     /// When the member last sent pre-votes, if its role and term have not changed since.
     campaigned_at: Option<Instant>,
     /// The last election timeout in heartbeat intervals, and how often in a row it has occurred.
@@ -66,6 +69,7 @@ impl Timers {
         if step.is_transition && step.out.notes.iter().any(|note| matches!(note, Note::Role { .. })) {
             self.acknowledged.clear();
             (self.has_transferred, self.campaigned_at) = (false, None);
+            self.check_role_change(step)?;
         } else if let Cause::Response { from, acknowledged: index @ LogIndex(1..), .. } = step.cause {
             let known = self.acknowledged.entry(from).or_default();
             *known = index.max(*known);
@@ -83,6 +87,19 @@ impl Timers {
             return Err("is in a busy loop");
         }
         step.facts.stop.map_or(Ok(()), |stop| self.check_shutdown(step, &node.view(), stop, has_no_calls))
+    }
+
+    /// The election timer restarts when a member learns of its leader. It counts whole heartbeat intervals, and the
+    /// first one may be almost over by then.
+    fn check_role_change(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
+        let since = std::mem::replace(&mut self.follows_since, step.follows().then_some(step.now));
+        let tick_ns = nanos(step.config.heartbeat_interval);
+        let ticks = nanos(step.config.election_timeout) / tick_ns;
+        let is_early = since.is_some_and(|since| nanos(step.now - since) + tick_ns < ticks * tick_ns);
+        if is_early && step.status.role == Role::PreCandidate {
+            return Err("campaigns before its election timeout");
+        }
+        Ok(())
     }
 
     fn check_campaign(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
