@@ -138,14 +138,14 @@ impl Cluster {
         self.is_healthy(machine) && self[machine].process.status.applied.0 == 0
     }
 
-    /// Returns whether the voters that count can elect a leader. Among an odd number of voters, the vote of a single
+    /// Returns whether the voters that count can elect a leader. Among an odd number of voters, the vote of one
     /// member that has joined and has no data yet is not counted (ARCHITECTURE.md, "Member identity"). An initial
     /// member that starts late may abstain until it has caught up.
     pub fn can_elect(&self, counts: impl Fn(MachineId) -> bool) -> bool {
         let votes = |machine: MachineId| self.first_start_at(machine) == 0 || self[machine].process.status.version > 0;
         let voters = || self.membership.voters.iter().copied().filter(|machine| counts(*machine) && votes(*machine));
-        let empty = voters().filter(|machine| self.is_empty(*machine)).count();
-        self.is_majority(voters().count() - usize::from(empty == 1 && self.membership.voters.len() % 2 == 1))
+        let has_empty = voters().any(|machine| self.is_empty(machine));
+        self.is_majority(voters().count() - usize::from(has_empty && self.membership.voters.len() % 2 == 1))
     }
 
     /// Returns whether each intact running member has applied a configuration whose quorum needs a member that refuses
