@@ -221,7 +221,7 @@ fn a_change_of_members_that_was_not_decided_counts_for_nothing() {
     assert!(!after.has_removed(NodeId(other as u64 + 1)) && after.members().count() == 1);
 }
 
-/// With no others, the flag does nothing, and a sole voter would then commit the addition and lose its quorum.
+/// The server forces a new cluster only if there are others, so a pending addition must be listed among them.
 #[test]
 fn a_member_whose_addition_is_not_committed_counts_among_the_others() {
     let mut cluster = Cluster::new(2, |config| config.strict_reconfiguration = false);
