@@ -59,6 +59,8 @@ pub enum Event {
     ReadIndexTimedOut,
     /// A ReadIndex round was lost because the term changed, and is retried.
     ReadIndexLost,
+    /// This member may have been wiped, and does not vote until it has caught up with a leader.
+    Abstaining,
     /// The leader started to send a snapshot.
     SnapshotSendStarted {
         /// The follower.

@@ -1,5 +1,6 @@
 //! A serving member: its parts, and the order in which each step runs them.
 
+use crate::activity::Event;
 use crate::config::NodeConfig;
 use crate::consensus::{Carried, Consensus, Outgoing, Rejected, SoftState, Start, carried, grants_vote};
 use crate::contract::{Caller, Status};
@@ -124,7 +125,7 @@ impl Member {
             promotion: InternalProposal::default(),
             abstention_marker: start.abstention_marker,
         };
-        member.resume_abstention(start.is_directory_published);
+        member.resume_abstention(start.is_directory_published, out);
         member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
         member.log.consensus.set_identity(speaker);
         member.advance_upgrade(out);
@@ -283,7 +284,7 @@ impl Member {
         // The incarnation ID is chosen after all members have been heard, so this member has run before.
         let may_be_emptied = !self.ctx.config.joins && self.is_empty();
         if speaker.founding != 0 && self.ctx.speaker.founding == 0 && may_be_emptied {
-            self.log.consensus.abstain_as_newcomer();
+            self.abstain(out);
             // It gives no vote, by which the other one would learn of its directory.
             self.ctx.send_peer(from, Body::Hello(pb::Hello::default()), out);
         }
@@ -372,13 +373,19 @@ impl Member {
         self.log.consensus.last().0 <= self.ctx.config.members.len() as u64
     }
 
-    /// Continues an abstention from before the restart. An empty log is recognized again anyway. The marker is stale if
-    /// the log has reached this directory's own publication, which follows everything from before a wipe, or if the
-    /// member was forced into a new cluster.
-    fn resume_abstention(&mut self, is_directory_published: bool) {
+    /// Continues an abstention from before the restart. The marker is stale if the log has reached this directory's own
+    /// publication, which follows everything from before a wipe, or if the member was forced into a new cluster.
+    fn resume_abstention(&mut self, is_directory_published: bool, out: &mut Outputs) {
         let is_stale = is_directory_published || self.log.consensus.applied().conf_state.is_alone();
-        if self.abstention_marker.is_set() && !is_stale && !self.is_empty() {
+        if self.abstention_marker.is_set() && !is_stale {
+            self.abstain(out);
+        }
+    }
+
+    fn abstain(&mut self, out: &mut Outputs) {
+        if !self.log.consensus.is_newcomer() {
             self.log.consensus.abstain_as_newcomer();
+            out.activity.events.push(Event::Abstaining);
         }
     }
 

@@ -208,6 +208,34 @@ fn a_member_that_was_emptied_has_no_vote_after_a_restart_with_a_part_of_the_log(
 }
 
 #[test]
+fn a_member_that_was_emptied_has_no_vote_after_a_restart_with_an_empty_log() {
+    let mut cluster = Cluster::new(3, |_| {});
+    // The followers never publish their directory IDs. At first, nothing commits.
+    cluster.filter(|kind| usize::from(kind != "forward-propose" && kind != "append-reply"));
+    while (0..3).any(|at| cluster.node(at).status().last.0 <= 3) {
+        cluster.run_ms(1);
+    }
+    let leader = cluster.node(0).status().leader.0 as usize - 1;
+    let [behind, wiped] = [1, 2].map(|next| (leader + next) % 3);
+    cluster.filter(|kind| usize::from(kind != "forward-propose"));
+    cluster.kill(behind);
+    cluster.run_ms(3_000);
+    cluster.ask(leader, put("newer")).unwrap();
+    cluster.filter(|kind| usize::from(!["forward-propose", "append", "heartbeat"].contains(&kind)));
+    wipe(&mut cluster, wiped);
+    cluster.open(wiped);
+    cluster.run_ms(5_000);
+    [leader, wiped].into_iter().for_each(|at| cluster.kill(at));
+    cluster.filter(|_| 1);
+    [behind, wiped].into_iter().for_each(|at| cluster.open(at));
+    cluster.run_ms(20_000);
+    assert_eq!(cluster.node(behind).status().leader.0, 0, "the two of them lack the newer value");
+    cluster.open(leader);
+    cluster.run_ms(10_000);
+    assert_eq!(value(&mut cluster, behind), Some("newer".into()));
+}
+
+#[test]
 fn a_stale_abstention_marker_is_ignored_and_removed() {
     for size in 1..=3 {
         let mut cluster = Cluster::new(size, |_| {});

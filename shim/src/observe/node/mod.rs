@@ -131,6 +131,10 @@ impl NodeObserver {
                 );
             }
             Event::ReadIndexLost => self.metrics.read_indexes_failed.inc(),
+            Event::Abstaining => tracing::warn!(
+                reason = "the cluster ran before this data directory had any data",
+                "not voting until caught up with a leader"
+            ),
             Event::WalTruncated { file, offset, is_corrupt: false } => {
                 tracing::info!(file, offset, reason = "a crash tore the last, unacknowledged write", "repaired WAL");
             }
