@@ -17,6 +17,11 @@ const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
 /// How much is read after the last record of a file, where a torn write would remain.
 const TAIL_BYTES: u64 = 16 << 10;
 
+/// Returns whether any WAL segment or checkpoint has a data key.
+pub(in crate::check) fn has_encrypted_files(disk: &Disk) -> bool {
+    disk.files().any(|file| Format::of(file).is_some_and(|it| it.read(disk, file).any(|it| it.envelope().is_some())))
+}
+
 /// Checks that all data is under `key`, both now and after a power loss that undoes everything it can.
 pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String> {
     for (disk, when) in [(disk, ""), (&disk.only_durable(), "after a power loss, ")] {

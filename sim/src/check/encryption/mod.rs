@@ -14,6 +14,7 @@ use detcd_core::encryption::{EncryptionState, EncryptionStatus, KeyId};
 use detcd_core::{DiskAction, NodeConfig, Phase, Readiness};
 use ring::aead::LessSafeKey;
 
+pub(super) use self::at_rest::has_encrypted_files;
 use self::format::{Format, Message};
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::disk::{Disk, MARKS_FILE};

@@ -12,6 +12,7 @@ use detcd_core::{NodeConfig, StoreView};
 
 use super::files::is_checkpoint;
 use super::state_bytes;
+use crate::check::encryption::has_encrypted_files;
 use crate::disk::Disk;
 use crate::observe::StepEnd;
 
@@ -99,7 +100,15 @@ impl Checkpoints {
         let is_first = !step.disk.files().any(is_checkpoint);
         let empty = State { index, bytes: 0, version: step.view.version() };
         let newest = if is_first { Some(empty) } else { states.recovered(config, index, step.disk) };
-        Checkpoints { log_bytes, newest: newest.map(|state| (state, 0)), is_first, ..Checkpoints::default() }
+        // A member whose key is blocked writes plaintext, and finishes a decryption that began before the restart.
+        let may_rewrite = step.status.encryption.state == EncryptionState::Blocked && has_encrypted_files(step.disk);
+        Checkpoints {
+            log_bytes,
+            newest: newest.map(|state| (state, 0)),
+            is_first,
+            may_rewrite,
+            ..Checkpoints::default()
+        }
     }
 
     pub(super) fn follow_encryption(&mut self, status: EncryptionStatus) {
