@@ -8,6 +8,9 @@
 //! * A member with a corrupt disk must repair itself if its peers can elect a leader without it, and must otherwise
 //!   refuse to start (contract, section 7). What counts is the last configuration that it applied.
 
+use std::collections::BTreeMap;
+
+use detcd_core::Note;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, Term};
 
@@ -22,9 +25,9 @@ use crate::world::World;
 pub(super) struct Configurations {
     /// The index and the number of voters of the newest configuration.
     newest: (LogIndex, usize),
-    /// By log index, the newest term of an entry there, and a bit for each machine that its leader had not heard
-    /// recently. Empty in a run without membership changes.
-    silent_at: Vec<(Term, u32)>,
+    /// For each entry, a bit for each machine that its leader had not heard recently. Empty in a run without
+    /// membership changes.
+    silent_at: BTreeMap<(LogIndex, Term), u32>,
     /// When each machine last received a frame from each other one.
     heard_at: PerMachine<PerMachine<Option<u64>>>,
     /// The election timeout, by the slowest clock.
@@ -51,7 +54,7 @@ impl Configurations {
         let machines = plan.nodes.count();
         Configurations {
             newest: (LogIndex(plan.founders as u64), plan.founders),
-            silent_at: Vec::new(),
+            silent_at: BTreeMap::new(),
             heard_at: PerMachine::new(machines, |_| PerMachine::new(machines, |_| None)),
             timeout_ns: (timeout_ns / slowest_ppm + 1) * 1_000_000,
             hosts: PerMachine::new(machines, |_| HostRecord::default()),
@@ -63,17 +66,24 @@ impl Configurations {
         self.heard_at[to][from] = Some(now);
     }
 
-    /// Records that the member on `machine` has appended an entry. The first to do so is the leader of `term`.
-    pub fn appended(&mut self, machine: MachineId, (index, term): (LogIndex, Term), now: u64) {
-        let index = usize::try_from(index.0).expect("the log fits into memory");
-        self.silent_at.resize(self.silent_at.len().max(index + 1), (Term(0), 0));
-        if term > self.silent_at[index].0 {
-            let is_silent = |(other, at): &(MachineId, &Option<u64>)| {
-                *other != machine && at.is_none_or(|at| at + self.timeout_ns < now)
-            };
-            let silent = self.heard_at[machine].by_machine().filter(is_silent).map(|(other, _)| 1 << other.place());
-            self.silent_at[index] = (term, silent.sum());
-        }
+    /// Records that the member on `machine` has appended an entry. The first to do so is the leader of its term.
+    pub fn appended(&mut self, machine: MachineId, entry: (LogIndex, Term), now: u64) {
+        let is_silent = |(other, at): &(MachineId, &Option<u64>)| {
+            *other != machine && at.is_none_or(|at| at + self.timeout_ns < now)
+        };
+        let silent = self.heard_at[machine].by_machine().filter(is_silent).map(|(other, _)| 1 << other.place());
+        self.silent_at.entry(entry).or_insert_with(|| silent.sum());
+    }
+
+    /// Returns the silent machines of the entry that a step with these `notes` applied at `index`. It need not be the
+    /// one with the newest term (Raft, figure 8). Recovery reports no terms, so there the newest is assumed.
+    fn silent_for(&self, index: LogIndex, notes: &[Note]) -> Option<u32> {
+        let applied = notes.iter().find_map(|note| match note {
+            Note::Applied { index: at, term, .. } if *at == index => Some(*term),
+            _ => None,
+        });
+        let entries = (index, Term(0))..=(index, applied.unwrap_or(Term(u64::MAX)));
+        self.silent_at.range(entries).next_back().map(|(_, silent)| *silent)
     }
 
     /// Records that the member on `machine` may have had unfinished disk writes until `now`.
@@ -93,8 +103,8 @@ impl Configurations {
 }
 
 impl World<'_> {
-    /// Handles a configuration that the member on `machine` has applied or recovered.
-    pub(super) fn configured(&mut self, machine: MachineId, index: LogIndex, conf: &ConfState) {
+    /// Handles a configuration that the member on `machine` has applied or recovered in a step with these `notes`.
+    pub(super) fn configured(&mut self, machine: MachineId, index: LogIndex, conf: &ConfState, notes: &[Note]) {
         self.configurations.disturb(machine, self.run.now());
         for removed in self.cluster.machines().filter(|other| *other != machine) {
             if self.cluster.knows_removed(machine, removed) {
@@ -110,7 +120,7 @@ impl World<'_> {
         }
         self.configurations.newest = (index, conf.voters.len());
         self.aim_at(When::MembershipChange, machine);
-        let Some((_, silent)) = self.configurations.silent_at.get(index.0 as usize) else { return };
+        let Some(silent) = self.configurations.silent_for(index, notes) else { return };
         let is_exempt = |voter: &MachineId| voters_before == 1 && self.cluster[*voter].process.boot == 0;
         let voters = conf.voters.iter().map(|voter| self.cluster.machine_of(*voter));
         let silent = voters.filter(|voter| silent & 1 << voter.place() != 0 && !is_exempt(voter));

@@ -15,7 +15,7 @@ impl World<'_> {
                 Note::Appended { index, term, .. } if self.run.plan.members.is_some() => {
                     self.configurations.appended(machine, (*index, *term), self.run.now());
                 }
-                Note::Configured { index, conf } => self.configured(machine, *index, conf),
+                Note::Configured { index, conf } => self.configured(machine, *index, conf, notes),
                 Note::Scanned { keys } => scanned_keys += keys,
                 Note::Deleted { keys } => deleted_keys += keys,
                 _ => self.aim_at_note(machine, note),
