@@ -1,6 +1,6 @@
 # An image with detcd and its shared libraries. Build it from the root of the repository:
 #
-#     docker build --file packaging/Dockerfile --tag detcd:0.1.0 .
+#     docker build --file packaging/Dockerfile --tag detcd:0.2.0 .
 
 FROM rust:1.95.0-slim-trixie AS build
 WORKDIR /source

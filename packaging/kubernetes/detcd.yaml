@@ -70,7 +70,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: detcd}
       containers:
       - name: detcd
-        image: detcd:0.1.0
+        image: detcd:0.2.0
         imagePullPolicy: IfNotPresent
         env:
         - name: POD
